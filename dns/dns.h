@@ -39,53 +39,70 @@ struct dns_config {
     uint32_t node_ttl_s;
     struct dns_service_ttl service_ttls[DNS_SERVICE_TTLS_MAX];
     size_t service_ttl_count;
-    uint32_t udp_answer_limit; /* Default: 3. */
-    uint32_t a_record_limit;   /* 0 means no limit. */
+    uint32_t udp_answer_limit; /* Answer limit for UDP queries without EDNS; default: 3. */
+    /* Maximum number of A or AAAA records in a service response; 0 means no limit. */
+    uint32_t a_record_limit;
     bool enable_truncate;
     bool only_passing;
     bool disable_compression;
-    bool node_meta_txt; /* enable_additional_node_meta_txt; default: true. */
+    /* Consul's enable_additional_node_meta_txt: add node metadata to the additional section as TXT
+     * records. Default: true. */
+    bool node_meta_txt;
     struct {
         uint32_t refresh_s; /* Default: 3600. */
         uint32_t retry_s;   /* Default: 600. */
         uint32_t expire_s;  /* Default: 86400. */
         uint32_t min_ttl_s; /* Default: 0. */
-        /* The SOA record that answers an SOA query is owned by the queried name. */
+        /* If true, the SOA record that answers an SOA query carries the queried name instead of the
+         * domain's name. */
         bool use_query_name;
     } soa;
-    bool negative_ns; /* Negative responses have both an SOA record and an NS record. */
-    /* Each is "ip", "ip:port" or "[ip6]:port". Entries in any other form are ignored. */
+    /* If true, negative responses (NXDOMAIN or no records) carry an NS record as well as the SOA
+     * record. */
+    bool negative_ns;
+    /* The upstream DNS servers that resolve names outside the domain. Each is "ip", "ip:port" or
+     * "[ip6]:port". Entries in any other form are ignored. */
     const char *recursors[DNS_RECURSORS_MAX];
     size_t recursor_count;
-    uint32_t recursor_timeout_ms; /* Per recursor; default: 2000. */
+    uint32_t recursor_timeout_ms; /* How long to wait for each recursor; default: 2000. */
     bool recursor_random;         /* Start with a random recursor instead of the first. */
-    bool advertise_ra;            /* Set the RA flag even if there are no recursors. */
-    /* allow_stale is false, so update the store before every answer (dns_options.confirm). */
+    /* Set the "recursion available" flag in responses even if there are no recursors. */
+    bool advertise_ra;
+    /* True if Consul's allow_stale option is false. Every query that needs the catalog then waits
+     * until the local store has caught up with the cluster, which dns_options.confirm requests. */
     bool confirm_always;
-    bool stale_bounded; /* If the store is older than max_stale_ms, update it before answering. */
+    /* If true, queries wait for the local store to catch up with the cluster whenever it was last
+     * known to be up to date more than max_stale_ms ago. */
+    bool stale_bounded;
     uint64_t max_stale_ms;
-    /* If true, responses include only what the permissions in `rights` allow the DNS token to read.
-     * `rights` is in the encoding that rights_new parses. If `rights` is empty, the DNS token is
-     * unknown. As in Consul, every query that needs the catalog then gets SERVFAIL. */
+    /* True if ACLs apply. Responses then include only what the ACL token used for DNS may read.
+     * `rights` holds that token's permissions, in the encoding that rights_new parses. If `rights`
+     * is empty, the token is unknown, and as in Consul every query that needs the catalog gets
+     * SERVFAIL. */
     bool restricted;
     struct slice rights;
 };
 
 /* --- mirrors: stores that hold only the names that were queried --- */
 
-/* The kinds of mirror entry. */
+/* The kinds of entry in a mirror. A mirror is a client agent's local store, which holds only the
+ * parts of the catalog that DNS clients have queried. */
 enum dns_mirror_kind {
     DNS_MIRROR_SERVICE,
-    DNS_MIRROR_NODE, /* Looked up by name or ID prefix. */
-    /* Reverse lookup of an IP in inet_ntop format. All addresses are mirrored together. */
+    DNS_MIRROR_NODE, /* A node, looked up by its name or by a prefix of its ID. */
+    /* A reverse lookup, whose name is an IP address as inet_ntop writes it. The mirror fetches one
+     * table with all addresses instead of one entry per address. */
     DNS_MIRROR_ADDRESS,
     DNS_MIRROR_KINDS
 };
 
 /* The result of looking up a mirror entry. */
 struct dns_mirrored {
-    struct slice name; /* For NODE and ADDRESS: the matching node or service, or empty if none. */
-    bool of_service;   /* For ADDRESS: `name` is a service rather than a node. */
+    /* For DNS_MIRROR_NODE and DNS_MIRROR_ADDRESS: the name of the matching node or service, or
+     * empty if nothing matches. */
+    struct slice name;
+    /* For DNS_MIRROR_ADDRESS: true if `name` is a service, false if it is a node. */
+    bool of_service;
 };
 
 /* Callbacks for a mirror. A mirror is a client agent's store, which fetches parts of the catalog on
@@ -96,8 +113,9 @@ struct dns_mirror {
      * does not exist also counts. `out` borrows from `txn`. */
     bool (*find)(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
-    /* Requests an entry that a query is waiting for. Once the entry is in the store, call
-     * dns_server_mirrored from any thread. `name` is borrowed. */
+    /* Asks the agent to fetch a missing entry from the servers, because a query is waiting for it.
+     * Once the entry is in the store, the agent must call dns_server_mirrored, from any thread.
+     * `name` is borrowed. */
     void (*want)(void *context, enum dns_mirror_kind kind, struct slice name);
     uint64_t wait_ms; /* How long a query waits for an entry before it gets SERVFAIL. */
 };
@@ -107,18 +125,22 @@ struct dns_options {
     const struct dns_config *config;          /* Copied, including its strings. */
     const char *addresses[DNS_ADDRESSES_MAX]; /* IP addresses to listen on. */
     size_t address_count;
-    uint16_t port;    /* 0 selects a free port; see dns_server_port. */
+    uint16_t port;    /* 0 selects a free port, which dns_server_port then returns. */
     unsigned threads; /* At most DNS_THREADS_MAX; 0 means 1. */
     uint64_t seed;    /* Seed for shuffling the records. */
-    /* Requests a confirmation, which means bringing the store up to date with the cluster. The
-     * callback runs on the DNS threads and must not block. Report the outcome later with
-     * dns_server_confirm. If the callback is NULL, queries that need a confirmation get
-     * SERVFAIL. */
+    /* Asks the agent to bring the local store up to date with the cluster (a "confirmation"),
+     * because a query must not be answered from stale data. The callback runs on the DNS threads
+     * and must not block. The agent reports the outcome later with dns_server_confirm. If the
+     * callback is NULL, such queries get SERVFAIL. */
     void (*confirm)(void *context);
     void *context;
-    const struct dns_mirror *mirror; /* Copied. NULL if the store has the whole catalog. */
-    uint64_t tcp_idle_ms;            /* 0 means DNS_TCP_IDLE_MS. */
-    bool absent;                     /* See dns_server_set_absent. */
+    /* Callbacks that fetch catalog entries on demand; copied. NULL if the store has the whole
+     * catalog. */
+    const struct dns_mirror *mirror;
+    uint64_t tcp_idle_ms; /* Timeout for idle TCP connections; 0 means DNS_TCP_IDLE_MS. */
+    /* True if the store holds none of the cluster's state yet. Queries that need the store then get
+     * SERVFAIL until dns_server_set_absent clears the flag. */
+    bool absent;
     /* Optional. Returns an inherited socket that is already bound to `address`. The server then
      * owns that socket. Returns -1 if the server should bind a new socket. `type` is SOCK_DGRAM or
      * SOCK_STREAM. */
@@ -129,7 +151,7 @@ struct dns_server;
 
 enum dns_error {
     DNS_ENOMEM = -501,
-    DNS_EIO = -502,     /* A socket or thread could not be created; see the errmsg. */
+    DNS_EIO = -502,     /* A socket or thread could not be created. */
     DNS_ECONFIG = -503, /* A domain or the datacenter is not a valid DNS name, or is too long. */
 };
 
@@ -144,8 +166,8 @@ uint16_t dns_server_port(const struct dns_server *dns);
 /* Copies a new configuration, which applies from the next query on. Returns DNS_ECONFIG and keeps
  * the old configuration if a name is invalid or memory runs out. */
 int dns_server_reload(struct dns_server *dns, const struct dns_config *config);
-/* Replaces dns_config.rights with a copy of `rights`. dns_server_reload never changes that field.
- * Returns 0 or DNS_ENOMEM. */
+/* Replaces the ACL permissions that apply to DNS queries (dns_config.rights) with a copy of
+ * `rights`. dns_server_reload never changes them. Returns 0 or DNS_ENOMEM. */
 int dns_server_set_rights(struct dns_server *dns, struct slice rights);
 /* Replaces the configured recursor at `index` with a copy of `address`, until the next reload. Call
  * it from the thread that calls dns_server_reload. Returns 0, or DNS_ENOMEM with nothing
@@ -159,27 +181,28 @@ void dns_server_stop(struct dns_server *dns);
 /* Records that the store was up to date with the cluster at `at_ms` (CLOCK_MONOTONIC). A time
  * before the one already recorded is ignored. May be called from any thread. */
 void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms);
-/* Sets whether the store is absent, meaning that it holds none of the cluster's state (a stale
- * store is not absent). While the store is absent, queries that need it get SERVFAIL. May be called
+/* Sets whether the local store is "absent", meaning that it holds none of the cluster's state, not
+ * even a stale copy. While the store is absent, queries that need it get SERVFAIL. May be called
  * from any thread. */
 void dns_server_set_absent(struct dns_server *dns, bool absent);
-/* Returns the sequence number of the latest request to update the store (see dns_options.confirm).
- * Read this number first, then update the store, and then pass the number to dns_server_confirm. */
+/* Returns the sequence number of the latest request that the DNS threads made, through
+ * dns_options.confirm, to bring the local store up to date. Read this number first, then update the
+ * store, and then pass the number to dns_server_confirm. */
 uint64_t dns_server_confirm_wanted(const struct dns_server *dns);
-/* Completes all requests to update the store, up to sequence number `wanted`. Pass true for `good`
- * if the store was brought up to date after dns_server_confirm_wanted returned that number. If
- * `good` is false, the waiting queries get SERVFAIL. Always call this function from the same
- * thread. */
+/* Reports the outcome of bringing the local store up to date, and so releases the waiting queries
+ * with sequence numbers up to `wanted`. Pass true for `good` if the store caught up with the
+ * cluster after dns_server_confirm_wanted returned that number. If `good` is false, those queries
+ * get SERVFAIL. Always call this function from the same thread. */
 void dns_server_confirm(struct dns_server *dns, uint64_t wanted, bool good);
 
 /* --- functions for the mirror --- */
 
-/* Wakes the waiting queries after the mirror has stored a new entry. May be called from any
- * thread. */
+/* Tells the DNS threads that a client agent's partial store (the mirror) has a new entry, so that
+ * they answer the queries that were waiting for it. May be called from any thread. */
 void dns_server_mirrored(struct dns_server *dns);
-/* Returns when a mirror entry was last queried, in seconds of CLOCK_MONOTONIC, or 0 if never.
- * Entries share hash slots, so the time may be that of another entry. May be called from any
- * thread. */
+/* Returns when a DNS query last used the given mirror entry, in seconds of CLOCK_MONOTONIC, or 0 if
+ * never. The times are stored in a hash table that ignores collisions, so the result may belong to
+ * another entry. May be called from any thread. */
 uint32_t dns_server_asked_s(const struct dns_server *dns, enum dns_mirror_kind kind,
                             struct slice name);
 
@@ -187,7 +210,8 @@ uint32_t dns_server_asked_s(const struct dns_server *dns, enum dns_mirror_kind k
 
 enum {
     DNS_RCODE_COUNT = 16,
-    /* As in Consul, a response counts as stale if the store is older than this. */
+    /* As in Consul, a response is counted in dns_stats.stale if the local store was last known to
+     * be up to date longer ago than this. */
     DNS_STALE_COUNTED_MS = 5000,
 };
 
@@ -197,7 +221,8 @@ enum {
 enum { DNS_TIMES = 24 };
 struct dns_times {
     uint64_t sum_ns;
-    /* counts[i] covers 2^(i-1) up to, but excluding, 2^i microseconds. */
+    /* counts[i] is the number of queries that took at least 2^(i-1) but less than 2^i
+     * microseconds. */
     uint64_t counts[DNS_TIMES];
 };
 
@@ -209,20 +234,29 @@ struct dns_stats {
     uint64_t rcodes[DNS_RCODE_COUNT]; /* Responses by rcode, including those from recursors. */
     uint64_t silent;                  /* Messages that were ignored without a response. */
     uint64_t truncated;               /* Responses with the TC flag. */
-    uint64_t stale;                   /* Responses from a store older than DNS_STALE_COUNTED_MS. */
-    uint64_t confirmed; /* Queries that waited for a store update or a mirror entry. */
-    /* Queries that did not get the store update or mirror entry that they needed. */
+    /* Responses built from a store that was last known to be up to date more than
+     * DNS_STALE_COUNTED_MS ago. */
+    uint64_t stale;
+    /* Queries that waited for the local store to catch up with the cluster, or for a client agent
+     * to fetch the queried name. */
+    uint64_t confirmed;
+    /* Queries that needed the local store to catch up, or the queried name to be fetched, but for
+     * which that failed or could not be awaited. */
     uint64_t unconfirmed;
     uint64_t forwarded;        /* Queries sent to recursors, counting each attempt. */
-    uint64_t forward_failures; /* Attempts that failed or timed out. */
-    uint64_t forward_refused;  /* Queries not forwarded because of a limit or a loop. */
-    uint64_t tcp_connections;  /* Connections accepted. */
-    uint64_t tcp_refused;      /* Connections closed at once, as when a client has too many. */
-    uint64_t tcp_dropped;      /* Connections closed for being idle or to admit a new one. */
-    uint64_t tcp_open;         /* Connections open now. */
+    uint64_t forward_failures; /* Queries to recursors that failed or timed out. */
+    /* Queries that were not sent to a recursor because too many were waiting or a forwarding loop
+     * was detected. */
+    uint64_t forward_refused;
+    uint64_t tcp_connections; /* Connections accepted. */
+    /* Connections closed right after accept, for example because the client has too many. */
+    uint64_t tcp_refused;
+    uint64_t tcp_dropped; /* Connections closed for being idle or to admit a new one. */
+    uint64_t tcp_open;    /* Connections open now. */
     struct dns_times domain_times, reverse_times;
-    bool age_known;  /* False if the store has not been up to date since the start. */
-    uint64_t age_ms; /* Age of the store; see dns_server_set_fresh. */
+    /* False if the store has never been reported up to date, so that age_ms is meaningless. */
+    bool age_known;
+    uint64_t age_ms; /* Time since the store was last known to be up to date. */
 };
 
 /* Copies the current counters to `out`. May be called from any thread. */

@@ -101,7 +101,9 @@ void dns_reader_name(struct dns_reader *reader, struct dns_name_text *out)
     size_t size = 0;
     size_t label_count = 0;
 
-    for (;;) { /* Ends because each iteration grows `size` or moves `segment` backwards. */
+    /* The loop ends, because each iteration grows `size`, which is bounded, or moves `segment`
+     * backwards. */
+    for (;;) {
         const uint8_t *length = dns_reader_bytes(&local, 1);
 
         if (length == NULL) {
@@ -144,14 +146,15 @@ void dns_reader_name(struct dns_reader *reader, struct dns_name_text *out)
 
 void dns_reader_skip_name(struct dns_reader *reader)
 {
-    for (;;) { /* Each iteration consumes at least one byte. */
+    for (;;) { /* The loop ends, because each iteration consumes at least one byte. */
         const uint8_t *length = dns_reader_bytes(reader, 1);
 
         if (length == NULL || *length == 0) {
             return;
         }
         if ((*length & LABEL_KIND_MASK) == LABEL_POINTER) {
-            (void)dns_reader_bytes(reader, 1); /* A short read sets `failed`. */
+            /* Skip the pointer's second byte. If it is missing, the read sets `failed`. */
+            (void)dns_reader_bytes(reader, 1);
             return;
         }
         if ((*length & LABEL_KIND_MASK) != 0) {
@@ -162,7 +165,8 @@ void dns_reader_skip_name(struct dns_reader *reader)
     }
 }
 
-/* Clears the address bits after the prefix, as RFC 7871, 7.2.1 requires for the echoed option. */
+/* Clears the bits of the EDNS client subnet address that lie after its prefix. RFC 7871, 7.2.1
+ * requires this when the response echoes the option. */
 static void query_mask_subnet(struct dns_query *query)
 {
     for (size_t i = 0; i < DNS_SUBNET_BYTES_MAX; i++) {
@@ -190,7 +194,8 @@ static bool query_parse_subnet(struct dns_reader *option, struct dns_query *quer
     const size_t size = dns_reader_left(option);
     const size_t address_bytes = bits_max / 8;
 
-    /* dig sends family 0 with a prefix length of 0. Consul ignores the scope in that case. */
+    /* Check both prefix lengths against the size of the address. Family 0, which dig sends with a
+     * source prefix length of 0, is an exception: Consul then ignores the scope prefix length. */
     if (bits[0] > bits_max || (family != 0 && bits[1] > bits_max)) {
         return false;
     }
@@ -239,7 +244,8 @@ static bool query_parse_records(struct dns_reader *reader, struct dns_query *que
         dns_reader_skip_name(reader);
         const uint16_t type = dns_reader_u16(reader);
         const uint16_t class = dns_reader_u16(reader);
-        (void)dns_reader_u32(reader); /* TTL; in OPT, the extended rcode, version and flags. */
+        /* Skip the TTL field. In an OPT record it holds the extended rcode, version and flags. */
+        (void)dns_reader_u32(reader);
         const uint16_t size = dns_reader_u16(reader);
         const uint8_t *data = dns_reader_bytes(reader, size);
 
@@ -259,8 +265,8 @@ static enum dns_verdict query_parse_question(struct dns_reader *reader, struct d
         return DNS_QUERY_NO_NAME;
     }
     dns_reader_name(reader, &query->name);
-    /* The message may end before the type, or before or within the class. Missing fields are
-     * zero. */
+    /* As in Consul, a query may end before the question's type, or before or within its class. The
+     * missing fields count as zero. */
     query->type = dns_reader_left(reader) == 0 ? 0 : dns_reader_u16(reader);
     query->class = 0;
     if (dns_reader_left(reader) >= sizeof(query->class)) {
@@ -431,7 +437,9 @@ void dns_writer_name(struct dns_writer *writer, struct dns_name *name, bool poin
                 dns_writer_u16(writer, (uint16_t)((LABEL_POINTER << 8) | name->offset));
                 return;
             }
-            if (name->flat != NULL) { /* The offsets recorded earlier remain valid. */
+            /* The name is already in this message, so its offset need not be recorded again. Write
+             * it in one piece. */
+            if (name->flat != NULL) {
                 dns_writer_bytes(writer, name->flat, name->flat_size);
                 return;
             }
@@ -446,7 +454,8 @@ void dns_writer_name(struct dns_writer *writer, struct dns_name *name, bool poin
 
 /* --- records --- */
 
-/* Writes text as the character strings of a TXT record, starting a new string every 255 bytes. */
+/* The state for writing text into a TXT record. The text is split into character strings of at most
+ * 255 bytes. */
 struct txt_out {
     struct dns_writer *writer;
     size_t length_at; /* Offset of the current string's length byte. */

@@ -110,7 +110,7 @@ void dns_reader_skip_name(struct dns_reader *reader);
 /* A parsed query. */
 struct dns_query {
     uint16_t id;
-    uint16_t flags; /* As received. */
+    uint16_t flags; /* The header's flags field, as received. */
     uint8_t opcode;
     bool has_question; /* False if no question could be read. */
     struct dns_name_text name;
@@ -126,8 +126,8 @@ struct dns_query {
 
 enum dns_verdict {
     DNS_QUERY_GOOD,
-    DNS_QUERY_IGNORE,  /* Too short, or itself a response; send nothing. */
-    DNS_QUERY_BAD,     /* Malformed; respond with FORMERR. */
+    DNS_QUERY_IGNORE,  /* The message is too short or is a response; send nothing. */
+    DNS_QUERY_BAD,     /* The query is malformed; respond with FORMERR. */
     DNS_QUERY_NOTIMP,  /* Unsupported opcode; respond with NOTIMP. */
     DNS_QUERY_NO_NAME, /* The header announces a question that is missing; respond with REFUSED. */
 };
@@ -148,11 +148,17 @@ struct dns_name {
     const uint8_t *labels; /* Length-prefixed labels without the root; borrowed. */
     uint16_t size;
     struct dns_name *parent;
-    const uint8_t *flat; /* Optional copy of the complete name in wire format, or NULL. */
+    /* An optional contiguous copy of the complete name in wire format, which is faster to write
+     * than the chain of parents. May be NULL. */
+    const uint8_t *flat;
     uint16_t flat_size;
-    uint64_t pass; /* `offset` is valid only while this equals dns_writer.pass. */
+    /* The dns_writer.pass of the message in which this name was last written. `offset`, the name's
+     * position, is valid only for that message. */
+    uint64_t pass;
     uint16_t offset;
-    uint64_t mark; /* Detects repeated SRV targets; see dns_message.c. */
+    /* Number of the last scan of SRV records that met this name as a target. target_is_first uses
+     * it to detect repeated targets. */
+    uint64_t mark;
 };
 
 /* Returns the uncompressed size of the name in bytes, including the root. */
@@ -171,7 +177,9 @@ struct dns_writer {
     uint8_t *data;
     size_t size;
     size_t limit;
-    uint64_t pass; /* A unique, nonzero number for each attempt to write a message. */
+    /* A unique, nonzero number for this attempt to write a message. Names store it with their
+     * offset, so that offsets from earlier attempts are ignored. */
+    uint64_t pass;
     bool compress;
     bool failed;
 };
@@ -196,10 +204,13 @@ struct dns_record {
     struct dns_name *owner;
     uint32_t ttl_s;
     uint16_t type;
-    bool foreign; /* The record came from a recursor; `data` is written verbatim. */
+    /* True if the record came from a recursor and is of a type that is not parsed. Its `data` is
+     * then written verbatim. */
+    bool foreign;
     union {
         struct {
-            const uint8_t *bytes; /* Borrowed; must not contain compressed names. */
+            /* The record's raw data; borrowed. It must not contain compressed names. */
+            const uint8_t *bytes;
             uint16_t size;
         } data;
         uint8_t address[16];     /* For AAAA, or the first four bytes for A. */
@@ -208,13 +219,16 @@ struct dns_record {
             struct dns_name *target;
             uint16_t weight;
             uint16_t port;
-            uint32_t glue_index; /* Index of the target's address records in dns_resolver.glue. */
+            /* Index in dns_resolver.glue of the first address record for `target`. */
+            uint32_t glue_index;
             uint32_t glue_count;
-            struct dns_name *meta_owner; /* Owner of the metadata records, or NULL to omit them. */
-            struct strings meta;         /* The node's metadata, written as TXT records. */
+            /* The DNS name for the TXT records with the node's metadata, or NULL to omit those
+             * records. */
+            struct dns_name *meta_owner;
+            struct strings meta; /* The node's metadata, written as TXT records. */
         } srv;
         struct {
-            struct slice key; /* Omitted unless `key_shown` is true. */
+            struct slice key; /* Written before the value only if `key_shown` is true. */
             struct slice value;
             bool key_shown;
         } txt;

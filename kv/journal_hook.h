@@ -9,12 +9,12 @@
 #include "kv/util/uuid.h"
 
 enum journal_hook_event {
-    /* Lock events. The callback's `name` is the key. */
+    /* The first five events concern the lock on a KV key, which the callback receives as `name`. */
     JOURNAL_HOOK_ACQUIRED,
     JOURNAL_HOOK_RELEASED,
     JOURNAL_HOOK_DELETED,
-    JOURNAL_HOOK_REFUSED, /* Another session holds the key. */
-    JOURNAL_HOOK_DELAYED, /* The key's lock-delay has not expired. */
+    JOURNAL_HOOK_REFUSED, /* An acquire failed because another session holds the key. */
+    JOURNAL_HOOK_DELAYED, /* An acquire failed because of the key's lock-delay. */
 
     JOURNAL_HOOK_SESSION_CREATED,
     /* The session is about to be destroyed, but is still stored. Events for its locks follow.
@@ -23,7 +23,8 @@ enum journal_hook_event {
 };
 
 struct journal_hook {
-    /* Borrows its arguments. The callback may read the transaction, but must not write to it. */
+    /* Called for each event. The arguments are borrowed for the call. The callback may read the
+     * transaction, but must not write to it. */
     void (*on_event)(struct store_txn *txn, enum journal_hook_event event,
                      const struct uuid *session, struct slice name);
 };

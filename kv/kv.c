@@ -152,7 +152,8 @@ int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer
     if (rc == 0) {
         buffer_clear(from);
         buffer_append_slice(from, key);
-        buffer_append_char(from, '\0'); /* This gives the next possible key in byte order. */
+        /* Appending a NUL gives the smallest key after `key`, where the next call resumes. */
+        buffer_append_char(from, '\0');
     }
     store_scan_end(&scan);
     if (from->failed) {
@@ -234,7 +235,8 @@ static bool kv_entry_same(const struct kv_entry *a, const struct kv_entry *b)
 static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_entry *previous,
                       bool exists, struct kv_entry *next, bool *changed)
 {
-    const struct uuid holder = previous->session; /* Copy the ID before the writes below. */
+    /* Save the old lock holder before the entry is overwritten. */
+    const struct uuid holder = previous->session;
 
     assert(index > 0);
     if (exists && kv_entry_same(previous, next)) {
@@ -291,7 +293,8 @@ int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice
     if (rc != 0) {
         return rc;
     }
-    /* A ModifyIndex of 0 means that the entry is missing, so this comparison also handles cas=0. */
+    /* cas=0 means "only if the key does not exist". A missing entry has a ModifyIndex of 0 here, so
+     * the same comparison covers that case. */
     if (previous.modify_index != cas) {
         *done = false;
         return STORE_OK;
@@ -378,8 +381,8 @@ int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key)
 
 /* --- deleting --- */
 
-/* Deletes an existing entry and writes its tombstone. The caller must then call kv_removed. `key`
- * must not point into the store. */
+/* Deletes an existing entry and writes its tombstone. The caller must then call kv_removed to
+ * update the Raft indexes of the tables. `key` must not point into the store. */
 static int kv_remove_entry(struct store_txn *txn, uint64_t index, struct slice key,
                            const struct uuid *session)
 {
@@ -516,7 +519,7 @@ static int kv_tombstone_reap(struct store_txn *txn, struct slice key, struct sli
 int kv_tombstones_reap(struct store_txn *txn, uint64_t index)
 {
     if (index == 0) {
-        return STORE_OK; /* No deletion has index 0. */
+        return STORE_OK; /* Raft indexes start at 1, so no tombstone is that old. */
     }
     return store_visit(txn, STORE_TOMBSTONE, SLICE_EMPTY, kv_tombstone_reap, &index);
 }

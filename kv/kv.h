@@ -1,12 +1,14 @@
 #ifndef KV_KV_H
 #define KV_KV_H
 
-/* Key-value entries, with the semantics of Consul 1.8 (conformance NOTES, section KV). The
- * functions are deterministic. Each write runs in the caller's write transaction, at the given Raft
- * index, which must be positive. The key and value of a write are copied, and must not point into
- * memory read from that transaction. Functions that return int return an enum store_error.
+/* Key-value entries, with the semantics of Consul 1.8 (conformance NOTES, section KV).
  *
- * A lock needs a live session. session/session.h checks that before it calls this module. */
+ * The functions are deterministic. Each write runs in the caller's write transaction, at the given
+ * Raft index, which must be positive. The key and value of a write are copied, and must not point
+ * into memory read from that transaction. Functions that return int return an enum store_error.
+ *
+ * This module does not check that the session of a lock exists. session_lock in session/session.h
+ * does that before it calls kv_lock. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -59,11 +61,10 @@ int kv_scan_from(struct kv_scan *scan, struct store_txn *txn, struct slice prefi
 int kv_scan_next(struct kv_scan *scan, struct kv_entry *out);
 /* Ends a scan and frees its resources. */
 void kv_scan_end(struct kv_scan *scan);
-/* Raises `*index` to the highest index of a tombstone under `prefix`.
- *
- * A listing's X-Consul-Index is the maximum of that index and the ModifyIndex of the listed
- * entries. If there are neither entries nor tombstones, or the prefix is empty, the listing uses
- * kv_index instead.
+/* Raises `*index` to the Raft index of the latest deletion (tombstone) under `prefix`, if that is
+ * higher. A listing needs this because its X-Consul-Index is the maximum of that index and the
+ * ModifyIndex of the listed entries. If there are neither entries nor tombstones, or the prefix is
+ * empty, the listing uses kv_index instead.
  *
  * One call reads at most `max` tombstones, starting at the key in `from`. Set `from` to the prefix
  * before the first call. The function updates `from` for the next call, and sets `*more` to false
@@ -107,8 +108,8 @@ int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct sl
  * Returns STORE_ENOTFOUND if the key does not exist. */
 int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key);
 
-/* The functions above also maintain STORE_SESSION_KEY. Scan that table to find the keys that a
- * session holds. */
+/* The functions that lock, unlock and delete keys also maintain the STORE_SESSION_KEY table. Scan
+ * that table to find the keys that a session holds. */
 
 /* Removes the tombstones of deletions at or before `index`. Returns 0 or a store error. */
 int kv_tombstones_reap(struct store_txn *txn, uint64_t index);

@@ -38,11 +38,14 @@ int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed)
         assert(list->count > 0);
         buffer_clear(last);
         buffer_append_slice(last, list->key);
-        buffer_append_char(last, '\0'); /* This gives the next possible key in byte order. */
+        /* Appending a NUL gives the smallest key after the last one read, where the next step
+         * resumes. */
+        buffer_append_char(last, '\0');
     } else if (rc == STORE_ENOTFOUND) {
         *listed = true;
         buffer_clear(last);
-        buffer_append_slice(last, list->prefix); /* The tombstone scan starts at the prefix. */
+        /* kv_list_index scans the tombstones next, starting at the prefix. */
+        buffer_append_slice(last, list->prefix);
         rc = STORE_OK;
     }
     kv_scan_end(&list->scan); /* End the scan last, because list->key may point into its memory. */
@@ -56,7 +59,9 @@ int kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *las
     int rc = STORE_OK;
 
     if (prefix.size == 0) {
-        *index = 0; /* A listing without a prefix uses the index of the whole table. */
+        /* A listing without a prefix uses the Raft index of the whole KV table, which is read below
+         * if `*index` is 0. */
+        *index = 0;
     } else {
         rc = kv_tombstone_index(txn, prefix, last, KV_LIST_TOMBSTONES_MAX, index, &more);
     }

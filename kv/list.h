@@ -1,9 +1,9 @@
 #ifndef KV_LIST_H
 #define KV_LIST_H
 
-/* Lists the entries or key names under a prefix, and computes the index of the listing (Consul's
- * KVS.List and KVS.ListKeys). A listing is read in steps, so that a long one does not block the
- * event loop. All steps must read the same state. */
+/* Lists the entries or key names under a prefix, and computes the listing's X-Consul-Index
+ * (Consul's KVS.List and KVS.ListKeys). A listing is read in steps, so that a long one does not
+ * block the event loop. All steps must read the same snapshot of the store. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -43,9 +43,9 @@ bool kv_list_full(const struct kv_list *list);
  * `*listed`, and the caller continues with kv_list_index. Returns 0 or a store error. */
 int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed);
 
-/* Runs one step of computing the listing's index, after all entries have been read. Deletions under
- * the prefix also raise `*index`. Call it repeatedly with the same `last` until it sets `*done`.
- * Returns 0 or a store error. */
+/* Runs one step of finishing the listing's X-Consul-Index in `*index`, after all entries have been
+ * read. It raises `*index` to that of the latest deletion under the prefix. Call it repeatedly with
+ * the same `last` until it sets `*done`. Returns 0 or a store error. */
 int kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *last, uint64_t *index,
                   bool *done);
 

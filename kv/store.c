@@ -14,7 +14,9 @@
 
 enum {
     STORE_FORMAT = 1,
-    STORE_SPARSE_FACTOR = 4, /* A file that is this many times the size of its data is compacted. */
+    /* At startup, data.mdb is compacted if it is more than this many times as large as the data in
+     * it. */
+    STORE_SPARSE_FACTOR = 4,
     /* Maximum size of the mark file, which records whether data.mdb can be trusted. */
     STORE_MARK_BYTES_MAX = 512,
     STORE_BLOCK_BYTES = 512, /* The unit of st_blocks. */
@@ -30,8 +32,8 @@ enum {
  * header. */
 #define STORE_LOCK_BYTES (STORE_READERS_MAX * 64 + 4096)
 #define STORE_AHEAD_STEP_BYTES ((uint64_t)4 << 20)
-/* A short write is treated as a full disk rather than an I/O error if less than this much space is
- * free. */
+/* LMDB reports a short write as EIO. If less than this much disk space is free, the store treats
+ * that error as a full disk instead. */
 #define STORE_DISK_FULL_BYTES ((uint64_t)16 << 20)
 
 static const char STORE_DATA_NAME[] = "data.mdb";
@@ -39,7 +41,8 @@ static const char STORE_COPY_NAME[] = "data.new";
 static const char STORE_LOCK_NAME[] = "lock.mdb";
 static const char STORE_MARK_NAME[] = "mark";
 static const char STORE_MARK_NEW_NAME[] = "mark.new";
-/* The LMDB key of the format version: STORE_KEY_TAG followed by the name. */
+/* The LMDB key of the record that holds the store's format version. Like every key, it begins with
+ * the byte STORE_KEY_TAG (0x6b). */
 static const char store_format_name[] = "\x6b"
                                         "format";
 static const char STORE_MARK_CLEAN[] = "proconsul-store 1 clean\n";
@@ -132,10 +135,10 @@ int store_txn_error(struct store_txn *txn, int rc)
 
 /* --- the mark file, which records whether data.mdb can be trusted --- */
 
-/* Formats the contents of the mark file for a store that is in use. The text includes the boot ID,
- * because unsynced data is lost in a reboot. It also includes the device and inode of data.mdb,
- * because a copy of an open store may be inconsistent. Without a boot ID, the text is one that
- * store_trusted never accepts. */
+/* Formats the text that the mark file holds while the store is open. After a crash, data.mdb is
+ * trusted only if this text still matches. It includes the boot ID, because a reboot loses unsynced
+ * data. It also includes the device and inode of data.mdb, because a copy of an open store may be
+ * inconsistent. Without a boot ID, the text is one that store_trusted never accepts. */
 static void store_mark_open(const char *boot_id, const struct stat *data,
                             char out[STORE_MARK_BYTES_MAX])
 {
@@ -188,8 +191,8 @@ static int store_mark_write(int dir_fd, const char *text, struct errmsg *err)
     return STORE_OK;
 }
 
-/* Deletes the store's files. The mark file is deleted first, so that the next open wipes the store
- * again if the process crashes halfway. */
+/* Deletes the store's files. The mark file, which vouches for data.mdb, goes first. If the process
+ * crashes halfway, the next open therefore distrusts what is left and wipes it again. */
 static int store_wipe(int dir_fd, struct errmsg *err)
 {
     const char *const names[] = {STORE_MARK_NAME, STORE_DATA_NAME, STORE_LOCK_NAME};
@@ -206,13 +209,13 @@ static int store_wipe(int dir_fd, struct errmsg *err)
     return STORE_OK;
 }
 
-/* Removes the mark file, so that the next open wipes the store. This is needed after an I/O error,
- * which leaves the contents of data.mdb unknown. */
+/* Handles an I/O error, which leaves the contents of data.mdb unknown. It removes the mark file
+ * that vouches for data.mdb, so that the next open wipes the store. */
 static void store_suspect(struct store *store)
 {
     if (!store->suspect) {
         store->suspect = true;
-        /* Best effort, as the disk is failing. */
+        /* Errors are ignored, because the disk is already failing. */
         (void)unlinkat(store->dir_fd, STORE_MARK_NAME, 0);
         (void)fsync(store->dir_fd);
     }
@@ -299,10 +302,11 @@ static bool store_trusted(const struct store *store, const struct stat *data, co
     return strcmp(found, expected) == 0;
 }
 
-/* Returns the size of the memory map: twice the size limit, plus the reserve. The factor of two is
- * needed because loading a snapshot keeps the old state until the commit. If the file is larger
- * than the limit because the limit was lowered, the file's size is used instead. The map takes only
- * address space; store_put enforces the limit. */
+/* Returns the size of LMDB's memory map: twice the store's size limit, plus a reserve that allows
+ * deletions in a full store. The factor of two is needed because loading a snapshot keeps the old
+ * state until the commit. If the file is larger than the limit because the limit was lowered, the
+ * file's size takes the place of the limit. The map takes only address space; store_put enforces
+ * the limit. */
 static size_t store_map_bytes(const struct store *store)
 {
     size_t data_bytes = store->limit_bytes;
@@ -483,14 +487,14 @@ static int store_open_trusted(struct store *store, const char *boot_id, bool *wi
     }
 }
 
-/* Frees the store without updating the mark file. */
+/* Frees the store without recording a clean shutdown in the mark file. */
 static void store_free(struct store *store)
 {
     if (store->env != NULL) {
         mdb_env_close(store->env);
     }
     if (store->dir_fd >= 0) {
-        close(store->dir_fd); /* Releases the lock. */
+        close(store->dir_fd); /* This also releases the flock on the directory. */
     }
     free(store->dir);
     free(store);
@@ -531,7 +535,9 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
         rc = errmsg_set_errno(err, STORE_EIO, "failed to stat %s/%s", store->dir, STORE_DATA_NAME);
         goto fail;
     }
-    /* The mark file must say "in use" on disk before the first commit. */
+    /* Before the first commit, the mark file on disk must say that the store is in use rather than
+     * cleanly closed. Commits are not synced, so data.mdb must not be trusted after a machine
+     * crash. */
     store_mark_open(options->boot_id, &data, mark);
     store_mark_read(store->dir_fd, found);
     /* Do not rewrite the mark file if it is unchanged, so that a server can restart on a full
@@ -567,8 +573,8 @@ void store_close(struct store *store)
         if (mdb_env_sync(store->env, 1) != 0) {
             store_suspect(store);
         } else {
-            /* If this write fails, the mark file still says "in use", and the store is wiped after
-             * the next reboot. */
+            /* Record the clean shutdown. If this write fails, the mark file still says "in use",
+             * and the store is wiped and rebuilt after the next reboot. */
             (void)store_mark_write(store->dir_fd, STORE_MARK_CLEAN, NULL);
         }
     }
@@ -596,10 +602,11 @@ void store_allocate_ahead(struct store *store)
     if (wanted_bytes <= store->allocated_bytes || mdb_env_get_fd(store->env, &fd) != 0) {
         return;
     }
-    /* Allocate in large steps rather than page by page. The file size must not change, because
-     * store_map_bytes treats it as the size of the data. The first call starts at offset 0 and so
-     * also fills any holes in the file. LMDB leaves a hole when it frees a page without ever having
-     * written it. */
+    /* Allocate in large steps rather than page by page. FALLOC_FL_KEEP_SIZE is needed because
+     * store_map_bytes takes the file's size for the size of the data.
+     *
+     * The first call starts at offset 0 and so also fills any holes in the file. LMDB leaves a hole
+     * when it frees a page without ever having written it. */
     const uint64_t target_bytes =
         (wanted_bytes / STORE_AHEAD_STEP_BYTES + 1) * STORE_AHEAD_STEP_BYTES;
     if (fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)store->allocated_bytes,
@@ -619,7 +626,8 @@ void store_usage(struct store *store, struct store_usage *out)
                                 .disk_free_bytes = store_disk_free_bytes(store)};
     if (mdb_env_get_fd(store->env, &fd) == 0 && fstat(fd, &data) == 0) {
         out->file_bytes = (uint64_t)data.st_blocks * STORE_BLOCK_BYTES;
-        /* The space beyond end_bytes was allocated in advance. */
+        /* Disk blocks beyond LMDB's last page were preallocated by store_allocate_ahead, so report
+         * them as free space. */
         if (out->file_bytes > end_bytes) {
             out->disk_free_bytes += out->file_bytes - end_bytes;
             out->file_bytes = end_bytes;
@@ -774,7 +782,8 @@ void store_write_abort(struct store_txn *txn)
 
 /* --- savepoints --- */
 
-/* Closes the cached cursors, which are valid only in the LMDB transaction that opened them. */
+/* Closes the write transaction's cached cursors. A savepoint is a nested LMDB transaction, and a
+ * cursor is valid only in the transaction that opened it. */
 static void store_places_close(struct store_txn *txn)
 {
     for (size_t i = 0; i < STORE_DBI_COUNT; i++) {

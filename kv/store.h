@@ -40,7 +40,8 @@ enum store_error {
 /* Returns a static message for an enum store_error. Unknown codes get a generic message. */
 const char *store_strerror(int code);
 
-/* Keys of this size or longer are split into chunks of this size. */
+/* LMDB limits the size of keys, so a key of this size or longer is stored as a series of chunks of
+ * this size. */
 enum { STORE_KEY_INLINE_BYTES = 480 };
 
 /* Maximum number of read transactions that DNS threads, workers and the event loop can have open at
@@ -70,7 +71,9 @@ enum store_table {
     STORE_SERVICE_NAME,
     STORE_CHECK,      /* lower-case node name, NUL, check id -> check */
     STORE_COORDINATE, /* lower-case node name -> coordinate (server/state/coordinate.h) */
-    STORE_STAGED,     /* Records received so far by a running restore (server/state/restore.h). */
+    /* The records that a snapshot restore in progress has received so far
+     * (server/state/restore.h). */
+    STORE_STAGED,
     /* name -> a cluster setting (server/state/autopilot.h) or the cluster ID
      * (server/state/cluster_id.h) */
     STORE_SETTING,
@@ -80,23 +83,30 @@ enum store_table {
     STORE_TABLE_COUNT
 };
 
-/* The kinds of change that a blocking query can wait for (watch.h). */
+/* The kinds of change that a blocking query can wait for (watch.h). A change is identified by its
+ * topic and a key, which the comments below describe. */
 enum store_topic {
-    STORE_TOPIC_KV,      /* Keyed by the entry's key. */
-    STORE_TOPIC_SESSION, /* Keyed by the 16-byte session ID. */
-    /* These topics are keyed by lower-case node name. */
+    STORE_TOPIC_KV,      /* A KV entry; the key is the entry's key. */
+    STORE_TOPIC_SESSION, /* A session; the key is its 16-byte ID. */
+    /* For the next three topics, the key is the lower-case node name. */
     STORE_TOPIC_NODE,     /* The node record itself. */
     STORE_TOPIC_SERVICES, /* The node's services. */
     STORE_TOPIC_CHECK,    /* The node's checks, including those of its services. */
-    /* These topics are keyed by lower-case service name. */
+    /* For the next three topics, the key is the lower-case service name. */
     STORE_TOPIC_INSTANCE,      /* The service's instances and their nodes. */
     STORE_TOPIC_SERVICE_CHECK, /* The checks of the service's instances. */
-    STORE_TOPIC_SERVICE,       /* Both of the above, and the checks of the instances' nodes. */
-    STORE_TOPIC_COORDINATE,    /* The whole coordinate table; the key is empty. */
-    STORE_TOPIC_ACL,           /* The whole ACL table; the key is empty. */
-    STORE_TOPIC_JOURNAL,       /* The whole journal; the key is empty. */
-    STORE_TOPIC_PRIMARY,       /* The ties on a node, keyed by its lower-case name. */
-    STORE_TOPIC_TIE,           /* An instance that could be tied, keyed as in STORE_SERVICE. */
+    /* Anything that affects the service's health: its instances, their nodes, and the checks of
+     * both. */
+    STORE_TOPIC_SERVICE,
+    STORE_TOPIC_COORDINATE, /* The whole coordinate table; the key is empty. */
+    STORE_TOPIC_ACL,        /* The whole ACL table; the key is empty. */
+    STORE_TOPIC_JOURNAL,    /* The whole journal; the key is empty. */
+    /* The ties between a node's instances and Patroni leader keys; the key is the lower-case node
+     * name. */
+    STORE_TOPIC_PRIMARY,
+    /* A service instance that may belong to Patroni, so that the state machine must recompute its
+     * tie to a leader key. The key is as in STORE_SERVICE. */
+    STORE_TOPIC_TIE,
     STORE_TOPIC_COUNT
 };
 
@@ -149,21 +159,29 @@ struct store_txn {
     struct store *store;
     void *mdb_txn;
     bool write;
-    struct buffer changes; /* Changes recorded by store_note, in order. Write transactions only. */
+    /* The keys that this write transaction has changed, as recorded by store_note for waking
+     * blocking queries. */
+    struct buffer changes;
     /* Scratch space in which callers build keys; freed with the transaction. */
     struct buffer scratch;
-    struct journal_hook *journal_hook; /* Optional, owned by the caller; see journal_hook.h. */
+    /* Optional callback that is told of lock and session events; owned by the caller. */
+    struct journal_hook *journal_hook;
     uint64_t tables_written; /* One bit for each enum store_table that has been written. */
-    size_t kv_pages;         /* Approximate number of STORE_KV pages changed by puts. */
-    /* Private to the store. */
+    /* Approximate number of LMDB pages that this transaction's puts have changed in STORE_KV. */
+    size_t kv_pages;
+    /* The remaining fields are private to the store. */
     int failure;         /* The first error that broke the transaction, or 0. */
     uint64_t used_bytes; /* Upper estimate of the store's size, for checking the limit. */
-    /* One bit for each topic for which store_note was called with an empty key. */
+    /* One bit for each topic whose change with an empty key is already in `changes`, so that
+     * store_note records it only once. */
     uint64_t topics_noted;
-    size_t note_last_offset;       /* Offset of the last entry in `changes`. */
+    /* Offset of the last entry in `changes`, so that store_note can skip an immediate repeat. */
+    size_t note_last_offset;
     struct store_cursors *cursors; /* A read transaction's cursors, cached for the next scan. */
-    uintptr_t kv_last;             /* Memory address of the last record put into STORE_KV. */
-    /* A write transaction's cursors, one per table. Each stays at the record used last. */
+    /* Memory address of the last record put into STORE_KV, for estimating kv_pages. */
+    uintptr_t kv_last;
+    /* A write transaction's LMDB cursors, one per table. Each stays at the record used last, so
+     * that overwriting a record that was just read needs no second search. */
     void *places[STORE_TABLE_COUNT + 1];
 };
 
@@ -184,11 +202,11 @@ void store_read_end(struct store_txn *txn);
  * store see the same state if their IDs are equal. */
 uint64_t store_read_id(const struct store_txn *txn);
 
-/* Registers a callback for a writer that keeps its transaction open across event loop iterations.
- * Whenever the thread that registered `commit` begins or renews a read, the store first calls
- * `commit`, so that the thread sees its own writes. If `commit` fails, the read fails with the same
- * error. Other threads see only committed data. Call this function before any other thread uses the
- * store. */
+/* Registers a callback that commits pending writes before a read. It is meant for a writer that
+ * keeps its write transaction open across event loop iterations, and whose own reads would
+ * otherwise miss those writes. The store calls `commit` whenever the registering thread begins or
+ * renews a read transaction. If `commit` fails, the read fails with the same error. Other threads
+ * see only committed data. Call this function before any other thread uses the store. */
 void store_before_read(struct store *store, int (*commit)(void *context), void *context);
 
 /* Begins the write transaction. No other write transaction may be open. On success, end it with
@@ -244,13 +262,15 @@ struct store_scan {
     enum store_table table;
     void *cursor;
     struct slice prefix; /* Borrowed until store_scan_end. */
-    /* Private to the store. */
-    struct buffer key; /* The current key, if it is a long key. */
-    /* IDs (u64) of the folders that the scan has entered, outermost first. A folder groups the long
-     * keys that begin with the same chunks (see store_internal.h). */
+    /* The remaining fields are private to the store. */
+    /* The current key, reassembled here if it is long enough to be stored in chunks. */
+    struct buffer key;
+    /* IDs (u64) of the "folders" that the scan has entered, outermost first. Long keys are stored
+     * in chunks, and a folder groups the keys that begin with the same chunks (see
+     * store_internal.h). */
     struct buffer folders;
-    /* Number of entries in `folders` that the prefix itself determines. The scan never leaves these
-     * folders. */
+    /* Number of leading entries in `folders` that the scan's prefix fixes, because the prefix is
+     * itself longer than a chunk. The scan never leaves these folders. */
     size_t floor;
     void *cursor_long; /* Cursor for the database that holds long keys; NULL until it is needed. */
     int position;
@@ -304,27 +324,30 @@ void store_note(struct store_txn *txn, enum store_topic topic, struct slice key)
 /* Returns an iterator over the changes recorded by store_note, in order. It is valid until
  * store_changes_free. */
 struct reader store_changes_begin(const struct store_txn *txn);
-/* Returns a mark for store_changes_since. The next change is recorded even if it repeats the last
- * one, so that the changes with a nonempty key after the mark do not depend on those before it. */
+/* Returns the current position in the transaction's list of changed keys (see store_note), for use
+ * with store_changes_since. store_note normally skips a change that repeats the previous one. After
+ * a mark it does not, so every later change with a nonempty key appears after the mark. */
 size_t store_changes_mark(struct store_txn *txn);
-/* Like store_changes_begin, but starts at `mark`. It is valid until the next store_note. */
+/* Returns an iterator over the changes that store_note has recorded since store_changes_mark
+ * returned `mark`. It is valid until the next store_note. */
 struct reader store_changes_since(const struct store_txn *txn, size_t mark);
 /* Reads the next recorded change. `*key` is valid until store_changes_free. Returns false at the
  * end. */
 bool store_changes_next(struct reader *it, enum store_topic *topic, struct slice *key);
 /* Frees the transaction's recorded changes. Safe to call twice. */
 void store_changes_free(struct store_txn *txn);
-/* Moves the changes that store_note has recorded so far into a placeholder transaction, and returns
- * the placeholder. The caller reads the changes as from a committed transaction, and frees them
- * with store_changes_free. `txn` stays open, with no recorded changes. */
+/* Takes the list of changed keys (see store_note) out of a write transaction that stays open,
+ * leaving its list empty. The list is returned inside a dummy store_txn, so that it can be read
+ * like that of a committed transaction. The caller frees it with store_changes_free. */
 struct store_txn store_changes_take(struct store_txn *txn);
 
-/* Replaces the whole state, record by record, in one write transaction. Readers see either the old
- * state or the new one, and a crash leaves one of the two. Like any commit, the load is not synced.
+/* A "load", which replaces the whole state, record by record, in one write transaction, as when a
+ * snapshot is installed.
  *
- * Readers keep the old state's pages in use until they renew or end their transactions, so the file
- * may have to hold both states. A load is therefore limited by disk space rather than by bytes_max.
- * LMDB keeps up to 512 MiB of uncommitted data in memory.
+ * Readers see either the old state or the new one, and a crash leaves one of the two. Like any
+ * commit, the load is not synced. Readers keep the old state's pages in use until they renew or end
+ * their transactions, so the file may have to hold both states. A load is therefore limited by disk
+ * space rather than by bytes_max. LMDB keeps up to 512 MiB of uncommitted data in memory.
  *
  * Any thread may run a load, but all its calls must come from that thread, and no other write
  * transaction may be open. */
@@ -335,16 +358,16 @@ struct store_load {
     struct buffer key;      /* The key of the previous record. */
     bool any;               /* True once a record has been put. */
 };
-/* Begins a load with all tables empty. On success, end it with store_load_commit or
- * store_load_abort. Returns 0, STORE_ENOMEM, STORE_EIO or STORE_EFULL. */
+/* Begins replacing the whole state, starting from empty tables. On success, end the load with
+ * store_load_commit or store_load_abort. Returns 0, STORE_ENOMEM, STORE_EIO or STORE_EFULL. */
 int store_load_begin(struct store *store, struct store_load *load);
 /* Adds a record, copying the key and value. Records must arrive in table order and then in strictly
  * ascending key order, and must not belong to STORE_META. Otherwise the result is STORE_ECORRUPT.
  * After any failure the load can only be aborted. */
 int store_load_put(struct store_load *load, enum store_table table, struct slice key,
                    struct slice value);
-/* Makes the loaded records the new state, applied up to (term, index). Always ends the load. On
- * failure, returns a store error and keeps the old state. */
+/* Makes the loaded records the new state, and records (term, index) as the last applied Raft entry.
+ * Always ends the load. On failure, returns a store error and keeps the old state. */
 int store_load_commit(struct store_load *load, uint64_t term, uint64_t index);
 /* Ends a load and keeps the old state. */
 void store_load_abort(struct store_load *load);

@@ -43,12 +43,17 @@ struct store {
     bool in_memory; /* The files have been unlinked, so the store cannot be reopened. */
     size_t limit_bytes;
     size_t page_bytes;
-    uint64_t allocated_bytes; /* Disk space allocated for data.mdb; see store_allocate_ahead. */
-    bool suspect;             /* An I/O error occurred, so the file must never be marked clean. */
-    /* True while a write transaction is open. It is atomic because both the event loop and the
-     * thread that loads a snapshot assert on it. */
+    /* Disk space that store_allocate_ahead has preallocated for data.mdb, counted from the start of
+     * the file. */
+    uint64_t allocated_bytes;
+    /* True after an I/O error. data.mdb may be damaged, so store_close must not record a clean
+     * shutdown. */
+    bool suspect;
+    /* True while a write transaction is open; used to assert that there is only one writer. It is
+     * atomic because both the event loop and the thread that loads a snapshot access it. */
     atomic_bool write_active;
-    /* Set by store_before_read, before any other thread uses the store. */
+    /* A callback that commits pending writes before `owner_thread` reads. store_before_read sets
+     * these three fields before any other thread uses the store. */
     int (*before_read)(void *context);
     void *context;
     pthread_t owner_thread;
@@ -63,7 +68,7 @@ struct store_cursors {
  * keys (see the layout above). */
 struct store_level {
     MDB_dbi dbi;
-    unsigned table; /* Index in store.dbis. */
+    unsigned table; /* Index of `dbi` in store.dbis. */
     bool folder;
     uint64_t id;
 };
@@ -80,7 +85,7 @@ int store_txn_error(struct store_txn *txn, int rc);
  * LMDB maintains the page counts. */
 uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn);
 
-/* Closes the cached cursor txn->places[table], if it is open. */
+/* Closes the LMDB cursor that the write transaction has cached for `table`, if there is one. */
 void store_place_close(struct store_txn *txn, size_t table);
 
 /* Writes the format version to STORE_META. Returns an LMDB error code. */
@@ -91,12 +96,13 @@ int store_append(struct store_txn *txn, enum store_table table, struct slice key
 
 struct store_level store_level_table(const struct store *store, enum store_table table);
 struct store_level store_level_folder(const struct store *store, uint64_t id);
-/* Builds the LMDB key for a chunk of at most STORE_KEY_INLINE_BYTES. The result points into
- * `key`. */
+/* Builds the LMDB key under which the key chunk `piece` is stored at `level`: a tag byte for a
+ * table or the ID for a folder, followed by the chunk. The chunk has at most
+ * STORE_KEY_INLINE_BYTES. The result points into `key`. */
 MDB_val store_key_compose(struct store_key *key, const struct store_level *level,
                           struct slice piece);
-/* Returns true if the LMDB key belongs to `level`, and then sets *piece to the part after the tag
- * or folder ID. */
+/* The inverse of store_key_compose. Returns true if the LMDB key belongs to `level`, and then sets
+ * *piece to the key chunk that follows the tag byte or folder ID. */
 bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, struct slice *piece);
 /* Decodes a value that consists of one little-endian u64. Returns 0 or STORE_ECORRUPT. */
 int store_number_decode(struct slice value, uint64_t *number);

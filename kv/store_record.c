@@ -81,9 +81,10 @@ static void store_number_encode(uint64_t number, char out[sizeof(uint64_t)])
     }
 }
 
-/* Gets the transaction's cached cursor for the level's table, and opens it if necessary. Most
- * writes replace the record that was just read. A cursor that stays on that record saves a second
- * search of the B-tree. LMDB frees the cursor with the transaction. Returns an LMDB error code. */
+/* Gets the write transaction's cached cursor for the level's table, and opens it if necessary. The
+ * cursor is cached because most writes replace the record that was just read, and a cursor that is
+ * still on that record saves a second B-tree search. LMDB frees the cursor with the transaction.
+ * Returns an LMDB error code. */
 static int store_place(struct store_txn *txn, const struct store_level *level, MDB_cursor **cursor)
 {
     *cursor = txn->places[level->table];
@@ -99,9 +100,9 @@ void store_place_close(struct store_txn *txn, size_t table)
     txn->places[table] = NULL;
 }
 
-/* Updates the estimate of how many KV pages the transaction has changed. LMDB does not report this
- * number. A record that is more than half a page away from the previous record counts as a new
- * page. */
+/* Updates the estimate of how many pages of the KV table the transaction has changed, which LMDB
+ * does not report. The record just written counts as another page if its memory address is more
+ * than half a page away from the previous record's. */
 static void store_count_page(struct store_txn *txn, MDB_cursor *cursor)
 {
     MDB_val key;
@@ -226,10 +227,11 @@ static int store_meta_number_set(struct store_txn *txn, struct slice name, uint6
     return store_level_put(txn, &meta, name, slice_from(value, sizeof(value)));
 }
 
-/* Returns the name of a table's surplus counter. LMDB's record count is wrong for a table with long
- * keys, and adding the surplus corrects it. The surplus is the number of long keys minus the number
- * of records in the table that point to folders. The counter is unsigned and may wrap around, but
- * the sum is still correct. */
+/* Returns the STORE_META key of a table's "surplus" counter, which is added to LMDB's record count
+ * to get the true number of keys. The two differ because long keys are stored in folders outside
+ * the table, while the table holds only one pointer per folder. The surplus is the number of long
+ * keys minus the number of those pointers. The counter is unsigned and may wrap around, but the sum
+ * is still correct. */
 static struct slice store_surplus_name(enum store_table table, char out[2])
 {
     out[0] = '#';
@@ -250,8 +252,8 @@ static int store_surplus_add(struct store_txn *txn, enum store_table table, int6
     return rc != 0 ? rc : store_meta_number_set(txn, name, surplus + (uint64_t)change);
 }
 
-/* Creates a folder for long keys: allocates a new folder ID and stores it under the chunk
- * `piece`. */
+/* Creates a folder, which groups the long keys that share the chunk `piece`. It allocates a new
+ * folder ID and stores that ID at `level` under `piece`. */
 static int store_folder_make(struct store_txn *txn, const struct store_level *level,
                              struct slice piece, struct store_level *folder)
 {
@@ -404,8 +406,9 @@ static uint64_t store_record_bytes(const struct store *store, struct slice key, 
     return bytes;
 }
 
-/* Checks a put against the size limit, and returns STORE_EFULL if it must be refused. Above the
- * limit, only bookkeeping tables may grow. */
+/* Checks a put against the size limit of the store, and returns STORE_EFULL if it must be refused.
+ * Above the limit, only two kinds of put are allowed: replacing a value with one that is no larger,
+ * and writing to a table that deletions need. */
 static int store_put_fits(struct store_txn *txn, enum store_table table, struct slice key,
                           struct slice value)
 {
@@ -414,8 +417,8 @@ static int store_put_fits(struct store_txn *txn, enum store_table table, struct 
     struct slice previous;
 
     if (txn->used_bytes + record_bytes > store->limit_bytes) {
-        /* The running estimate counts replaced records twice, so get the exact figure before
-         * refusing the put. */
+        /* txn->used_bytes is an overestimate, since it counts replaced records twice. Get the exact
+         * figure before refusing the put. */
         txn->used_bytes = store_used_bytes(store, txn->mdb_txn);
     }
     if (txn->used_bytes + record_bytes > store->limit_bytes && !store_table_is_bookkeeping(table)) {
@@ -456,8 +459,9 @@ int store_append(struct store_txn *txn, enum store_table table, struct slice key
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_put_long(txn, table, key, value);
     }
-    /* The record for a long key's first chunk sorts like the long key itself. This short key
-     * therefore sorts after all records in the table, and can be appended. */
+    /* MDB_APPEND requires that this key sorts after all records in the table. That holds even if
+     * long keys were added before, because each is represented in the table by its first chunk,
+     * which sorts no later than the long key itself. */
     const struct store_level level = store_level_table(txn->store, table);
     return store_level_put_flags(txn, &level, key, value, MDB_APPEND);
 }
@@ -491,8 +495,9 @@ int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *c
     return rc;
 }
 
-/* Deletes a table's long keys one by one. They cannot be dropped together, because all tables share
- * the database that holds their later chunks. Long keys are rare. */
+/* Deletes a table's long keys one by one. Dropping the table would not remove them, because their
+ * later chunks are in a separate LMDB database that all tables share. Long keys are rare, so this
+ * is cheap enough. */
 static int store_table_clear_long(struct store_txn *txn, enum store_table table)
 {
     struct buffer key = {0};

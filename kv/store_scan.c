@@ -6,7 +6,7 @@
 enum {
     STORE_SCAN_FRESH,     /* The cursor is at a record that has not been visited yet. */
     STORE_SCAN_VISITED,   /* The cursor is at the record that was visited last. */
-    STORE_SCAN_EXHAUSTED, /* The current level has no more records. */
+    STORE_SCAN_EXHAUSTED, /* The current table or folder of long keys has no more records. */
     STORE_SCAN_OVER,
 };
 
@@ -50,7 +50,8 @@ static size_t store_scan_depth(const struct store_scan *scan)
     return scan->folders.size / sizeof(uint64_t);
 }
 
-/* Returns the level at `depth` on the scan's current path. Depth 0 is the table itself. */
+/* Returns the table that is being scanned if `depth` is 0. Otherwise returns the folder of long
+ * keys that the scan has entered at that depth. */
 static struct store_level store_scan_level(const struct store_scan *scan, size_t depth)
 {
     uint64_t id;
@@ -77,7 +78,8 @@ static int store_scan_enter(struct store_scan *scan, struct slice piece, uint64_
                : store_cursor_open(scan->txn, STORE_FOLDERS, &scan->cursor_long);
 }
 
-/* Moves the innermost level's cursor to the first record at or after `piece`. */
+/* Moves the cursor to the first record at or after the key chunk `piece`, within the table or
+ * folder that the scan is currently in. */
 static int store_scan_seek(struct store_scan *scan, struct slice piece, MDB_val *mdb_key,
                            MDB_val *mdb_value)
 {
@@ -97,8 +99,8 @@ static int store_scan_seek(struct store_scan *scan, struct slice piece, MDB_val 
     return store_txn_error(scan->txn, rc);
 }
 
-/* If the prefix is long enough to be split into chunks, descends into the folder of each full
- * chunk. The scan never leaves these folders. */
+/* Handles a scan prefix that is at least one key chunk long. Each full chunk of the prefix names a
+ * folder of long keys, and the function descends into these folders. The scan never leaves them. */
 static int store_scan_enter_prefix(struct store_scan *scan)
 {
     struct slice rest = scan->prefix;
@@ -123,8 +125,8 @@ static int store_scan_enter_prefix(struct store_scan *scan)
     return STORE_OK;
 }
 
-/* Moves to the first key at or after a target key. `rest` is the part of the target key that
- * remains at the current level. */
+/* Positions the scan at the first key at or after a start key. `rest` is the start key without the
+ * leading chunks whose folders the scan has already entered. */
 static int store_scan_seek_rest(struct store_scan *scan, struct slice rest)
 {
     MDB_val mdb_key;
@@ -140,7 +142,9 @@ static int store_scan_seek_rest(struct store_scan *scan, struct slice rest)
         rc = store_scan_seek(scan, wanted, &mdb_key, &mdb_value);
         if (rc != 0 || scan->position == STORE_SCAN_EXHAUSTED ||
             !store_key_split(&level, &mdb_key, &piece) || !slice_equal(piece, wanted)) {
-            return rc; /* The cursor is already past the target key. */
+            /* No stored key continues with this chunk, so the cursor is already past the start
+             * key. */
+            return rc;
         }
         rc = store_number_decode(slice_from(mdb_value.mv_data, mdb_value.mv_size), &id);
         if (rc == 0) {
@@ -183,7 +187,8 @@ int store_scan_begin(struct store_scan *scan, struct store_txn *txn, enum store_
     return store_scan_from(scan, txn, table, prefix, prefix);
 }
 
-/* Leaves the innermost folder, so that the scan continues after the record that points to it. */
+/* Leaves the folder of long keys that the scan has finished, so that it continues in the enclosing
+ * folder or table. Returns STORE_ENOTFOUND if that ends the scan. */
 static int store_scan_leave(struct store_scan *scan)
 {
     const size_t depth = store_scan_depth(scan);
@@ -199,8 +204,9 @@ static int store_scan_leave(struct store_scan *scan)
         return STORE_OK; /* The table's cursor is still at the record that points to the folder. */
     }
 
-    /* The chunk that points to the folder was just cut from scan->key, but its bytes are still in
-     * the buffer. */
+    /* All folders share one cursor, so move it back to the record that points to the folder just
+     * left. That record's key chunk was cut from scan->key above, but its bytes are still in the
+     * buffer. */
     const struct slice piece = slice_from(scan->key.data + scan->key.size, STORE_KEY_INLINE_BYTES);
     const struct store_level level = store_scan_level(scan, depth - 1);
     struct store_key key;
@@ -211,8 +217,8 @@ static int store_scan_leave(struct store_scan *scan)
     return rc == MDB_NOTFOUND ? STORE_ECORRUPT : store_txn_error(scan->txn, rc);
 }
 
-/* Returns true if the chunk `piece` matches the scan's prefix. Chunks deeper than scan->floor lie
- * beyond the prefix and always match. */
+/* Returns true if the key chunk `piece`, found at `depth`, matches the scan's prefix. The prefix
+ * ends at depth scan->floor, so deeper chunks always match. */
 static bool store_scan_within(const struct store_scan *scan, size_t depth, struct slice piece)
 {
     const size_t entered_bytes = scan->floor * STORE_KEY_INLINE_BYTES;
@@ -224,8 +230,9 @@ static bool store_scan_within(const struct store_scan *scan, size_t depth, struc
         piece, slice_from(scan->prefix.data + entered_bytes, scan->prefix.size - entered_bytes));
 }
 
-/* Reads the next record of the innermost level, which may be a pointer to a folder. Returns
- * STORE_ENOTFOUND at the end of the level. */
+/* Reads the next record of the table or folder that the scan is currently in. The record holds
+ * either a value or the ID of a nested folder of long keys. Returns STORE_ENOTFOUND if no further
+ * record there matches the prefix. */
 static int store_scan_step(struct store_scan *scan, size_t depth, struct slice *piece,
                            struct slice *value)
 {
@@ -263,7 +270,8 @@ int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *va
         MDB_val mdb_value;
         uint64_t id;
 
-        scan->key.size = depth * STORE_KEY_INLINE_BYTES; /* Drop the previous key's tail. */
+        /* Keep only the chunks of the folders entered so far. */
+        scan->key.size = depth * STORE_KEY_INLINE_BYTES;
         int rc = store_scan_step(scan, depth, &piece, &found);
         if (rc == STORE_ENOTFOUND) {
             rc = store_scan_leave(scan);

@@ -17,7 +17,7 @@
  * called twice. watch_remove works on both the table and the list, so a callback may remove any
  * waiter. */
 
-enum { WATCH_BUCKETS_MIN = 64 }; /* Must be a power of two. */
+enum { WATCH_BUCKETS_MIN = 64 }; /* Initial size of the hash table; must be a power of two. */
 
 /* A circular list of waiters, oldest first. */
 struct watch_list {
@@ -25,7 +25,8 @@ struct watch_list {
 };
 
 struct watch_slot {
-    /* Never empty. Must be the first member, because a waiter's `slot` points at it. */
+    /* The waiters for this key or prefix; never empty. It must be the first member, because
+     * watch_remove casts a pointer to the list into a pointer to the slot. */
     struct watch_list list;
     struct watch_slot *next; /* The next slot in the same bucket. */
     uint64_t hash;
@@ -35,13 +36,15 @@ struct watch_slot {
     char key[];
 };
 
-/* A prefix length, and how many of a topic's slots have a prefix of that length. */
+/* A key prefix length on which blocking queries are waiting, and the number of distinct prefixes of
+ * that length. */
 struct watch_length {
     size_t size;
     size_t slot_count;
 };
 
-/* The prefix lengths in use for one topic, in ascending order. */
+/* The lengths of all key prefixes on which one topic has waiters, in ascending order. When a key
+ * changes, only its prefixes of these lengths are looked up. */
 struct watch_lengths {
     struct watch_length *items;
     size_t count;
@@ -371,15 +374,15 @@ static void watch_table_wake_key(struct watch_table *table, enum store_topic top
     size_t hashed = 0;
     size_t i = 0;
 
-    /* The prefix lengths are in ascending order, so the hash can be extended from one prefix to the
-     * next. */
+    /* Wake the waiters on each prefix of the key. The prefix lengths are in ascending order, so
+     * each prefix's hash is computed by extending the previous one. */
     while (i < lengths->count && lengths->items[i].size <= key.size) {
         const size_t size = lengths->items[i].size;
         hash = hash_bytes(hash, key.data + hashed, size - hashed);
         hashed = size;
         watch_table_wake_slot(table, hash, topic, true, slice_from(key.data, size));
-        /* If the woken slot was the last one with this prefix length, the length has been removed
-         * from the array. Index i then already refers to the next length. */
+        /* Waking may have removed the last prefix of this length, and with it the length from the
+         * array. In that case index i already refers to the next length. */
         if (i < lengths->count && lengths->items[i].size == size) {
             i++;
         }

@@ -1,9 +1,11 @@
 #ifndef KV_WATCH_H
 #define KV_WATCH_H
 
-/* The table in which blocking queries wait. A commit wakes exactly the waiters whose key or prefix
- * it changed. The caller embeds the waiter in its own struct, so a wait allocates at most one hash
- * slot. The table is not thread-safe; use it only from the event loop. */
+/* The table in which blocking queries wait for changes to the store. A commit wakes exactly the
+ * waiters whose key or prefix it changed.
+ *
+ * The caller embeds each waiter (struct watch) in its own struct, so starting a wait allocates at
+ * most one hash table entry. The table is not thread-safe; use it only from the event loop. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -19,9 +21,9 @@ struct watch {
      * remove any other waiter. It may also add this waiter again; the waiter is not called a second
      * time in the same wake-up. */
     void (*on_wake)(struct watch *watch);
-    /* Private to the table. */
+    /* The remaining fields are private to the watch table. */
     struct watch *next, *previous;
-    void *slot; /* NULL if the waiter is not waiting. */
+    void *slot; /* The list that the waiter is in, or NULL if it is not waiting. */
 };
 
 /* Creates an empty table, which the caller frees with watch_table_free. Returns 0 or

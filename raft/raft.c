@@ -103,9 +103,9 @@ static bool raft_is_only_voter(const struct raft *raft,
 }
 
 /* Returns true if this server can elect itself immediately, because it is the only voter and no
- * other server can hold a lease. Another server can still hold one if it was the leader of a
- * two-server cluster and removed itself. That leader keeps leading until it learns that its removal
- * is committed, and its lease depends on this server. */
+ * other server can hold a lease. Being the only voter is not enough if the change that made it so
+ * is still uncommitted. The leader of a two-server cluster that removes itself keeps leading until
+ * it learns that the removal is committed, and its lease may still be valid. */
 static bool raft_is_alone(const struct raft *raft)
 {
     return raft_is_only_voter(raft, &raft->configuration) &&
@@ -161,8 +161,10 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
         goto fail;
     }
     raft->refuse_until_ms = now_ms + options->election_ms;
-    /* A shorter wait is enough in term 0. There is no established leader to protect from
-     * disruption, and no lease lasts longer than lease_guard_ms. */
+    /* After a start, a server refuses votes for election_ms, because a leader's lease may rely on
+     * an acknowledgement from before the restart. A shorter wait is enough in term 0: there is no
+     * established leader to protect from disruption, and no lease lasts longer than
+     * lease_guard_ms. */
     if (raft->term == 0) {
         raft->refuse_until_ms = now_ms + raft->options.lease_guard_ms;
     }
@@ -224,7 +226,7 @@ void raft_entry_append(struct raft *raft, const struct raft_entry *entry)
         /* A configuration takes effect when it is appended, not when it is committed (4.1). */
         raft->configuration_before = raft->configuration;
         const int rc = raft_configuration_decode(entry->data, entry->size, &raft->configuration);
-        assert(rc == 0); /* The event was validated. */
+        assert(rc == 0); /* raft_step has already checked that the entry decodes. */
         (void)rc;
         raft->configuration.index = entry->index;
         raft->configuration_changed = true;
@@ -246,9 +248,9 @@ void raft_entries_truncate(struct raft *raft, raft_index from)
         raft->configuration_changed = true;
         memset(&raft->configuration_before, 0, sizeof(raft->configuration_before));
     }
-    /* Pending writes may contain the dropped entries. When such a write completes, new entries at
-     * the same indexes must not count as durable. Therefore cap the end_index of each pending
-     * write. */
+    /* Writes that are still on their way to disk may contain the dropped entries. When such a write
+     * completes, the new entries that take the same indexes must not count as durable. Therefore
+     * lower durable_index and each pending write's end_index to the entry before the truncation. */
     if (raft->durable_index >= from) {
         raft->durable_index = from - 1;
     }
@@ -273,8 +275,9 @@ static uint64_t raft_write_add(struct raft *raft)
         raft->hard_state_sequence = raft->sequence;
     }
     if (raft->entry_count > 0) {
-        /* If the ring buffer is full, merge this write into the newest pending one. That write's
-         * entries are then reported as durable slightly later than necessary. */
+        /* Remember up to which entry this write makes the log durable. If the ring buffer of
+         * pending writes is full, overwrite its newest element. The entries of that older write
+         * then count as durable only once this write completes. */
         if (raft->write_count < RAFT_WRITES_MAX) {
             raft->write_count++;
         }
@@ -364,7 +367,9 @@ static int raft_message_check(const struct raft *raft, const struct raft_event *
     case RAFT_SNAPSHOT_REQUEST:
         return raft_snapshot_request_check(raft, message);
     }
-    return RAFT_EINVAL; /* The type is untrusted input too. */
+    /* The message type is unknown. It comes from the network, so this is an error, not an
+     * assertion. */
+    return RAFT_EINVAL;
 }
 
 static int raft_propose_check_types(const struct raft_event *event)
@@ -541,8 +546,9 @@ static void raft_handle(struct raft *raft, const struct raft_event *event)
     }
 }
 
-/* Handles expired timers. This runs after the event has been handled. A message that arrived while
- * the process was paused therefore takes effect before the timeout does. */
+/* Handles expired timers. raft_step calls this after it has handled the event. If the process was
+ * paused and the event is a message that arrived meanwhile, the message can therefore reset a timer
+ * before the timer fires. */
 static void raft_timers(struct raft *raft)
 {
     if (raft->role == RAFT_LEADER) {
@@ -566,7 +572,8 @@ static void raft_flush(struct raft *raft)
         raft_reads_start_round(raft);
         raft_replication_flush(raft);
         raft_transfer_flush(raft);
-        /* If this is the only voter, the round that just started is already confirmed. */
+        /* Check the waiting reads again. If this server is the only voter, the round of heartbeats
+         * that was just started for them is confirmed without any response. */
         raft_reads_release(raft);
         raft_transfer_removed(raft);
     }
@@ -649,7 +656,8 @@ int raft_step(struct raft *raft, const struct raft_event *event, struct raft_upd
     if (rc != 0) {
         return rc;
     }
-    /* Reserve one extra entry for a new leader's no-op. */
+    /* Reserve one extra entry, for the no-op that this server appends if it becomes leader in this
+     * step. */
     rc = raft_reserve(raft, event->entry_count + 1);
     if (rc != 0) {
         return rc;

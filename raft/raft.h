@@ -51,15 +51,16 @@ typedef uint64_t raft_term;
 typedef uint64_t raft_index; /* the first entry has index 1 */
 
 enum {
-    /* Servers in a Raft configuration, including non-voters. */
+    /* Most servers in a Raft configuration, including non-voters. */
     RAFT_SERVERS_MAX = 16,
-    /* Size of a server's node id, name and address, which are opaque to the core. */
+    /* Largest size of raft_server.info, in which the caller stores a server's node id, name and
+     * address. The core does not interpret these bytes. */
     RAFT_SERVER_INFO_BYTES_MAX = 240,
     /* Size of the largest encoded configuration. */
     RAFT_CONFIGURATION_BYTES_MAX = 8 + RAFT_SERVERS_MAX * (16 + RAFT_SERVER_INFO_BYTES_MAX),
-    RAFT_APPEND_ENTRIES_MAX = 4096, /* entries in one append request */
+    RAFT_APPEND_ENTRIES_MAX = 4096, /* most entries in one append request */
     RAFT_INFLIGHT_MAX = 1024,       /* upper limit of raft_options.inflight_max */
-    RAFT_READS_MAX = 1024,          /* waiting reads; further reads get RAFT_EBUSY */
+    RAFT_READS_MAX = 1024, /* most reads that may wait for a quorum; further reads get RAFT_EBUSY */
 };
 
 /* Error codes. A call that returns an error leaves the core unchanged. */
@@ -144,8 +145,8 @@ struct raft_message {
     /* Vote requests: the candidate's last entry. */
     raft_index last_index;
     raft_term last_term;
-    /* Vote requests: the leader asked for this election, so voters may vote even though they still
-     * hear from that leader. */
+    /* Vote requests: this election is part of a leadership transfer. Voters normally refuse to vote
+     * while they hear from a leader, but here the leader itself asked for the election. */
     bool transfer;
     /* Append requests: prev_index and prev_term identify the entry before the first one sent, and
      * commit_index is the leader's commit index.
@@ -155,11 +156,11 @@ struct raft_message {
     raft_term prev_term;
     raft_index commit_index;
     size_t entry_count; /* entries prev_index+1 .. prev_index+entry_count */
-    /* The leader's round number, a counter that tells which request a response belongs to (see
-     * raft_read.c). It is set in append requests, snapshot requests and TIMEOUT_NOW. An append
-     * response echoes the number. That confirms leadership for the lease and for ReadIndex, even if
-     * the logs do not match. An append request with round 0 and no entries only announces the
-     * commit index, and gets no response. */
+    /* A counter that the leader puts in append requests, snapshot requests and TIMEOUT_NOW, and
+     * that a follower echoes in its append response. The echo tells the leader which request was
+     * received, and so confirms its leadership as of that request, even if the logs do not match.
+     * Leases and ReadIndex rely on this (raft_read.c). An append request with round 0 and no
+     * entries only announces the commit index, and gets no response. */
     uint64_t round;
     /* Responses: the vote was granted, or the append request matched the log. */
     bool granted;
@@ -177,7 +178,7 @@ enum raft_event_type {
     /* A message arrived. The event's `message` field is used. An append request also uses `entries`
      * and `entry_count`, and `entry_count` must equal message->entry_count. */
     RAFT_EVENT_MESSAGE,
-    RAFT_EVENT_PERSISTED, /* write `sequence` and all earlier writes are durable */
+    RAFT_EVENT_PERSISTED, /* the log write numbered `sequence` and all earlier ones are durable */
     /* Appends `entries` to the leader's log. The core reads their type, data and size, assigns
      * index and term, and returns exactly these entries in update->entries. Errors:
      * RAFT_ENOTLEADER, RAFT_EBUSY, RAFT_ETRANSFER.
@@ -250,16 +251,18 @@ struct raft_read {
 /* The actions that the caller must take after a step. The memory belongs to the core and is valid
  * until the next raft_step(), except that entry payloads are borrowed from the event. */
 struct raft_update {
-    /* The write to the log. There is none if `sequence` is 0. */
+    /* The fields up to entry_count describe one write that the caller must make to its log.
+     * `sequence` numbers the write, and is 0 if there is nothing to write. */
     uint64_t sequence;
     bool hard_state_changed; /* term and vote must be stored with this write */
     raft_term term;
     raft_id vote;
-    /* If not 0, first drop the whole log, and continue it after this index. reset_term is the term
-     * of the entry at this index. truncate_from is 0 whenever this field is set. */
+    /* If not 0, the caller must first discard its whole log, because a snapshot has replaced it.
+     * The log then continues after this index, whose entry has the term reset_term. truncate_from
+     * is 0 whenever this field is set. */
     raft_index reset_index;
     raft_term reset_term;
-    raft_index truncate_from; /* if not 0, first drop the entries from this index on */
+    raft_index truncate_from; /* if not 0, delete the entries from this index on before appending */
     const struct raft_entry *entries;
     size_t entry_count;
 
@@ -270,7 +273,8 @@ struct raft_update {
     size_t read_count;
 
     raft_index commit_index; /* highest index known to be committed */
-    raft_index apply_index;  /* the lower of commit_index and the local durable index */
+    /* apply entries up to here: they are committed and durable on this server */
+    raft_index apply_index;
 
     bool leadership_changed; /* the role, term or known leader changed in this step */
     enum raft_role role;
@@ -293,27 +297,28 @@ struct raft_options {
     uint64_t seed;         /* seed for the random election timeouts */
     uint32_t election_ms;  /* election timeouts are drawn from [election_ms, 2 * election_ms) */
     uint32_t heartbeat_ms; /* interval between heartbeats */
-    /* How long the leader may serve reads without contacting the followers. The time counts from
-     * the sending of the last requests that a quorum acknowledged. */
+    /* Duration of the leader's lease, during which it may serve reads without contacting the
+     * followers. The lease starts when the leader sends a round of requests that a quorum then
+     * acknowledges. */
     uint32_t lease_ms;
-    /* How long a voter still refuses elections after it has lost the connection to the leader
-     * (RAFT_EVENT_PEER_LOST). The time counts from the last contact with the leader. It must exceed
+    /* How long a voter still refuses elections after its connection to the leader breaks
+     * (RAFT_EVENT_PEER_LOST), counted from its last contact with the leader. The wait ensures that
+     * the old leader's lease has expired before a new leader is elected. It must therefore exceed
      * lease_ms by the possible clock drift between two servers, and must be the same on all
-     * servers. 0 selects 1.1 * lease_ms + 2.
-     *
-     * This wait makes up most of the failover time, so a lease of one or two heartbeats gives fast
-     * failovers. A short lease is cheap: a read after the lease has expired costs only one round
-     * trip. */
+     * servers. 0 selects 1.1 * lease_ms + 2. This wait makes up most of the failover time, so a
+     * lease of one or two heartbeats gives fast failovers. A short lease is cheap: a read after the
+     * lease has expired costs only one round trip. */
     uint32_t lease_guard_ms;
     /* Maximum random delay before a server that lost its connection to the leader starts an
-     * election. It should cover a few disk syncs. 0 selects election_ms / 20 + 1. */
+     * election. The delay keeps the followers from splitting the vote, so it should be as long as a
+     * few disk syncs. 0 selects election_ms / 20 + 1. */
     uint32_t lost_spread_ms;
     /* Delay between raft_bootstrap and the first election, for clusters in which only one server
      * bootstraps. 0 selects a normal election timeout. */
     uint32_t bootstrap_ms;
-    size_t append_bytes_max; /* payload bytes in one append request */
-    size_t inflight_max;     /* unacknowledged append requests per follower */
-    size_t uncommitted_max;  /* uncommitted entries; further proposals get RAFT_EBUSY */
+    size_t append_bytes_max; /* most payload bytes in one append request */
+    size_t inflight_max;     /* most unacknowledged append requests per follower */
+    size_t uncommitted_max;  /* most uncommitted entries; further proposals get RAFT_EBUSY */
     /* Limits the size of an append request. Returns the highest index in first..last for which the
      * payloads from `first` to that index fit in `bytes_max`. The result is at least `first`, and
      * must depend only on the log. The core needs this callback because it stores no payloads.
@@ -405,10 +410,10 @@ raft_term raft_term_at(const struct raft *raft, raft_index index);
 /* Returns the latest configuration, whether or not it is committed. Its count is 0 if there is none
  * yet. The result belongs to the core, and the next step may change it. */
 const struct raft_configuration *raft_configuration(const struct raft *raft);
-/* Returns the configuration that was in effect at `index`. The result belongs to the core, and the
- * next step may change it. Returns NULL if `index` is not committed, lies before raft_first_index()
- * - 1, or is followed by two newer configurations. In the last case, take the snapshot at a higher
- * index. */
+/* Returns the configuration that was in effect at `index`, for inclusion in a snapshot. The result
+ * belongs to the core, and the next step may change it. Returns NULL if `index` is not committed or
+ * lies before raft_first_index() - 1. Also returns NULL if two newer configurations follow `index`,
+ * because the core keeps only the last two. In that case, take the snapshot at a higher index. */
 const struct raft_configuration *raft_configuration_at(const struct raft *raft, raft_index index);
 /* Returns the first index that the core has not compacted. The caller's log may begin earlier. */
 raft_index raft_first_index(const struct raft *raft);

@@ -12,7 +12,8 @@
 enum {
     CONFIGURATION_VERSION = 1,
     CONFIGURATION_HEADER_BYTES = 8,
-    CONFIGURATION_SERVER_BYTES = 16, /* excluding the info */
+    /* encoded size of one server, excluding its variable-length `info` */
+    CONFIGURATION_SERVER_BYTES = 16,
 };
 
 static_assert(RAFT_CONFIGURATION_BYTES_MAX ==
@@ -153,7 +154,7 @@ int raft_configuration_check_change(const struct raft_configuration *from,
     size_t old = 0;
     size_t new = 0;
 
-    /* Both lists are sorted by id. */
+    /* Count the servers that differ by merging the two lists, which are sorted by id. */
     while (old < from->count || new < to->count) {
         const raft_id old_id = old < from->count ? from->servers[old].id : UINT64_MAX;
         const raft_id new_id = new < to->count ? to->servers[new].id : UINT64_MAX;

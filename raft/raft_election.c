@@ -28,20 +28,21 @@ void raft_election_timer_start(struct raft *raft)
     raft->election_timeout_ms = shortest_ms + raft_random(raft) % shortest_ms;
     raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
     if (raft_in_hurry(raft)) {
-        /* Retry soon. The votes may have been split, or the other voters may have refused because
-         * their lease_guard_ms ended slightly later than this server's. Fast retries stop after a
-         * while, because on slow disks no election can finish this quickly. */
+        /* The connection to the leader was lost recently, so retry a failed election soon instead
+         * of after a full timeout. The votes may have been split, or the other voters may have
+         * refused because their lease_guard_ms ended slightly later than this server's. Fast
+         * retries stop after election_ms, because on slow disks no election can finish this
+         * quickly. */
         const uint64_t spread_ms = raft->options.lost_spread_ms;
         raft->election_due_ms = raft->now_ms + spread_ms + raft_random(raft) % spread_ms;
     }
 }
 
-/* Returns true if this server may start an election.
- *
- * A server that the latest configuration removes or demotes still campaigns until that change is
- * committed, but does not count its own vote. The reason is that it may be the only server with the
- * configuration entry. The other servers then need its vote, but cannot get it, because their logs
- * are shorter (4.2.2). */
+/* Returns true if this server may start an election. Normally only voters may. A server that the
+ * latest configuration removes or demotes also may, until that change is committed, but it does not
+ * count its own vote. It may be the only server that has the new configuration entry. The others
+ * would then still need its vote, but could never get it because their logs are shorter, so nobody
+ * else could win (dissertation 4.2.2). */
 static bool raft_may_campaign(const struct raft *raft)
 {
     const bool voter = raft_configuration_is_voter(&raft->configuration, raft->options.id);
@@ -133,7 +134,7 @@ void raft_election_timeout(struct raft *raft)
         raft_become_pre_candidate(raft);
         return;
     }
-    /* A non-voter only forgets its leader. */
+    /* This server may not start an election, so the timeout only makes it forget its leader. */
     raft->role = RAFT_FOLLOWER;
     raft->leader = 0;
     raft->election_due_ms = RAFT_NEVER_MS;
@@ -252,7 +253,8 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
      * instead of requesting the same term forever. */
     answer->term = granted ? message->term : raft->term;
     if (granted && raft->role == RAFT_FOLLOWER && raft_in_hurry(raft)) {
-        /* The other server timed out first. Let it finish its election before starting one here. */
+        /* The leader was just lost, and the sender has started an election before us. Postpone our
+         * own election, so that the two do not split the vote. */
         const uint64_t due_ms = raft->now_ms + 2 * (uint64_t)raft->options.lost_spread_ms;
         if (raft->election_due_ms < due_ms) {
             raft->election_due_ms = due_ms;
@@ -290,8 +292,9 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
     }
     if (message->term > raft->term) {
         if (raft_refuses_elections(raft) && !message->transfer) {
-            /* Do not adopt the candidate's term either, because that would depose the current
-             * leader. */
+            /* We still hear from a leader, so refuse the vote. Do not adopt the candidate's higher
+             * term either, because our next response would carry that term to the leader and depose
+             * it. */
             raft_vote_refuse(raft, message->from);
             return;
         }
@@ -339,7 +342,8 @@ void raft_timeout_now(struct raft *raft, const struct raft_message *message)
         !raft_may_campaign(raft)) {
         return;
     }
-    /* Skip the pre-vote, which would fail because all voters still hear from the leader. */
+    /* Become a candidate directly. A pre-vote would fail, because the voters still hear from the
+     * leader that is handing over. */
     raft->transfer_vote = true;
     raft_become_candidate(raft);
 }

@@ -16,16 +16,19 @@
 #include "raft/raft.h"
 
 enum {
-    /* Maximum number of pending disk writes that are tracked separately. Further writes are merged
-     * into the newest one. */
+    /* Most log writes that the core tracks individually while they are not durable yet. Further
+     * writes are merged into the record of the newest one. */
     RAFT_WRITES_MAX = 256,
-    /* Number of recent rounds (see raft_read.c) whose start time the leader remembers. At most one
-     * round starts per millisecond, plus one per read. */
+    /* The leader stamps its requests with a "round" number that followers echo, and computes its
+     * lease from the start time of the acknowledged round. This is the number of recent rounds
+     * whose start time it remembers. At most one round starts per millisecond, plus one per
+     * read. */
     RAFT_ROUNDS_MAX = 1024,
 };
 
-/* The highest valid term. No cluster can reach it, and it keeps arithmetic on values from messages
- * from overflowing. It must not exceed the limit in wal_recover.c. */
+/* The highest valid term. No cluster can reach it through elections. The limit keeps arithmetic on
+ * terms from untrusted messages from overflowing. It must not exceed wal_term_max in wal_recover.c,
+ * or a valid log would be rejected at startup. */
 static const raft_term RAFT_TERM_MAX = UINT64_MAX / 4;
 /* A message is rejected if its term exceeds the current term by more than this. Even at one
  * election per millisecond, such a gap would take 49 days to arise. Without the limit, one message
@@ -74,7 +77,7 @@ raft_index raft_log_skip_back(const struct raft_log *log, raft_index index, raft
 
 /* --- the core's state --- */
 
-/* A write that was passed to the caller and is not yet known to be durable. */
+/* A log write that the core has asked its caller to make, and that is not yet reported durable. */
 struct raft_write {
     uint64_t sequence;
     /* last entry that the write makes durable; 0 if its entries were dropped */
@@ -82,13 +85,14 @@ struct raft_write {
 };
 
 enum raft_peer_state {
-    /* The point where the logs diverge is unknown, so requests are sent one at a time. */
+    /* The leader does not know yet up to where the follower's log matches its own. It sends one
+     * append request at a time until one matches. */
     RAFT_PEER_PROBE = 1,
-    RAFT_PEER_REPLICATE, /* requests are pipelined */
+    RAFT_PEER_REPLICATE, /* the logs match, so several append requests may be in flight at once */
     RAFT_PEER_SNAPSHOT,  /* the peer needs a snapshot; heartbeats continue */
 };
 
-/* The leader's state for another server. */
+/* The state that the leader keeps for replicating its log to one other server. */
 struct raft_peer {
     raft_id id;
     bool voter;
@@ -96,16 +100,17 @@ struct raft_peer {
     raft_index match_index; /* the peer's log is durable and matches the leader's up to here */
     raft_index next_index;  /* first entry of the next request */
     raft_index told_commit_index; /* commit index in the last request sent */
-    /* the request that probes for a match was sent; heartbeats repeat it without entries */
+    /* In RAFT_PEER_PROBE: the append request that tests for a match has been sent. Until the
+     * response arrives, heartbeats repeat the test without entries. */
     bool probe_sent;
     bool sent;                /* an append request was sent in this step */
     uint64_t snapshot_due_ms; /* when to repeat the snapshot request */
-    uint64_t acked_round;     /* newest round that the peer acknowledged in this term, or 0 */
-    uint64_t acked_sent_ms;   /* when the leader started acked_round */
+    uint64_t acked_round;     /* newest round number that the peer has echoed in this term, or 0 */
+    uint64_t acked_sent_ms;   /* when the leader first sent a request with the number acked_round */
     uint64_t answered_ms;     /* time of the last response, or RAFT_NEVER_MS */
-    /* Ring buffer with the last index of each unacknowledged request. Its memory is part of
-     * inflight_pool. When a peer moves to another position in `peers`, the two positions swap their
-     * buffers. */
+    /* Ring buffer with one element per unacknowledged append request: the index of the request's
+     * last entry. The memory is a slice of raft.inflight_pool. When a peer moves to another
+     * position in raft.peers, the two positions swap their slices, so that none is lost. */
     raft_index *inflight;
     size_t inflight_first;
     size_t inflight_count;
@@ -116,7 +121,8 @@ struct raft_peer {
 struct raft_waiting_read {
     uint64_t token;
     bool quorum;
-    uint64_t round; /* a quorum must acknowledge this round or a later one */
+    /* the read is confirmed once a quorum has echoed this round number or a later one */
+    uint64_t round;
 };
 
 struct raft {
@@ -136,9 +142,9 @@ struct raft {
 
     /* Progress of the writes to disk. */
     raft_index durable_index;
-    uint64_t sequence;            /* newest write */
-    uint64_t persisted_sequence;  /* newest durable write */
-    uint64_t hard_state_sequence; /* newest write that contains the term and vote */
+    uint64_t sequence;            /* sequence number of the newest log write */
+    uint64_t persisted_sequence;  /* sequence number of the newest durable write */
+    uint64_t hard_state_sequence; /* sequence number of the newest write of the term and vote */
     struct raft_write writes[RAFT_WRITES_MAX];
     size_t write_first;
     size_t write_count;
@@ -146,47 +152,58 @@ struct raft {
     raft_id leader;
     enum raft_role role;
 
-    /* Pending work for raft_flush() and the end of the step. */
+    /* Messages and writes that are due. The event handlers only set these flags, and the end of the
+     * step (raft_flush, raft_step_end) acts on them. */
     bool vote_requests_due;  /* request votes once this server's own vote is durable */
     bool ack_due;            /* send an append response to the current leader */
     bool broadcast_due;      /* send a message to every peer in this step */
     bool hard_state_changed; /* include the term and vote in this step's write */
 
-    /* Elections. */
+    /* State of elections. */
     uint64_t election_timeout_ms;
     uint64_t election_due_ms;
     uint64_t refuse_until_ms; /* refuse votes until this time, to protect a leader's lease */
     bool leader_lost;         /* the connection to the last known leader was lost */
-    uint64_t hurry_until_ms;  /* after losing the leader, retry elections quickly until this time */
-    bool transfer_vote;       /* the leader requested this candidacy */
-    raft_id vote_answer_to;   /* candidate to notify once the vote is durable, or 0 */
+    /* Until this time, failed elections are retried quickly rather than after a full timeout. It is
+     * set when the connection to the leader is lost. */
+    uint64_t hurry_until_ms;
+    /* this server is a candidate because the leader is transferring leadership to it */
+    bool transfer_vote;
+    raft_id vote_answer_to;       /* candidate that gets our vote once the vote is on disk, or 0 */
     bool votes[RAFT_SERVERS_MAX]; /* votes received, by position in the configuration */
 
-    /* Follower. */
-    uint64_t contact_ms;       /* time of the last message from a leader, or RAFT_NEVER_MS */
-    raft_index verified_index; /* the log matches the current leader's up to here */
-    /* a new acknowledgement is sent once the match index exceeds this value */
+    /* State that is used while this server is a follower. */
+    uint64_t contact_ms; /* time of the last message from a leader, or RAFT_NEVER_MS */
+    /* this server's log is known to match the current leader's up to here */
+    raft_index verified_index;
+    /* The match index that needs no further acknowledgement to the leader. The follower sends a new
+     * acknowledgement once its match index exceeds this value. */
     raft_index acked_index;
     uint64_t leader_round; /* newest round received from the current leader */
 
-    /* Leader. */
+    /* State that is used while this server is the leader. */
     struct raft_peer peers[RAFT_SERVERS_MAX];
     size_t peer_count;
     raft_index *inflight_pool;
     raft_index own_term_index; /* index of the no-op entry that began this leader's term */
-    uint64_t quorum_since_ms; /* check-quorum treats every voter as having responded at this time */
+    /* When this server became leader or the configuration last changed. The leader steps down if no
+     * quorum responds for election_ms, but that time never counts from before this moment. */
+    uint64_t quorum_since_ms;
     uint64_t heartbeat_due_ms;
     uint64_t round;
-    uint64_t round_started_ms[RAFT_ROUNDS_MAX]; /* indexed by round % RAFT_ROUNDS_MAX */
-    uint64_t read_round;                        /* newest round started for a read */
-    raft_id transfer_to;                        /* target of the leadership transfer, or 0 */
-    uint64_t transfer_due_ms;                   /* when the transfer is abandoned */
-    uint64_t transfer_send_ms;                  /* when to send TIMEOUT_NOW again */
-    bool lease_given_up; /* the lease is disabled for the rest of this term */
+    /* when each recent round number was first used; index is round % RAFT_ROUNDS_MAX */
+    uint64_t round_started_ms[RAFT_ROUNDS_MAX];
+    uint64_t read_round;       /* newest round of heartbeats that was started to confirm a read */
+    raft_id transfer_to;       /* target of the leadership transfer, or 0 */
+    uint64_t transfer_due_ms;  /* when the transfer is abandoned */
+    uint64_t transfer_send_ms; /* when to send TIMEOUT_NOW again */
+    /* This leader has sent TIMEOUT_NOW, so another server may be elected at any time. It does not
+     * rely on its lease for the rest of the term. */
+    bool lease_given_up;
     struct raft_waiting_read waiting[RAFT_READS_MAX];
     size_t waiting_count;
 
-    /* The results of the current step. */
+    /* The results of the current step, which raft_step returns in struct raft_update. */
     raft_index truncate_from;
     raft_index reset_index;
     bool configuration_changed;
@@ -224,7 +241,8 @@ const struct raft_server *raft_configuration_find(const struct raft_configuratio
                                                   raft_id id);
 bool raft_configuration_is_voter(const struct raft_configuration *configuration, raft_id id);
 
-/* Returns RAFT_EINVAL unless `to` differs from `from` in one server (see RAFT_EVENT_PROPOSE). */
+/* Returns RAFT_EINVAL unless the configuration `to` differs from `from` in exactly one server, and
+ * any added server is a non-voter. */
 int raft_configuration_check_change(const struct raft_configuration *from,
                                     const struct raft_configuration *to);
 
@@ -287,17 +305,19 @@ void raft_transfer_flush(struct raft *raft);
 
 /* --- raft_read.c: rounds, lease, check-quorum, reads --- */
 
-/* Returns the round number for a message that is sent now (see raft_read.c). Starts a new round if
- * the clock has advanced. */
+/* Returns the round number to put in a request that the leader sends now. Followers echo the
+ * number, which tells the leader how recently they accepted its leadership. A new number is used
+ * whenever the clock has advanced. */
 uint64_t raft_round_now(struct raft *raft);
 void raft_round_acknowledged(struct raft *raft, struct raft_peer *peer, uint64_t round);
-/* Returns the time at which the leader must step down unless it gets further responses. Returns
- * RAFT_NEVER_MS if the leader is the only voter. */
+/* Implements check-quorum: returns the time at which the leader must step down unless it gets
+ * further responses from a quorum. Returns RAFT_NEVER_MS if the leader is the only voter. */
 uint64_t raft_check_quorum_due_ms(const struct raft *raft);
 void raft_read(struct raft *raft, uint64_t token, bool quorum);
 /* Completes the waiting reads that are now safe to serve. */
 void raft_reads_release(struct raft *raft);
-/* Starts a round if a waiting read needs a new one. */
+/* Starts a new round of heartbeats if a waiting read needs one to confirm this server's
+ * leadership. */
 void raft_reads_start_round(struct raft *raft);
 /* Fails all waiting reads with RAFT_ENOTLEADER after a loss of leadership. */
 void raft_reads_fail(struct raft *raft);

@@ -30,7 +30,8 @@ static bool raft_log_state_valid(const struct raft_state *state)
         const struct raft_term_run *run = &state->runs[i];
         const bool first_fits =
             i == 0 ? run->first == state->first_index : run->first > state->runs[i - 1].first;
-        /* The first run may have the same term as prev_term. Later terms must increase. */
+        /* Each run of entries must have a higher term than the run before it. Only the first run
+         * may have the same term as prev_term, the term of the last compacted entry. */
         if (!first_fits || run->first > state->last_index || run->term == 0 || run->term < term ||
             (i > 0 && run->term == term)) {
             return false;

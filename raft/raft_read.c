@@ -40,13 +40,15 @@ void raft_round_acknowledged(struct raft *raft, struct raft_peer *peer, uint64_t
     assert(raft->role == RAFT_LEADER);
     assert(round <= raft->round);
 
-    /* Responses can arrive out of order. */
+    /* Ignore a round that is not newer than one already acknowledged. Responses can arrive out of
+     * order. */
     if (round <= peer->acked_round) {
         return;
     }
     peer->acked_round = round;
-    /* The start time of a very old round is no longer known. Such a round still confirms leadership
-     * for a waiting read, but it does not extend the lease. */
+    /* Record when the acknowledged round started, because the lease counts from then. Only the last
+     * RAFT_ROUNDS_MAX start times are kept. An older round still confirms leadership for a waiting
+     * read, but does not extend the lease. */
     if (raft->round - round < RAFT_ROUNDS_MAX) {
         const uint64_t started_ms = raft->round_started_ms[round % RAFT_ROUNDS_MAX];
         assert(started_ms >= peer->acked_sent_ms);
@@ -72,9 +74,10 @@ static uint64_t raft_round_quorum(const struct raft *raft)
     return raft_quorum_value(rounds, count);
 }
 
-/* Finds the newest round that a quorum has acknowledged, and returns its start time plus 1. The
- * leader's own acknowledgement counts as a round that started at `now_ms`. For a voter that has
- * acknowledged nothing in this term, `none_ms` is used as that voter's result. */
+/* Returns 1 plus the start time of the newest round of requests that a quorum has acknowledged. The
+ * 1 is added so that callers can use 0 for "none". The leader counts as having acknowledged a round
+ * that started at `now_ms`. A voter that has acknowledged nothing in this term counts with the
+ * value `none_ms`. */
 static uint64_t raft_round_quorum_sent(const struct raft *raft, uint64_t now_ms, uint64_t none_ms)
 {
     uint64_t sent[RAFT_SERVERS_MAX];
@@ -106,7 +109,9 @@ uint64_t raft_check_quorum_due_ms(const struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    /* After an election or a configuration change, the voters get election_ms to respond. */
+    /* The leader steps down election_ms after the start of the newest round that a quorum has
+     * acknowledged. The time never counts from before quorum_since_ms, so that voters get a full
+     * election_ms to respond after an election or a configuration change. */
     const uint64_t sent =
         raft_round_quorum_sent(raft, RAFT_NEVER_MS - 1, raft->quorum_since_ms + 1);
     if (sent == RAFT_NEVER_MS) {
@@ -135,9 +140,10 @@ void raft_read(struct raft *raft, uint64_t token, bool quorum)
         return;
     }
     assert(raft->waiting_count < RAFT_READS_MAX);
-    /* Wait for the next round, even if the current round started in this millisecond. The current
-     * round's requests may have been sent before the read arrived, so their responses prove nothing
-     * for this read. */
+    /* The read is confirmed by a quorum's acknowledgement of the next round of requests, never of
+     * the current one. The current round's requests may have been sent before the read arrived,
+     * even within the same millisecond, so their responses do not prove that this server is still
+     * the leader. */
     raft->waiting[raft->waiting_count++] =
         (struct raft_waiting_read){.token = token, .quorum = quorum, .round = raft->round + 1};
 }
@@ -146,8 +152,9 @@ void raft_reads_release(struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    /* Until an entry of the current term is committed, the commit index may be behind writes that
-     * an earlier leader acknowledged (dissertation 6.4). */
+    /* A new leader serves no reads until it has committed an entry of its own term. Before that,
+     * its commit index may be behind writes that an earlier leader acknowledged (dissertation
+     * 6.4). */
     if (raft->waiting_count == 0 || raft->commit_index < raft->own_term_index) {
         return;
     }
@@ -172,8 +179,9 @@ void raft_reads_start_round(struct raft *raft)
     if (raft->waiting_count == 0 || raft->waiting[raft->waiting_count - 1].round <= raft->round) {
         return;
     }
-    /* Only one round for reads is in flight at a time. Reads that arrive meanwhile share the next
-     * round. If a round's messages are lost, the next heartbeat confirms all waiting reads. */
+    /* Start a round of heartbeats for the waiting reads, unless a round started for them is still
+     * unconfirmed. Reads that arrive during such a round share the next one. If a round's messages
+     * are lost, the next regular heartbeat confirms all waiting reads. */
     if (raft->read_round <= raft_round_quorum(raft) || raft->read_round < raft->waiting[0].round) {
         raft_round_start(raft);
         raft->read_round = raft->round;

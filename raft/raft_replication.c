@@ -19,9 +19,10 @@ static bool raft_prev_matches(const struct raft *raft, const struct raft_message
            raft_log_term_at(&raft->log, message->prev_index) == message->prev_term;
 }
 
-/* Returns how many entries at the start of the request are already in the log. Compacted entries
- * count as present, except that the term of the last compacted entry is still compared. A mismatch
- * at that entry could make the terms in the log decrease. */
+/* Returns how many entries at the start of the append request are already in this server's log.
+ * Entries that were compacted away count as present without a comparison. The exception is the last
+ * compacted entry, whose term is still known and is compared. Accepting a different term there
+ * could make the terms in the log decrease. */
 static size_t raft_entries_known(const struct raft *raft, const struct raft_event *event)
 {
     size_t known = 0;
@@ -83,8 +84,9 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
         (raft->role == RAFT_LEADER || (raft->leader != 0 && raft->leader != message->from))) {
         return RAFT_EINVAL; /* A term has only one leader. */
     }
-    /* Every leader has all committed entries, and a leader's log only grows. A request that
-     * contradicts either rule cannot come from a correct server. */
+    /* A correct leader never contradicts our log up to certain_index. It has all committed entries,
+     * and it never changes entries that we have already matched against its log in this term. A
+     * request that contradicts those entries is invalid. */
     raft_index certain_index = raft->commit_index;
     if (message->term == raft->term && raft->verified_index > certain_index) {
         certain_index = raft->verified_index;
@@ -96,8 +98,10 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
     if (known == event->entry_count || event->entries[known].index > raft->log.last_index) {
         return RAFT_OK;
     }
-    /* The logs conflict. Of the last two configurations, only the newer one can be uncommitted
-     * (4.1). The older one must therefore not be truncated. */
+    /* The request conflicts with our log, which would be truncated from conflict_index on. That
+     * must not remove an entry up to certain_index. Nor may it remove the second-newest
+     * configuration, which must be committed because only one change can be uncommitted at a time
+     * (dissertation 4.1). */
     const raft_index conflict_index = event->entries[known].index;
     if (conflict_index <= certain_index || conflict_index <= raft->configuration_before.index) {
         return RAFT_EINVAL;
@@ -112,14 +116,16 @@ static void raft_append_refuse(struct raft *raft, const struct raft_message *mes
 
     answer->granted = false;
     if (message->term < raft->term) {
-        /* Send only the term, and do not echo the round number. The sender may have become the
-         * leader of this response's later term. It would then mistake the old round number for an
-         * acknowledgement in that term. */
+        /* The request is from an earlier term, so respond with only our term and do not echo its
+         * round number. By the time the response arrives, the sender may have become the leader of
+         * our term. It would then mistake the old round number for an acknowledgement of its new
+         * leadership. */
         return;
     }
     answer->round = message->round;
-    /* The hint is the last local entry whose term is at most prev_term. No entry between the hint
-     * and prev_index can match, so the leader can skip whole terms in one round trip (3.5). */
+    /* Give the leader a hint where to retry: our last entry whose term is at most the request's
+     * prev_term. No entry between that one and prev_index can match, so the leader can skip whole
+     * terms in one round trip (dissertation 3.5). */
     answer->match_index = message->prev_index;
     answer->hint_index = raft_log_skip_back(&raft->log, message->prev_index, message->prev_term);
     answer->hint_term = raft_log_term_at(&raft->log, answer->hint_index);
@@ -157,8 +163,8 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
         return;
     }
 
-    /* Truncate only on a conflict. A delayed request may end before the log does, and that does not
-     * make the later entries wrong. */
+    /* Truncate our log only if an entry conflicts with the request. A delayed request may end
+     * before our log does, and that does not make our later entries wrong. */
     const size_t known = raft_entries_known(raft, event);
     if (known < event->entry_count && event->entries[known].index <= raft->log.last_index) {
         raft_entries_truncate(raft, event->entries[known].index);
@@ -171,7 +177,8 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
     if (end_index > raft->verified_index) {
         raft->verified_index = end_index;
     }
-    /* Commit only up to verified_index, because later entries may come from another leader. */
+    /* Adopt the leader's commit index only as far as our log is known to match the leader's
+     * (verified_index). Entries beyond that may be left over from another leader. */
     const raft_index commit_index =
         message->commit_index < raft->verified_index ? message->commit_index : raft->verified_index;
     if (commit_index > raft->commit_index) {
@@ -186,8 +193,9 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
     if (event->entry_count == 0 || end_index <= raft->durable_index) {
         raft->ack_due = true;
     } else if (raft_match_index(raft) > raft->acked_index) {
-        /* Acknowledge the earlier entries later, together with this request's entries, to save a
-         * message. */
+        /* This request's entries are not durable yet, but earlier ones are and have not been
+         * acknowledged. Save a message by treating those as acknowledged. The response that is sent
+         * once the new entries are durable covers them too. */
         raft->acked_index = raft_match_index(raft);
     }
 }
@@ -287,7 +295,8 @@ void raft_become_leader(struct raft *raft)
     raft->transfer_vote = false;
     raft->lease_given_up = false;
     assert(raft->transfer_to == 0);
-    /* Committing this no-op also commits all earlier entries (3.6.2, 6.4). */
+    /* A new leader appends a no-op entry. It can commit entries of earlier terms only by committing
+     * one of its own term (dissertation 3.6.2, 6.4). */
     const struct raft_entry noop = {
         .index = raft->log.last_index + 1, .term = raft->term, .type = RAFT_ENTRY_NOOP};
     raft_entry_append(raft, &noop);
@@ -311,7 +320,8 @@ static void raft_peer_inflight_add(struct raft *raft, struct raft_peer *peer, ra
     peer->inflight_count++;
 }
 
-/* Returns true if the entry after the peer's match_index has not been compacted away. */
+/* Returns true if the peer can catch up from the leader's log, because the next entry that it is
+ * known to need has not been compacted away. */
 static bool raft_peer_in_reach(const struct raft *raft, const struct raft_peer *peer)
 {
     return peer->match_index + 1 >= raft->log.first_index;
@@ -329,8 +339,9 @@ void raft_peers_compacted(struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    /* Probe for a match at the new start of the log. The peer may have caught up that far. If it
-     * has not, it rejects the probe and then gets a snapshot. */
+    /* If a peer's next entry was just compacted away, test whether its log matches at the new start
+     * of ours. The peer may have caught up that far. If it has not, it rejects the request and then
+     * gets a snapshot. */
     for (size_t i = 0; i < raft->peer_count; i++) {
         if (raft->peers[i].next_index < raft->log.first_index &&
             raft->peers[i].state != RAFT_PEER_SNAPSHOT) {
@@ -345,7 +356,9 @@ static void raft_peer_granted(struct raft *raft, struct raft_peer *peer, raft_in
         peer->match_index = match_index;
     }
     if (!raft_peer_in_reach(raft, peer)) {
-        return; /* The response predates the log's compaction. */
+        /* The entries after the acknowledged index have been compacted away, so replication cannot
+         * continue from there. */
+        return;
     }
     if (peer->state != RAFT_PEER_REPLICATE) {
         peer->state = RAFT_PEER_REPLICATE;
@@ -365,16 +378,19 @@ static void raft_peer_refused(struct raft *raft, struct raft_peer *peer,
     const raft_index refused_index = message->match_index;
 
     if (peer->state == RAFT_PEER_SNAPSHOT) {
-        return; /* Heartbeats cannot match until the peer has installed a snapshot. */
+        /* The peer is known to need a snapshot, and rejects every heartbeat until it has installed
+         * one. */
+        return;
     }
-    /* Ignore stale rejections. A rejection is stale if its index has matched in the meantime, or if
-     * it responds to an earlier probe. */
+    /* Ignore a rejection that is out of date: the peer has since acknowledged the rejected index,
+     * or the rejection belongs to an earlier attempt to find where the logs match. */
     if (refused_index <= peer->match_index || refused_index >= peer->next_index ||
         (peer->state == RAFT_PEER_PROBE && refused_index + 1 != peer->next_index)) {
         return;
     }
-    /* Retry at the last local entry whose term is at most hint_term. The follower skips entries in
-     * the same way in raft_append_refuse. */
+    /* The follower's hint names its last entry that could match. Go back further to our last entry
+     * whose term is at most the hinted term, because no later one can match either. The follower
+     * computes its hint in the same way (raft_append_refuse). */
     raft_index try_index = raft_log_skip_back(&raft->log, message->hint_index, message->hint_term);
     if (try_index >= refused_index) {
         try_index = refused_index - 1;
@@ -398,10 +414,13 @@ static void raft_peer_refused(struct raft *raft, struct raft_peer *peer,
 int raft_append_response_check(const struct raft *raft, const struct raft_message *message)
 {
     if (raft->role != RAFT_LEADER || message->term != raft->term) {
-        return RAFT_OK; /* Only the response's term will be used. */
+        /* The response is for another term or this server is not the leader. raft_append_response
+         * then looks only at the term, so there is nothing to validate. */
+        return RAFT_OK;
     }
     if (message->round > raft->round || message->match_index > raft->log.last_index) {
-        return RAFT_EINVAL; /* The leader never sent such a request. */
+        /* The response refers to a round or an entry that this leader has never sent. */
+        return RAFT_EINVAL;
     }
     return RAFT_OK;
 }
@@ -445,7 +464,8 @@ void raft_commit_advance(struct raft *raft)
         }
     }
     const raft_index index = raft_quorum_value(matches, count);
-    /* An entry of an earlier term can still be replaced even if a quorum has it (3.6.2). */
+    /* Commit only if the entry that a quorum has is from the current term. An entry of an earlier
+     * term can still be overwritten even if a quorum has it (dissertation 3.6.2). */
     if (index > raft->commit_index && raft_log_term_at(&raft->log, index) == raft->term) {
         assert(index <= raft->log.last_index);
         raft->commit_index = index;
@@ -479,8 +499,9 @@ static raft_index raft_peer_batch_end(const struct raft *raft, const struct raft
     if (last - first >= RAFT_APPEND_ENTRIES_MAX) {
         last = first + RAFT_APPEND_ENTRIES_MAX - 1;
     }
-    /* The caller's log does not contain this step's entries yet, so the core measures them
-     * itself. */
+    /* Limit the request to append_bytes_max. The batch_end callback knows the sizes of the entries
+     * in the caller's log. Entries from index `fresh` on were appended in this step and are not in
+     * that log yet, so their sizes are added up here. */
     const raft_index fresh = raft->log.last_index + 1 - raft->entry_count;
     const size_t bytes_max = raft->options.append_bytes_max;
     raft_index end = first;
@@ -517,9 +538,9 @@ static void raft_peer_probe(struct raft *raft, struct raft_peer *peer)
     if (peer->probe_sent) {
         return;
     }
-    /* The first request that probes for a match includes entries, because most probes succeed.
-     * Until the peer responds, heartbeats repeat the probe without entries, because the peer may be
-     * down. */
+    /* Send one append request to test whether the peer's log matches at next_index. It carries
+     * entries, because the logs usually do match. Until the peer responds, heartbeats repeat the
+     * test without entries, because the peer may be down. */
     const raft_index end_index = peer->next_index <= raft->log.last_index
                                      ? raft_peer_batch_end(raft, peer)
                                      : raft->log.last_index;
@@ -531,7 +552,8 @@ static void raft_peer_probe(struct raft *raft, struct raft_peer *peer)
  * request may be lost or the fetch may fail. */
 static void raft_peer_snapshot(struct raft *raft, struct raft_peer *peer)
 {
-    /* Heartbeats test whether the peer has the entry just before the leader's log. */
+    /* Make heartbeats refer to the last compacted entry. The peer accepts one as soon as it has
+     * installed the snapshot, and normal replication then resumes. */
     peer->next_index = raft->log.first_index;
     if (raft->now_ms < peer->snapshot_due_ms) {
         return;

@@ -32,9 +32,9 @@ bool raft_snapshot_wanted(const struct raft *raft, raft_index index, raft_term t
         term < raft_log_term_at(&raft->log, raft->commit_index)) {
         return false;
     }
-    /* The snapshot may replace conflicting entries, unless those entries are known to match the
-     * current leader's log. If that leader has in fact been deposed, the new leader will ask for
-     * the fetch again. */
+    /* Accept the snapshot unless it conflicts with entries that are known to match the current
+     * leader's log. A snapshot from a later term is always accepted. If we refuse a snapshot
+     * because we still follow a deposed leader, the new leader will ask us to fetch it again. */
     return term > raft->term || index > raft->verified_index ||
            raft_log_term_at(&raft->log, index) == term;
 }
@@ -61,7 +61,8 @@ int raft_snapshot_request_check(const struct raft *raft, const struct raft_messa
         (raft->role == RAFT_LEADER || (raft->leader != 0 && raft->leader != message->from))) {
         return RAFT_EINVAL; /* A term has only one leader. */
     }
-    /* Committed entries are identical on all servers. */
+    /* Reject a request whose snapshot has a different term than our committed entry at the same
+     * index. Committed entries are identical on all correct servers. */
     if (message->prev_index <= raft->commit_index &&
         message->prev_index + 1 >= raft->log.first_index &&
         raft_log_term_at(&raft->log, message->prev_index) != message->prev_term) {
@@ -76,7 +77,8 @@ void raft_snapshot_request(struct raft *raft, const struct raft_message *message
         return;
     }
     if (raft_snapshot_known(raft, message->prev_index, message->prev_term)) {
-        /* The request is stale, or the missing entries have arrived after all. */
+        /* We already have every entry that the snapshot covers: the request was delayed, or the
+         * entries arrived after all. Acknowledge them instead of fetching the snapshot. */
         if (message->prev_index > raft->verified_index) {
             raft->verified_index = message->prev_index;
         }
@@ -84,8 +86,9 @@ void raft_snapshot_request(struct raft *raft, const struct raft_message *message
         return;
     }
     if (!raft_hard_state_durable(raft)) {
-        /* Wait until the term is durable. After a crash, a snapshot without a stored term would
-         * look like a lost log. The leader will repeat the request. */
+        /* Do not fetch the snapshot until our term is on disk. After a crash, a snapshot without a
+         * stored term would look as if the log had been lost. The leader will repeat its
+         * request. */
         return;
     }
     raft->snapshot_from = message->from;
@@ -134,7 +137,8 @@ static void raft_snapshot_reset(struct raft *raft, const struct raft_snapshot *s
     raft->configuration = *snapshot->configuration;
     memset(&raft->configuration_before, 0, sizeof(raft->configuration_before));
     raft->durable_index = snapshot->index;
-    /* Pending writes contain entries of the discarded log. */
+    /* Writes that are still on their way to disk contain entries of the discarded log. Their
+     * completion must not advance durable_index. */
     for (size_t i = 0; i < raft->write_count; i++) {
         raft->writes[(raft->write_first + i) % RAFT_WRITES_MAX].end_index = 0;
     }
@@ -163,7 +167,8 @@ void raft_snapshot_installed(struct raft *raft, const struct raft_snapshot *snap
     raft->configuration_changed = true;
     raft->commit_index = snapshot->index;
     if (raft->verified_index < snapshot->index) {
-        raft->verified_index = snapshot->index; /* Every leader has the committed entries. */
+        /* The snapshot holds only committed entries, so it matches every leader's log. */
+        raft->verified_index = snapshot->index;
     }
     raft->ack_due = true;
     assert(raft->configuration_before.count == 0 ||

@@ -29,8 +29,8 @@ static bool raft_transfer_better(const struct raft_peer *peer, const struct raft
     if (peer->match_index != than->match_index) {
         return peer->match_index > than->match_index;
     }
-    /* Prefer the most recent response. In an idle cluster, a server that has just died has the same
-     * match_index as the others. */
+    /* If the logs are equally long, prefer the server that responded most recently. In an idle
+     * cluster, a server that has just died still has the same match_index as the others. */
     return peer->answered_ms > than->answered_ms;
 }
 
@@ -98,7 +98,8 @@ void raft_transfer(struct raft *raft, const struct raft_event *event)
     assert(raft->role == RAFT_LEADER);
 
     if (raft->transfer_to != 0) {
-        return; /* Repeating the request does not extend the deadline. */
+        /* A transfer is already in progress. Repeating the request does not extend its deadline. */
+        return;
     }
     /* raft_transfer_check found a successor, but the clock has advanced since then, so that server
      * may no longer qualify. */

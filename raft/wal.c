@@ -164,9 +164,9 @@ void wal_deinit(struct wal *wal)
     const int fds[] = {wal->read_fd, wal->writer.fd, wal->writer.spare_fd, wal->lock_fd,
                        wal->dir_fd};
 
-    /* The window of cached entries may still point into queued or finished chunks, so free the
-     * window before the chunk lists. wal_window_deinit frees only chunks that are marked durable,
-     * and those are on no list. */
+    /* Free the cache of entries (the window) before the chunk lists, because cached entries may
+     * point into chunks on those lists. This frees nothing twice: wal_window_deinit frees only
+     * chunks that are marked durable, and a chunk gets that mark only when it leaves the lists. */
     for (struct wal_chunk *chunk = shared->done.head; chunk != NULL; chunk = chunk->next) {
         assert(!chunk->durable);
     }
@@ -267,7 +267,8 @@ void wal_close(struct wal *wal)
         enum wal_turn turn;
         do {
             turn = wal_writer_turn(wal);
-            assert(turn != WAL_TURN_IDLE); /* The writer never waits once `stop` is set. */
+            /* The writer never reports that it is idle once `stop` is set. */
+            assert(turn != WAL_TURN_IDLE);
         } while (turn != WAL_TURN_OVER);
     } else {
         int error = pthread_join(wal->thread, NULL);
@@ -458,8 +459,8 @@ int wal_write(struct wal *wal, const struct wal_write *write)
     assert(write->truncate_from == 0 || write->truncate_from >= wal->first);
     assert(write->truncate_from <= wal->last + 1);
     assert(write->reset_index == 0 || write->truncate_from == 0);
-    /* The snapshot must be durable first. Otherwise a crash could lose both the snapshot and the
-     * entries. */
+    /* The log may be reset only to a snapshot that is already durable. Otherwise a crash could lose
+     * both the snapshot and the entries. */
     assert(write->reset_index <= wal->snapshot_index || wal->memory);
     if (!wal_collect(wal)) {
         return WAL_EIO;
@@ -526,7 +527,8 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
     }
     if (wal->read_fd < 0 || wal->read_id != segment->id) {
         if (wal->read_fd >= 0) {
-            files->close(files->context, wal->read_fd); /* The file was opened read-only. */
+            /* A close error cannot lose data, because the file was opened read-only. */
+            files->close(files->context, wal->read_fd);
         }
         wal->read_fd = files->open(files->context, wal->dir_fd, name, WAL_FILE_READ);
         if (wal->read_fd < 0) {
@@ -598,7 +600,8 @@ int wal_entry(struct wal *wal, raft_index index, struct raft_entry *out)
     char message[WAL_ERROR_BYTES_MAX];
 
     assert(wal->magic == WAL_MAGIC);
-    /* Take the lock only if there is something to evict. */
+    /* If the cache is over its limit, evict entries that have become durable. wal_collect takes the
+     * lock, so it is not called on every read. */
     if (wal->window.bytes > wal->options.cache_bytes) {
         (void)wal_collect(wal); /* Reads still work after a writer failure. */
     }

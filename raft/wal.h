@@ -23,8 +23,9 @@
 enum wal_error {
     WAL_OK = 0,
     WAL_ENOMEM = -1,
-    WAL_EIO = -2,       /* a system call failed; the message has the details */
-    WAL_ECORRUPT = -3,  /* corruption before the last batch; the message names file and offset */
+    WAL_EIO = -2, /* a system call failed; the message has the details */
+    /* data that was already synced is corrupt; the message names file and offset */
+    WAL_ECORRUPT = -3,
     WAL_ELOCKED = -4,   /* another process has the directory open */
     WAL_EFORMAT = -5,   /* the log was written by a newer version */
     WAL_ENOTFOUND = -6, /* the index is not in the log */
@@ -68,9 +69,12 @@ struct wal_options {
     /* Reports the sync time and size of each batch. It runs on the writer thread. */
     void (*on_synced)(void *context, uint64_t sync_us, size_t entries, size_t bytes);
     const struct wal_files *files; /* borrowed until wal_close; NULL selects wal_files_default */
-    bool stepped;                  /* run without a writer thread; see wal_step */
-    uint32_t full_retry_ms;        /* retry interval while the disk is full; 0 selects 500 */
-    /* idle time before a record on disk marks the last batch as synced; 0 selects 100 */
+    /* start no writer thread; the caller does the writer's work by calling wal_step */
+    bool stepped;
+    uint32_t full_retry_ms; /* retry interval while the disk is full; 0 selects 500 */
+    /* Once the log has been idle for this long, the writer appends a record which shows that the
+     * last batch was synced. Recovery can then tell later corruption of that batch from a write
+     * torn by a crash. 0 selects 100. */
     uint32_t idle_ms;
 };
 
@@ -95,14 +99,16 @@ struct wal_write {
     bool hard_state_changed;
     raft_term term;
     raft_id vote;
-    /* If not 0, first drop the whole log, and continue it after this index. reset_term is the term
-     * of the entry at this index. truncate_from must be 0 if this field is set. See wal_reset. */
+    /* If not 0, the write first discards the whole log, as wal_reset does after a snapshot. The log
+     * then continues after this index, whose entry has the term reset_term. truncate_from must be 0
+     * if this field is set. */
     raft_index reset_index;
     raft_term reset_term;
     raft_index truncate_from;
     const struct raft_entry *entries; /* borrowed for the call; payloads are copied */
     size_t entry_count;
-    bool corked; /* more writes follow, so do not wake the writer until wal_uncork */
+    /* do not wake the writer until wal_uncork, so that several writes share one sync */
+    bool corked;
 };
 
 /* Queues the write for the writer thread and makes its entries readable immediately. Never waits
@@ -128,8 +134,10 @@ void wal_applied(struct wal *wal, raft_index index);
  * is larger than any read before. */
 int wal_entry(struct wal *wal, raft_index index, struct raft_entry *out);
 
-/* Implements raft_options.batch_end; the first argument is the struct wal. The entries first..last
- * must be in the log. Does no I/O and cannot fail. */
+/* Returns the highest index in first..last for which the payloads from `first` on fit in
+ * `bytes_max`, but at least `first`. This is the callback for raft_options.batch_end, with the
+ * struct wal as `context`. The entries first..last must be in the log. Does no I/O and cannot
+ * fail. */
 raft_index wal_batch_end(void *context, raft_index first, raft_index last, size_t bytes_max);
 
 /* Returns the index of the first entry, or of the next entry if the log is empty. */
@@ -150,7 +158,7 @@ uint64_t wal_oldest_us(const struct wal *wal);
 enum { WAL_HISTOGRAM_SIZE = 24 };
 /* The writer's statistics since wal_open. */
 struct wal_stats {
-    uint64_t batches; /* each batch takes one sync */
+    uint64_t batches; /* number of batches written, which is also the number of their syncs */
     uint64_t entries;
     uint64_t bytes;
     uint64_t sync_us; /* total time spent syncing batches */
@@ -189,8 +197,8 @@ enum wal_fit {
     /* There is a gap between the snapshot and the log, so a newer snapshot is missing. The server
      * must not start. */
     WAL_FIT_NO_SNAPSHOT,
-    /* There is a snapshot, but the log and the stored vote are lost. The server must not vote under
-     * its old id. */
+    /* A snapshot exists, but the log has been lost, and with it the stored term and vote. The
+     * server may have forgotten a vote, so it must not vote under its old id. */
     WAL_FIT_NO_LOG,
 };
 /* Compares the state from wal_open with the snapshot whose last entry has `index` and `term`. Pass

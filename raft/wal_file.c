@@ -34,7 +34,8 @@ static int file_parent_sync(const char *path)
     if (fsync(fd) != 0) {
         error = -errno;
     }
-    (void)close(fd); /* Nothing was written through this descriptor. */
+    /* A close error is harmless, because nothing was written through this descriptor. */
+    (void)close(fd);
     return error;
 }
 
@@ -66,7 +67,7 @@ static int file_dir_list(void *owner, int dir, bool (*on_name)(void *context, co
     DIR *stream = fdopendir(fd);
     if (stream == NULL) {
         error = -errno;
-        (void)close(fd); /* The directory was opened read-only. */
+        (void)close(fd); /* A close error is harmless for a read-only directory. */
         return error;
     }
     for (;;) {
@@ -80,7 +81,7 @@ static int file_dir_list(void *owner, int dir, bool (*on_name)(void *context, co
             break;
         }
     }
-    (void)closedir(stream); /* The directory was opened read-only. */
+    (void)closedir(stream); /* A close error is harmless for a read-only directory. */
     return error;
 }
 
@@ -99,7 +100,7 @@ static int file_lock(void *context, int dir, const char *name)
     }
     if (flock(fd, LOCK_EX | LOCK_NB) != 0) {
         int error = -errno;
-        (void)close(fd); /* Nothing was written. */
+        (void)close(fd); /* A close error is harmless, because nothing was written. */
         return error;
     }
     return fd;
@@ -192,7 +193,8 @@ static void file_forget(void *context, int file)
 static void file_close(void *context, int handle)
 {
     (void)context;
-    (void)close(handle); /* All data that must be durable has already been synced. */
+    /* A close error is harmless, because all data that must be durable has been synced. */
+    (void)close(handle);
 }
 
 /* --- clock and random numbers --- */

@@ -59,7 +59,8 @@ int wal_header_decode(const struct crc32c *crc32c, const uint8_t *bytes, size_t 
         .vote = wal_get_u64(bytes + 56),
         .prev_end = wal_get_u64(bytes + 64),
     };
-    /* A segment can exceed the configured size when it holds a single large write. */
+    /* Check that the fields are plausible. A segment that holds one very large write can exceed the
+     * configured segment size, so the size limit allows for such a write. */
     if (header.version == 0 || header.id == 0 || header.next == 0 ||
         header.bytes < WAL_SEGMENT_BYTES_MIN || header.bytes % WAL_ALIGN_BYTES != 0 ||
         header.bytes > (uint64_t)WAL_SEGMENT_BYTES_MAX + WAL_WRITE_BYTES_MAX) {

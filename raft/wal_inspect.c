@@ -92,7 +92,7 @@ static struct wal_files inspect_files(void)
 static void inspect_on_durable(void *context, uint64_t sequence)
 {
     (void)context;
-    (void)sequence; /* Nothing is ever written. */
+    (void)sequence; /* wal_options requires this callback, but an inspection never writes. */
 }
 
 /* --- printing --- */

@@ -20,7 +20,9 @@
 enum {
     WAL_FORMAT_VERSION = 1,
     WAL_HEADER_BYTES = 96,
-    WAL_FIRST_OFFSET = 4096, /* The header has its own page, so that appends never rewrite it. */
+    /* Offset of the first record in a segment. The segment header has the first page to itself, so
+     * that appends never rewrite it. */
+    WAL_FIRST_OFFSET = 4096,
     WAL_RECORD_BYTES = 32,
     WAL_ALIGN_BYTES = 8,
     /* Size of a buffer for a segment's file name. */
@@ -32,32 +34,37 @@ enum {
     /* Maximum number of writes in one batch. */
     WAL_BATCH_WRITES_MAX = 512,
     WAL_FULL_RETRY_MS = 500,
-    WAL_AHEAD_BYTES = 256 * 1024, /* space zeroed ahead of the end of the log */
-    WAL_ZERO_BYTES = 64 * 1024,   /* size of one buffer of zeros */
-    WAL_IDLE_MS = 100, /* idle time before a record on disk marks the last batch as synced */
+    /* most bytes that the writer zeroes past the log's end to speed up later syncs */
+    WAL_AHEAD_BYTES = 256 * 1024,
+    /* size of the buffer of zeros that is used to zero or compare parts of a segment */
+    WAL_ZERO_BYTES = 64 * 1024,
+    WAL_IDLE_MS = 100, /* default for wal_options.idle_ms */
 };
 
 enum wal_record_type {
     WAL_RECORD_ENTRY = 1,
-    WAL_RECORD_HARD_STATE = 2, /* stores the term; `index` holds the vote */
-    /* `index` is the first dropped entry, and `term` is the term of the entry before it. */
+    WAL_RECORD_HARD_STATE = 2, /* stores the current term in `term`, and the vote in `index` */
+    /* Drops the entries at the end of the log. The record's `index` is the first dropped entry, and
+     * its `term` is the term of the entry before that one. */
     WAL_RECORD_TRUNCATE = 3,
-    /* Ends a batch (the "commit mark"). `index` is the log's last index, and `term` holds the
-     * batch's size in bytes. */
+    /* The "commit mark", which ends a batch of records that are synced together. It is unrelated to
+     * Raft's commit index. The record's `index` is the log's last index, and its `term` field holds
+     * the batch's size in bytes. */
     WAL_RECORD_COMMIT = 4,
     /* Ends a segment (the "seal"). This record forms a batch by itself. `index` holds the next
      * segment's id. */
     WAL_RECORD_SEAL = 5,
-    WAL_RECORD_RESET = 6, /* drops all entries; the log continues after `index` and `term` */
+    /* drops all entries after a snapshot; the log continues after `index` and `term` */
+    WAL_RECORD_RESET = 6,
     WAL_RECORD_TYPE_LAST = WAL_RECORD_RESET,
 };
 
 struct wal_header {
     uint32_t version;
-    uint32_t salt;       /* initial value of every record CRC in the segment */
-    uint64_t id;         /* increases by 1 per segment */
-    uint64_t bytes;      /* preallocated size of the file */
-    raft_index next;     /* the log's next index when the segment was created */
+    uint32_t salt;   /* random initial value of every record's CRC in this segment */
+    uint64_t id;     /* the segment's number, which is 1 more than that of the previous segment */
+    uint64_t bytes;  /* preallocated size of the file */
+    raft_index next; /* the index that the log's next entry had when the segment was created */
     raft_term prev_term; /* term of the entry before `next` */
     raft_term term;      /* term and vote when the segment was created */
     raft_id vote;
@@ -112,8 +119,8 @@ int wal_header_decode(const struct crc32c *crc32c, const uint8_t *bytes, size_t 
                       struct wal_header *out);
 
 /* Writes all fields of a record header except the batch number and checksum. The event loop calls
- * this function. The writer thread later fills in the two remaining fields with wal_record_seal, so
- * the two threads never write the same bytes. */
+ * this function when it queues a record. The writer thread later fills in the two remaining fields
+ * with wal_record_seal, so the two threads never write the same bytes. */
 void wal_record_encode(const struct wal_record *record, uint8_t out[WAL_RECORD_BYTES]);
 void wal_record_seal(const struct crc32c *crc32c, uint32_t salt, uint32_t batch, uint8_t *bytes);
 /* Reads the fields that wal_record_encode writes, without validation. `batch` is set to 0. */
@@ -200,7 +207,8 @@ int wal_write_all(const struct wal_files *files, int file, struct iovec *iov, si
 
 /* --- queued writes and the window of cached entries --- */
 
-/* The encoded records of one wal_write. The event loop creates the chunk. While the chunk is
+/* The encoded records of one call to wal_write. A chunk is both the unit queued for the writer
+ * thread and the memory behind the cache of recent entries. The event loop creates it. While it is
  * queued, the writer thread changes only the batch number and checksum of each record. The event
  * loop frees the chunk once it is durable and no cached entry points into it. */
 struct wal_chunk {
@@ -225,7 +233,8 @@ struct wal_slot {
     uint32_t offset; /* offset of the record in chunk->bytes */
 };
 
-/* The cached entries first..first+count-1, in a ring buffer whose capacity is a power of two. */
+/* The in-memory cache of recent log entries, called the window. It holds the entries
+ * first..first+count-1 in a ring buffer whose capacity is a power of two. */
 struct wal_window {
     struct wal_slot *slots;
     size_t capacity;
@@ -248,13 +257,14 @@ void wal_window_deinit(struct wal_window *window);
 struct wal_shared {
     pthread_mutex_t lock;
     pthread_cond_t wake; /* wakes the writer */
-    /* Protected by the lock. */
+    /* The following fields, up to `failed`, are protected by `lock`. */
     struct wal_chunk_list queue; /* chunks waiting to be written */
     struct wal_chunk_list done;  /* durable chunks, for the event loop to free */
     struct wal_segments segments;
-    uint64_t trim_from; /* segments trim_from..trim_to-1 are to be deleted, oldest first */
+    uint64_t trim_from; /* ids of the segments that the writer must delete: trim_from..trim_to-1 */
     uint64_t trim_to;
-    uint64_t current_us; /* when the oldest write of the current batch was queued, or 0 */
+    /* when the oldest write in the batch being written was queued; 0 if there is no batch */
+    uint64_t current_us;
     struct wal_stats stats;
     bool stop;
     bool failed;
@@ -263,15 +273,16 @@ struct wal_shared {
     atomic_uint_fast64_t disk_bytes;
 };
 
-/* The writes that make up one batch. Only the writer uses this struct. */
+/* A batch: the queued writes that the writer thread writes together and makes durable with one
+ * sync. Only the writer uses this struct. */
 struct wal_batch {
     struct wal_chunk_list chunks;
     size_t count;
     size_t bytes;
     uint64_t sequence;
-    size_t entries; /* valid once `placed` is set */
-    bool roll;      /* the batch needs a new segment */
-    bool placed;    /* the records have their batch number and checksum */
+    size_t entries; /* number of log entries in the batch; valid once `placed` is set */
+    bool roll;   /* the batch does not fit in the current segment, so a new one must be started */
+    bool placed; /* each record's batch number and checksum have been filled in */
 };
 
 /* The result of one iteration of the writer's loop. */
@@ -283,16 +294,18 @@ enum wal_turn {
 
 /* The writer's state, including the position of the end of the log on disk. */
 struct wal_writer {
-    struct wal_segment *segment; /* the last segment; changing its positions requires the lock */
-    int fd;                      /* the last segment's file */
-    uint64_t end;                /* offset of the next batch */
-    uint64_t zeroed;             /* the file has been written or zeroed up to here; 0 if unknown */
-    uint32_t batch;              /* number of the next batch */
+    /* the segment being appended to; hold the lock to change its `positions` */
+    struct wal_segment *segment;
+    int fd;       /* the open file of `segment` */
+    uint64_t end; /* offset of the next batch */
+    /* The segment file has been written, with records or zeros, up to this offset. 0 if unknown. */
+    uint64_t zeroed;
+    uint32_t batch; /* number of the next batch */
     raft_index next;
     raft_term last_term;
     raft_term term;
     raft_id vote;
-    int spare_fd; /* the preallocated next segment, or -1 */
+    int spare_fd; /* the file that is preallocated to become the next segment, or -1 */
     uint64_t spare_bytes;
     struct wal_batch current; /* the batch being written; retained while the disk is full */
     bool full;                /* on_full has reported a full disk */
@@ -300,8 +313,11 @@ struct wal_writer {
     bool over;                /* the writer has stopped or failed */
     /* earliest time to retry a batch or the preallocation of the next segment */
     uint64_t retry_at_us;
-    bool mark_due; /* the last batch is synced, but no later record on disk proves that yet */
-    /* when to write the record that proves the sync (wal_writer_mark); 0 if not scheduled */
+    /* The last batch has been synced, but no record follows it on disk yet. Recovery needs a
+     * following record to know that the batch was synced, so wal_writer_mark must write one if no
+     * other batch comes. */
+    bool mark_due;
+    /* When to call wal_writer_mark if the log stays idle, or 0 if that is not scheduled. */
     uint64_t mark_at_us;
     uint64_t sync_us; /* duration of the last batch sync */
     char message[WAL_ERROR_BYTES_MAX];
@@ -325,7 +341,7 @@ struct wal {
     int dir_fd;
     int lock_fd;
     bool memory;
-    bool read_only;                      /* `files` ignores all writes */
+    bool read_only; /* the log is only being inspected, and `files` ignores all writes */
     const struct wal_observer *observer; /* may be NULL */
     struct crc32c crc32c;                /* constant after opening */
 
@@ -343,11 +359,12 @@ struct wal {
     struct raft_term_run *runs;
     size_t run_count;
     size_t run_capacity;
-    uint64_t sequence; /* sequence of the last write */
-    bool corked;       /* the writer has not been woken for the last write */
+    uint64_t sequence; /* sequence number of the last wal_write */
+    bool corked;       /* writes are queued for which the writer has not been woken yet */
     uint64_t cut_bytes;
-    struct raft_configuration *configurations; /* the last two configurations, for raft_state */
-    int read_fd;                               /* open file of segment read_id, or -1 */
+    /* the last two Raft configurations in the log, which wal_open returns in raft_state */
+    struct raft_configuration *configurations;
+    int read_fd; /* file of segment read_id, kept open for reading uncached entries; or -1 */
     uint64_t read_id;
     uint8_t *read_buffer;
     size_t read_capacity;

@@ -13,9 +13,10 @@
 #include "raft/wal_internal.h"
 
 enum {
-    /* After a damaged record, recovery searches for valid records of a later batch. It skips
-     * candidates whose payload is larger than this, which bounds the cost of computing
-     * checksums. */
+    /* When recovery finds a damaged record, it searches the rest of the segment for a valid record
+     * of a later batch. Such a record would prove that the damaged data had been synced, and is not
+     * just a torn write. The search skips candidates whose payload is larger than this, to bound
+     * the cost of computing checksums. */
     WAL_PROOF_BYTES_MAX = 4096,
 };
 
@@ -42,7 +43,8 @@ struct wal_scan {
     uint32_t batch;   /* number of the next batch */
     uint64_t batches; /* count of complete batches */
     bool sealed;
-    /* offset at which a record of the next batch was expected but is missing or invalid */
+    /* The offset at which the scan stopped, because it found no valid record of the batch that it
+     * was reading. */
     uint64_t damage;
 
     /* The indexes of all configuration entries in the log so far. */
@@ -162,8 +164,8 @@ static int wal_scan_read(struct wal_scan *scan)
     return WAL_OK;
 }
 
-/* Opens the segment and reads all of it. Pass true for `sync` if the segment may contain unsynced
- * data. */
+/* Opens the segment and reads all of it. If `sync` is true, syncs the file first. That is needed if
+ * the previous process may have left unsynced data in it. */
 static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
 {
     const struct wal_files *files = scan->wal->files;
@@ -477,7 +479,9 @@ static int wal_scan_batches(struct wal_scan *scan)
         if (rc != WAL_OK) {
             return rc;
         }
-        /* An empty batch does not use up a batch number (see wal_writer_mark). */
+        /* Advance the expected batch number, unless this batch consists of only a commit record.
+         * The writer appends such an empty batch when it is idle, and gives the next batch the same
+         * number (wal_writer_mark). */
         if (end - scan->end > WAL_RECORD_BYTES) {
             scan->batch++;
         }
@@ -554,9 +558,9 @@ static int wal_scan_resume(struct wal_scan *scan)
     return WAL_OK;
 }
 
-/* Handles the case that the segment `before` lacks its final seal record, although its successor
- * `scan` exists. If `scan` is still empty, the process stopped while switching segments, and this
- * function writes the missing seal. Otherwise the log is corrupt. */
+/* Handles a segment, `before`, that lacks the seal record which should end it, although the next
+ * segment, `scan`, exists. If `scan` is still empty, the process stopped while switching segments,
+ * and this function writes the missing seal. Otherwise the log is corrupt. */
 static int wal_scan_seal_before(struct wal_scan *scan, struct wal_scan *before)
 {
     if (scan->batches > 0 || scan->sealed || wal_scan_proof(scan)) {
@@ -569,7 +573,8 @@ static int wal_scan_seal_before(struct wal_scan *scan, struct wal_scan *before)
         rc = wal_writer_seal(scan->wal, before->fd, before->segment, before->end, before->batch,
                              scan->message);
     }
-    /* A partly written seal record holds no entries, so none were lost. */
+    /* wal_scan_cut may have discarded a partly written seal record. That record holds no entries,
+     * so do not report the bytes as a discarded write. */
     before->wal->cut_bytes = 0;
     return rc;
 }
@@ -658,9 +663,10 @@ static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t cou
     return rc;
 }
 
-/* Syncs the directory, because a killed process may have renamed a segment without syncing. A
- * segment's name must be durable before the previous segment is sealed. It must also be durable
- * before the segment's entries count as durable. */
+/* Syncs the log's directory, because a killed process may have given a new segment its name without
+ * syncing. The name must be durable before recovery writes the seal record that ends the previous
+ * segment and points to the new one. It must also be durable before the new segment's entries count
+ * as durable. */
 static int wal_recover_names(struct wal *wal, char *message)
 {
     const int error = wal->read_only ? 0 : wal->files->dir_sync(wal->files->context, wal->dir_fd);

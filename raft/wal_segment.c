@@ -148,7 +148,8 @@ void wal_segments_drop(struct wal_shared *shared, size_t drop)
 {
     struct wal_segments *segments = &shared->segments;
 
-    assert(drop < segments->count); /* The last segment is still being written. */
+    /* The last segment is never dropped, because it is still being written. */
+    assert(drop < segments->count);
     if (drop == 0) {
         return;
     }

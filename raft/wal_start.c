@@ -43,7 +43,8 @@ struct wal_start {
 static void wal_start_on_durable(void *context, uint64_t sequence)
 {
     (void)context;
-    (void)sequence; /* wal_close waits until the write is durable. */
+    /* There is nothing to do: wal_reset_closed waits for the write by calling wal_close. */
+    (void)sequence;
 }
 
 static void wal_start_on_failed(void *context, const char *message)

@@ -13,8 +13,9 @@
 
 #include "raft/wal_internal.h"
 
-/* Space reserved after every batch for three records: the batch's commit record, the empty batch of
- * wal_writer_mark, and the seal that ends the segment. */
+/* Space that must be left in a segment after a batch's records. It holds three more records: the
+ * batch's commit record, the one that wal_writer_mark appends when the log is idle, and the seal
+ * that ends the segment. */
 enum { WAL_RESERVE_BYTES = 3 * WAL_RECORD_BYTES };
 
 /* An internal result in addition to enum wal_error: the disk is full, so retry later. */
@@ -75,7 +76,8 @@ static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message,
 
 fail:
     if (fd >= 0) {
-        files->close(files->context, fd); /* The file contains no data. */
+        /* Remove the unfinished file. Errors are ignored, because it holds no data. */
+        files->close(files->context, fd);
         (void)files->unlink(files->context, wal->dir_fd, wal_spare_name);
     }
     return wal_error(message, WAL_EIO, "%s/%s: failed to %s a segment of %" PRIu64 " bytes: %s",
@@ -135,15 +137,15 @@ int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64
     return WAL_OK;
 }
 
-/* Syncs the empty batch that wal_writer_mark wrote. This must happen before the next segment is
- * created. The next segment's header records where the current segment ends, so a crash must not
- * preserve that header while losing the empty batch. */
+/* Syncs the current segment if wal_writer_mark has appended a record to it without syncing. This
+ * must happen before the next segment is created. The next segment's header records where the
+ * current segment ends, so a crash must not preserve that header while losing the record. */
 static int wal_writer_settle(struct wal *wal, const struct wal_segment *segment, char *message)
 {
     char name[WAL_NAME_BYTES_MAX];
 
     if (wal->writer.mark_due) {
-        return WAL_OK; /* wal_writer_mark wrote nothing after the last batch. */
+        return WAL_OK; /* The segment ends with a synced batch, so there is nothing to sync. */
     }
     const int error = wal->files->fdatasync(wal->files->context, wal->writer.fd);
     if (error != 0) {
@@ -222,7 +224,8 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
         if (rc != WAL_OK) {
             return rc;
         }
-        wal->files->close(wal->files->context, writer->fd); /* The file is fully synced. */
+        /* A close error is harmless, because the file is fully synced. */
+        wal->files->close(wal->files->context, writer->fd);
         writer->fd = -1;
     }
     struct wal_segment *segment = wal_segment_new(&header);
@@ -333,8 +336,9 @@ static void wal_writer_take(struct wal *wal)
     }
 }
 
-/* Sets each record's batch number and checksum, and advances the writer's state. Returns the number
- * of entries. */
+/* Prepares a batch for writing: sets each record's batch number and checksum, and updates the
+ * writer's next index, term and vote from the records. Returns the number of log entries in the
+ * batch. */
 static size_t wal_writer_place(struct wal *wal, const struct wal_batch *batch)
 {
     struct wal_writer *writer = &wal->writer;
@@ -382,8 +386,9 @@ static size_t wal_writer_ahead(struct wal *wal, size_t bytes, uint64_t end, stru
     if (end <= writer->zeroed || bytes > WAL_AHEAD_BYTES / 8) {
         return 0;
     }
-    /* Shift the zeroed ranges by the segment's random salt. All servers write the same entries.
-     * Without the shift, they would all have their slow sync at the same time, which would delay
+    /* Zero up to the next multiple of WAL_AHEAD_BYTES, shifted by the segment's random salt. The
+     * sync that includes the zeros is slower than the others. All servers write the same entries,
+     * so without the shift they would all have that slow sync at the same time, which would delay
      * the quorum. */
     const uint64_t stretch = WAL_AHEAD_BYTES - (end + writer->segment->salt) % WAL_AHEAD_BYTES;
     uint64_t left = writer->segment->bytes - end;
@@ -462,7 +467,8 @@ static void wal_writer_index(struct wal *wal, const struct wal_batch *batch)
             } else if (record.type == WAL_RECORD_TRUNCATE) {
                 wal_segments_truncate(&wal->shared.segments, record.index);
             } else if (record.type == WAL_RECORD_RESET) {
-                /* The reset is durable, so the earlier segments are no longer needed. */
+                /* This record, which discards the whole log after a snapshot, is now durable. All
+                 * segments before the current one can be deleted. */
                 wal_segments_reset(&wal->shared.segments, record.index + 1);
                 wal_segments_drop(&wal->shared, wal->shared.segments.count - 1);
             }
@@ -601,12 +607,11 @@ static int wal_writer_commit(struct wal *wal, struct wal_batch *batch)
     return WAL_OK;
 }
 
-/* Writes the closing mark, which is an empty batch, without syncing it. The mark proves to recovery
- * that the previous batch was synced. Recovery then reports damage in that batch as corruption,
- * instead of discarding the batch as a torn write.
- *
- * The next batch gets the same batch number as the mark. This is necessary because a crash before
- * the next sync may preserve that batch but lose the mark, or the reverse. */
+/* Appends an empty batch (the "closing mark") without syncing it. A batch is written only after the
+ * previous one was synced, so the mark proves that sync to recovery. Recovery then reports damage
+ * in the previous batch as corruption, instead of discarding it as a torn write. The next batch
+ * reuses the mark's batch number. Both become durable with the same sync, so a crash may preserve
+ * either one without the other, and neither may count as proof that the other was synced. */
 static int wal_writer_mark(struct wal *wal)
 {
     struct wal_writer *writer = &wal->writer;
@@ -616,14 +621,17 @@ static int wal_writer_mark(struct wal *wal)
     assert(writer->mark_due);
     writer->mark_due = false;
     if (writer->end + (uint64_t)2 * WAL_RECORD_BYTES > writer->segment->bytes) {
-        return WAL_OK; /* Only the segment's seal record still fits, and it also proves the sync. */
+        /* Skip the mark, because the remaining space is needed for the seal record that ends the
+         * segment. Once written, the seal also proves that the last batch was synced. */
+        return WAL_OK;
     }
     wal_writer_mark_encode(wal, 0, mark);
     int rc = wal_writer_put(wal, &empty, mark);
     if (rc == WAL_OK) {
         writer->end += WAL_RECORD_BYTES;
     }
-    return rc == WAL_FULL ? WAL_OK : rc; /* The log is valid without the mark. */
+    /* Ignore a full disk here, because the log is valid without the closing mark. */
+    return rc == WAL_FULL ? WAL_OK : rc;
 }
 
 /* --- the writer's iterations --- */
@@ -656,8 +664,8 @@ static int wal_writer_restock(struct wal *wal, uint64_t now_us)
     return rc;
 }
 
-/* Appends and syncs an empty batch (see wal_writer_mark), so that a clean shutdown is never
- * mistaken for a crash. */
+/* At shutdown, appends an empty batch and syncs it. The empty batch shows recovery that the last
+ * real batch was synced, so that damage in it is never mistaken for a write torn by a crash. */
 static int wal_writer_finish(struct wal *wal)
 {
     if (wal->memory || !wal->writer.mark_due) {
@@ -688,7 +696,8 @@ static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wa
     int rc = wal_writer_commit(wal, &writer->current);
     if (rc == WAL_OK && writer->stuck) {
         writer->stuck = false;
-        /* The next iteration can report that the disk is no longer full. */
+        /* The batch that was waiting for space is written. Clear the retry delay, so that the next
+         * iteration preallocates a segment and can report that the disk is no longer full. */
         writer->retry_at_us = 0;
     }
     if (rc != WAL_FULL) {
@@ -702,7 +711,8 @@ static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wa
     return stop ? WAL_EIO : WAL_OK;
 }
 
-/* Runs when the queue is empty. Calls wal_writer_mark once the log has been idle for idle_ms. */
+/* Runs when no writes are queued. Once the log has been idle for idle_ms, appends the record which
+ * shows that the last batch was synced (wal_writer_mark). */
 static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_turn *turn)
 {
     struct wal_writer *writer = &wal->writer;
@@ -731,7 +741,8 @@ static int wal_writer_work(struct wal *wal, enum wal_turn *turn)
     *turn = WAL_TURN_WORKED;
     int rc = wal_writer_trim(wal, &trimmed);
     if (rc != WAL_OK || trimmed) {
-        writer->retry_at_us = 0; /* Deleting segments may have freed space. */
+        /* Deleting segments may have freed disk space, so retry any waiting write at once. */
+        writer->retry_at_us = 0;
         return rc;
     }
     const uint64_t now_us = wal_now_us(wal);

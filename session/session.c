@@ -86,7 +86,8 @@ bool session_decode(struct slice bytes, struct session *out)
     }
     memcpy(session.id.bytes, id.data, UUID_BYTES);
     if (uuid_is_zero(&session.id)) {
-        return false; /* In a KV entry, a zero id means "not locked". */
+        /* A session cannot have the zero id, because KV entries use it to mean "not locked". */
+        return false;
     }
     session.behavior = (enum session_behavior)behavior;
     *out = session;
@@ -162,8 +163,8 @@ int session_scan_next(struct session_scan *scan, struct session *out)
         if (!scan->by_node) {
             return session_decode(record, out) ? STORE_OK : STORE_ECORRUPT;
         }
-        /* Skip longer keys. They belong to another node, whose name is this node's name followed by
-         * a NUL and more bytes. */
+        /* The keys are the node name, a NUL and the session id. A longer key also matches the
+         * prefix, but belongs to another node whose name itself contains a NUL, so skip it. */
     } while (key.size != scan->prefix.size + UUID_BYTES);
     memcpy(id.bytes, key.data + scan->prefix.size, UUID_BYTES);
     rc = session_get(scan->scan.txn, &id, out);
@@ -228,7 +229,8 @@ static int session_verify(struct store_txn *txn, const struct session_catalog *c
     if (rc == STORE_ENOTFOUND) {
         return errmsg_set(err, SESSION_ENODE, "Missing node registration");
     }
-    /* Verify in Consul's order, so that the same error is reported when there are several. */
+    /* Verify the three lists of checks in Consul's order, so that the same error is reported if
+     * several checks are bad. */
     if (rc == 0) {
         rc = session_checks_verify(txn, catalog, session->node, session->checks, 1, err);
     }
@@ -241,7 +243,7 @@ static int session_verify(struct store_txn *txn, const struct session_catalog *c
     return rc;
 }
 
-/* Adds or removes a session's record in the index by node. */
+/* Adds or removes the STORE_SESSION_NODE record through which a node's sessions are found. */
 static int session_node_change(struct store_txn *txn, struct slice node, const struct uuid *id,
                                bool present)
 {
@@ -297,9 +299,10 @@ int session_create(struct store_txn *txn, const struct session_catalog *catalog,
 
 /* --- lock-delay --- */
 
-/* A record of STORE_LOCK_DELAY. */
+/* A key's lock-delay, as stored in the STORE_LOCK_DELAY table. */
 struct session_lock_delay {
-    uint64_t term; /* until_ms is on the clock of this term's leader */
+    /* The Raft term in which the delay was set. until_ms is on the clock of that term's leader. */
+    uint64_t term;
     uint64_t until_ms;
     uint64_t duration_ns;
 };
@@ -431,7 +434,9 @@ struct session_ending {
 
 enum { SESSION_END_RECORD_BYTES = 512 };
 
-/* Releases or deletes one held key. `record_key` is the session id followed by that key. */
+/* Releases or deletes one key that an ending session holds, and starts the key's lock-delay. It is
+ * called for each of the session's STORE_SESSION_KEY records, whose `record_key` is the session id
+ * followed by the KV key. */
 static int session_key_end(struct store_txn *txn, struct slice record_key, struct slice record,
                            void *context)
 {
@@ -443,7 +448,8 @@ static int session_key_end(struct store_txn *txn, struct slice record_key, struc
     const struct slice key = slice_from(record_key.data + UUID_BYTES, record_key.size - UUID_BYTES);
     int rc = kv_get(txn, key, &entry);
     if (rc == STORE_ENOTFOUND || (rc == 0 && !uuid_equal(&entry.session, ending->id))) {
-        return STORE_ECORRUPT; /* STORE_SESSION_KEY says that this session holds the key. */
+        /* STORE_SESSION_KEY says that this session holds the key, but the KV table disagrees. */
+        return STORE_ECORRUPT;
     }
     if (rc != 0) {
         return rc;
@@ -466,7 +472,8 @@ static int session_key_end(struct store_txn *txn, struct slice record_key, struc
 static int session_end(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        const struct uuid *id, struct slice check_id)
 {
-    const struct uuid ended = *id; /* `id` may point into a record that is deleted below. */
+    /* Copy the id, because `id` may point into a record that is deleted below. */
+    const struct uuid ended = *id;
     struct buffer node = {0};
     struct session session;
 
@@ -475,7 +482,8 @@ static int session_end(struct store_txn *txn, uint64_t index, struct session_sta
     if (rc != 0) {
         return rc == STORE_ENOTFOUND ? STORE_OK : rc;
     }
-    buffer_append_slice(&node, session.node); /* The first write invalidates session.node. */
+    /* Copy the node name, because the first write to the store invalidates session.node. */
+    buffer_append_slice(&node, session.node);
     if (node.failed) {
         return STORE_ENOMEM;
     }
@@ -514,7 +522,8 @@ int session_invalidate(struct store_txn *txn, uint64_t index, struct session_sta
     return session_end(txn, index, stamp, id, SLICE_EMPTY);
 }
 
-/* The checks that turned critical or were removed, sorted by id. */
+/* The ids of a node's checks that have turned critical or were removed, in sorted order. The
+ * sessions that depend on them must end. */
 struct session_losses {
     const struct slice *check_ids;
     size_t count;
@@ -558,7 +567,8 @@ static bool session_losses_hit(const struct session_losses *lost, struct strings
 static bool session_depends_on(const struct session *session, const struct session_losses *lost,
                                uint32_t *place)
 {
-    enum { SERVICE_CHECK_WIDTH = 2 }; /* check id and namespace */
+    /* Each service check takes two strings: its id and its namespace. */
+    enum { SERVICE_CHECK_WIDTH = 2 };
 
     return session_losses_hit(lost, session->node_checks, 1, place) ||
            session_losses_hit(lost, session->checks, 1, place) ||

@@ -18,10 +18,13 @@
 
 enum session_error {
     /* Store errors (store_error, -1 to -99) are passed through unchanged. */
-    SESSION_ENODE = -101,  /* "Missing node registration" */
-    SESSION_ECHECK = -102, /* "Missing check 'x' registration" / "Check 'x' is in critical state" */
-    SESSION_EUNKNOWN = -103, /* `invalid session "<id>"` */
-    SESSION_EEXIST = -104,   /* the id is in use; the proposer generates a new one */
+    SESSION_ENODE = -101, /* The session's node is not registered ("Missing node registration"). */
+    /* One of the session's checks is missing or critical ("Missing check 'x' registration", "Check
+     * 'x' is in critical state"). */
+    SESSION_ECHECK = -102,
+    SESSION_EUNKNOWN = -103, /* The session does not exist (`invalid session "<id>"`). */
+    /* The new session's id is already in use. The server that proposed it generates another id. */
+    SESSION_EEXIST = -104,
 };
 
 #define SESSION_LOCK_DELAY_NS_DEFAULT (15ULL * 1000000000ULL)
@@ -35,23 +38,29 @@ enum session_behavior { SESSION_RELEASE = 0, SESSION_DELETE = 1 };
 struct session {
     struct uuid id;
     struct slice name;
-    struct slice node; /* in the letter case that the creator used */
-    /* The API reports this as a signed number. Consul accepts negative values such as "-5s", which
-     * mean no delay. */
+    struct slice node; /* The node's name, in the letter case that the session's creator used. */
+    /* The requested lock-delay. It is really a signed number, and the API reports it as such:
+     * Consul accepts negative values such as "-5s", which mean no delay. */
     uint64_t lock_delay_ns;
     enum session_behavior behavior;
-    struct slice ttl;           /* as the client wrote it, e.g. "15.0s"; empty if there is no TTL */
-    uint64_t ttl_ms;            /* the TTL in milliseconds, or 0 */
-    struct strings node_checks; /* null and empty are distinct in the JSON response */
-    struct strings service_checks; /* pairs of check id and namespace; may be null */
-    struct strings checks;         /* the legacy list; omitted from the JSON if null */
+    struct slice ttl; /* as the client wrote it, e.g. "15.0s"; empty if there is no TTL */
+    uint64_t ttl_ms;  /* the TTL in milliseconds, or 0 */
+    /* Ids of the node-level checks that the session depends on. The JSON response distinguishes a
+     * null list from an empty one. */
+    struct strings node_checks;
+    /* The service checks that the session depends on, as pairs of check id and namespace; may be
+     * null. */
+    struct strings service_checks;
+    /* Check ids from the API's older "Checks" field. If the list is null, the JSON response omits
+     * it. */
+    struct strings checks;
     uint64_t create_index;
     uint64_t modify_index;
 };
 
-/* Validates a session id from a client. If the id is not a UUID, returns false with Consul's error
- * text in `err`. An id can pass this test without being in canonical form. Such an id matches no
- * session. */
+/* Validates a session id from a client as Consul does. If the id is not a UUID, returns false with
+ * Consul's error text in `err`. The test is lenient about dashes, so an id can pass without being
+ * in 8-4-4-4-12 form. Such an id matches no session. */
 bool session_check_id(struct slice id, struct errmsg *err);
 
 /* Appends the encoding of `session` to `out`. Sets out->failed if memory runs out. */
@@ -60,13 +69,14 @@ void session_encode(struct buffer *out, const struct session *session);
  * invalid. All fields are validated, because commands use this encoding too. */
 bool session_decode(struct slice bytes, struct session *out);
 
-/* The leader's term and time when it proposed a command. */
+/* The leader's Raft term and clock reading at the time it proposed a command. They are part of the
+ * command, so that every server computes the same lock-delays. */
 struct session_stamp {
     uint64_t term;
     uint64_t now_ms; /* the leader's monotonic clock; comparable only within one term */
-    /* Collects a record of each session that ends, for logging; may be NULL. The buffer is not part
-     * of the replicated state. A record consists of the session's id and three strings: its name,
-     * its node, and a space-separated list of its first few keys. */
+    /* Optional output buffer for logging; it is not part of the replicated state. For each session
+     * that ends, a record is appended: the session's id and three strings, which are its name, its
+     * node, and a space-separated list of the first few keys that it held. */
     struct buffer *end_records;
 };
 
@@ -112,8 +122,8 @@ void session_scan_end(struct session_scan *scan);
 int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        const struct uuid *id);
 
-/* Returns true if the session has a TTL and no checks, like Patroni's sessions. Such a session
- * outlives the server through which it was created. */
+/* Returns true if the session has a TTL and no health checks, like the sessions of Patroni. Such a
+ * session depends only on being renewed, so it outlives the server through which it was created. */
 bool session_lives_by_ttl(const struct session *session);
 
 /* Returns true if the session depends on the check `check_id` of its node, so that the session ends
@@ -133,8 +143,9 @@ int session_invalidate_checks(struct store_txn *txn, uint64_t index, struct sess
 int session_invalidate_node(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                             struct slice node, bool spare_ttl, struct buffer *ended);
 
-/* Sets `*delayed` if a lock-delay is active on `key` at the time of `stamp`. A delay from another
- * term counts as active, because the current leader has not restarted it yet. */
+/* Sets `*delayed` if a lock-delay is active on `key` at the time of `stamp`. A delay that was
+ * recorded in another Raft term always counts as active, because its end time is on another
+ * leader's clock and the current leader has not restarted it yet. */
 int session_lock_delay_get(struct store_txn *txn, struct session_stamp stamp, struct slice key,
                            bool *delayed);
 

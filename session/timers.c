@@ -9,22 +9,25 @@
 #include "kv/store.h"
 
 enum {
-    TIMERS_CAPACITY_MIN = 64, /* number of timers; must be a power of two */
+    /* Initial number of timers that the heap can hold; must be a power of two. */
+    TIMERS_CAPACITY_MIN = 64,
     TIMERS_SLOTS_PER_TIMER = 2,
 };
 
 struct session_timer {
     struct uuid id;
     uint64_t due_ms;
-    size_t slot;                     /* the hash table slot that points to this timer */
-    struct session_renewal *renewal; /* owned; may be NULL */
+    size_t slot; /* the hash table slot that points to this timer */
+    /* Details of the session's last renewal; owned, and may be NULL. */
+    struct session_renewal *renewal;
 };
 
 struct session_timers {
     struct session_timer *heap;
     size_t count;
     size_t capacity;
-    size_t *slots; /* heap position + 1, or 0 for a free slot */
+    /* The hash table by session id. Each slot holds a heap position plus 1, or 0 if it is free. */
+    size_t *slots;
     size_t slot_count;
 };
 
@@ -61,7 +64,8 @@ void session_timers_clear(struct session_timers *timers)
 
 /* --- the hash table --- */
 
-/* Hashes all bytes of the id. Servers generate random ids, but a command may contain any id. */
+/* Returns the slot at which the hash table search for `id` starts. All bytes of the id are hashed:
+ * servers generate random ids, but a Raft command may contain any id. */
 static size_t timers_slot_home(const struct session_timers *timers, const struct uuid *id)
 {
     uint64_t low;

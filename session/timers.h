@@ -31,12 +31,13 @@ void session_timers_remove(struct session_timers *timers, const struct uuid *id)
 /* Returns true if the session has a timer. */
 bool session_timers_has(const struct session_timers *timers, const struct uuid *id);
 
-/* A session's last renewal, which is reported if the session expires. */
+/* The details of a session's last renewal. They are reported if the session expires, to help
+ * explain why. */
 struct session_renewal {
     uint64_t at_ms;
-    uint64_t index; /* the last log index applied at that time; set by the caller */
+    uint64_t index; /* The last applied Raft index at the time of the renewal; set by the caller. */
     size_t size;
-    char sender[]; /* `size` opaque bytes that identify the sender */
+    char sender[]; /* `size` opaque bytes that identify who sent the renewal. */
 };
 /* Records a renewal with a copy of `sender`, replacing the previous record. The session must have a
  * timer. If memory runs out, the timer is left without a renewal record. */
@@ -46,21 +47,22 @@ void session_timers_renewed(struct session_timers *timers, const struct uuid *id
  * session's timer is renewed or removed. */
 struct session_renewal *session_timers_last_renewal(struct session_timers *timers,
                                                     const struct uuid *id);
-/* Removes the renewal record from the timer that expires next, and returns the record. Returns NULL
- * if that timer has no record. At least one timer must exist. The caller releases the result with
- * free(). */
+/* Takes the record of the last renewal from the timer that expires next, so that the record
+ * outlives that timer. The caller frees the result with free(). Returns NULL if the timer has no
+ * record. At least one timer must exist. */
 struct session_renewal *session_timers_take_renewal(struct session_timers *timers);
 
 /* Returns when the next timer expires, or UINT64_MAX if there are no timers. */
 uint64_t session_timers_next_ms(const struct session_timers *timers);
-/* Removes one timer that has expired at `now_ms` and stores its session in `*id`. Returns false if
- * none has expired. The caller proposes the end of the session, and calls session_timers_retry if
- * the proposal fails. */
+/* Removes one timer that has expired at `now_ms` and stores its session's id in `*id`. Returns
+ * false if none has expired. The caller then proposes a Raft command that ends the session. If the
+ * proposal fails, the caller sets the timer again with session_timers_retry. */
 bool session_timers_expire(struct session_timers *timers, uint64_t now_ms, struct uuid *id);
 /* Sets a session's timer to expire at `due_ms`, and creates the timer if necessary. Returns 0, or
  * STORE_ENOMEM without changing anything. */
 int session_timers_retry(struct session_timers *timers, const struct uuid *id, uint64_t due_ms);
-/* Postpones all timers by `gap_ms`, to compensate for a pause of the process. Cannot fail. */
+/* Postpones all timers by `gap_ms`. The leader uses this to make up for time in which clients could
+ * not renew their sessions, for example because its process was paused. Cannot fail. */
 void session_timers_extend(struct session_timers *timers, uint64_t gap_ms);
 /* Returns the number of timers. */
 size_t session_timers_count(const struct session_timers *timers);

@@ -9,7 +9,8 @@
 
 struct dns_resolver *dns_resolver_new(void)
 {
-    /* Zeroed memory marks all table slots as unused. Pages that are never touched cost nothing. */
+    /* The struct is large, but calloc is cheap because untouched pages use no memory. Zeroes also
+     * mark all hash table slots as unused. */
     return calloc(1, sizeof(struct dns_resolver));
 }
 
@@ -65,10 +66,10 @@ static void resolver_begin(struct dns_resolver *r)
         (struct dns_name){.labels = r->query.name.wire, .size = (uint16_t)(r->query.name.size - 1)};
 }
 
-/* Returns an NS record with TTL 0 for the server that the SOA record names.
- *
- * c-ares 1.34 caches a NOERROR response for the lowest TTL of its records other than the SOA, and
- * for an hour if there are none. This record keeps such a response out of its cache. */
+/* Returns an NS record with TTL 0 that points to ns.<domain>, the name server in the SOA record.
+ * Adding it to a response stops c-ares clients from caching that response. c-ares 1.34 caches a
+ * NOERROR response for the lowest TTL among its non-SOA records, or for an hour if there are
+ * none. */
 static struct dns_record uncacheable_ns(struct dns_resolver *r)
 {
     return (struct dns_record){
@@ -86,15 +87,17 @@ static void answer_ns(struct dns_resolver *r)
     }
 }
 
-/* Answers an SOA query for any name in the domain. PgBouncer polls the serial to notice a failover,
- * so the response always has an NS record with TTL 0; see uncacheable_ns. */
+/* Answers an SOA query for any name in the domain. PgBouncer polls the SOA serial to notice a
+ * failover, so its resolver (c-ares) must not cache the response. The response therefore always
+ * includes an NS record with TTL 0. */
 static void answer_soa(struct dns_resolver *r)
 {
     struct dns_record servers[DNS_NAME_SERVERS_MAX];
     struct dns_record soa = dns_record_soa(r);
     size_t count = dns_lookup_name_servers(r, servers);
 
-    /* Most resolvers discard an answer record whose owner is not the queried name. */
+    /* Optionally put the queried name on the SOA record, because most resolvers discard an answer
+     * record that carries any other name. */
     if (r->zone->config.soa.use_query_name) {
         soa.owner = &r->question_name;
     }
@@ -108,9 +111,10 @@ static void answer_soa(struct dns_resolver *r)
     }
 }
 
-/* Gives a negative response the form that RFC 2308, section 2, calls type 1: an SOA and an NS
- * record. The SOA is added where Consul omits it, because NS records alone mean a referral. The
- * real servers are not named, so that a client agent needs no other mirror entry to respond. */
+/* Rewrites the authority section of a negative response to hold an SOA and an NS record ("type 1"
+ * in RFC 2308, section 2). The SOA is added even where Consul omits it, because NS records alone
+ * would mean a referral. The NS record names ns.<domain> instead of the real servers, so that a
+ * client agent can respond without first fetching the list of servers. */
 static void add_negative_ns(struct dns_resolver *r)
 {
     if (r->answer_count > 0 || (r->rcode != DNS_NOERROR && r->rcode != DNS_NXDOMAIN)) {
@@ -150,8 +154,9 @@ static void answer_in_domain(struct dns_resolver *r)
     }
 }
 
-/* Prepares the fallback response for a name that this server cannot answer itself. The rcode is
- * SERVFAIL if the name is a reverse name or recursors are configured. Otherwise it is REFUSED. */
+/* Prepares an error response for a name that this server cannot answer itself, and marks the query
+ * for forwarding if recursors are configured. The error is sent only if no recursor responds. Its
+ * rcode is SERVFAIL for a reverse lookup or if recursors are configured, and otherwise REFUSED. */
 static void answer_not_ours(struct dns_resolver *r)
 {
     const bool reverse = r->target.kind == DNS_TARGET_REVERSE;

@@ -48,10 +48,13 @@ void dns_cache_flush(struct dns_cache *cache)
 
 struct dns_cache *dns_cache_new(void)
 {
-    struct dns_cache *cache = calloc(1, sizeof(*cache)); /* Untouched pages cost nothing. */
+    /* The struct is large, but pages that are never touched use no memory. */
+    struct dns_cache *cache = calloc(1, sizeof(*cache));
 
     if (cache != NULL) {
-        cache->generation = 1; /* The zeroed slots have generation 0, so they are unused. */
+        /* A slot is in use only if it has the cache's generation, so this makes all zeroed slots
+         * unused. */
+        cache->generation = 1;
     }
     return cache;
 }
@@ -61,7 +64,8 @@ void dns_cache_free(struct dns_cache *cache)
     free(cache);
 }
 
-/* Returns true if the nodes and services are unchanged. The checks may differ. */
+/* Returns true if no node or service changed between the two catalog versions. Changes to health
+ * checks are ignored. */
 static bool versions_alike(const struct dns_versions *a, const struct dns_versions *b)
 {
     return a->nodes == b->nodes && a->services == b->services;
@@ -83,12 +87,14 @@ void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
         catalog_index_services(txn, &versions.services) != 0 ||
         catalog_index_checks(txn, &versions.checks) != 0) {
         dns_cache_flush(cache);
-        memset(&cache->versions, 0xff, sizeof(cache->versions)); /* Matches no real index. */
+        /* Store impossible Raft indexes, so that the next comparison sees a change. */
+        memset(&cache->versions, 0xff, sizeof(cache->versions));
         return;
     }
-    /* Each cached service is validated when it is queried, so a flush is needed in only two cases.
-     * First, reverse lookups are cached, and these depend on all nodes. Second, the cache is
-     * filling up and may hold services that no longer exist. */
+    /* When nodes or services change, the cache usually need not be flushed, because each cached
+     * service is validated when it is queried. There are two exceptions. Cached reverse lookups
+     * depend on all nodes and services and are not validated. A cache that is filling up may hold
+     * services that no longer exist. */
     if (!versions_alike(&versions, &cache->versions)) {
         if (cache->reverse >= DNS_REVERSE_KEPT || cache->slot_count == DNS_CACHE_SERVICES_MAX ||
             cache->arena_used > DNS_CACHE_BYTES / 2) {
@@ -103,7 +109,7 @@ static size_t cache_index(const struct dns_cache *cache, uint32_t hash, struct s
 {
     size_t index = hash & (DNS_CACHE_SLOTS - 1);
 
-    for (;;) { /* Ends because at least half of the slots are empty. */
+    for (;;) { /* The probing ends, because at least half of the slots are empty. */
         const struct dns_cache_slot *slot = &cache->slots[index];
 
         if (slot->generation != cache->generation ||
@@ -165,8 +171,9 @@ bool dns_cache_name(struct dns_cache *cache, struct slice text, struct dns_name 
     return *out != NULL;
 }
 
-/* Sets the instance's node name. Instances on the same node share one name object, as compression
- * requires. Returns false if the cache is full. */
+/* Sets the DNS name of a cached instance's node. If the previous instance (`before`) is on the same
+ * node, the two share one name object, because name compression recognizes equal names by their
+ * pointers. Returns false if the cache is full. */
 static bool keep_node_name(struct dns_cache *cache, const struct dns_resolver *r,
                            const struct dns_instance *before, struct dns_instance *instance)
 {
@@ -206,8 +213,8 @@ static_assert(DNS_CACHE_KEYS / 2 >=
                   DNS_CACHE_BYTES / (sizeof(struct dns_instance) + sizeof(struct dns_kept)),
               "half of the keys stay empty");
 
-/* Clears as much of the `keys` hash table as `count` instances need. Returns the number of slots
- * cleared. */
+/* Prepares cache->keys, the hash table for finding duplicates, for `count` instances by clearing
+ * only as many slots as they need. Returns that number of slots. */
 static size_t keys_begin(struct dns_cache *cache, size_t count)
 {
     size_t key_count = 1;
@@ -248,7 +255,8 @@ static uint32_t *keys_find(struct dns_cache *cache, size_t key_count,
     const size_t size = keep_key(&list[index], accept, key);
     size_t at = dns_hash(key, size) & (key_count - 1);
 
-    while (cache->keys[at] != 0) { /* Ends because at least half of the slots are empty. */
+    /* The probing ends, because at least half of the slots are empty. */
+    while (cache->keys[at] != 0) {
         const struct dns_instance *first = &list[cache->keys[at] - 1];
 
         if (keep_key(first, accept, other) == size && memcmp(key, other, size) == 0) {
@@ -259,8 +267,9 @@ static uint32_t *keys_find(struct dns_cache *cache, size_t key_count,
     return &cache->keys[at];
 }
 
-/* Creates the .addr names for SRV targets. Equal addresses share one name object. Returns false if
- * the cache is full. */
+/* Precomputes the SRV target name <hex>.addr.<dc>.<domain> for each instance whose IP address is
+ * not its node's main address. Instances with equal addresses share one name object. Returns false
+ * if the cache is full. */
 static bool keep_ip_names(struct dns_cache *cache, const struct dns_resolver *r,
                           const struct dns_instance *list, size_t count)
 {
@@ -283,7 +292,9 @@ static bool keep_ip_names(struct dns_cache *cache, const struct dns_resolver *r,
         const size_t size = dns_ip_label(&place->ip, label);
 
         if (size + dns_name_size(&r->zone->addr_name) > DNS_NAME_BYTES_MAX) {
-            continue; /* The name is too long for this domain; queries will skip the instance. */
+            /* The name would exceed the DNS length limit, so SRV queries will skip this
+             * instance. */
+            continue;
         }
         kept->ip_name = cache_labels(cache, label, size, &r->zone->addr_name);
         if (kept->ip_name == NULL) {
@@ -299,8 +310,8 @@ static bool *keep_alone(const struct dns_instance *instance, int accept)
     return accept == DNS_ACCEPT_COUNT ? &instance->kept->alone_srv : &instance->kept->alone[accept];
 }
 
-/* Marks the instances whose key is unique, so that queries can skip the duplicate check for
- * them. */
+/* Sets the `alone` flag (or `alone_srv`) of each instance whose address (or SRV record) differs
+ * from that of all other instances. Queries can then skip the duplicate check for it. */
 static void keep_find_alone(struct dns_cache *cache, const struct dns_instance *list, size_t count,
                             int accept)
 {
@@ -318,8 +329,9 @@ static void keep_find_alone(struct dns_cache *cache, const struct dns_instance *
     }
 }
 
-/* Marks the SRV keys and addresses that only one instance has. If any instance uses a host name, no
- * address is marked, because the host name could resolve to the address of another instance. */
+/* Marks the instances that cannot produce a duplicate record, separately for each address family
+ * and for SRV records. If any instance has a host name as its address, only SRV records are
+ * considered, because that name could resolve to the address of another instance. */
 static void keep_compare(struct dns_cache *cache, const struct dns_instance *list, size_t count)
 {
     bool hosts = false;
@@ -349,7 +361,8 @@ static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
         return false;
     }
     while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
-        /* The catalog has not changed since the instances were counted. */
+        /* The list is large enough, because an earlier query counted the instances and no node or
+         * service has changed since. */
         assert(count < slot->instance_count);
         if (!keep_instance(cache, r, count == 0 ? NULL : &list[count - 1], &instance)) {
             break;
@@ -438,15 +451,16 @@ static bool cache_recheck_node(void *context, struct slice node)
     return rc == 0 && !recheck->r->failed;
 }
 
-/* Updates the cached instances after a catalog change. Returns false if they must be read again
- * from scratch. */
+/* Brings a service's cached instances up to date after a catalog change. `alike` is true if only
+ * health checks have changed. Returns false if the instances must be discarded and read again. */
 static bool cache_follow(struct dns_resolver *r, struct dns_cache_slot *slot, bool alike)
 {
     struct recheck recheck = {r, slot};
     const uint64_t index = slot->index;
 
-    /* A client agent's partial store (the mirror) may have evicted the service without changing the
-     * service's index. */
+    /* An unchanged Raft index normally proves that the service is unchanged. A client agent's
+     * partial store (the mirror), however, can evict a service without changing its index. With a
+     * mirror, any change to nodes or services therefore invalidates the cached instances. */
     if ((!alike && r->view.mirror != NULL) ||
         catalog_index_service(r->txn, slot->service, &slot->index) != 0) {
         return false;

@@ -5,15 +5,19 @@
 
 #include "dns/resolver/dns_resolver.h"
 
-/* The state of a chain that is being followed. */
+/* The state of a CNAME chain while its names are resolved one after another. */
 struct chain {
-    struct dns_record *records; /* Has space for DNS_CHAIN_RECORDS_MAX. */
+    /* The records collected so far; has space for DNS_CHAIN_RECORDS_MAX. */
+    struct dns_record *records;
     size_t count;
-    bool in_service; /* The chain passed through a service: use its TTL and omit metadata. */
-    uint32_t ttl_s;  /* That service's TTL. */
+    /* True once the chain has passed through a service. Later records then get that service's TTL,
+     * and node metadata is omitted. */
+    bool in_service;
+    uint32_t ttl_s; /* The TTL of the first service in the chain. */
     size_t service_begins[DNS_CHAIN_STEPS_MAX];
     size_t service_count;
-    /* Nodes whose metadata is appended at the end. */
+    /* The nodes that the chain passed through. Their metadata is appended as TXT records once the
+     * chain is complete. */
     struct catalog_node nodes[DNS_CHAIN_STEPS_MAX];
     struct dns_name *node_owners[DNS_CHAIN_STEPS_MAX];
     size_t node_count;
@@ -73,16 +77,18 @@ static struct slice chain_step_node(struct dns_resolver *r, struct chain *chain,
     return SLICE_EMPTY;
 }
 
-/* Adds the addresses of a service's instances in random order. If there are none, follows the host
- * name of one instance instead. */
+/* Extends the chain with the IP addresses of a service's instances, in random order. If no instance
+ * has an IP address, adds a CNAME for one instance's host name and returns that name as the next
+ * one to resolve. */
 static struct slice chain_step_service(struct dns_resolver *r, struct chain *chain,
                                        const struct dns_target *target, struct dns_name *owner,
                                        const struct dns_name_text *name)
 {
     const uint32_t list = ++r->list_count;
     const size_t first = r->instance_count;
-    /* Limit the work. Otherwise a query could take seconds if a service has many instances that all
-     * point to another large service. */
+    /* Treat the service as empty once this response has examined DNS_CHAIN_LOOKS_MAX instances.
+     * Otherwise a query could take seconds if a service has many instances whose addresses all name
+     * another large service. */
     const size_t count =
         target->matchless || target->datacenter_unknown || r->look_count >= DNS_CHAIN_LOOKS_MAX
             ? 0
@@ -146,8 +152,9 @@ static struct slice chain_step(struct dns_resolver *r, struct chain *chain, stru
         name.labels[name.label_count++] = (uint8_t)at;
     }
     dns_target_parse(r->zone, &name, DNS_ANY, &target);
-    /* Consul escapes special bytes only in queried names. This name came from the catalog, so it
-     * can still match. */
+    /* dns_target_parse marks a name with special bytes as unable to match, because Consul escapes
+     * such bytes in queried names. This name came from the catalog and is not escaped, so clear the
+     * mark. */
     target.matchless = false;
     switch (target.kind) {
     case DNS_TARGET_NODE:

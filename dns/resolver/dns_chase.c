@@ -10,7 +10,8 @@ enum { TYPE_MX = 15, TYPE_SIG = 24, TYPE_NXT = 30, TYPE_NAPTR = 35, TYPE_KX = 36
 
 static bool names_equal(const uint8_t *a, size_t a_size, const uint8_t *b, size_t b_size)
 {
-    /* Length bytes are below 'A', so case folding does not change them. */
+    /* Wire-format names can be compared as text: their length bytes are below 'A', so ignoring case
+     * does not affect them. */
     return slice_equal_nocase(slice_from((const char *)a, a_size),
                               slice_from((const char *)b, b_size));
 }

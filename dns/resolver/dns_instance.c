@@ -29,8 +29,9 @@ enum dns_accept dns_accept_of(uint16_t type)
     }
 }
 
-/* Returns the tagged address named `wanted`, or an empty slice. Each entry has `stride` strings,
- * starting with the name and the address. */
+/* Returns the address with the tag `wanted`, such as "lan_ipv4", or an empty slice. `tagged` is a
+ * flat list in which each tagged address takes `stride` strings, beginning with the tag and the
+ * address. */
 static struct slice tagged_find(struct strings tagged, size_t stride, struct slice wanted)
 {
     struct reader it = strings_begin(tagged);
@@ -41,7 +42,8 @@ static struct slice tagged_find(struct strings tagged, size_t stride, struct sli
             return address;
         }
         for (size_t i = 2; i < stride; i++) {
-            (void)strings_next(&it, &rest); /* A failure here also ends the outer loop. */
+            /* If the list ends here, the outer loop's next read fails too. */
+            (void)strings_next(&it, &rest);
         }
     }
     return SLICE_EMPTY;
@@ -64,7 +66,8 @@ struct slice dns_address_choose(struct slice plain, struct strings tagged, size_
         }
     }
     if (accept == DNS_ACCEPT_ANY || plain.size == 0 || !dns_ip_parse(plain, &ip)) {
-        return plain; /* A host name is accepted for every family. */
+        /* The address is not an IP, or any family is accepted. A host name suits every family. */
+        return plain;
     }
     return (accept == DNS_ACCEPT_V4) == (ip.size == 4) ? plain : SLICE_EMPTY;
 }
@@ -187,9 +190,10 @@ static enum dns_check_state check_state(const struct catalog_check *check)
     return catalog_check_is_critical(check) ? DNS_CHECK_CRITICAL : DNS_CHECK_ODD;
 }
 
-/* Reads a node's checks. Stores the non-passing service checks in r->bad_checks, and returns the
- * worst state of the node-level checks. Service checks that do not fit in r->bad_checks count as
- * node-level checks. `flags` are those of a tie on whose behalf the checks are read, or 0. */
+/* Reads a node's health checks and returns the worst state among the node-level ones. Non-passing
+ * service checks are stored in r->bad_checks; those that do not fit there count as node-level
+ * checks. `flags` is 0, or the primary_flags of an instance that is tied to a Patroni leader key,
+ * for which some checks are ignored (see kv/catalog/primary.h). */
 static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slice node,
                                              unsigned flags)
 {
@@ -311,7 +315,8 @@ bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_inst
            (!r->zone->config.only_passing || instance->state == DNS_CHECK_PASSING);
 }
 
-/* Returns true if a lookup by `tag`, which is empty for none, includes the instance. */
+/* Returns true if a lookup with this `tag` includes the instance. An empty tag matches every
+ * instance. */
 static bool instance_has_tag(const struct dns_instance *instance, struct slice tag)
 {
     return tag.size == 0 || (strings_contain_nocase(instance->tags, tag) &&
@@ -332,7 +337,8 @@ static bool collect_place(struct dns_resolver *r, size_t first, size_t *seen, si
     return *index < DNS_INSTANCES_MAX;
 }
 
-/* Collects the matching instances from the store. */
+/* Reads a service's instances from the store and appends the healthy ones that match `tag` to
+ * r->list. Returns how many were appended. */
 static size_t collect_read(struct dns_resolver *r, struct slice service, struct slice tag)
 {
     const size_t first = r->instance_count;
@@ -363,7 +369,8 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     return r->instance_count - first;
 }
 
-/* Collects the matching instances from the cache. */
+/* Appends the healthy instances of a cached service that match `tag` to r->list. Returns how many
+ * were appended. */
 static size_t collect_kept(struct dns_resolver *r, const struct dns_cache_slot *slot,
                            struct slice tag)
 {

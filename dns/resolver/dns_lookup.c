@@ -45,7 +45,9 @@ static bool type_takes(uint16_t type, const struct dns_ip *ip)
 
 /* --- services --- */
 
-/* Follows a service's host name, and limits the chain's length if the query has no EDNS. */
+/* Resolves the host name that a service instance has as its address, writes the resulting records
+ * to `records` and returns their number. A query without EDNS gets at most
+ * DNS_CHAIN_SERVICE_RECORDS. */
 static size_t service_chain(struct dns_resolver *r, struct slice host, uint32_t ttl_s,
                             struct dns_record *records)
 {
@@ -54,9 +56,9 @@ static size_t service_chain(struct dns_resolver *r, struct slice host, uint32_t 
     return !r->query.edns && count > DNS_CHAIN_SERVICE_RECORDS ? DNS_CHAIN_SERVICE_RECORDS : count;
 }
 
-/* Returns the number of answers to build, which depends on how many the client can receive. For UDP
- * the result is one more than can fit, so that dns_message_write notices that it has to shorten the
- * response. */
+/* Returns how many answer records are worth building, given the response size that the client
+ * accepts. For UDP the result is one more than can be sent, so that dns_message_write notices that
+ * instances were left out and can set the TC flag. */
 static size_t answers_wanted(const struct dns_resolver *r)
 {
     enum { RECORD_BYTES_MIN = 16 };
@@ -115,7 +117,8 @@ static void service_answer_addresses(struct dns_resolver *r, const struct ask *a
     }
 }
 
-/* Adds the address records for an SRV target. Returns false if r->glue is full. */
+/* Appends the address records for the target of `srv` to r->glue, from where they are later written
+ * to the additional section. Returns false if r->glue is full. */
 static bool srv_add_glue(struct dns_resolver *r, const struct ask *ask,
                          const struct dns_place *place, struct dns_record *srv)
 {
@@ -199,7 +202,8 @@ static void service_answer_srv(struct dns_resolver *r, const struct ask *ask, si
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
 {
     if (target->service.size == 0 && !target->datacenter_unknown) {
-        r->rcode = DNS_SERVFAIL; /* Consul also fails for "_._tcp.service". */
+        /* The service name is empty, as in "_._tcp.service". Consul also responds with SERVFAIL. */
+        r->rcode = DNS_SERVFAIL;
         return;
     }
     const size_t count = target->matchless || target->datacenter_unknown
@@ -210,7 +214,9 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
         answer_unknown(r);
         return;
     }
-    r->look_count = 0; /* From here on, count only the work for CNAME chains. */
+    /* Reset the count of examined instances, because its limit applies only to the CNAME chains
+     * that follow. */
+    r->look_count = 0;
     const struct ask ask = {
         .type = r->query.type,
         .ttl_s = dns_zone_service_ttl_s(r->zone, target->service),
@@ -306,7 +312,7 @@ void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target)
     struct catalog_node node;
 
     if (type != DNS_A && type != DNS_AAAA && type != DNS_ANY && type != DNS_TXT) {
-        return; /* An empty response, whether or not the node exists. */
+        return; /* Other query types get an empty response, whether or not the node exists. */
     }
     if (!dns_node_find(r, target, &node)) {
         answer_unknown(r);
@@ -318,8 +324,8 @@ void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target)
     node_add_meta(r, &node);
 }
 
-/* Returns the queried name in lower case. The record for an .addr name uses this form as its owner
- * name. */
+/* Returns the queried name in lower case. The address record that answers a query for
+ * <hex>.addr.<domain> carries the name in this form. */
 static struct dns_name *lower_question_name(struct dns_resolver *r)
 {
     uint8_t lower[DNS_NAME_BYTES_MAX];
@@ -332,8 +338,9 @@ static struct dns_name *lower_question_name(struct dns_resolver *r)
                                                              : dns_name_make(r, lower, size, NULL);
 }
 
-/* Consul checks the length of the hex label before it checks the digits. A wrong length gives an
- * empty response rather than NXDOMAIN. */
+/* Returns true if the label of a <hex>.addr name is as long as an IPv4 or IPv6 address in hex.
+ * Consul checks the length before the digits: a wrong length gives an empty response, whereas
+ * invalid digits give NXDOMAIN. */
 static bool address_has_size(const struct dns_target *target)
 {
     return target->shown_size / 2 == 4 || target->shown_size / 2 == 16;

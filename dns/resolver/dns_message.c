@@ -11,17 +11,23 @@
 #include "dns/resolver/dns_resolver.h"
 
 enum {
-    /* If a response is at most this many bytes too large, answers are removed one at a time. */
+    /* A response that exceeds the size limit by at most this many bytes is shortened one answer at
+     * a time. A larger one is shortened by binary search. */
     TRUNCATE_STEP_BYTES = 100,
-    /* The binary search stops once the size is within this many bytes of the limit. */
+    /* The binary search for the number of answers that fit stops once the response is less than
+     * this many bytes below the size limit. */
     TRUNCATE_GOOD_BYTES = 10,
-    ANSWERS_MANY = 16, /* With this many answers, estimate the size before writing. */
+    /* From this many answers on, the response's size is estimated first, to avoid writing a
+     * response that is far too large. */
+    ANSWERS_MANY = 16,
 };
 
 /* Describes how much of the response is written. */
 struct layout {
     size_t answers;
-    bool remade; /* Use the rebuilt additional section of a shortened response. */
+    /* True for a shortened response, whose additional section has only one address per SRV target
+     * and no node metadata. */
+    bool remade;
     bool compress;
 };
 
@@ -40,11 +46,13 @@ static void place_question_names(struct dns_resolver *r)
 
     r->question_name.pass = r->pass;
     r->question_name.offset = DNS_HEADER_BYTES;
-    if (!r->target.in_domain || domain_size == 1) { /* Compressing the root would not save space. */
+    /* The question does not contain the domain, or the domain is the root, which is shorter than a
+     * pointer. */
+    if (!r->target.in_domain || domain_size == 1) {
         return;
     }
-    /* The case must match too. Otherwise compressed names in the response would appear in the
-     * client's mix of upper and lower case. */
+    /* Point to the domain in the question only if the client wrote it in lower case. Otherwise the
+     * compressed names in the response would inherit the client's mix of upper and lower case. */
     const size_t domain_at = name->size - domain_size;
 
     if (memcmp(name->wire + domain_at, zone->domain.wire, domain_size) != 0) {
@@ -126,7 +134,8 @@ static bool put_glue_remade(const struct dns_resolver *r, struct dns_writer *wri
  * is unique to the current pass over the records. */
 static bool target_is_first(const struct dns_record *srv, uint64_t mark)
 {
-    struct dns_name *target = srv->srv.target; /* Equal names share one object. */
+    /* Equal names share one object, so marking the object marks the name. */
+    struct dns_name *target = srv->srv.target;
     const bool first = target->mark != mark;
 
     target->mark = mark;
@@ -241,13 +250,15 @@ static bool sums_make(struct dns_resolver *r, bool compress)
     return true;
 }
 
-/* Returns true if r->sums is exact for sizes near `bytes_max`. */
+/* Returns true if the sizes that sums_make computes can be trusted near `bytes_max`. They assume
+ * that names can be compressed, which holds only up to offset DNS_POINTER_OFFSET_MAX. */
 static bool sums_are_of_use(const struct layout *layout, size_t bytes_max)
 {
     return !layout->compress || bytes_max + TRUNCATE_STEP_BYTES <= DNS_POINTER_OFFSET_MAX;
 }
 
-/* Returns true if the response is so far above the limit that trying to write it is pointless. */
+/* Returns true if a size estimate shows that a service response is far above `bytes_max`. The
+ * caller then shortens it without first trying to write it in full. */
 static bool is_far_too_long(struct dns_resolver *r, const struct layout *layout, size_t bytes_max)
 {
     return r->service_answer && layout->answers >= ANSWERS_MANY &&
@@ -255,7 +266,8 @@ static bool is_far_too_long(struct dns_resolver *r, const struct layout *layout,
            r->sums[layout->answers] > bytes_max + TRUNCATE_STEP_BYTES;
 }
 
-/* Returns the size of a shortened response, taken from r->sums if `summed` is true. */
+/* Returns the size in bytes of a shortened response with this layout. If `summed` is true, the size
+ * is looked up in r->sums, which sums_make has filled in. Otherwise it is measured. */
 static size_t shortened_size(struct dns_resolver *r, const struct layout *layout, bool summed)
 {
     assert(layout->remade);
@@ -293,20 +305,22 @@ static void layout_fit(struct dns_resolver *r, struct layout *layout, size_t byt
     const bool summed = sums_are_of_use(layout, bytes_max) && sums_make(r, layout->compress);
     size_t size = bytes_max + TRUNCATE_STEP_BYTES + 1;
 
-    /* r->sums is a lower bound on the size of the full response. Measure the exact size only if
-     * that bound is not already far above the limit. */
+    /* The precomputed size in r->sums is a lower bound for the full response. If even that is far
+     * above the limit, the exact size does not matter, so do not measure it. */
     if (!summed || r->sums[layout->answers] < size) {
         size = layout->remade ? shortened_size(r, layout, summed) : measure(r, layout);
     }
 
-    /* Every iteration after the first removes an answer. */
+    /* The loop ends, because every iteration after the first removes at least one answer. */
     while (layout->answers > 1 && size > bytes_soft) {
         size_t fewer = layout->answers - 1;
 
         if (size > bytes_max + TRUNCATE_STEP_BYTES) {
             const size_t found = layout_search(r, layout, bytes_max, summed);
 
-            /* Rebuilding the additional section may be enough, without removing an answer. */
+            /* The search assumes the smaller additional section of a shortened response, so it may
+             * find that all answers fit. Accept that only if the layout does not use that section
+             * yet. Otherwise remove one answer, to make progress. */
             fewer = layout->remade && found == layout->answers ? fewer : found;
         }
         layout->answers = fewer;
@@ -357,7 +371,9 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
     bool shortened = r->clipped && !r->tcp;
 
     if (limit < DNS_HEADER_BYTES + DNS_NAME_BYTES_MAX + 4 + opt_size) {
-        return 0; /* The buffer must at least hold the header, any question and OPT. */
+        /* The buffer is too small for a header, the longest possible question and the OPT
+         * record. */
+        return 0;
     }
     const size_t hard = limit - opt_size;
     const size_t bytes_max = r->tcp ? DNS_TCP_BYTES_MAX : client;
@@ -366,8 +382,8 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
     soft = soft < hard ? soft : hard;
     if (r->service_answer && client == DNS_UDP_BYTES_DEFAULT && !r->tcp &&
         layout.answers > dns_zone_udp_answers_max(r->zone)) {
-        /* Consul measures these responses without compression, although it sends them
-         * compressed. */
+        /* A 512-byte UDP response is first cut to udp_answer_limit answers and then to size. Like
+         * Consul, measure it without compression, although it is sent compressed. */
         layout = (struct layout){.answers = dns_zone_udp_answers_max(r->zone), .remade = true};
         layout_fit(r, &layout, bytes_max, soft);
         layout.compress = compress;
@@ -378,14 +394,16 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
     if (!far_too_long) {
         counts = put_message(r, &writer, &layout);
     }
-    /* Shorten the response and write it again. */
+    /* The service response does not fit, so remove answers and write the shorter version. */
     if (far_too_long || (writer.failed && r->service_answer)) {
         layout_fit(r, &layout, bytes_max, soft);
         writer = (struct dns_writer){.data = out, .limit = hard};
         counts = put_message(r, &writer, &layout);
     }
     shortened = shortened || counts.answers < r->answer_count;
-    writer.failed = false; /* The record that did not fit has been removed. */
+    /* Any record that did not fit has been rolled back, so the writer can go on with the OPT
+     * record. */
+    writer.failed = false;
     writer.limit = limit;
     if (r->edns_echo && r->query.edns) {
         dns_writer_opt(&writer, &r->query);

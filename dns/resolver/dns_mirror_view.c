@@ -8,7 +8,8 @@
 
 #include "dns/resolver/dns_resolver.h"
 
-/* All addresses are stored in a single mirror entry, so they share one hash slot. */
+/* The mirror fetches all addresses for reverse lookups as a single entry, so the name is ignored
+ * for that kind. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name)
 {
     const uint32_t hash = kind == DNS_MIRROR_ADDRESS ? 0 : dns_hash(name.data, name.size);
@@ -23,8 +24,8 @@ void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct s
     }
     _Atomic uint32_t *asked = &r->view.asked[dns_mirror_slot(kind, name)];
 
-    /* Write at most once per second, because constant writes to a shared cache line would slow down
-     * all threads. */
+    /* Store the time only if it has changed, which is once per second. The slot is shared by all
+     * DNS threads, and a write for every query would make them contend for its CPU cache line. */
     if (atomic_load_explicit(asked, memory_order_relaxed) != r->view.now_s) {
         atomic_store_explicit(asked, r->view.now_s, memory_order_relaxed);
     }

@@ -43,8 +43,9 @@ static int suffix_begins_at(const uint8_t *lower, const struct dns_name_text *na
     return -1; /* The bytes match, but not at a label boundary. */
 }
 
-/* Returns the number of bytes that Consul's DNS library adds to escape `byte`, or 0. A name with
- * escapes never matches a registered name. */
+/* Returns how many extra bytes Consul's DNS library needs to escape `byte` in a queried name, or 0
+ * if the byte is not escaped. Consul compares the escaped name with the catalog, so a name that
+ * needs escapes never matches. */
 static size_t escape_bytes(uint8_t byte)
 {
     static const bool special['~' + 1] = {['.'] = true, ['\''] = true, ['('] = true, [')'] = true,
@@ -114,7 +115,8 @@ static void parse_service(struct dns_target *target, const uint8_t *lower,
     const struct slice last = label_at(lower, name, count - 1);
     size_t used = 0;
 
-    if (count == 2 && first.data[0] == '_' && last.data[0] == '_') { /* _service._tag */
+    /* The RFC 2782 form: _<service>._<tag> */
+    if (count == 2 && first.data[0] == '_' && last.data[0] == '_') {
         target->service = join_labels(target, &used, lower, name, 0, 1);
         target->tag = join_labels(target, &used, lower, name, 1, 2);
         target->service = slice_from(target->service.data + 1, target->service.size - 1);
@@ -133,7 +135,7 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
                                const uint8_t *lower, const struct dns_name_text *name,
                                size_t domain_index, uint16_t type)
 {
-    size_t count = 0; /* Number of labels before the keyword. */
+    size_t count = 0; /* Number of labels before the keyword ("service", "node" or "addr"). */
     size_t suffix = 0;
     enum dns_target_kind kind = DNS_TARGET_FOREIGN;
 
@@ -144,7 +146,8 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
         if (kind != DNS_TARGET_FOREIGN) {
             count = i - 1;
             suffix = i;
-        } else if (type == DNS_SRV && label.data[0] == '_') { /* SRV queries may omit "service". */
+            /* In an SRV query, a label that starts with '_' implies the keyword "service". */
+        } else if (type == DNS_SRV && label.data[0] == '_') {
             kind = DNS_TARGET_SERVICE;
             count = i;
             suffix = i;
@@ -153,7 +156,8 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
     if (kind == DNS_TARGET_FOREIGN || kind == DNS_TARGET_INVALID || count == 0) {
         return;
     }
-    size_t suffix_count = domain_index - suffix; /* Number of labels after the keyword. */
+    /* Number of labels between the keyword and the domain. They name the datacenter. */
+    size_t suffix_count = domain_index - suffix;
     size_t used = 0;
 
     if (kind == DNS_TARGET_ADDRESS) { /* The labels after "addr" are ignored. */
@@ -164,7 +168,7 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
         return;
     }
     if (suffix_count == 2 && slice_equal(label_at(lower, name, suffix + 1), SLICE_LITERAL("dc"))) {
-        suffix_count = 1; /* The "dc1.dc" form that Consul has used since 1.13. */
+        suffix_count = 1; /* Since 1.13, Consul also accepts "<datacenter>.dc". */
     }
     if (suffix_count > 1) {
         return;
@@ -187,7 +191,8 @@ void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *n
     uint8_t lower[DNS_NAME_BYTES_MAX];
 
     assert(name->size > 0);
-    /* Length bytes are below 'A', so case folding does not change them. */
+    /* Lower-case the whole wire-format name. Its length bytes are below 'A', so they stay
+     * unchanged. */
     for (size_t i = 0; i < name->size; i++) {
         lower[i] = (uint8_t)slice_lower((char)name->wire[i]);
     }
@@ -202,10 +207,13 @@ void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *n
     const int in_alt = suffix_begins_at(lower, name, &zone->alt_domain);
     int begin = in_domain;
 
-    if (begin < 0 || (in_alt >= 0 && in_alt < begin)) { /* The longer domain wins. */
+    /* If both domain and alt_domain match, use the longer one. */
+    if (begin < 0 || (in_alt >= 0 && in_alt < begin)) {
         begin = in_alt;
     }
-    if (begin < 0 || begin == name->label_count) { /* A root domain also matches reverse names. */
+    /* The name is outside our domains, or matched only because the domain is the root. In both
+     * cases a name under "arpa" is a reverse lookup. */
+    if (begin < 0 || begin == name->label_count) {
         if (suffix_begins_at(lower, name, &arpa) >= 0) {
             out->kind = DNS_TARGET_REVERSE;
             return;

@@ -73,7 +73,7 @@ struct dns_name *dns_name_make(struct dns_resolver *r, const uint8_t *labels, si
 static bool labels_take_end(const uint8_t *labels, size_t *size, struct slice text,
                             const struct dns_name *parent)
 {
-    if (parent->size == 0) { /* The domain is the root. */
+    if (parent->size == 0) { /* The configured domain is the root, which every name ends in. */
         return true;
     }
     if (*size <= parent->size ||
@@ -85,9 +85,10 @@ static bool labels_take_end(const uint8_t *labels, size_t *size, struct slice te
     return true;
 }
 
-/* Returns the longest of the zone's names that is a suffix of `labels`, and reduces `*size` by the
- * length of that suffix. As a result, equal names share one object, no matter how they were built.
- * Returns NULL for a name outside the domain. */
+/* Returns the longest of the zone's predefined names, such as node.<dc>.<domain>, that `labels`
+ * ends in, and cuts that suffix off by reducing `*size`. The caller uses the result as the name's
+ * parent, so that equal names share one object however they were built. Returns NULL for a name
+ * outside the domain. */
 static struct dns_name *zone_parent(struct dns_zone *zone, const uint8_t *labels, size_t *size,
                                     struct slice text)
 {
@@ -254,14 +255,15 @@ void dns_add_authority(struct dns_resolver *r, const struct dns_record *record)
 
 void dns_add_additional(struct dns_resolver *r, const struct dns_record *record)
 {
-    if (r->additional_count < DNS_ADDITIONAL_MAX) { /* Additional records are optional. */
+    /* Additional records are optional, so one that does not fit is dropped. */
+    if (r->additional_count < DNS_ADDITIONAL_MAX) {
         r->additional[r->additional_count++] = *record;
     }
 }
 
 size_t dns_random_below(struct dns_resolver *r, size_t bound)
 {
-    /* splitmix64 (Vigna), which works with any seed. */
+    /* The generator is Vigna's splitmix64, which works with any seed. */
     uint64_t z = (*r->random += 0x9e3779b97f4a7c15u);
 
     assert(bound > 0);

@@ -36,16 +36,22 @@ struct dns_suffix {
 struct dns_recursor {
     struct sockaddr_storage address;
     socklen_t address_size;
-    bool own; /* The address is this server's own, so it is never queried. */
+    /* True if this DNS server itself listens on the address. Such a recursor is skipped, to avoid a
+     * forwarding loop. */
+    bool own;
 };
 
 struct dns_zone {
     struct dns_config config; /* Its strings point into `strings`. */
-    struct rights *rights;    /* Owned; config.rights and `caller` borrow from it. */
+    /* The ACL permissions for DNS queries, or NULL; owned. config.rights and `caller` borrow from
+     * it. */
+    struct rights *rights;
     struct caller caller;
     struct dns_recursor recursors[DNS_RECURSORS_MAX];
-    size_t recursor_count; /* Counts only the configured recursors that are valid addresses. */
-    char *strings;         /* Owned storage for the strings in `config`. */
+    /* Number of entries in `recursors`. Configured recursors that are not valid addresses are left
+     * out. */
+    size_t recursor_count;
+    char *strings; /* Owned storage for the strings in `config`. */
     struct dns_suffix domain;
     struct dns_suffix alt_domain;
     char datacenter[DNS_LABEL_BYTES_MAX + 1]; /* In lower case. */
@@ -92,15 +98,17 @@ struct dns_target {
     enum dns_target_kind kind;
     bool in_domain; /* The name ends in the primary domain rather than only in alt_domain. */
     bool datacenter_unknown; /* The name specifies another datacenter, so nothing can match. */
-    /* The name has bytes that Consul escapes before comparing, so nothing can match. */
+    /* True if the name contains special bytes, such as a space or '@'. Consul escapes these before
+     * comparing the name with the catalog, so no node or service can match. */
     bool matchless;
     char text[DNS_NAME_BYTES_MAX + 1]; /* Lower-case storage for the slices below. */
     struct slice service;
     struct slice tag; /* Empty if no tag was given. */
     struct slice node;
-    struct slice address; /* The address as hexadecimal digits. */
-    /* Total length of the labels in the four slices above, excluding dots. Bytes that Consul
-     * escapes count with their escaped length. */
+    struct slice address; /* The hex digits of a <hex>.addr name. */
+    /* Total length of the labels in `service`, `tag`, `node` and `address`, without dots. A special
+     * byte counts as long as Consul's escape sequence for it. This reproduces Consul's length check
+     * for <hex>.addr names. */
     size_t shown_size;
 };
 
@@ -132,10 +140,11 @@ enum {
     /* Maximum number of address records built for the SRV targets of a response. */
     DNS_GLUE_MAX = 8192,
     DNS_AUTHORITY_MAX = 4, /* Maximum number of authority records: an SOA or three name servers. */
-    /* Maximum number of other additional records: node metadata and addresses of name servers. */
+    /* Maximum number of additional records with node metadata or addresses of name servers. Records
+     * for SRV targets are not counted. */
     DNS_ADDITIONAL_MAX = 1024,
-    /* Maximum number of non-passing service checks tracked per node. Further checks are treated as
-     * checks of the whole node. */
+    /* Maximum number of non-passing service checks that are tracked for one node. Any further such
+     * check affects every service on the node, like a node-level check. */
     DNS_NODE_CHECKS_MAX = 1024,
     DNS_ARENA_BYTES = 1 << 20, /* Memory for the names of one response. */
     DNS_NAME_SLOTS = 1 << 14,  /* Size of the `names` and `seen` hash tables; a power of two. */
@@ -144,10 +153,11 @@ enum {
     DNS_CHAIN_RECORDS_MAX = 64,
     /* Maximum number of instances examined for the CNAME chains of one response. */
     DNS_CHAIN_LOOKS_MAX = 1 << 18,
-    /* Reading an instance from the store rather than the cache counts as this many instances
-     * towards DNS_CHAIN_LOOKS_MAX. */
+    /* The cost, towards DNS_CHAIN_LOOKS_MAX, of an instance that is read from the store. An
+     * instance from the cache costs 1. */
     DNS_CHAIN_READ_LOOKS = 16,
-    /* Records kept after a service's CNAME when the query has no EDNS. */
+    /* If a service's address is a host name and the query has no EDNS, at most this many records
+     * for that host name follow the CNAME. */
     DNS_CHAIN_SERVICE_RECORDS = 5,
     /* Maximum number of external names resolved through recursors for one response. */
     DNS_CHASED_MAX = 16,
@@ -168,7 +178,8 @@ enum dns_accept { DNS_ACCEPT_V4, DNS_ACCEPT_V6, DNS_ACCEPT_ANY, DNS_ACCEPT_COUNT
 /* The address of an instance or node: an IP address, a host name or nothing. */
 struct dns_place {
     enum { DNS_PLACE_NONE, DNS_PLACE_IP, DNS_PLACE_HOST } kind;
-    /* The address is not the node's main address, so the SRV target is a hex .addr name. */
+    /* True if the address is not the node's main address. The node's DNS name would then resolve to
+     * the wrong IP, so an SRV record uses a <hex>.addr name as its target. */
     bool own;
     struct dns_ip ip;
     struct slice host;
@@ -177,24 +188,27 @@ struct dns_place {
 enum dns_check_state {
     DNS_CHECK_PASSING,
     DNS_CHECK_WARNING,
-    DNS_CHECK_ODD, /* A nonstandard status text. */
+    DNS_CHECK_ODD, /* The check's status is none of "passing", "warning" and "critical". */
     DNS_CHECK_CRITICAL,
 };
 
 /* Values that are precomputed for a cached instance. */
 struct dns_kept {
     struct dns_place places[DNS_ACCEPT_COUNT];
-    /* No other instance has this address, and none uses a host name. */
+    /* For each address family: true if no other instance of the service has this address and none
+     * has a host name. Queries then skip the duplicate check. */
     bool alone[DNS_ACCEPT_COUNT];
     bool alone_srv;             /* No other instance has the same node, port and address. */
     struct dns_name *node_name; /* NULL if the node's name is not valid in DNS. */
-    struct dns_name *ip_name;   /* The .addr name used as SRV target, or NULL if none is needed. */
+    /* The <hex>.addr name that is the instance's SRV target, or NULL if it needs none. */
+    struct dns_name *ip_name;
 };
 
 /* A service instance. Its slices borrow from the cache if `kept` is set, and otherwise from the
  * transaction. */
 struct dns_instance {
-    uint32_t node_index; /* Within one service, instances on the same node have the same value. */
+    /* A number that identifies the instance's node among the nodes of this service. */
+    uint32_t node_index;
     uint32_t port;
     uint32_t weight;
     enum dns_check_state state;
@@ -206,7 +220,9 @@ struct dns_instance {
     struct strings node_meta;
     struct slice address;
     struct strings tagged;
-    struct dns_kept *kept; /* NULL if the instance was read from the store for this query. */
+    /* The values precomputed by the cache, or NULL if the instance was read from the store for this
+     * query. */
+    struct dns_kept *kept;
 };
 
 /* Each thread has a cache of decoded service instances. The catalog's Raft indexes show whether a
@@ -215,11 +231,14 @@ struct dns_instance {
 enum {
     /* Maximum number of services in a DNS thread's cache. */
     DNS_CACHE_SERVICES_MAX = 512,
-    DNS_CACHE_SLOTS = 2 * DNS_CACHE_SERVICES_MAX, /* Must be a power of two. */
+    /* Size of the hash table of cached services; a power of two. */
+    DNS_CACHE_SLOTS = 2 * DNS_CACHE_SERVICES_MAX,
     DNS_CACHE_BYTES = 16 << 20,
-    /* At least twice the number of instances that fit in the cache; a power of two. */
+    /* Size of the hash table for finding duplicate instances. It must be a power of two, and at
+     * least twice the number of instances that fit in the cache. */
     DNS_CACHE_KEYS = 1 << 17,
-    DNS_REVERSE_SLOTS = 1 << 14, /* Must be a power of two. */
+    /* Number of hash buckets for cached reverse lookups; a power of two. */
+    DNS_REVERSE_SLOTS = 1 << 14,
 };
 
 /* The Raft index of the last change to each catalog table. */
@@ -231,14 +250,18 @@ struct dns_cache_slot {
     uint64_t generation; /* The slot is in use if this equals the cache's generation. */
     uint32_t hash;
     struct slice service;
-    bool refused;                   /* The instances did not fit in the cache. */
+    /* True if caching the instances failed, usually for lack of space. It is not retried until
+     * nodes or services change. */
+    bool refused;
     struct dns_instance *instances; /* NULL if the instances are not cached yet. */
-    size_t instance_count;          /* 0 if the instances must be counted again. */
-    struct dns_versions versions;   /* The catalog indexes for which this slot is valid. */
-    struct dns_instance **healthy;  /* The instances that are healthy enough to be returned. */
+    /* 0 if the catalog has changed and the next query must count the instances again. */
+    size_t instance_count;
+    struct dns_versions versions;  /* The catalog indexes for which this slot is valid. */
+    struct dns_instance **healthy; /* The instances that are healthy enough to be returned. */
     size_t healthy_count;
-    uint64_t index; /* The service's index when the instances were read. */
-    size_t bytes;   /* Arena space used by the instances. */
+    /* The Raft index of the service's last change, as of when the instances were read. */
+    uint64_t index;
+    size_t bytes; /* Arena space used by the instances. */
 };
 
 /* A cached reverse lookup. It holds the name of the first node with this address or, if there is no
@@ -252,7 +275,7 @@ struct dns_reverse {
 struct dns_cache {
     uint64_t generation;
     struct dns_versions versions;
-    uint64_t txn_id; /* The store_read_id at which `versions` was read. */
+    uint64_t txn_id; /* The store_read_id of the transaction in which `versions` was read. */
     size_t slot_count;
     size_t arena_used;
     size_t arena_dropped; /* The part of arena_used that holds outdated instances. */
@@ -260,7 +283,8 @@ struct dns_cache {
     /* Hash table for finding duplicate instances. A used slot holds the instance's index plus 1. */
     uint32_t keys[DNS_CACHE_KEYS];
     enum { DNS_REVERSE_UNASKED, DNS_REVERSE_ASKED, DNS_REVERSE_KEPT, DNS_REVERSE_REFUSED } reverse;
-    struct dns_reverse *reverse_slots[DNS_REVERSE_SLOTS]; /* Valid in state DNS_REVERSE_KEPT. */
+    /* Hash table of cached reverse lookups; valid only if `reverse` is DNS_REVERSE_KEPT. */
+    struct dns_reverse *reverse_slots[DNS_REVERSE_SLOTS];
     _Alignas(16) uint8_t arena[DNS_CACHE_BYTES];
 };
 
@@ -283,14 +307,18 @@ struct dns_wanted {
     uint8_t wire[DNS_NAME_BYTES_MAX];
 };
 
-enum { DNS_ASKED_SLOTS = 4096 /* Must be a power of two. */ };
+enum {
+    DNS_ASKED_SLOTS = 4096 /* Size of the table that records when each mirror entry was last
+                              queried; a power of two. */
+};
 
 /* The state that a resolver needs to answer from a client agent's partial store (the mirror). */
 struct dns_mirror_view {
     const struct dns_mirror *mirror; /* NULL if the store has the whole catalog. */
     _Atomic uint32_t *asked; /* Time of each entry's last query, indexed by dns_mirror_slot. */
     uint32_t now_s;          /* The current time, from CLOCK_MONOTONIC. */
-    /* Describes the first mirror entry that the last response needed but did not find. */
+    /* True if the last query needed a name that the mirror has not fetched yet. `kind` and `name`
+     * then identify the first such entry. */
     bool missing;
     enum dns_mirror_kind kind;
     size_t name_size;
@@ -298,15 +326,17 @@ struct dns_mirror_view {
 };
 
 struct dns_slot {
-    uint64_t message; /* The slot is in use if this equals dns_resolver.message. */
+    /* The slot is in use only if this equals dns_resolver.message, the number of the current
+     * response. */
+    uint64_t message;
     uint32_t hash;
-    struct dns_name *name; /* Used in the `names` table. */
-    const uint8_t *key;    /* Used in the `seen` table. */
+    struct dns_name *name; /* The stored name, if the slot belongs to dns_resolver.names. */
+    const uint8_t *key;    /* The stored key, if the slot belongs to dns_resolver.seen. */
     size_t key_size;
 };
 
 struct dns_resolver {
-    /* The arguments of the current call. */
+    /* The first fields hold the arguments of the current dns_resolver_answer call. */
     struct dns_zone *zone;
     /* NULL if the store is unavailable; queries that need it get SERVFAIL. */
     struct store_txn *txn;
@@ -320,22 +350,28 @@ struct dns_resolver {
     enum dns_rcode rcode;
     uint16_t flags; /* The response's AA, RA and TC flags. */
     bool edns_echo;
-    bool from_store; /* The response depends on the store. */
+    /* True if the response depends on the catalog, so that stale data could affect it. */
+    bool from_store;
 
-    /* The queries that should be sent to the recursors. The response is usable even if no recursor
-     * replies. */
-    bool forward; /* The whole query should be forwarded. */
+    /* The next three fields are outputs that say what the caller should send to the recursors. The
+     * response that was written serves as a fallback if no recursor replies. */
+    bool forward; /* True if the client's query itself should be forwarded. */
     size_t wanted_count;
     struct dns_wanted wanted[DNS_CHASED_MAX];
-    /* The recursors' responses. The caller sets these fields before resolving the query again. */
+    /* The recursors' responses for the external names in `wanted`. The caller sets these two fields
+     * and then resolves the same query again. */
     const struct dns_chased *chased;
     size_t chased_count;
-    struct dns_cache *cache; /* Optional. The caller owns it and calls dns_cache_renew. */
-    /* The caller initializes this. The resolver records in it which mirror entry is missing. */
+    /* Optional cache of service instances. The caller owns it and must call dns_cache_renew for
+     * each new transaction. */
+    struct dns_cache *cache;
+    /* Access to a client agent's partial store (the mirror). The caller initializes it, and the
+     * resolver records in it which entry a query needed but did not find. */
     struct dns_mirror_view view;
 
-    /* `message` counts responses, and `pass` counts attempts to write or measure a response. Data
-     * that is tagged with an older count is ignored, so tables never have to be cleared. */
+    /* `message` is incremented for each response, and `pass` for each attempt to write or measure
+     * one. Hash table slots and name offsets are tagged with these numbers and ignored once the tag
+     * is outdated, so they never have to be cleared. */
     uint64_t message;
     uint64_t pass;
 
@@ -344,20 +380,28 @@ struct dns_resolver {
     size_t authority_count;
     size_t additional_count;
     size_t instance_count;
-    size_t look_count; /* Instances examined for CNAME chains; see DNS_CHAIN_LOOKS_MAX. */
-    /* Number of address lists in CNAME chains. Duplicates are removed from each list separately. */
+    /* Instances examined so far for this response's CNAME chains; limited by
+     * DNS_CHAIN_LOOKS_MAX. */
+    size_t look_count;
+    /* Number of services that this response's CNAME chains have expanded into address lists. Each
+     * list is numbered, so that duplicates are removed only within a list. */
     uint32_t list_count;
     size_t arena_used;
     size_t bad_check_count;
-    bool service_answer; /* The limits for service responses apply. */
-    bool clipped;        /* Some answers were omitted for lack of space. */
+    /* True if the response lists a service's instances, so that Consul's rules for shortening it
+     * apply. */
+    bool service_answer;
+    bool clipped; /* Some answers were omitted for lack of space. */
 
-    uint32_t sums[DNS_ANSWERS_MAX + 1]; /* Response size by number of answers; see sums_make. */
+    /* sums[n] is the size in bytes of the response if it is shortened to n answers. sums_make fills
+     * it in. */
+    uint32_t sums[DNS_ANSWERS_MAX + 1];
     struct dns_record answers[DNS_ANSWERS_MAX];
     struct dns_record glue[DNS_GLUE_MAX];
     struct dns_record authority[DNS_AUTHORITY_MAX];
     struct dns_record additional[DNS_ADDITIONAL_MAX];
-    /* The healthy instances. dns_instances_draw shuffles them step by step. */
+    /* The healthy instances that match the query. dns_instances_draw picks from them in random
+     * order. */
     struct dns_instance *list[DNS_INSTANCES_MAX];
     struct dns_instance instances[DNS_INSTANCES_MAX];
     struct dns_bad_check bad_checks[DNS_NODE_CHECKS_MAX];
@@ -372,9 +416,10 @@ struct dns_resolver *dns_resolver_new(void);
 /* Frees a resolver, but not its cache. Accepts NULL. */
 void dns_resolver_free(struct dns_resolver *resolver);
 
-/* Like dns_answer in dns.h, but uses an existing resolver and zone, and does not allocate. After
- * the call, the resolver's fields `forward`, `wanted` and `view.missing` describe what the response
- * still lacks. */
+/* Like dns_answer in dns.h, but uses an existing resolver and zone, and does not allocate. The
+ * response may be provisional. Afterwards, `forward` in the resolver says whether the query should
+ * go to a recursor, `wanted` lists external names to resolve, and `view.missing` says whether a
+ * mirror entry must be fetched. */
 size_t dns_resolver_answer(struct dns_resolver *resolver, struct dns_zone *zone,
                            struct store_txn *txn, const void *query, size_t query_size, bool tcp,
                            uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);
@@ -415,13 +460,15 @@ bool dns_cache_name(struct dns_cache *cache, struct slice text, struct dns_name 
  * entry. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name);
 
-/* Records the time at which a mirror entry was queried, so that the entry is not evicted. Does
- * nothing if the store is not a mirror. */
+/* Records that a query has just used an entry of a client agent's partial store (the mirror), so
+ * that the agent does not evict the entry as unused. Does nothing if the store has the whole
+ * catalog. */
 void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name);
-/* Returns true if the store can answer for this name. A store with the whole catalog always can. A
- * mirror can if it has the entry, and the entry is then copied to `out` (which may be NULL). If the
- * entry is missing, records it in r->view and sets r->failed. A missing reverse lookup entry does
- * not set r->failed, because a recursor may know the address. */
+/* Returns true if the store has the data to answer for this name. A store with the whole catalog
+ * always has. A client agent's partial store (the mirror) has it only once the entry was fetched;
+ * the entry is then copied to `out`, which may be NULL. A missing entry is recorded in r->view and
+ * sets r->failed. For a reverse lookup r->failed is not set, because a recursor may know the
+ * address. */
 bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name,
                     struct dns_mirrored *out);
 
@@ -464,9 +511,10 @@ struct dns_place dns_node_place(struct slice address, struct strings tagged,
  * node. A host name in the result borrows from the instance. */
 struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
                                           enum dns_accept accept);
-/* Like dns_instance_place_plain, for a query with the given `type` and the name `wire`. If the
- * instance's address is the queried name itself, the node's IP address is used instead. The result
- * points to `scratch` or into the cache. */
+/* Returns an instance's address for a query with the given `type` and the wire-format name `wire`.
+ * This is the result of dns_instance_place_plain, unless that address is the queried name itself. A
+ * CNAME would then loop, so the node's IP address is used instead. The result points to `scratch`
+ * or into the cache. */
 const struct dns_place *dns_instance_place(const struct dns_instance *instance, uint16_t type,
                                            const uint8_t *wire, size_t wire_size,
                                            struct dns_place *scratch);
@@ -480,7 +528,8 @@ size_t dns_instance_srv_key(const struct dns_instance *instance,
  * NULL if the name is invalid or memory runs out. */
 struct dns_name *dns_instance_node_name(struct dns_resolver *r,
                                         const struct dns_instance *instance);
-/* Like dns_name_from_ip, but uses the instance's cached name if it has one. */
+/* Returns the <hex>.addr name for `ip`, which is the instance's address. Uses the cached name if
+ * there is one, and otherwise calls dns_name_from_ip. */
 struct dns_name *dns_instance_ip_name(struct dns_resolver *r, const struct dns_instance *instance,
                                       const struct dns_ip *ip);
 /* Appends the healthy instances of a service to r->list, and returns their number. A nonempty `tag`
@@ -534,9 +583,9 @@ void *dns_arena_take(struct dns_resolver *r, size_t size);
  * compression requires. Returns NULL if the arena is full or the name is too long. */
 struct dns_name *dns_name_make(struct dns_resolver *r, const uint8_t *labels, size_t size,
                                struct dns_name *parent);
-/* Like dns_name_make, but takes text such as "a.b". If `parent` is NULL, the text is a complete
- * name. If such a name ends in one of the zone's names, that zone name becomes its parent. Also
- * returns NULL for an invalid name. */
+/* Like dns_name_make, but takes dotted text such as "a.b", and also returns NULL if that is not a
+ * valid name. If `parent` is NULL, the text is a complete name. If it ends in one of the zone's
+ * predefined names, such as node.<dc>.<domain>, that name becomes its parent. */
 struct dns_name *dns_name_from_text(struct dns_resolver *r, struct slice text,
                                     struct dns_name *parent);
 /* Maximum size of an address label: the length byte and two digits per address byte. */
@@ -551,8 +600,9 @@ uint32_t dns_hash(const void *bytes, size_t size);
 /* Returns true the first time that `key` is passed for the current response. Returns false for a
  * repeated key, or if memory runs out. */
 bool dns_seen_first(struct dns_resolver *r, const void *key, size_t size);
-/* Like dns_seen_first, but detects a repeated address within the list numbered `list`. List 0 is
- * the answer section. The address lists of CNAME chains take their numbers from r->list_count. */
+/* Returns true the first time that `ip` is added to the address list numbered `list` in the current
+ * response. List 0 holds the queried service's addresses. Each service in a CNAME chain has a list
+ * of its own, numbered from r->list_count. */
 bool dns_seen_address_first(struct dns_resolver *r, uint32_t list, const struct dns_ip *ip);
 /* Returns an A or AAAA record, depending on the family of `ip`. */
 struct dns_record dns_record_address(struct dns_name *owner, uint32_t ttl_s,

@@ -175,7 +175,9 @@ static bool reverse_is_kept(struct dns_cache *cache, struct dns_resolver *r)
 
 /* --- responses --- */
 
-/* Looks up an address in the mirror, whose address table covers the whole catalog. */
+/* Does a reverse lookup on a client agent. The agent's partial store (the mirror) lacks most nodes
+ * and services, so it keeps a separate table of all addresses in the catalog. Returns NULL if the
+ * address is unknown or that table has not been fetched yet. */
 static struct dns_name *reverse_mirrored(struct dns_resolver *r, const struct dns_ip *ip)
 {
     char text[INET6_ADDRSTRLEN];

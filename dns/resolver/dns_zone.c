@@ -74,8 +74,9 @@ static struct dns_name zone_name(const char *labels, struct dns_name *parent)
         .labels = (const uint8_t *)labels, .size = (uint16_t)strlen(labels), .parent = parent};
 }
 
-/* Stores a contiguous copy of the name in `flat`. A name that is too long is skipped. That is safe,
- * because all of its subdomains are too long as well and are never written. */
+/* Stores a contiguous wire-format copy of `name` in `flat`, so that the name can be written with
+ * one memcpy. A name over the DNS length limit gets no copy. That is safe, because all names below
+ * it are too long as well and are never written. */
 static void zone_flatten(struct dns_name *name, uint8_t flat[DNS_NAME_BYTES_MAX])
 {
     struct dns_writer writer = {.data = flat, .limit = DNS_NAME_BYTES_MAX};
@@ -122,7 +123,8 @@ static bool zone_names(struct dns_zone *zone)
     zone_flatten(&zone->addr_name, zone->addr_flat);
     zone->server_name = zone_name("\2ns", &zone->domain_name);
     zone->mailbox_name = zone_name("\12hostmaster", &zone->domain_name);
-    /* Every SOA record contains the mailbox name, so that name must be valid. */
+    /* Reject a domain that is too long for hostmaster.<domain> to be a valid name, because every
+     * SOA record contains that name. */
     return dns_name_size(&zone->mailbox_name) <= DNS_NAME_BYTES_MAX;
 }
 

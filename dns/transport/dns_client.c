@@ -84,7 +84,9 @@ void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
     worker->confirming = false;
     if (answer_size > 0) {
         dns_client_send(worker, client, answer_size);
-    } else { /* The query waits again, and the new wait has saved its own copy of the client. */
+        /* The query has to wait once more. That wait has saved its own copy of the client, so
+         * release this copy. */
+    } else {
         dns_client_drop(client);
     }
 }

@@ -21,15 +21,16 @@ struct parked {
  * increase, so the queries that can be answered are always at the front. */
 struct dns_confirmer {
     size_t first, count;
-    /* The hashes are kept outside the large `parked` entries, so that they can be scanned
-     * quickly. */
+    /* A hash of each waiting query's client address, for the per-client limit. The hashes are
+     * stored apart from the large `parked` entries, so that scanning them is fast. */
     uint32_t client_hashes[DNS_PARKED_MAX];
     struct parked parked[DNS_PARKED_MAX];
 };
 
 struct dns_confirmer *dns_confirmer_new(void)
 {
-    return calloc(1, sizeof(struct dns_confirmer)); /* Untouched pages cost nothing. */
+    /* The struct is large, but pages that are never touched use no memory. */
+    return calloc(1, sizeof(struct dns_confirmer));
 }
 
 void dns_confirmer_free(struct dns_confirmer *confirmer)
@@ -41,7 +42,8 @@ bool dns_confirm_is_needed(const struct dns_worker *worker)
 {
     const struct dns_config *config = &worker->zone->config;
 
-    if (worker->confirming) { /* This query has already waited for a store update. */
+    /* This query has already waited for the store to catch up, so it must not wait again. */
+    if (worker->confirming) {
         return false;
     }
     return config->confirm_always ||
@@ -81,8 +83,9 @@ bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker,
     dns_client_keep(&parked->client, asker);
     parked->size = size;
     memcpy(parked->query, query, size);
-    /* Take the ticket number before calling `confirm`, so that the store update with that number
-     * starts after this query arrived. */
+    /* Assign the query's sequence number before requesting the store update. The agent reads the
+     * latest number before it starts an update, so any update that covers this number starts after
+     * the query arrived. */
     parked->ticket = atomic_fetch_add(&server->confirm_wanted, 1) + 1;
     server->confirm(server->context);
     return true;
@@ -93,8 +96,9 @@ void dns_confirm_serve(struct dns_worker *worker)
     struct dns_server *server = worker->server;
     struct dns_confirmer *confirmer = worker->confirmer;
 
-    /* Load `done` before `good`. dns_server_confirm stores them in the opposite order, so a ticket
-     * number above `good` and up to `done` has really failed. */
+    /* A query whose sequence number is above `good` but at most `done` counts as failed. Load
+     * `done` first, because dns_server_confirm stores `good` first. In the other order, a
+     * successful update could be mistaken for a failed one. */
     const uint64_t done = atomic_load(&server->confirm_done);
     const uint64_t good = atomic_load(&server->confirm_good);
 
@@ -143,7 +147,8 @@ void dns_server_wake(struct dns_server *server)
     const uint64_t one = 1;
 
     for (unsigned i = 0; i < server->worker_count; i++) {
-        /* The write fails only if the counter is full, and then a wake-up is already pending. */
+        /* A write to an eventfd fails only if its counter is full, and then a wake-up is already
+         * pending. */
         (void)!write(server->workers[i].notice.fd, &one, sizeof(one));
     }
 }
@@ -168,6 +173,6 @@ void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms)
     uint64_t before = atomic_load(&dns->fresh_ms);
 
     while (at_ms > before && !atomic_compare_exchange_weak(&dns->fresh_ms, &before, at_ms)) {
-        /* The failed compare-exchange has updated `before`. */
+        /* Retry. The failed compare-exchange has loaded the current value into `before`. */
     }
 }

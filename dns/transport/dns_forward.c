@@ -18,9 +18,10 @@ enum { CHASE_QUERY_BYTES_MAX = 12 + DNS_NAME_BYTES_MAX + 4 };
 
 struct job;
 
-/* One query to the recursors, which are tried in order. */
+/* One outgoing query. It is sent to one recursor after another until one of them responds. */
 struct forward {
-    /* Its state is WAITING while this struct is in the deadline list. */
+    /* The exchange with the current recursor. Its state is DNS_UPSTREAM_WAITING while this struct
+     * is in the list of deadlines. */
     struct dns_upstream upstream;
     enum dns_upstream_kind kind;
     struct job *job;
@@ -30,7 +31,9 @@ struct forward {
     size_t recursor_tries; /* Number of recursors that have failed or were skipped. */
     uint8_t *answer;       /* The response to our query for an external name; owned. */
     size_t answer_size;
-    size_t chase_size; /* 0 if the client's own query is forwarded. */
+    /* Size of `chase`, which is this server's own query for an external host name. 0 if the
+     * client's query is forwarded instead. */
+    size_t chase_size;
     uint8_t chase[CHASE_QUERY_BYTES_MAX];
 };
 
@@ -39,7 +42,9 @@ struct job {
     struct job *next_free;
     bool busy;
     struct dns_client client;
-    uint64_t seed;         /* The random state, saved so that the same response is built again. */
+    /* The random generator's state before the query was first resolved. Resolving it again from
+     * this state picks the same instances. */
+    uint64_t seed;
     size_t answer_limit;   /* The largest UDP response that the client accepts. */
     size_t recursor_first; /* Index of the first recursor to try; the others follow cyclically. */
     size_t forward_count;
@@ -49,12 +54,13 @@ struct job {
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
 };
 
-/* The fields by which a new job is compared with the existing jobs. They are kept outside the large
- * struct job, so that they can be scanned quickly. */
+/* A summary of a job, against which new queries are checked for the per-client limit and for
+ * forwarding loops. It is stored apart from the large struct job, so that scanning all jobs is
+ * fast. */
 struct job_key {
     uint32_t question_hash;
     uint32_t client_hash;
-    uint16_t id; /* The ID sent to the recursor. */
+    uint16_t id; /* The DNS message ID that was last sent to a recursor for this job. */
     bool busy;
 };
 
@@ -62,7 +68,8 @@ struct dns_forwarder {
     size_t job_count; /* Number of job slots ever used. Later slots are untouched memory. */
     size_t forward_count;
     struct job *free_jobs;
-    /* Free lists, one for each kind of c-ares channel and one for structs without a channel. */
+    /* Lists of unused struct forward, indexed by the kind of c-ares channel that they still hold.
+     * The last list has those without a channel. */
     struct forward *free_forwards[DNS_UPSTREAM_KINDS + 1];
     size_t idle_channels; /* Number of structs in the free lists that have a c-ares channel. */
     struct forward *soonest, *latest;
@@ -299,9 +306,10 @@ static struct job_key job_key(const struct dns_resolver *resolver, const struct 
     return key;
 }
 
-/* Returns true if another query may wait for the recursors. The limits per client and per question
- * must allow it. The query must also not be one that this server sent and a recursor passed
- * back. */
+/* Returns true if a new query may be sent to the recursors. It is refused if too many queries from
+ * the same client, or with the same question, are already waiting. It is also refused if its
+ * question and ID match a query that this server sent, which means that a recursor has looped that
+ * query back. */
 static bool job_is_welcome(const struct dns_forwarder *forwarder, const struct job_key *key,
                            uint16_t query_id)
 {
@@ -377,9 +385,9 @@ static void forward_push(struct dns_forwarder *forwarder, struct forward *forwar
     forwarder->free_forwards[kind] = forward;
 }
 
-/* Puts `forward` back on a free list. If too many c-ares channels are idle, one is closed. A
- * channel of another kind is closed if possible, because the kind that `forward` has was just
- * needed. */
+/* Puts `forward` back on a free list, together with its c-ares channel for reuse. If the limit of
+ * idle channels has been reached, one channel is closed. A channel of a different kind is closed if
+ * possible, because the kind that was just used is likely to be needed again. */
 static void forward_give_back(struct dns_forwarder *forwarder, struct forward *forward)
 {
     forward_stop(forwarder, forward);
@@ -541,7 +549,8 @@ static void job_answer(struct dns_worker *worker, struct job *job)
 
     resolver->chased = NULL;
     resolver->chased_count = 0;
-    assert(size > 0); /* The same query produced a response before. */
+    /* The query produced a response when it first arrived, so it cannot be ignored now. */
+    assert(size > 0);
     job_deliver(worker, job, size);
 }
 
@@ -571,8 +580,8 @@ static void job_pass_on(struct dns_worker *worker, struct job *job, size_t size,
     job_deliver(worker, job, size);
 }
 
-/* Acts on the new state of an attempt: keeps waiting, tries the next recursor, or uses the response
- * in the worker's TCP buffer. */
+/* Acts on the new `state` of a query to a recursor. It keeps waiting, tries the next recursor after
+ * a failure, or uses the response, which is in worker->tcp_out. */
 static void forward_follow(struct dns_worker *worker, struct forward *forward,
                            enum dns_upstream_state state)
 {
@@ -580,7 +589,9 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
     struct job *job = forward->job;
     const size_t size = forward->upstream.received;
 
-    if (state == DNS_UPSTREAM_WAITING) { /* A retry over TCP may have extended the deadline. */
+    /* A retry over TCP may have extended the deadline, so move the attempt to its new position in
+     * the sorted list. */
+    if (state == DNS_UPSTREAM_WAITING) {
         forward_unlink(forwarder, forward);
         forward_link(forwarder, forward);
         return;
@@ -599,7 +610,8 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
         return;
     }
     forward->answer = malloc(size);
-    if (forward->answer != NULL) { /* If memory ran out, the name stays unresolved. */
+    /* If memory ran out, the client is answered without the records for this external name. */
+    if (forward->answer != NULL) {
         memcpy(forward->answer, worker->tcp_out + DNS_FRAME_BYTES, size);
         forward->answer_size = size;
     }
@@ -610,8 +622,8 @@ void dns_forward_serve(struct dns_worker *worker, struct dns_source *source)
 {
     struct forward *forward = (struct forward *)source;
 
-    /* The attempt may have ended or been replaced since the event was reported, so rely on the
-     * current state rather than on the event. */
+    /* The query to the recursor may have ended, or its struct may have been reused, since epoll
+     * reported the event. Therefore check the current state first. */
     if (forward->upstream.state == DNS_UPSTREAM_WAITING) {
         forward_follow(worker, forward, dns_upstream_serve(&forward->upstream));
     }
@@ -624,7 +636,8 @@ int dns_forward_expire(struct dns_worker *worker)
     while (forwarder->soonest != NULL && forwarder->soonest->deadline_ms <= worker->now_ms) {
         struct forward *forward = forwarder->soonest;
 
-        /* This ends the attempt or starts one with a later deadline, so the loop terminates. */
+        /* Each call ends the expired query or retries it with a later deadline, so the loop
+         * terminates. */
         forward_follow(worker, forward, dns_upstream_expire(&forward->upstream));
     }
     if (forwarder->soonest == NULL) {

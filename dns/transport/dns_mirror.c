@@ -7,9 +7,9 @@
 
 #include "dns/transport/dns_server_internal.h"
 
-/* Maximum time that a reverse lookup waits for its mirror entry. Most reverse lookups are for
- * addresses that only the recursors know. They should not be delayed for long when no server is
- * reachable. */
+/* Maximum time that a reverse lookup on a client agent waits for the catalog's addresses to be
+ * fetched from a server. The wait is short because most reverse lookups are for addresses that only
+ * the recursors know, and those should not stall when no Proconsul server is reachable. */
 enum { ADDRESS_WAIT_MS = 1000 };
 
 /* Interval at which waiting queries repeat their requests for mirror entries. Repeating is
@@ -23,7 +23,8 @@ struct waiter {
     enum dns_mirror_kind kind; /* The kind of the missing entry. */
     size_t name_size;
     char name[DNS_NAME_BYTES_MAX + 1];
-    bool confirmed; /* The query has already waited for a store update. */
+    /* True if the query has already waited for the store to catch up with the cluster. */
+    bool confirmed;
     uint64_t deadline_ms;
     struct dns_client client;
     size_t size;
@@ -32,15 +33,18 @@ struct waiter {
 
 struct dns_mirror_waiters {
     size_t count;
-    uint64_t due_ms; /* When dns_mirror_expire next goes through the list. */
-    /* The hashes are kept outside the large `list` entries, so that they can be scanned quickly. */
+    /* When dns_mirror_expire next checks deadlines and repeats the requests for entries. */
+    uint64_t due_ms;
+    /* A hash of each waiting query's client address, for the per-client limit. The hashes are
+     * stored apart from the large `list` entries, so that scanning them is fast. */
     uint32_t client_hashes[DNS_WAITERS_MAX];
-    struct waiter list[DNS_WAITERS_MAX]; /* Unordered. */
+    struct waiter list[DNS_WAITERS_MAX]; /* The waiting queries, in no particular order. */
 };
 
 struct dns_mirror_waiters *dns_mirror_waiters_new(void)
 {
-    return calloc(1, sizeof(struct dns_mirror_waiters)); /* Untouched pages cost nothing. */
+    /* The struct is large, but pages that are never touched use no memory. */
+    return calloc(1, sizeof(struct dns_mirror_waiters));
 }
 
 void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters)
@@ -109,8 +113,9 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
     return true;
 }
 
-/* Removes a query from the list and resolves it again. If the query needs another missing entry, it
- * goes back on the list with its original deadline. */
+/* Takes a query off the list of those that wait for a mirror entry, and resolves it again. If it
+ * still lacks an entry and its deadline has not passed, it goes back on the list with the same
+ * deadline. */
 static void waiter_answer(struct dns_worker *worker, size_t index)
 {
     struct dns_mirror_waiters *waiters = worker->waiters;

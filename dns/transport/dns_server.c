@@ -17,7 +17,9 @@
 
 enum {
     LISTEN_BACKLOG = 256,
-    SOCKET_BUFFER_BYTES = 4 << 20, /* Absorbs bursts; the kernel may grant less. */
+    /* Requested size of each UDP socket's send and receive buffers, to absorb bursts. The kernel
+     * may grant less. */
+    SOCKET_BUFFER_BYTES = 4 << 20,
     /* Maximum number of attempts to find a port that is free for both UDP and TCP. */
     PORT_TRIES_MAX = 32,
 };
@@ -108,8 +110,8 @@ void dns_worker_renew(struct dns_worker *worker)
     if (atomic_load_explicit(&worker->server->absent, memory_order_relaxed)) {
         return;
     }
-    /* The transaction is not open on first use, or if an earlier attempt to open it ran out of
-     * reader slots or memory. */
+    /* Renew the read transaction if it is open. Otherwise open it: this is its first use, or an
+     * earlier attempt ran out of LMDB reader slots or memory. */
     if (!worker->txn_open) {
         worker->txn_open = store_read_begin(worker->server->store, &worker->txn) == 0;
         worker->txn_live = worker->txn_open;
@@ -126,8 +128,8 @@ void dns_worker_renew(struct dns_worker *worker)
     worker->age_ms = worker->now_ms > fresh_ms ? worker->now_ms - fresh_ms : 0;
 }
 
-/* Copies the server's configuration if it has changed. If memory runs out, the old one stays and
- * the next iteration tries again. */
+/* Updates this thread's copy of the configuration after a reload. If memory runs out, the old copy
+ * stays in use and the next event loop iteration tries again. */
 static void worker_follow_config(struct dns_worker *worker)
 {
     struct dns_server *server = worker->server;
@@ -165,9 +167,9 @@ static void worker_read_clock(struct dns_worker *worker)
     worker->now_ms = worker->now_ns / 1000000;
 }
 
-/* Adds the queries of the finished event loop iteration to a latency histogram. Each query's
- * latency is the duration of the whole iteration. `times` is the index of the histogram's first
- * counter, and `*seen` is the number of queries already added. */
+/* Adds the queries of the event loop iteration that just ended to a latency histogram, each with
+ * the duration of the whole iteration. `queries` is the counter of such queries, and `*seen` is its
+ * value at the previous call. `times` is the index of the histogram's first counter. */
 static void worker_count_times(struct dns_worker *worker, enum dns_count queries, unsigned times,
                                uint64_t *seen)
 {
@@ -254,11 +256,13 @@ static void *worker_main(void *argument)
         worker_count_times(worker, DNS_COUNT_REVERSE, DNS_COUNT_REVERSE_TIMES,
                            &worker->reverse_seen);
         const int tcp_ms = dns_tcp_expire(worker);
-        /* Call dns_mirror_expire before dns_forward_expire, because dns_mirror_expire may forward
-         * queries. */
+        /* Call dns_mirror_expire before dns_forward_expire. The former may forward queries to
+         * recursors, and the poll timeout must cover their deadlines. */
         const int mirror_ms = dns_mirror_expire(worker);
         const int forward_ms = dns_forward_expire(worker);
-        worker_reset_txn(worker); /* An idle thread must not pin pages of the store. */
+        /* Release the read snapshot before sleeping, or LMDB could not reuse the pages that it
+         * refers to. */
+        worker_reset_txn(worker);
         const int wait_ms = sooner(tcp_ms, sooner(mirror_ms, forward_ms));
 
         if (poll(polled, udp_count + 1, wait_ms) < 0) {
@@ -290,7 +294,9 @@ struct address {
     struct sockaddr_storage storage;
     socklen_t size;
     bool wildcard;
-    bool v6_only; /* Matters only for the IPv6 wildcard; other IPv6 addresses never receive IPv4. */
+    /* The value for IPV6_V6ONLY. It matters only for "::", because other IPv6 addresses never
+     * receive IPv4. */
+    bool v6_only;
 };
 
 static bool address_parse(const char *text, uint16_t port, bool v6_only, struct address *out)
@@ -343,11 +349,14 @@ static int socket_take(const struct dns_options *options, const struct address *
     const int fd = options->take_socket == NULL ? -1 : options->take_socket(type, name);
 
     if (fd >= 0 && type == SOCK_DGRAM) {
-        struct sockaddr_storage bound = {0}; /* May be a wildcard rather than `address`. */
+        /* The inherited socket may be bound to a wildcard instead of `address`, so ask for its real
+         * address family. */
+        struct sockaddr_storage bound = {0};
         socklen_t size = sizeof(bound);
 
         (void)getsockname(fd, (struct sockaddr *)&bound, &size); /* Cannot fail for a socket. */
-        (void)socket_tune_udp(fd, bound.ss_family, true);        /* Failure is not fatal. */
+        /* The socket is still usable if this fails. */
+        (void)socket_tune_udp(fd, bound.ss_family, true);
     }
     return fd;
 }
@@ -357,7 +366,7 @@ static void socket_close(int fd)
     const int error = errno;
 
     if (fd >= 0) {
-        (void)close(fd); /* No data can be lost. */
+        (void)close(fd); /* The socket has not been used, so an error loses no data. */
     }
     errno = error;
 }
@@ -613,7 +622,8 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
     if (server == NULL) {
         return errmsg_set(err, DNS_ENOMEM, "failed to set up the DNS server: out of memory");
     }
-    rc = ares_library_init(ARES_LIB_INIT_ALL); /* Reference-counted, but not thread-safe. */
+    /* c-ares counts these calls, so each server may make its own. The call is not thread-safe. */
+    rc = ares_library_init(ARES_LIB_INIT_ALL);
     assert(rc == ARES_SUCCESS);
     server->store = options->store;
     server->port = options->port;

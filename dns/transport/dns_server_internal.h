@@ -27,8 +27,10 @@ enum {
     /* Maximum number of TCP connections per thread. At the limit, a new connection replaces the one
      * that has been idle longest. */
     DNS_TCP_CONNS_MAX = 512,
-    DNS_TCP_CONNS_PER_CLIENT = 128, /* Per thread and client address. */
-    /* Buffer in which responses are collected before a write. */
+    /* Maximum number of TCP connections per thread from one client address. */
+    DNS_TCP_CONNS_PER_CLIENT = 128,
+    /* Size of the per-thread buffer in which TCP responses are collected before they are
+     * written. */
     DNS_TCP_OUT_BYTES = 2 * (2 + DNS_MESSAGE_BYTES_MAX),
     /* Timeout for idle connections. A connection is idle while the client neither sends a complete
      * query nor reads a response. */
@@ -39,8 +41,8 @@ enum {
     DNS_JOBS_MAX = 512, /* Maximum number of queries per thread that wait for recursors. */
     /* Maximum number of queries per thread from one client address that wait for recursors. */
     DNS_JOBS_PER_CLIENT_MAX = 256,
-    /* Maximum number of identical queries per thread that wait for recursors. This breaks
-     * forwarding loops. */
+    /* Maximum number of identical queries per thread that wait for recursors. If a recursor
+     * forwards queries back to this server, the limit ends the loop. */
     DNS_JOBS_SAME_MAX = 64,
     /* Maximum number of outstanding queries to recursors per thread. Each uses a socket. */
     DNS_FORWARDS_MAX = 1024,
@@ -51,10 +53,12 @@ enum {
     /* Maximum number of queries per thread from one client address that wait for the store to be
      * brought up to date. */
     DNS_PARKED_PER_CLIENT_MAX = 256,
-    /* Maximum number of queries per thread that wait for a mirror entry. */
+    /* Maximum number of queries per thread that wait for a client agent to fetch the queried name
+     * from a server. */
     DNS_WAITERS_MAX = 2048,
-    /* Maximum number of queries per thread from one client address that wait for a mirror entry. At
-     * startup, a proxy may send an A and an AAAA query for each of several hundred names. */
+    /* Maximum number of queries per thread from one client address that wait for a client agent to
+     * fetch the queried name from a server. The limit is high because a proxy that is starting may
+     * send an A and an AAAA query for each of several hundred names. */
     DNS_WAITERS_PER_CLIENT_MAX = 1024,
     DNS_FRAME_BYTES = 2, /* Size of the length prefix of a message over TCP. */
 };
@@ -80,11 +84,14 @@ enum { DNS_SOURCE_MAGIC = 0x444e5353 };
 
 struct dns_conn {
     struct dns_source source;
-    struct dns_conn *older, *newer; /* List of connections, ordered by time of last progress. */
-    struct in6_addr client;         /* IPv4 addresses are mapped to IPv6. */
+    /* Links in the thread's list of connections, which is ordered by last activity. */
+    struct dns_conn *older, *newer;
+    struct in6_addr client; /* The client's IP address, with IPv4 mapped to IPv6. */
     uint64_t progress_ms;
     size_t waiting_count; /* Number of its queries that wait for recursors or the store. */
-    bool in_over;         /* The client has stopped sending; close after the last response. */
+    /* True once the client has shut down its sending side. The connection is closed after the last
+     * response. */
+    bool in_over;
     size_t in_size;
     uint8_t *out; /* Output that has not been sent yet, or NULL; owned. */
     size_t out_size, out_at;
@@ -104,18 +111,26 @@ struct dns_udp_batch {
 
 /* The sender of the query that is being processed. */
 struct dns_asker {
-    struct dns_conn *conn;       /* NULL for UDP. */
-    int udp_fd;                  /* The UDP socket that received the query. */
-    const struct msghdr *header; /* For UDP: holds the client's address and the local one. */
-    bool unconfirmed;            /* The store was too stale, and updating it failed. */
-    bool again; /* The query is resumed after a wait, and has already been counted. */
-    /* The deadline for waiting for mirror entries, or 0 if the query has not waited yet. */
+    struct dns_conn *conn; /* The client's TCP connection, or NULL for UDP. */
+    int udp_fd;            /* The UDP socket that received the query. */
+    /* For UDP: the received datagram's header, with the client's address and the local address. */
+    const struct msghdr *header;
+    /* True if the query waited for the stale local store to catch up with the cluster (a
+     * "confirmation") and that failed. The query is then resolved without the store, which normally
+     * gives SERVFAIL. */
+    bool unconfirmed;
+    /* True if the query is being resolved again after a wait, so the statistics must not count it
+     * twice. */
+    bool again;
+    /* When the query stops waiting for a client agent to fetch the names that it needs, or 0 if it
+     * has not waited for that yet. */
     uint64_t mirror_deadline_ms;
 };
 
-/* A saved client, to which a response will be sent later. */
+/* The connection or UDP address of a client whose query has to wait, saved so that the response can
+ * be sent later. */
 struct dns_client {
-    struct dns_conn *conn; /* NULL for UDP. */
+    struct dns_conn *conn; /* The client's TCP connection, or NULL for UDP. */
     int udp_fd;
     struct sockaddr_storage peer;
     socklen_t peer_size;
@@ -123,7 +138,8 @@ struct dns_client {
     _Alignas(struct cmsghdr) uint8_t control[DNS_CONTROL_BYTES];
 };
 
-/* Indexes of a thread's counters; see dns_stats. */
+/* Indexes into dns_worker.counts. dns_server_stats sums these counters over all threads into struct
+ * dns_stats, which describes them. */
 enum dns_count {
     DNS_COUNT_UDP,
     DNS_COUNT_TCP,
@@ -141,7 +157,7 @@ enum dns_count {
     DNS_COUNT_CONNECTIONS_REFUSED,
     DNS_COUNT_CONNECTIONS_DROPPED,
     DNS_COUNT_OPEN,
-    DNS_COUNT_RCODES, /* The first of DNS_RCODE_COUNT counters. */
+    DNS_COUNT_RCODES, /* The first of DNS_RCODE_COUNT counters, one per rcode. */
     /* Each latency histogram takes one counter for the sum and then DNS_TIMES buckets. */
     DNS_COUNT_DOMAIN_TIMES = DNS_COUNT_RCODES + DNS_RCODE_COUNT,
     DNS_COUNT_REVERSE_TIMES = DNS_COUNT_DOMAIN_TIMES + 1 + DNS_TIMES,
@@ -157,17 +173,23 @@ struct dns_worker {
     pthread_t thread;
     bool started;
     int epoll_fd;
-    struct dns_source wake;   /* The server's eventfd, which signals shutdown. */
-    struct dns_source notice; /* This thread's eventfd, signalled by dns_server_wake. */
+    struct dns_source wake; /* The server's eventfd, which signals shutdown. */
+    /* This thread's eventfd. dns_server_wake signals it when waiting queries may have become
+     * answerable. */
+    struct dns_source notice;
     struct dns_source udp[DNS_ADDRESSES_MAX];
     struct dns_source listeners[DNS_ADDRESSES_MAX];
     size_t socket_count;
-    int spare_fd; /* Reserve descriptor for accept_without_room, or -1. */
+    /* A descriptor held in reserve, or -1. It is closed to make accept possible when the process
+     * has run out of descriptors. */
+    int spare_fd;
     struct dns_zone *zone;
     unsigned zone_generation;
     struct dns_resolver *resolver;
     struct dns_udp_batch *batch;
-    uint8_t *tcp_out; /* A buffer of DNS_TCP_OUT_BYTES. */
+    /* A buffer of DNS_TCP_OUT_BYTES for TCP responses, delayed responses and responses from
+     * recursors. */
+    uint8_t *tcp_out;
     struct store_txn txn;
     bool txn_open;
     bool txn_live;
@@ -177,16 +199,21 @@ struct dns_worker {
     uint64_t turn_ns; /* Start of the current or most recent event loop iteration. */
     /* Number of domain queries and reverse queries already added to the latency histograms. */
     uint64_t domain_seen, reverse_seen;
-    uint64_t age_ms; /* Age of the store, as of the last dns_worker_renew. */
+    /* Time since the store was last known to be up to date, as of the last dns_worker_renew. */
+    uint64_t age_ms;
     bool age_known;
-    bool confirming; /* The current query has already waited for a store update. */
+    /* True while resolving a query that has already waited for the store to catch up with the
+     * cluster. */
+    bool confirming;
     struct dns_conn *oldest, *newest;
     size_t conn_count;
     struct dns_forwarder *forwarder;
     struct dns_confirmer *confirmer;
-    struct dns_mirror_waiters *waiters; /* NULL unless the store is a mirror. */
-    /* Any thread may read these counters. Only this worker writes them, so increments need not be
-     * atomic. */
+    /* Queries that wait for a client agent to fetch a name. NULL if the store has the whole
+     * catalog. */
+    struct dns_mirror_waiters *waiters;
+    /* Statistics, indexed by enum dns_count. Any thread may read them. Only this worker writes
+     * them, so an increment needs no atomic read-modify-write. */
     _Atomic uint64_t counts[DNS_COUNTS];
 };
 
@@ -200,16 +227,20 @@ struct dns_server {
     pthread_mutex_t lock;
     struct dns_zone *config;
     atomic_uint generation;
-    void (*confirm)(void *context); /* This and the next three fields never change. */
-    struct dns_mirror mirror;       /* `find` is NULL if there is no mirror. */
+    /* This and the next three fields are copied from dns_options at startup and never change. */
+    void (*confirm)(void *context);
+    struct dns_mirror mirror; /* mirror.find is NULL if the store has the whole catalog. */
     void *context;
     uint64_t tcp_idle_ms;
-    /* Sequence numbers of the requests to update the store (see dns_confirm.c). They are the last
-     * number that a query took, the last one completed, and the last one completed successfully. */
+    /* Each query that waits for the store to catch up with the cluster takes a sequence number.
+     * These fields hold the last number taken, the last one whose store update has finished, and
+     * the last one whose update succeeded. */
     _Atomic uint64_t confirm_wanted, confirm_done, confirm_good;
-    _Atomic uint64_t fresh_ms;               /* See dns_server_set_fresh; 0 if unknown. */
-    atomic_bool absent;                      /* See dns_server_set_absent. */
-    _Atomic uint32_t asked[DNS_ASKED_SLOTS]; /* See dns_mirror_view.asked. */
+    /* When the store was last known to be up to date (CLOCK_MONOTONIC), or 0 if never. */
+    _Atomic uint64_t fresh_ms;
+    atomic_bool absent; /* True while the store holds none of the cluster's state. */
+    /* When each mirror entry was last queried, in seconds, indexed by dns_mirror_slot. */
+    _Atomic uint32_t asked[DNS_ASKED_SLOTS];
     unsigned worker_count;
     struct dns_worker *workers;
 };
@@ -249,9 +280,10 @@ struct msghdr dns_client_header(struct dns_client *client);
 /* Sends the `size` bytes at worker->tcp_out + DNS_FRAME_BYTES and then calls dns_client_drop. This
  * may close the client's connection. */
 void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_t size);
-/* Resolves a query again after it has waited. Either the response is sent, or the query starts
- * another wait. `how` supplies all dns_asker fields except the sender. `confirmed` is true if the
- * query need not wait for an update of the store. */
+/* Resolves a query again after it has waited, and either sends the response or lets the query wait
+ * once more. `client` is the query's sender, and `how` supplies the dns_asker fields `unconfirmed`
+ * and `mirror_deadline_ms`. `confirmed` is true if the query has already waited for the store to
+ * catch up and must not do so again. */
 void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
                        const struct dns_asker *how, bool confirmed, const void *query, size_t size);
 
@@ -260,8 +292,9 @@ void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
 struct dns_confirmer *dns_confirmer_new(void); /* Returns NULL if memory runs out. */
 void dns_confirmer_free(struct dns_confirmer *confirmer);
 bool dns_confirm_is_needed(const struct dns_worker *worker);
-/* Requests an update of the store and makes the query wait for it. Returns false if the query
- * cannot wait. */
+/* Asks the agent to bring the store up to date with the cluster, and holds the query back until
+ * that has finished. Returns false if too many queries are waiting, the query is too large, or
+ * there is no `confirm` callback. */
 bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                        size_t size);
 /* Answers the waiting queries whose store update has succeeded or failed. */
@@ -269,7 +302,8 @@ void dns_confirm_serve(struct dns_worker *worker);
 /* Discards a connection's queries that wait for a store update. */
 void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn);
 
-/* Wakes every thread, so that it runs dns_confirm_serve and dns_mirror_serve. */
+/* Wakes every DNS thread, so that it answers the waiting queries for which a store update has
+ * finished or a mirror entry has arrived. */
 void dns_server_wake(struct dns_server *server);
 
 /* --- dns_mirror.c: queries that wait for a mirror entry --- */
@@ -280,12 +314,12 @@ void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters);
  * this query. Returns false if the query cannot wait or its deadline has passed. */
 bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                      size_t size);
-/* Answers the queries whose entries have arrived. */
+/* Answers the waiting queries whose mirror entries are now in the store. */
 void dns_mirror_serve(struct dns_worker *worker);
 /* Answers the queries whose deadline has passed. For the remaining queries, requests their mirror
  * entries again. Returns the milliseconds until the next call is due, or -1 if no query waits. */
 int dns_mirror_expire(struct dns_worker *worker);
-/* Discards a connection's waiting queries. */
+/* Discards a TCP connection's queries that wait for a mirror entry. */
 void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn);
 
 void dns_udp_prepare(struct dns_udp_batch *batch);
@@ -294,7 +328,8 @@ void dns_udp_serve(struct dns_worker *worker, int fd);
 void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query);
 
 void dns_tcp_accept(struct dns_worker *worker, int listener);
-/* Opens a descriptor that only reserves a slot in the descriptor table. Returns -1 on failure. */
+/* Opens the spare descriptor (dns_worker.spare_fd), whose only purpose is to be closed when the
+ * process runs out of descriptors. Returns -1 on failure. */
 int dns_spare_open(const struct dns_worker *worker);
 void dns_tcp_serve(struct dns_worker *worker, struct dns_conn *conn, uint32_t events);
 /* Closes connections that have been idle for too long. Returns the milliseconds until the next
@@ -309,9 +344,11 @@ void dns_tcp_deliver(struct dns_worker *worker, struct dns_conn *conn, const uin
 /* --- dns_upstream.c: one query to one recursor, on a socket that c-ares manages --- */
 
 enum dns_upstream_kind {
-    DNS_UPSTREAM_UDP, /* A truncated response is passed on to the client. */
+    DNS_UPSTREAM_UDP, /* A client's UDP query. A truncated response is passed on as it is. */
     DNS_UPSTREAM_TCP,
-    DNS_UPSTREAM_CHASE, /* Uses UDP, then TCP if truncated. Accepts any rcode. */
+    /* This server's own query for an external host name. It uses UDP, retries over TCP if the
+     * response is truncated, and accepts any rcode. */
+    DNS_UPSTREAM_CHASE,
     DNS_UPSTREAM_KINDS
 };
 
@@ -323,49 +360,61 @@ enum dns_upstream_state {
 };
 
 struct dns_upstream {
-    struct dns_source source; /* The epoll target for its socket; source.fd is unused. */
+    /* Identifies this struct in the epoll events of its socket. source.fd is unused. */
+    struct dns_source source;
     enum dns_upstream_state state;
-    /* The channel's kind, or DNS_UPSTREAM_KINDS if there is no channel. */
+    /* The kind of query that `channel` is set up for, or DNS_UPSTREAM_KINDS if there is no
+     * channel. */
     enum dns_upstream_kind kind;
-    ares_channel channel; /* Owned. */
+    ares_channel channel; /* The c-ares channel that opens the socket; owned. */
     uint64_t asked_ms;    /* When the channel was last used. */
     struct dns_worker *worker;
     struct sockaddr_storage address; /* The recursor's address. */
     const uint8_t *question;         /* The query; borrowed while waiting. */
     size_t question_size;
-    uint16_t id;  /* A random ID for this attempt. */
-    bool chase;   /* Started as DNS_UPSTREAM_CHASE; `kind` changes on a retry over TCP. */
-    bool pending; /* c-ares has not yet ended its placeholder query (see dns_upstream.c). */
+    uint16_t id; /* The random DNS message ID with which the query is sent. */
+    /* True if the query began as DNS_UPSTREAM_CHASE. `kind` does not show this, because a retry
+     * over TCP changes it. */
+    bool chase;
+    /* True while c-ares still holds the placeholder query that makes it open the socket. The real
+     * query is sent in its place (see dns_upstream.c). */
+    bool pending;
     bool written; /* The whole query has been sent. */
     int fd;       /* -1 if no socket is open. */
-    uint32_t watched_events; /* 0 if the socket is not in the epoll set. */
+    /* The epoll events for which the socket is registered, or 0 if it is not registered. */
+    uint32_t watched_events;
     uint64_t deadline_ms;
     size_t sent;        /* Bytes of the query sent so far, including TCP's length prefix. */
     size_t frame_bytes; /* Bytes received over TCP, first into `length` and then into `body`. */
     uint8_t length[DNS_FRAME_BYTES];
-    uint8_t *body;       /* Owned. */
-    size_t received;     /* Size of the response in the worker's TCP buffer. */
+    uint8_t *body;       /* Buffer for a response that arrives over TCP; owned. */
+    size_t received;     /* Size of the response, which is at worker->tcp_out + DNS_FRAME_BYTES. */
     size_t question_end; /* Offset at which the response's records begin. */
-    uint8_t *cut;        /* The truncated UDP response, used if TCP fails; owned. */
+    /* A truncated UDP response, saved as a fallback in case the retry over TCP fails; owned. */
+    uint8_t *cut;
     size_t cut_size;
 };
 
 void dns_upstream_init(struct dns_upstream *upstream);
-/* Stops any attempt and destroys the channel. */
+/* Abandons any query in progress and destroys the c-ares channel. */
 void dns_upstream_close(struct dns_upstream *upstream);
-/* Sends `question` with a new ID. The message must stay valid until the attempt ends. Returns false
- * if it cannot be sent to this recursor. */
+/* Sends the DNS message `question` to `recursor`, with a new random ID. The message must stay valid
+ * until the recursor has responded or the attempt has ended otherwise. Returns false if it cannot
+ * be sent. */
 bool dns_upstream_ask(struct dns_worker *worker, struct dns_upstream *upstream,
                       enum dns_upstream_kind kind, const struct dns_recursor *recursor,
                       const uint8_t *question, size_t size);
-/* Handles socket activity for a waiting upstream and returns the new state. In state ANSWERED, the
- * response is the `received` bytes at worker->tcp_out + DNS_FRAME_BYTES. */
+/* Handles an event on the socket to the recursor, and returns the new state. The state must be
+ * DNS_UPSTREAM_WAITING. In state DNS_UPSTREAM_ANSWERED, the response is the `received` bytes at
+ * worker->tcp_out + DNS_FRAME_BYTES. */
 enum dns_upstream_state dns_upstream_serve(struct dns_upstream *upstream);
-/* Like dns_upstream_serve, but handles a deadline that has passed. */
+/* Ends a query to a recursor whose deadline has passed. Returns DNS_UPSTREAM_FAILED, or
+ * DNS_UPSTREAM_ANSWERED if an earlier truncated UDP response can be used instead. */
 enum dns_upstream_state dns_upstream_expire(struct dns_upstream *upstream);
 /* Returns the time at which dns_upstream_expire must be called for a waiting upstream. */
 uint64_t dns_upstream_deadline_ms(const struct dns_upstream *upstream);
-/* Ends any attempt and makes the upstream idle. The channel is kept for reuse. */
+/* Abandons any query in progress and sets the state to DNS_UPSTREAM_IDLE. The c-ares channel is
+ * kept for reuse. */
 void dns_upstream_stop(struct dns_upstream *upstream);
 
 /* --- dns_forward.c: queries that wait for recursors --- */
@@ -375,14 +424,15 @@ void dns_forwarder_free(struct dns_forwarder *forwarder);
 /* Marks the recursors that are this server itself. Call it after each change of the worker's
  * zone. */
 void dns_forward_prepare(struct dns_worker *worker);
-/* Sends the recursors the queries that are needed to complete the response to `query`. The resolver
- * must have just processed `query`. `seed` is the state that the random generator had before that.
- * Returns false if no recursor can be asked. */
+/* Asks the recursors for what the response to `query` still lacks, and answers the client once they
+ * have responded. The resolver must have just processed `query`, and `seed` is the state that the
+ * random generator had before that. Returns false if no recursor can be asked; the caller must then
+ * respond itself. */
 bool dns_forward_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                        size_t size, uint64_t seed);
 void dns_forward_serve(struct dns_worker *worker, struct dns_source *source);
-/* Ends the attempts that have timed out. Returns the milliseconds until the next deadline, or -1 if
- * there is none. */
+/* Ends the queries to recursors that have timed out, trying the next recursor where there is one.
+ * Returns the milliseconds until the next deadline, or -1 if there is none. */
 int dns_forward_expire(struct dns_worker *worker);
 /* Discards a connection's forwarded queries. */
 void dns_forward_drop(struct dns_worker *worker, const struct dns_conn *conn);

@@ -119,8 +119,8 @@ static bool conn_add(struct dns_worker *worker, int fd, const struct sockaddr_st
         free(conn);
         return false;
     }
-    /* Failure only adds latency. Nagle's algorithm is not needed, because responses are already
-     * batched. */
+    /* Disable Nagle's algorithm, because responses are already written in batches. If this fails,
+     * the only cost is latency. */
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
     conn_link_newest(worker, conn);
     worker->conn_count++;
@@ -134,13 +134,13 @@ int dns_spare_open(const struct dns_worker *worker)
     return fcntl(worker->wake.fd, F_DUPFD_CLOEXEC, 0);
 }
 
-/* Accepts a client when the process is out of file descriptors. Without this, the listener would
- * stay readable and the event loop would spin.
+/* Accepts a client when the process is out of file descriptors. Otherwise the listener would stay
+ * readable and the event loop would spin.
  *
- * Linux reports EMFILE even if no client is waiting, so the function first closes the spare
- * descriptor and calls accept again. If it then cannot reopen the spare, it closes the connection
- * that has been idle longest. If there is no such connection, it closes the new one. Returns the
- * new descriptor, or -1. */
+ * The worker holds one spare descriptor for this case, and closes it to call accept again. That
+ * call also shows whether a client is waiting at all, since Linux reports EMFILE either way. If the
+ * spare cannot be reopened afterwards, the function closes the connection that has been idle
+ * longest or, if there is none, the new one. Returns the new descriptor, or -1. */
 static int accept_without_room(struct dns_worker *worker, int listener,
                                struct sockaddr_storage *peer)
 {
@@ -153,7 +153,9 @@ static int accept_without_room(struct dns_worker *worker, int listener,
 
     worker->spare_fd = dns_spare_open(worker);
     if (worker->spare_fd >= 0) {
-        return fd; /* No client was waiting, or another descriptor became free. */
+        /* The spare could be reopened, so no connection has to be closed: either no client was
+         * waiting, or another descriptor became free. */
+        return fd;
     }
     if (worker->oldest != NULL) {
         conn_drop(worker, worker->oldest);
@@ -270,7 +272,9 @@ static bool conn_answer(struct dns_worker *worker, struct dns_conn *conn)
 
         at += 2 + size;
         if (answer_size == 0) {
-            good = size >= DNS_HEADER_BYTES; /* Close if this is too short to be a DNS message. */
+            /* The query was ignored or will be answered later. Close the connection only if it was
+             * too short to be a DNS message. */
+            good = size >= DNS_HEADER_BYTES;
             continue;
         }
         dns_worker_count_answer(worker, out + 2);
@@ -303,7 +307,8 @@ static bool conn_read(struct dns_worker *worker, struct dns_conn *conn)
     if (rc < 0) {
         return errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR;
     }
-    /* The client may have half-closed the connection and still expect delayed responses. */
+    /* On EOF, keep the connection open while some of its queries are still waiting. The client may
+     * have shut down only its sending side and still expect those responses. */
     if (rc == 0) {
         conn->in_over = true;
         return conn->waiting_count > 0 && conn_wait(worker, conn);
@@ -333,7 +338,8 @@ static bool conn_flush(struct dns_worker *worker, struct dns_conn *conn)
         return false;
     }
     dns_worker_renew(worker);
-    return conn_answer(worker, conn) && /* Resume the queued queries. */
+    /* Answer the queries that stayed in the input buffer while output was blocked. */
+    return conn_answer(worker, conn) &&
            (!conn->in_over || conn->waiting_count > 0 || conn->out != NULL);
 }
 
@@ -375,7 +381,8 @@ void dns_tcp_serve(struct dns_worker *worker, struct dns_conn *conn, uint32_t ev
     if (good && conn->out != NULL) {
         good = conn_flush(worker, conn);
     } else if (good) {
-        good = !conn->in_over && conn_read(worker, conn); /* After EOF, an event means a hangup. */
+        /* After EOF the socket is no longer polled for input, so an event means a hangup. */
+        good = !conn->in_over && conn_read(worker, conn);
     }
     if (!good) {
         conn_close(worker, conn);
@@ -390,7 +397,8 @@ int dns_tcp_expire(struct dns_worker *worker)
 
         assert(conn->older == NULL);
         if (conn->waiting_count > 0) {
-            /* The client is waiting for a delayed response, and that wait has its own timeout. */
+            /* The connection is not idle: the client is waiting for a delayed response, and that
+             * wait has its own timeout. */
             conn_progress(worker, conn);
         } else {
             conn_drop(worker, conn);

@@ -21,8 +21,9 @@ void dns_udp_prepare(struct dns_udp_batch *batch)
     }
 }
 
-/* For IPv4, let the kernel choose the outgoing interface. The route back to the client may not use
- * the interface on which the query arrived. */
+/* The query's PKTINFO control message is reused for the response. For IPv4, its interface index is
+ * cleared so that the kernel chooses the outgoing interface, because the route back to the client
+ * may not use the interface on which the query arrived. */
 void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query)
 {
     answer->msg_control = NULL;
@@ -54,7 +55,8 @@ static void send_batch(struct dns_udp_batch *batch, int fd, unsigned count)
 {
     unsigned sent = 0;
 
-    /* Each iteration sends or drops at least one datagram, unless a signal interrupts the call. */
+    /* The loop ends, because each iteration sends or drops at least one datagram unless a signal
+     * interrupts the call. */
     while (sent < count) {
         const int rc = sendmmsg(fd, batch->answers + sent, count - sent, MSG_DONTWAIT);
 
@@ -68,7 +70,8 @@ static void send_batch(struct dns_udp_batch *batch, int fd, unsigned count)
     }
 }
 
-/* Serves only one batch per call, so that TCP and shutdown are not starved. */
+/* Receives and answers only one batch of datagrams per call, so that a flood of UDP queries cannot
+ * delay TCP clients or shutdown. */
 void dns_udp_serve(struct dns_worker *worker, int fd)
 {
     struct dns_udp_batch *batch = worker->batch;

@@ -32,15 +32,17 @@ enum {
     CHANNEL_IDLE_MS_MAX = 600000,
 };
 
-/* The placeholder that c-ares is asked to send: a query for the NS records of the root. */
+/* A placeholder query for the root's NS records. c-ares is given this query so that it opens a
+ * socket, and upstream_send then sends the real query in its place. */
 static const uint8_t placeholder[] = {0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1};
 
 /* --- responses --- */
 
 enum match { MATCH_NOT, MATCH_FAILURE, MATCH_ANSWER };
 
-/* Checks whether the message is a response to our query. For MATCH_ANSWER, it also sets
- * `question_end`. */
+/* Checks whether `message` is the recursor's response to our query. Returns MATCH_NOT if it is
+ * unrelated, MATCH_FAILURE if its rcode means that the next recursor should be tried, and otherwise
+ * MATCH_ANSWER. For MATCH_ANSWER, it also sets upstream->question_end. */
 static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *message, size_t size)
 {
     struct dns_reader reader = dns_reader_from(message, size);
@@ -81,7 +83,8 @@ static uint8_t *upstream_message(const struct dns_upstream *upstream)
     return upstream->worker->tcp_out + DNS_FRAME_BYTES;
 }
 
-/* Called when c-ares drops the placeholder, because it was cancelled or the socket failed. */
+/* The c-ares callback for the placeholder query. c-ares never sees a response, so this runs only
+ * when the query is cancelled or the socket fails. */
 static void upstream_on_end(void *context, int status, int timeouts, unsigned char *message,
                             int size)
 {
@@ -105,8 +108,9 @@ static ares_socket_t upstream_socket(int family, int type, int protocol, void *c
 {
     struct dns_upstream *upstream = context;
 
-    /* Use the same transport as the client, even if RES_OPTIONS makes c-ares ask for TCP
-     * ("use-vc"). */
+    /* Ignore the socket type that c-ares asks for, because "use-vc" in the RES_OPTIONS environment
+     * variable could make it ask for TCP. The query must use the same transport as the client
+     * did. */
     type = upstream_is_tcp(upstream) ? SOCK_STREAM : SOCK_DGRAM;
     upstream->fd = socket(family, type | SOCK_NONBLOCK | SOCK_CLOEXEC, protocol);
     upstream->watched_events = 0;
@@ -130,8 +134,9 @@ static int upstream_connect(ares_socket_t fd, const struct sockaddr *address, ar
     return connect(fd, address, size);
 }
 
-/* Sends the real query instead of the placeholder query in `vectors`. Once the real query has been
- * sent completely, tells c-ares that the placeholder was sent. */
+/* The send callback for c-ares. It ignores the placeholder query that c-ares passes in `vectors`
+ * and sends the real query instead. Once that has been sent completely, it returns the
+ * placeholder's size, so that c-ares considers its own query sent. */
 static ares_ssize_t upstream_send(ares_socket_t fd, const struct iovec *vectors, int count,
                                   void *context)
 {
@@ -159,7 +164,8 @@ static ares_ssize_t upstream_send(ares_socket_t fd, const struct iovec *vectors,
     return (ares_ssize_t)vectors[0].iov_len;
 }
 
-/* Never passes a response to c-ares. c-ares therefore cannot cache responses, retry queries or
+/* The receive callback for c-ares. It always reports that no data has arrived, because this file
+ * reads responses from the socket itself. c-ares therefore cannot cache responses, retry queries or
  * adapt its timeout. */
 static ares_ssize_t upstream_receive(ares_socket_t fd, void *data, size_t size, int flags,
                                      struct sockaddr *from, ares_socklen_t *from_size,
@@ -203,7 +209,7 @@ static bool channel_open(struct dns_upstream *upstream, enum dns_upstream_kind k
     char no_file[] = "/dev/null";
     struct ares_options options = {
         .flags = kind == DNS_UPSTREAM_TCP ? ARES_FLAG_USEVC : 0,
-        .timeout = INT_MAX, /* The real timeout is upstream->deadline_ms. */
+        .timeout = INT_MAX, /* Disable the c-ares timeout; upstream->deadline_ms applies instead. */
         .tries = 1,
         .ndots = 1,
         .lookups = lookups,
@@ -252,13 +258,16 @@ static bool channel_set_server(const struct dns_upstream *upstream)
     return ares_set_servers_ports(upstream->channel, &node) == ARES_SUCCESS;
 }
 
-/* Closes the socket. The channel is kept if possible. */
+/* Makes c-ares close the socket by cancelling its query. The channel is kept for reuse if
+ * possible. */
 static void channel_cancel(struct dns_upstream *upstream)
 {
     if (upstream->pending) {
         ares_cancel(upstream->channel);
     }
-    if (upstream->pending || upstream->fd >= 0) { /* c-ares ran out of memory. */
+    /* The cancellation failed because c-ares ran out of memory, so destroy the channel to close the
+     * socket. */
+    if (upstream->pending || upstream->fd >= 0) {
         channel_destroy(upstream);
     }
 }
@@ -298,7 +307,8 @@ static bool upstream_watch(struct dns_upstream *upstream)
                                 .data.ptr = &upstream->source};
     const uint32_t before = upstream->watched_events;
 
-    /* When it runs out of memory, c-ares 1.34 can close the socket without a callback. */
+    /* Check `fd` as well as `pending`: when c-ares 1.34 runs out of memory, it can close the socket
+     * without calling the query's callback. */
     if (!upstream->pending || upstream->fd < 0) {
         return false;
     }
@@ -317,7 +327,8 @@ static bool upstream_begin(struct dns_upstream *upstream, enum dns_upstream_kind
     if (!channel_open(upstream, kind) || !channel_set_server(upstream)) {
         return false;
     }
-    /* now_ms is rounded down, hence the extra millisecond. The wait must fit epoll's int. */
+    /* Add a millisecond because now_ms is rounded down. Cap the timeout at INT_MAX, because poll
+     * takes an int. */
     upstream->deadline_ms = worker->now_ms + (timeout_ms < INT_MAX ? timeout_ms + 1 : INT_MAX);
     upstream->sent = 0;
     upstream->written = false;
@@ -387,8 +398,8 @@ static enum dns_upstream_state upstream_read_udp(struct dns_upstream *upstream)
     return DNS_UPSTREAM_ANSWERED;
 }
 
-/* Reads the length prefix and then the message. The first message determines whether the attempt
- * succeeds. */
+/* Reads the recursor's response over TCP: the length prefix and then the message. Unlike over UDP,
+ * the attempt fails if the first message is not a valid response to the query. */
 static enum dns_upstream_state upstream_read_tcp(struct dns_upstream *upstream)
 {
     size_t size = 0;
@@ -440,7 +451,8 @@ enum dns_upstream_state dns_upstream_serve(struct dns_upstream *upstream)
     enum dns_upstream_state state;
 
     assert(upstream->state == DNS_UPSTREAM_WAITING);
-    /* The socket is non-blocking, so it is safe to try even if the socket is not ready. */
+    /* The event may be outdated, but the socket is non-blocking, so reading or writing is safe even
+     * if it is not ready. */
     if (!upstream->written) {
         ares_process_fd(upstream->channel, ARES_SOCKET_BAD, upstream->fd);
         state = upstream_watch(upstream) ? DNS_UPSTREAM_WAITING : DNS_UPSTREAM_FAILED;

@@ -28,8 +28,9 @@ enum caller_access caller_access_from(struct slice word)
 
 /* --- permissions --- */
 
-/* The merged rules for one name. `exact` and `prefix` are access levels, where 0 means that there
- * is no such rule. */
+/* The merged ACL rules for one name. `exact` is the access level for exactly this name, and
+ * `prefix` is the level for all names that start with it. A level of 0 means that there is no such
+ * rule. */
 struct rights_rule {
     struct slice name;
     /* The rule whose name is the longest proper prefix of this name. */
@@ -92,8 +93,8 @@ static int rule_compare(const void *left, const void *right)
     return a->resource != b->resource ? a->resource - b->resource : slice_compare(a->name, b->name);
 }
 
-/* Searches `rule` and its ancestors for the first rule whose name is a prefix of `name`. Returns
- * NULL if there is none. */
+/* Starts at `rule` and follows the `parent` links, which lead to ever shorter names. Returns the
+ * first rule whose name is a prefix of `name`, or NULL if there is none. */
 static const struct rights_rule *rule_above(const struct rights_rule *rule, struct slice name)
 {
     while (rule != NULL && !slice_starts_with(name, rule->name)) {
@@ -195,8 +196,8 @@ bool caller_may(const struct caller *caller, enum caller_resource resource, stru
     if (rights == NULL || (tree && rights_limit_tree(rights, resource, name))) {
         return false;
     }
-    /* Find the last rule that sorts at or before the name. Every rule that matches the name is
-     * either that rule or one of its ancestors. */
+    /* Find the last rule that sorts at or before `name`. Every rule whose name is a prefix of
+     * `name` is either that rule or reachable through its `parent` links. */
     const uint32_t behind = rights_behind(rights, resource, name);
     const struct rights_rule *rule =
         behind == rights->first[resource] ? NULL : rule_above(&rights->rules[behind - 1], name);

@@ -12,9 +12,10 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* Stored policies contain the numbers of this enum and the next, so add new values at the end. */
+/* Stored ACL policies contain the numeric values of caller_resource and caller_access, so add new
+ * values only at the end. */
 enum caller_resource {
-    RESOURCE_ACL, /* Tokens, and snapshots because they contain all data. */
+    RESOURCE_ACL, /* Guards ACL tokens, and also snapshots because they contain all data. */
     RESOURCE_AGENT,
     RESOURCE_EVENT,
     RESOURCE_KEY,
@@ -33,24 +34,26 @@ enum caller_access {
     ACCESS_READ = 1,
     ACCESS_LIST,
     ACCESS_WRITE,
-    ACCESS_DENY,       /* Used only in rules. */
-    ACCESS_WRITE_TREE, /* Used only in requests: write access to every name with this prefix. */
+    ACCESS_DENY, /* Appears only in policy rules and is never requested. */
+    /* Never appears in rules. A request uses it to ask for write access to every name with a given
+     * prefix. */
+    ACCESS_WRITE_TREE,
 };
 
 /* Consul's name for each resource except RESOURCE_PUBLIC. */
 extern const char *const caller_resource_names[RESOURCE_PUBLIC];
-/* Returns true if rules for the resource apply to names. The acl, keyring and operator resources
- * have only a single access level. */
+/* Returns true if the resource's ACL rules are given per name, such as per key or per service. The
+ * acl, keyring and operator resources instead have one access level for everything. */
 bool caller_resource_is_named(enum caller_resource resource);
 /* Parses "read", "list", "write" or "deny", ignoring case. Returns 0 for any other word. */
 enum caller_access caller_access_from(struct slice word);
 
 /* --- permissions: all rules of one token --- */
 
-/* Appends the header of a token's encoded permissions. The encoding consists of this header
- * followed by the rules in any order, and is used both for storage and for transfer. `expires_ms`
- * is Unix time in milliseconds, or 0 for no expiry. `allow` is the default policy. Sets out->failed
- * if memory runs out. */
+/* Begins the encoding of a token's permissions by appending its header. The rules follow in any
+ * order (rights_put_rule). The same encoding is used in storage and on the network. `expires_ms` is
+ * the token's expiry as Unix time in milliseconds, or 0 for none. `allow` is true if the default
+ * policy is "allow". Sets out->failed if memory runs out. */
 void rights_put_head(struct buffer *out, struct slice accessor, uint64_t expires_ms, bool allow);
 /* Appends a rule to encoded permissions. If `prefix` is true, the rule applies to all names that
  * start with `name`. Sets out->failed if memory runs out. */
@@ -76,9 +79,10 @@ struct rights *rights_new(struct slice bytes);
 
 /* The identity behind a request. A zeroed caller has no permissions. */
 struct caller {
-    const struct rights *rights; /* Borrowed; NULL if the token is unknown. */
-    bool unrestricted;           /* True if ACLs are disabled. */
-    unsigned char address[16];   /* The client's IP address; IPv4 uses the first four bytes. */
+    /* The permissions of the request's token; borrowed. NULL if the token is unknown. */
+    const struct rights *rights;
+    bool unrestricted;         /* True if ACLs are disabled. */
+    unsigned char address[16]; /* The client's IP address; IPv4 uses the first four bytes. */
 };
 
 /* Returns true if the caller has the given access to a resource. `name` is the name of the key,
@@ -92,7 +96,7 @@ bool caller_may(const struct caller *caller, enum caller_resource resource, stru
  * only in that case. Pass an empty `service` for a node-level record. */
 bool caller_sees(const struct caller *caller, struct slice node, struct slice service);
 
-/* Returns true if the caller may see a check that is listed on its own. A service check requires
+/* Returns true if the caller may see a health check in a list of checks. A service check requires
  * read access to the service, and a node-level check requires read access to the node. */
 bool caller_sees_check(const struct caller *caller, const struct catalog_check *check);
 

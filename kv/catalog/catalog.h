@@ -30,8 +30,8 @@
 
 /* Maximum length of a node name, service name, service ID or check ID. */
 enum { CATALOG_NAME_BYTES_MAX = 1024 };
-/* The leader registers a check with the first ID for each member, and a service with the second ID
- * for each server. */
+/* The Raft leader registers a health check with the first ID for each gossip member, and a service
+ * with the second ID for each server. */
 #define CATALOG_SERF_CHECK_ID "serfHealth"
 #define CATALOG_CONSUL_SERVICE_ID "consul"
 
@@ -48,7 +48,7 @@ enum {
 /* All slices in the following records borrow from the transaction or the command that they were
  * decoded from. */
 struct catalog_node {
-    struct slice id; /* The UUID as text, or empty if the node has no ID. */
+    struct slice id; /* The node's ID as UUID text, or empty if it has none. */
     struct slice name;
     struct slice address;
     struct slice datacenter;
@@ -85,9 +85,10 @@ struct catalog_check {
     struct slice status; /* In a registration, an empty status defaults to critical. */
     struct slice notes;
     struct slice output;
-    struct slice service_id;     /* Empty for a node-level check. */
-    struct slice service_name;   /* Copied from the service by catalog_register. */
-    struct strings service_tags; /* Copied from the service by catalog_register. */
+    struct slice service_id;   /* Empty for a node-level check. */
+    struct slice service_name; /* The name of the check's service; filled in by catalog_register. */
+    /* The tags of the check's service; filled in by catalog_register. */
+    struct strings service_tags;
     struct slice type;
     struct slice definition; /* The Definition field as JSON text, or empty. */
     uint64_t create_index;
@@ -117,16 +118,21 @@ bool catalog_check_decode(struct slice bytes, struct catalog_check *out);
 struct catalog_registration {
     struct catalog_node node;
     bool skip_node_update;
-    bool address_optional; /* The node needs no address, as in /v1/txn. Not encoded. */
-    /* The leader is registering a gossip member. A member may take over the name of another node.
-     * Not encoded. */
+    /* If true, the node may lack an address, as /v1/txn allows. This field is not part of the
+     * encoding. */
+    bool address_optional;
+    /* True if the Raft leader is registering a gossip member. Unlike an API registration, this may
+     * take over a name that belongs to a node with another ID. This field is not part of the
+     * encoding. */
     bool of_member;
-    /* Checks that become critical do not invalidate sessions yet. Not encoded. */
+    /* If true, checks that turn critical do not invalidate the sessions that depend on them. This
+     * is used during session_check_grace. This field is not part of the encoding. */
     bool spare_sessions;
     bool has_service;
     struct catalog_service service;
     uint32_t check_count;
-    /* `check_count` records, each a u32 size followed by the output of catalog_check_encode. */
+    /* The encoded checks: `check_count` records, each a u32 size followed by the output of
+     * catalog_check_encode. */
     struct slice checks;
 };
 /* Appends the encoded registration to `out`, and sets out->failed if memory runs out. */

@@ -12,14 +12,17 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* The iterator; initialize it to zero. It caches the checks of one node. A node may have thousands
- * of instances and checks, so scanning its checks once per instance would take quadratic time. */
+/* An iterator over the health checks of service instances; initialize it to zero. It caches all
+ * checks of the current node. A node may have thousands of instances and checks, so scanning its
+ * checks once per instance would take quadratic time. */
 struct catalog_health {
     struct buffer checks; /* Array of struct catalog_check, sorted by service ID and check ID. */
     struct slice node;    /* The node whose checks are cached, or empty if there is none. */
     struct slice service_id;
     size_t at;
-    bool of_node; /* True while `at` is still among the node-level checks. */
+    /* True while the iterator is returning node-level checks, which come before the service's
+     * checks. */
+    bool of_node;
 };
 
 /* Starts iterating over the checks of an instance. If `service_id` is empty, only the node-level

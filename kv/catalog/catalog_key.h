@@ -50,22 +50,25 @@ int catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum st
  * end. */
 int catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value);
 
-/* Names of the catalog's records in STORE_INDEX. */
+/* Keys of the records in STORE_INDEX that hold the Raft index of the last change to each catalog
+ * table. The last one holds the index at which a service most recently lost its last instance. */
 #define CATALOG_INDEX_NODES SLICE_LITERAL("nodes")
 #define CATALOG_INDEX_SERVICES SLICE_LITERAL("services")
 #define CATALOG_INDEX_CHECKS SLICE_LITERAL("checks")
 #define CATALOG_INDEX_EXTINCTION SLICE_LITERAL("service_last_extinction")
-/* Name of the record that lists recent changes of checks. The record is in STORE_META because only
- * this server's caches need it. It starts with the index of the checks table (u64). The changes
- * follow, newest first. Each consists of the table's index before the change (u64) and the node
- * name (string). The record may be truncated at any byte. */
+/* Key of a record that lists the nodes whose checks changed recently, so that the DNS caches can
+ * reread only those nodes. It is in STORE_META because it is not replicated. The record starts with
+ * the Raft index of the checks table (u64). The changes follow, newest first, each as the table's
+ * index before the change (u64) and the node name (string). The record may be truncated at any
+ * byte. */
 #define CATALOG_RECENT_CHECKS SLICE_LITERAL("recent-checks")
-/* Returns a reader over the changes in the CATALOG_RECENT_CHECKS record. The reader borrows from
- * the transaction. It is empty if the index at the start of the record differs from `index`, as
- * happens after a restore. */
+/* Returns a reader over the list of recent check changes (CATALOG_RECENT_CHECKS), borrowed from the
+ * transaction. `index` is the current Raft index of the checks table. The reader is empty if the
+ * list was written for a different index and is therefore outdated, as happens after a snapshot
+ * restore. */
 struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index);
-/* Each service that has instances has a STORE_INDEX record, named with this prefix and the
- * lower-case service name. */
+/* Each service that has instances has a record in STORE_INDEX with the Raft index of its last
+ * change. The record's key is this prefix followed by the lower-case service name. */
 #define CATALOG_INDEX_SERVICE_PREFIX SLICE_LITERAL("service.")
 /* Builds the name of a service's STORE_INDEX record. Returns false if the service name is
  * invalid. */

@@ -109,7 +109,8 @@ int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalo
         return rc;
     }
     rc = node_read_at(txn, name, out);
-    /* An ID and its node are always written together, so a missing node means corruption. */
+    /* The ID-to-name record and the node record are always written together, so a missing node
+     * means corruption. */
     return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
@@ -436,8 +437,8 @@ int catalog_service_exists(struct store_txn *txn, struct slice service)
     return rc;
 }
 
-/* Gets the highest index of the three catalog tables. Unknown services report this index until some
- * service loses its last instance for the first time. */
+/* Gets the highest Raft index of the nodes, services and checks tables. As in Consul, this is the
+ * X-Consul-Index of an unknown service as long as no service has ever lost its last instance. */
 static int index_service_never(struct store_txn *txn, uint64_t *index)
 {
     const struct slice names[] = {CATALOG_INDEX_NODES, CATALOG_INDEX_SERVICES,
@@ -483,7 +484,7 @@ struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index)
 {
     struct slice record = SLICE_EMPTY;
 
-    /* On failure, no changes are returned. */
+    /* If the read fails, `record` stays empty and the caller sees no recorded changes. */
     (void)store_get(txn, STORE_META, CATALOG_RECENT_CHECKS, &record);
     struct reader changes = reader_from(record);
 

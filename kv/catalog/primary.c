@@ -6,8 +6,10 @@
 
 #include "kv/catalog/catalog_key.h"
 
-/* The value of catalog_service.extra that marks a kept instance in a mirror. A client that can
- * store this value on a server can also write the node's serfHealth check. */
+/* The marker by which a server tells a client agent's DNS mirror that an instance has PRIMARY_KEPT,
+ * so that its serfHealth check is ignored. It is sent in catalog_service.extra. Forging the marker
+ * gains nothing: a client that can store it on a server can also write the node's serfHealth
+ * check. */
 #define MIRROR_KEPT SLICE_LITERAL("{\"HoldsLeaderLock\":true}")
 #define CHECK_ID_PREFIX "_patroni_leader_lock:"
 
@@ -19,7 +21,8 @@ static void key_begin(struct primary_key *key, enum primary_record record)
     key->size = 1;
 }
 
-/* Appends `text`. If it does not fit, the key gets a first byte that no record has. */
+/* Appends `text` to the key. If it does not fit, the key's first byte is set to zero, so that the
+ * key matches no record. */
 static void key_add(struct primary_key *key, struct slice text, bool lower)
 {
     if (text.size > sizeof(key->data) - key->size) {
@@ -42,7 +45,8 @@ static void key_add_instance(struct primary_key *key, struct slice node, struct 
     key_add(key, service_id, true);
 }
 
-/* The size comes first because a key may contain any byte, so no separator is safe. */
+/* Appends a Patroni leader key, preceded by its size. A separator would not work, because a KV key
+ * may contain any byte. */
 static void key_add_cluster(struct primary_key *key, struct slice leader_key)
 {
     const char size[2] = {(char)(leader_key.size >> 8), (char)leader_key.size};
@@ -180,7 +184,7 @@ void primary_scan_end(struct primary_scan *scan)
 bool primary_declared(const struct catalog_service *service, struct slice *leader_key,
                       struct slice *member)
 {
-    if (service->meta.count < 4) { /* Two pairs. */
+    if (service->meta.count < 4) { /* The two metadata entries take four strings. */
         return false;
     }
     struct reader it = strings_begin(service->meta);
@@ -237,10 +241,12 @@ void primary_check_make(struct primary_check *out, const struct catalog_service 
 {
     const size_t head = sizeof(CHECK_ID_PREFIX) - 1;
 
-    assert(head + service->id.size <= sizeof(out->id)); /* Tested by primary_concerns. */
+    /* primary_concerns has limited the ID's length. */
+    assert(head + service->id.size <= sizeof(out->id));
     memcpy(out->id, CHECK_ID_PREFIX, head);
     memcpy(out->id + head, service->id.data, service->id.size);
-    /* The output does not name the holder, because the client may not be allowed to read keys. */
+    /* The check's output does not name the member that holds the lock. That name is the leader
+     * key's value, which the client may not be allowed to read. */
     out->check = (struct catalog_check){
         .node = service->node,
         .id = slice_from(out->id, head + service->id.size),

@@ -1,13 +1,14 @@
 #ifndef KV_CATALOG_PRIMARY_H
 #define KV_CATALOG_PRIMARY_H
 
-/* Read access to the ties between service instances and Patroni's leader keys, by which the
- * primary's name follows the lock (docs/reference/primary-name.md).
- *
+/* Read access to "ties". A tie links a service instance to the leader key of its Patroni cluster.
+ * While one Patroni member holds the lock on that key, lookups such as
+ * master.<service>.service.consul omit all other tied instances (docs/reference/primary-name.md).
  * The state machine updates the ties with every command (server/state/primary_write.h), so a tie's
  * flags always agree with the keys and the catalog of the same transaction. Readers therefore need
- * neither the keys nor the permission to read them. Functions that return int return an enum
- * store_error. */
+ * neither the keys nor the permission to read them.
+ *
+ * Functions that return int return an enum store_error. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -18,69 +19,90 @@
 enum {
     /* An instance with a longer service ID is never tied to a Patroni leader key. */
     PRIMARY_ID_BYTES_MAX = 512,
-    /* A longer key is never taken for a Patroni leader key or member key. */
+    /* Maximum length of a KV key that is recognized as a Patroni leader key or member key. */
     PRIMARY_KEY_BYTES_MAX = 1024,
 };
 
-/* The metadata with which a service definition declares its tie. */
+/* Service metadata keys with which a service definition explicitly names its Patroni leader key and
+ * its Patroni member name. */
 #define PRIMARY_META_KEY "patroni-leader-key"
 #define PRIMARY_META_MEMBER "patroni-member"
 
-/* The store and /v1/internal/ties/ contain these numbers. */
+/* The state of a service instance that is tied to a Patroni leader key. The values are stored and
+ * appear in /v1/internal/ties/, so they must not change. */
 enum primary_flag {
-    PRIMARY_DECLARED = 1, /* The tie comes from the service's metadata. */
-    PRIMARY_LIVE = 2,     /* The member key is held now. */
-    PRIMARY_HOLDER = 4,   /* This is the instance of the lock's holder. */
-    PRIMARY_OMITTED = 8,  /* The instance claims a leader's role, but another one has the lock. */
-    PRIMARY_KEPT = 16,    /* The holder still renews its session, so serfHealth is ignored. */
-    PRIMARY_LEADING = 32, /* The holder's member key says that it runs in a leader's role. */
+    PRIMARY_DECLARED = 1, /* The service's metadata names the leader key explicitly. */
+    PRIMARY_LIVE = 2,     /* A session currently locks the instance's Patroni member key. */
+    PRIMARY_HOLDER = 4,   /* The instance belongs to the member that holds the leader lock. */
+    /* The instance claims to be the primary, but another member holds the leader lock. Lookups of
+     * the primary leave it out. */
+    PRIMARY_OMITTED = 8,
+    /* The lock holder's node has failed in gossip, but the holder still renews its session. Lookups
+     * therefore ignore the critical serfHealth check. */
+    PRIMARY_KEPT = 16,
+    /* The instance holds the leader lock, and its member key reports that it is running in a
+     * leader's role. */
+    PRIMARY_LEADING = 32,
 };
 
-/* A tie. Its slices borrow from the transaction or the bytes that it was read from. */
+/* A tie: the link between a service instance and the leader key of its Patroni cluster. Its slices
+ * borrow from the transaction or the bytes that it was read from. */
 struct primary_tie {
     struct slice node;
     struct slice service_id;
     struct slice service; /* The service's name. */
     struct slice leader_key;
     struct slice member;  /* The instance's name in Patroni. */
-    struct slice holder;  /* The name of the member that holds the lock, or empty. */
+    struct slice holder;  /* The Patroni member that holds the leader lock, or empty. */
     struct slice address; /* The instance's address and port when it was tied. */
     uint32_t port;
     unsigned flags;
-    /* The lock's session if this is the holder and the session is on this node, otherwise zero. */
+    /* The session that locks the leader key, if this instance is the lock's holder and the session
+     * is on the instance's node. Otherwise zero. */
     struct uuid session;
 };
 
 /* --- Lookups --- */
 
-/* Returns true if the instance could be tied, judging by its ID and metadata alone. */
+/* Returns true if the instance could belong to a Patroni member, judging by the service record
+ * alone. That is the case if its ID contains a '/', as in Patroni's SCOPE/NAME, or if its metadata
+ * names a leader key and a member. The ID must also fit PRIMARY_ID_BYTES_MAX. */
 bool primary_concerns(const struct catalog_service *service);
-/* Gets an instance's flags, which are 0 if it is not tied. It reads the store only if
- * primary_concerns is true. In a mirror, the only flag is PRIMARY_KEPT. */
+/* Gets an instance's primary_flag bits, which are 0 if it is not tied to a Patroni leader key. The
+ * store is read only if primary_concerns is true. A client agent's partial store (the mirror) has
+ * no ties, so there the only possible flag is PRIMARY_KEPT. */
 int primary_flags(struct store_txn *txn, const struct catalog_service *service, unsigned *flags);
 /* Returns true for the tags primary, master and standby-leader, ignoring case. */
 bool primary_is_leader_tag(struct slice tag);
 
-/* Returns true if an instance with these flags has the critical check of primary_check_make. */
+/* Returns true if an instance with these flags is shown with an extra critical check, which
+ * primary_check_make builds. That applies if its metadata names a Patroni leader key and another
+ * member holds the lock. */
 static inline bool primary_adds_check(unsigned flags)
 {
     return (flags & PRIMARY_OMITTED) != 0 && (flags & PRIMARY_DECLARED) != 0;
 }
 
-/* A check that is shown but not stored. It must not be copied, because `check` points into `id`. */
+/* A synthetic health check that appears in responses but is not stored in the catalog. The struct
+ * must not be copied, because `check` points into `id`. */
 struct primary_check {
     struct catalog_check check;
     char id[PRIMARY_ID_BYTES_MAX + 32];
 };
-/* Builds the critical check of a declared instance that does not hold the lock. `out` borrows from
- * `service`, for which primary_concerns must be true. */
+/* Builds the synthetic critical check for an instance whose metadata names a Patroni leader key
+ * that another member has locked. `out` borrows from `service`, for which primary_concerns must be
+ * true. */
 void primary_check_make(struct primary_check *out, const struct catalog_service *service);
-/* Returns true if an instance with these flags is healthy regardless of the check. */
+/* Returns true if `check` must be ignored when computing the health of an instance with these
+ * flags. That applies only to serfHealth, while the instance holds the Patroni leader lock and
+ * still renews its session (PRIMARY_KEPT). */
 bool primary_ignores_check(unsigned flags, const struct catalog_check *check);
 
-/* Rewrites an instance for a client agent's mirror, which has no ties. An omitted instance loses
- * its leader tags or gains a check, which agents of every version understand. A kept one gets a
- * mark that primary_flags reads.
+/* Rewrites an instance's registration before it is sent to a client agent's DNS mirror. The mirror
+ * knows nothing about Patroni leader locks, so their effect is written into the registration. An
+ * instance with PRIMARY_OMITTED loses its leader tags or gains a critical check, which agents of
+ * every version understand. An instance with PRIMARY_KEPT gets a marker that primary_flags
+ * recognizes.
  *
  * `checks` holds the registration's encoded checks and may be appended to; the caller sets
  * registration->checks afterwards. `tags` is scratch space from which the registration borrows. */
@@ -89,23 +111,30 @@ int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *reg
 
 /* --- Ties --- */
 
-/* Reports whether the rule is in force. While it is not, there are no ties. */
+/* Sets `*on` if the cluster checks lookups of the primary against Patroni's leader lock (the
+ * setting "primary-follows-lock"). While that is off, no instance is tied to a leader key. */
 int primary_is_on(struct store_txn *txn, bool *on);
-/* Gets the index of the last change to any tie, or 0. STORE_TOPIC_PRIMARY reports such changes. */
+/* Gets the Raft index of the last change to any tie, or 0. Blocking queries can wait for such
+ * changes with STORE_TOPIC_PRIMARY. */
 int primary_index(struct store_txn *txn, uint64_t *index);
-/* Looks up the tie of an instance. Returns STORE_ENOTFOUND if the instance is not tied. */
+/* Looks up the tie between an instance and its Patroni leader key. Returns STORE_ENOTFOUND if the
+ * instance has none. */
 int primary_tie_get(struct store_txn *txn, struct slice node, struct slice service_id,
                     struct primary_tie *out);
 
-/* The first byte of a key in STORE_PRIMARY. */
+/* The kinds of record in the STORE_PRIMARY table. The value is the first byte of the record's key,
+ * and the comments describe the rest as key -> value. */
 enum primary_record {
-    PRIMARY_RECORD_CLUSTER =
-        'c',                  /* size and text of a leader key, key of a tie -> key of the tie */
+    /* Lists the ties of a Patroni cluster: leader key's size and text, node, NUL, service ID -> key
+     * of the tie's record */
+    PRIMARY_RECORD_CLUSTER = 'c',
     PRIMARY_RECORD_TIE = 't', /* lower-case node name, NUL, lower-case service ID -> tie */
-    PRIMARY_RECORD_UNTRUSTED = 'u', /* a member key that must not tie an instance -> empty */
+    /* A Patroni member key that was locked by a token without write access to the service, and so
+     * must not create a tie -> empty */
+    PRIMARY_RECORD_UNTRUSTED = 'u',
 };
 
-/* A key in STORE_PRIMARY. */
+/* A buffer for building the key of a record in the STORE_PRIMARY table. */
 struct primary_key {
     size_t size;
     char data[PRIMARY_KEY_BYTES_MAX + CATALOG_NAME_BYTES_MAX + PRIMARY_ID_BYTES_MAX + 8];
@@ -128,25 +157,29 @@ void primary_scan_end(struct primary_scan *scan);
 
 /* --- The stored form, for the state machine --- */
 
-/* The record in STORE_SETTING that exists while the rule is in force. */
+/* Key of a record in STORE_SETTING that exists while lookups of the primary are checked against
+ * Patroni's leader lock. */
 #define PRIMARY_SETTING SLICE_LITERAL("primary-follows-lock")
-/* The record in STORE_INDEX that primary_index reads. */
+/* Key of the record in STORE_INDEX that holds the Raft index of the last change to any tie. */
 #define PRIMARY_INDEX SLICE_LITERAL("primary")
 
-/* Builds the key of an instance's tie in `key`, and returns it. If a name is too long, the result
- * matches no record. */
+/* Builds the STORE_PRIMARY key of an instance's tie in `key`, and returns it. If a name is too
+ * long, the result matches no record. */
 struct slice primary_key_of_tie(struct primary_key *key, struct slice node,
                                 struct slice service_id);
-/* Builds the key under which a tie is listed in its cluster, and returns it. */
+/* Builds the STORE_PRIMARY key that lists `tie` under its Patroni leader key, so that all ties of
+ * one cluster can be scanned. The result points into `key`. */
 struct slice primary_key_in_cluster(struct primary_key *key, const struct primary_tie *tie);
-/* Builds the key that marks a member key as untrusted, and returns it. */
+/* Builds the STORE_PRIMARY key of the record that marks a Patroni member key as untrusted, meaning
+ * that it must not tie an instance to a leader key. The result points into `key`. */
 struct slice primary_key_untrusted(struct primary_key *key, struct slice member_key);
 /* Appends the encoded tie to `out`, and sets out->failed if memory runs out. */
 void primary_tie_encode(struct buffer *out, const struct primary_tie *tie);
 /* Decodes and fully validates a tie. Returns false if the record is malformed. */
 bool primary_tie_decode(struct slice bytes, struct primary_tie *out);
-/* Reads the tie that a service's metadata declares, without a leading slash in the key. The results
- * borrow from `service`. Returns false unless both values are present. */
+/* Reads the Patroni leader key and member name from a service's metadata. A leading slash is
+ * removed from the key. The results borrow from `service`. Returns false unless both values are
+ * present. */
 bool primary_declared(const struct catalog_service *service, struct slice *leader_key,
                       struct slice *member);
 

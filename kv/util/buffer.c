@@ -10,8 +10,8 @@
 
 enum { BUFFER_CAPACITY_MIN = 64 };
 
-/* Every packed string has at least its u32 size. This bounds the count that an encoded list may
- * claim. */
+/* The smallest size of an encoded string, which is its u32 length alone. reader_strings uses it to
+ * reject a list that claims more strings than the input can hold. */
 enum { STRING_BYTES_MIN = sizeof(uint32_t) };
 
 void buffer_deinit(struct buffer *buffer)

@@ -49,8 +49,8 @@ void agent_set_config(struct agent *agent, const struct config *config)
                                             .local = config->reloadable.local_script_checks};
 }
 
-/* Marks the checks as having no result yet. Until a check runs, it takes the status that the
- * catalog recorded before the restart. */
+/* Marks the checks as having had no result since startup (`unjudged`). Until such a check runs, it
+ * takes the status that the catalog recorded before the restart. */
 static void agent_await_results(struct agent *agent)
 {
     for (size_t i = 0; i < agent->check_count; i++) {

@@ -30,7 +30,8 @@ struct agent_catalog_reader {
     struct slice token; /* ACL token for the read; borrowed for the call to fetch */
     void *context;
     void (*on_node)(void *context, const struct catalog_node *node);
-    /* With EnableTagOverride, modify_index is 0 if a restore wrote the record. */
+    /* For a service with EnableTagOverride, modify_index is 0 if a snapshot restore wrote the
+     * record. The agent then does not adopt the record's tags, which may be old. */
     void (*on_service)(void *context, const struct catalog_service *service);
     void (*on_check)(void *context, const struct catalog_check *check);
     /* Always called, and always last. `failure` is NULL on success, or the reason why the records
@@ -80,11 +81,12 @@ struct agent_options {
      * checks then use. Otherwise NULL. */
     struct tls_context *const *tls;
     struct agent_catalog catalog;
-    /* Called on the event loop once the catalog has the current state of this node; see
-     * agent_settle(). May be NULL. */
+    /* Called on the event loop when the catalog has caught up with this node's services and check
+     * results, after startup, agent_settle() or on_unsettled. May be NULL. */
     void (*on_settled)(void *context);
-    /* Called on the event loop when a write or a comparison is overdue, so that the catalog may be
-     * out of date. on_settled follows once the agent has caught up. May be NULL. */
+    /* Called on the event loop when syncing with the catalog has stalled, so that the catalog's
+     * view of this node may be out of date. on_settled follows once the agent has caught up. May be
+     * NULL. */
     void (*on_unsettled)(void *context);
     void *context;
 };
@@ -103,21 +105,23 @@ void agent_free(struct agent *agent);
 void agent_cluster_size(struct agent *agent, size_t members);
 
 /* Immediately runs all checks and compares all local records with the catalog. Calls
- * options.on_settled once the catalog has the results. Call this function when the agent reconnects
- * after being cut off, because the catalog's view of this node may be very old. agent_new() also
- * calls this function. */
+ * options.on_settled once the catalog has the results. Call this function when the node rejoins the
+ * cluster after a network partition, because the catalog's view of this node may be very old.
+ * agent_new() also calls this function. */
 void agent_settle(struct agent *agent);
-/* Returns whether the most recent agent_settle() has completed and no sync is overdue. */
+/* Returns whether the catalog can be assumed to have this node's current state. That is the case if
+ * the work of the most recent agent_settle() has completed and syncing has not stalled since. */
 bool agent_is_settled(const struct agent *agent);
 
-/* Tells the agent which of its services are tied to a Patroni cluster (kv/catalog/primary.h),
- * replacing the previous list. For each tie, `ties` has the service ID as written by
- * buffer_put_string, and the flags as a u32. It is copied. Returns false and changes nothing if the
- * list is malformed or memory runs out.
+/* Tells the agent which of its services are "tied", that is, linked to the leader key of a Patroni
+ * cluster (kv/catalog/primary.h). The list replaces the previous one and is copied. For each
+ * service, `ties` has the service ID as written by buffer_put_string, and the enum primary_flag
+ * bits as a u32. Returns false and changes nothing if the list is malformed or memory runs out.
  *
- * When a tied service registers a new role, or the member of a declared tie becomes a running
- * leader, its checks run at once and then repeatedly until they pass. A service whose member key is
- * held is exempt from DeregisterCriticalServiceAfter. */
+ * A tied service's checks run at once, and then repeatedly until they pass, when the service is
+ * registered with a new role tag. If the tie is declared in the service's metadata, they do so
+ * instead when the Patroni member becomes a running leader. A service is exempt from
+ * DeregisterCriticalServiceAfter while its Patroni member key is locked. */
 bool agent_set_ties(struct agent *agent, struct slice ties);
 
 /* Permanently stops all writes to the catalog. Call it when the node leaves the cluster, because
@@ -126,8 +130,9 @@ void agent_retire(struct agent *agent);
 /* Schedules a comparison of all local records with the catalog as soon as possible. Call it when
  * someone else may have changed this node's records in the catalog. */
 void agent_catalog_changed(struct agent *agent);
-/* Returns the number of comparisons since startup that found a record which someone else had added
- * or changed, and which the agent therefore had to remove or overwrite. */
+/* Returns how many of the agent's comparisons with the catalog, since startup, found a record of
+ * this node that someone else had added or changed. The agent had to remove or overwrite those
+ * records. */
 uint64_t agent_repairs(const struct agent *agent);
 /* Schedules a comparison of all local records with the catalog, because a new leader may lack
  * writes that were sent to the previous leader. A random delay keeps the agents from all comparing
@@ -242,11 +247,13 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
 struct agent_waiter {
     /* Called once when the wait ends. */
     void (*on_wake)(struct agent_waiter *waiter);
-    uint64_t deadline_ms; /* in uv_now() time */
+    uint64_t deadline_ms; /* when the wait ends at the latest, in uv_now() time */
     /* The remaining fields are private to the agent. */
-    /* Local changes are numbered. Wait until the catalog has all changes up to this number. */
+    /* The agent numbers its local changes. The request waits until the catalog has all changes up
+     * to this number. */
     uint64_t generation;
-    uint64_t stored; /* Wait until agent_store_written() reaches this value. */
+    /* The request waits until this many disk writes have finished (agent_store_written()). */
+    uint64_t stored;
     struct agent_waiter *next, *previous;
     bool waiting;
 };

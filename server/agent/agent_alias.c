@@ -8,8 +8,9 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
 
-/* The result of an alias check while the checks that it follows are being examined. The first
- * critical check determines the result. If none is critical, the last check with a warning does. */
+/* Accumulates the result of an alias check while the agent examines the checks that the alias
+ * follows. The first critical check determines the result. If none is critical, the last check with
+ * a warning does. */
 struct alias_verdict {
     enum probe_status status;
     struct buffer output;
@@ -59,8 +60,9 @@ static bool alias_concerns(struct slice alias_service, struct slice service_id, 
                                 : slice_equal(service_id, alias_service);
 }
 
-/* Evaluates an alias against the local checks. Returns false if one of the checks that the alias
- * follows has had no result since startup. */
+/* Evaluates an alias check against this agent's own checks, and puts the result in `verdict`.
+ * Returns false if there is no result yet, because a check that the alias follows has had no result
+ * since startup. */
 static bool alias_look_here(const struct agent_check *check, struct alias_verdict *verdict)
 {
     const struct agent *agent = check->agent;
@@ -112,7 +114,8 @@ static void alias_conclude(struct agent_check *check, struct alias_verdict *verd
 /* --- aliases of other nodes --- */
 
 struct agent_alias_fetch {
-    struct agent_check *check; /* NULL if the check was stopped during the read */
+    /* the alias check; NULL if it was stopped during this catalog read */
+    struct agent_check *check;
     struct alias_verdict verdict;
     bool found; /* The catalog has the aliased service. */
 };
@@ -167,7 +170,8 @@ static void alias_on_done(void *context, const char *failure)
 void agent_alias_forget(struct agent_check *check)
 {
     if (check->alias_fetch != NULL) {
-        check->alias_fetch->check = NULL; /* The response still arrives and frees the fetch. */
+        /* The catalog read still completes, and alias_on_done() then frees its state. */
+        check->alias_fetch->check = NULL;
         check->alias_fetch = NULL;
     }
 }
@@ -198,12 +202,12 @@ void agent_alias_evaluate(struct agent_check *check)
         .on_done = alias_on_done,
     };
     if (fetch == NULL) {
-        return; /* Out of memory. The timer tries again. */
+        return; /* Out of memory. The check's timer will start another attempt. */
     }
     fetch->check = check;
     fetch->verdict.status = PROBE_PASSING;
     check->alias_fetch = fetch;
-    /* A stale read is sufficient. An alias check lags anyway, and the lack of a leader says nothing
-     * about the health of the service. */
+    /* Allow a stale read, which works without a Raft leader. An alias check lags anyway, and the
+     * lack of a leader says nothing about the health of the aliased service. */
     catalog->fetch(catalog->context, check->spec.alias_node, true, &reader);
 }

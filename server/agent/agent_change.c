@@ -79,7 +79,8 @@ bool agent_check_next(const struct agent *agent, size_t *position, struct catalo
 
 /* --- changes --- */
 
-/* Removes the check's files. */
+/* Removes the files in data_dir that hold the check's definition and, for a TTL check, its last
+ * status. */
 static void agent_check_forget(struct agent *agent, const struct agent_check *check)
 {
     const struct slice id = slice_from_text(check->id);

@@ -25,7 +25,8 @@ static void agent_check_schedule(struct agent_check *check, uint64_t delay_ms)
     (void)rc;
 }
 
-/* Converts a threshold from a definition. A negative value becomes 0, which means no threshold. */
+/* Converts a threshold from a check definition, such as failures_before_critical, to an unsigned
+ * count. A negative value becomes 0, which means no threshold. */
 static uint64_t agent_count(int64_t number)
 {
     return number < 0 ? 0 : (uint64_t)number;
@@ -121,7 +122,9 @@ static void agent_check_judge(struct agent_check *check, enum probe_status statu
                               struct slice output)
 {
     if (status != PROBE_PASSING && agent_check_hurries(check)) {
-        return; /* The member may not have finished its change of role. */
+        /* The check is being repeated quickly because its Patroni member has a new role. Ignore the
+         * failure, since the member may still be changing roles. */
+        return;
     }
     check->hurry_until_ms = 0;
     if (status == PROBE_CRITICAL) {
@@ -149,8 +152,9 @@ static void agent_check_judge(struct agent_check *check, enum probe_status statu
     agent_check_update(check, status, output);
 }
 
-/* Schedules the next run one interval from now. After a run forced by agent_settle(), the delay is
- * random instead, so that the checks do not keep running at the same moment. */
+/* Schedules the check's next run after a run has ended, normally one interval from now.
+ * agent_settle() runs all checks at once, so after such a run the delay is random, which spreads
+ * the checks out again. */
 static void agent_check_ran(struct agent_check *check)
 {
     const uint64_t interval_ms = agent_check_interval_ms(check);
@@ -392,8 +396,10 @@ void agent_reap(struct agent *agent)
     const uint64_t now_ms = uv_now(agent->loop);
     size_t i = 0;
 
-    /* Patroni would not register a running member again, although it may later become the leader.
-     * The time starts afresh, so that a short gap between two member keys removes nothing. */
+    /* Do not deregister the service of a Patroni member that is still running, that is, whose
+     * member key is locked. Patroni would not register the service again, although the member may
+     * later become the leader. Restart the time for which the check counts as critical, so that the
+     * service also survives a short gap in which the member key is missing. */
     for (size_t k = 0; k < agent->check_count; k++) {
         struct agent_check *check = agent->checks[k];
 

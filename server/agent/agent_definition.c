@@ -21,9 +21,9 @@ enum {
 #define CHECK_FIELD(name, type, member)                                                            \
     {(name), (type), offsetof(struct agent_check_definition, member)}
 
-/* Fields from later Consul versions are accepted and ignored, so that newer clients can register.
- * If such a field would change what the check does, agent_definition_refuse_kinds() rejects the
- * check. */
+/* The JSON fields of a check definition. Fields from later Consul versions are accepted and
+ * ignored, so that newer clients can register. If such a field would change what the check does,
+ * agent_definition_refuse_kinds() rejects the check. */
 static const struct json_field check_fields[] = {
     CHECK_FIELD("Name", JSON_FIELD_STRING, name),
     CHECK_FIELD("Notes", JSON_FIELD_STRING, notes),
@@ -67,14 +67,16 @@ static const struct json_field check_fields[] = {
     {"Shell", JSON_FIELD_ANY, 0},
     {"Token", JSON_FIELD_ANY, 0},
 };
-/* Fields that are allowed only in files and in a check embedded in a service. */
+/* Additional JSON fields of a check definition, which are allowed only in files and in a check that
+ * is embedded in a service. */
 static const struct json_field service_check_fields[] = {
     CHECK_FIELD("CheckID", JSON_FIELD_STRING, id),
     {"ProxyHTTP", JSON_FIELD_ANY, 0},
     {"ProxyGRPC", JSON_FIELD_ANY, 0},
 };
 
-/* Decodes a document. In files, every field may also be spelled in snake_case ("service_id"). */
+/* Decodes a service or check definition into `out`. If it comes from a file, every field may also
+ * be spelled in snake_case ("service_id"). */
 static bool agent_definition_decode(enum agent_origin origin, const json_t *json,
                                     const struct json_field *fields, size_t count, void *out,
                                     struct errmsg *err)

@@ -21,7 +21,7 @@ enum agent_origin {
     AGENT_ORIGIN_API_CHECK,         /* /v1/agent/check/register; the id is in "ID" */
     AGENT_ORIGIN_API_SERVICE_CHECK, /* Check or Checks in a service; the id is in "CheckID" */
     AGENT_ORIGIN_API_SERVICE,
-    AGENT_ORIGIN_FILE, /* the configuration or data_dir; both id fields are accepted */
+    AGENT_ORIGIN_FILE, /* a configuration file or data_dir; the id is in "ID" or "CheckID" */
 };
 
 enum agent_check_type {
@@ -58,15 +58,18 @@ struct agent_check_definition {
     int64_t deregister_ns;
     int64_t success_before_passing;
     int64_t failures_before_critical;
-    int64_t failures_before_warning; /* 0 means that no warning precedes the critical status */
+    /* consecutive failures after which the status becomes warning; 0 to go straight to critical */
+    int64_t failures_before_warning;
     int64_t output_bytes_max;
     bool tls_skip_verify;
-    struct slice tls_server_name; /* if empty, the URL's host is used */
+    /* name that the server's certificate must have; if empty, the URL's host */
+    struct slice tls_server_name;
     bool disable_redirects;
-    /* Array of strings from ScriptArgs, or from Args if ScriptArgs is empty. May be NULL. */
+    /* The command line of a script check: an array of strings from ScriptArgs, or from Args if
+     * ScriptArgs is empty. May be NULL. */
     const json_t *args;
     const json_t *script_args;
-    struct slice alias_node; /* empty for this node */
+    struct slice alias_node; /* node that an alias check follows; empty for this node */
     struct slice alias_service;
     /* These fields select kinds of check that Consul supports and Proconsul rejects. */
     struct slice docker;

@@ -32,18 +32,22 @@ enum {
     AGENT_CHECK_INTERVAL_MS_MIN = 1000,
     AGENT_CHECK_TIMEOUT_MS_DEFAULT = 10 * 1000,
     AGENT_SCRIPT_TIMEOUT_MS_DEFAULT = 30 * 1000,
-    AGENT_TLS_MS = 50,     /* interval at which an HTTPS check polls for the CA certificates */
+    /* interval at which an HTTPS check retries while the CA certificates are still being loaded */
+    AGENT_TLS_MS = 50,
     AGENT_ALIAS_MS = 1000, /* interval at which an alias check reads another node's checks */
-    /* Interval between the runs of a check after its Patroni member has taken a new role. */
+    /* When a Patroni member takes a new role, its service's checks are repeated at this short
+     * interval until they pass. */
     AGENT_HURRY_MS = 250,
-    /* Maximum time for which such a check is repeated while it fails. */
+    /* Maximum time for which a failing check is repeated every AGENT_HURRY_MS after its Patroni
+     * member has taken a new role. */
     AGENT_HURRY_MS_MAX = 10 * 1000,
     AGENT_DEREGISTER_MS_MIN = 60 * 1000,
     AGENT_REAP_MS = 30 * 1000,
     /* interval between comparisons of all local records with the catalog, plus or minus 25% */
     AGENT_FULL_SYNC_MS = 60 * 1000,
-    /* A cluster size. As in Consul, each doubling of the cluster beyond this size adds
-     * AGENT_FULL_SYNC_MS to the interval between comparisons with the catalog. */
+    /* The largest cluster size at which the agent compares its records with the catalog every
+     * AGENT_FULL_SYNC_MS. As in Consul, each doubling of the cluster beyond this size adds
+     * AGENT_FULL_SYNC_MS to the interval. */
     AGENT_FULL_SYNC_MEMBERS = 128,
     /* longest random delay before the agent compares its records with the catalog after a leader
      * change */
@@ -54,10 +58,12 @@ enum {
     /* Upper limit of the backoff while the servers are unavailable, before jitter. It bounds how
      * long the catalog stays out of date after an outage. */
     AGENT_OUTAGE_RETRY_MS_MAX = 1000,
-    /* A sync that makes no progress for this long is overdue. Gossip needs several times as long to
-     * declare a member failed. */
+    /* If syncing with the catalog makes no progress for this long, the agent treats it as overdue
+     * and reports that the catalog may be out of date. Gossip needs several times as long to
+     * declare a member failed, so the report comes first. */
     AGENT_OVERDUE_MS = 1000,
-    /* For this long after a slow or failed write, a delayed copy of it may reach the catalog. */
+    /* After a slow or failed write of a service, the agent assumes for this long that a delayed
+     * copy of the write may still reach the catalog and bring back old tags. */
     AGENT_STRAY_WRITE_MS = 60 * 1000,
     AGENT_SETTLE_CHECKS_MS = 5 * 1000, /* how long agent_settle() waits for the checks to run */
     /* Maximum time that the response to a registration waits for the catalog. It is longer than a
@@ -82,11 +88,13 @@ enum agent_sync_state {
 struct agent_sync {
     enum agent_sync_state state;
     bool in_flight;
-    bool seen;           /* The current comparison has found the record in the catalog. */
-    bool written;        /* A write has ended since the current comparison began. */
-    uint64_t generation; /* number of the latest local change */
-    /* number of the first change that the catalog lacks; meaningful only while the record is dirty
-     * or being sent */
+    bool seen; /* The comparison with the catalog that is in progress has found the record there. */
+    /* A write of this record has ended since the current comparison with the catalog began, so the
+     * data that the comparison reads may be out of date. */
+    bool written;
+    uint64_t generation; /* sequence number of the latest local change to the record */
+    /* sequence number of the record's first local change that the catalog lacks; meaningful only
+     * while the record is dirty or being sent */
     uint64_t oldest;
 };
 
@@ -104,14 +112,26 @@ struct agent_service {
     struct agent_sync sync;
 
     /* agent_tags.c */
-    bool unconfirmed;        /* The catalog is not known to have received the last registration. */
-    uint64_t catalog_index;  /* ModifyIndex of the last catalog record that had the local tags */
-    uint64_t replaced_tags;  /* hash of the tags that a registration last replaced */
-    uint64_t stray_until_ms; /* Until this time, a delayed write may bring those tags back. */
+    /* True until the agent knows that the catalog has received the service's last registration.
+     * Meanwhile, the agent does not adopt tags from the catalog (EnableTagOverride). */
+    bool unconfirmed;
+    /* ModifyIndex of the last catalog record whose tags matched the local ones. With
+     * EnableTagOverride, the agent adopts tags only from a record with a higher index. */
+    uint64_t catalog_index;
+    /* hash of the tags that the service had before a registration last changed them */
+    uint64_t replaced_tags;
+    /* Until this time, a delayed copy of an earlier write may put the old tags (`replaced_tags`)
+     * back in the catalog, so the agent does not adopt those tags. */
+    uint64_t stray_until_ms;
 
     /* agent_primary.c */
-    uint64_t role;          /* hash of the last tag as registered; 0 once deregistered */
-    uint64_t role_until_ms; /* Until this time, a tie makes the checks hurry for a new role. */
+    /* Hash of the service's last tag, which is where Patroni puts the member's role. It is 0 once
+     * the service is deregistered. */
+    uint64_t role;
+    /* Set when a client registers a new role. If the service turns out to belong to a Patroni
+     * cluster before this time, its checks run at short intervals until they pass or this time is
+     * reached. */
+    uint64_t role_until_ms;
 };
 
 struct agent_check {
@@ -131,21 +151,25 @@ struct agent_check {
     /* Only the output has changed. The agent sends it to the catalog at output_due_ms. */
     bool output_deferred;
     bool ran;      /* False while agent_settle() waits for this check to run. */
-    bool reported; /* A client has sent an update since the check was registered. */
-    /* The check has had no result since startup. The catalog may still have the result from before
-     * the restart. */
+    bool reported; /* A client has updated this TTL check since it was registered. */
+    /* True if the check has had no result since the agent started. The catalog may still have the
+     * result from before the restart. */
     bool unjudged;
     struct agent_sync sync;
     uint64_t output_due_ms;
-    uint64_t hurry_until_ms;    /* See agent_check_hurry(). */
-    uint64_t critical_since_ms; /* 0 if the check is not critical or has had no result */
-    uint64_t successes;         /* number of consecutive successes */
+    /* Until this time, the check is repeated every AGENT_HURRY_MS while it fails, because its
+     * Patroni member has a new role. */
+    uint64_t hurry_until_ms;
+    /* when the check became critical; 0 if it is not critical or has had no result */
+    uint64_t critical_since_ms;
+    uint64_t successes; /* number of consecutive successes */
     uint64_t failures;
     uv_timer_t timer; /* fires when the TTL expires or the next run is due */
     struct probe *probe;
     struct script *script;
-    bool alias_runs;                       /* The check is counted in agent->alias_count. */
-    struct agent_alias_fetch *alias_fetch; /* catalog read in progress, or NULL */
+    bool alias_runs; /* This is a running alias check, which is counted in agent->alias_count. */
+    /* an alias check's pending read of another node's checks, or NULL */
+    struct agent_alias_fetch *alias_fetch;
 };
 
 /* A catalog write in progress. It may outlive the agent. */
@@ -171,12 +195,14 @@ struct agent {
     bool discard_output;
     struct agent_scripts scripts;
     struct tls_context *tls; /* system CA certificates for HTTPS checks; NULL until loaded */
-    /* a copy of agent_options.tls; if not NULL, checks use it instead of the `tls` field */
+    /* Points to the agent's own TLS context if enable_agent_tls_for_checks is set, and is otherwise
+     * NULL. HTTPS checks then use that context instead of the `tls` field. */
     struct tls_context *const *own_tls;
     struct agent_tls_work *tls_work; /* the job that is loading the CA certificates, or NULL */
-    bool tls_ready;                  /* Loading has finished. If it failed, `tls` is NULL. */
-    size_t alias_count;              /* number of running alias checks */
-    struct buffer ties;              /* See agent_set_ties(). */
+    bool tls_ready;     /* Loading the CA certificates has finished. If it failed, `tls` is NULL. */
+    size_t alias_count; /* number of running alias checks */
+    /* the local services that are linked to a Patroni cluster, encoded as for agent_set_ties() */
+    struct buffer ties;
 
     uv_timer_t sync_timer;
     uv_timer_t reap_timer;
@@ -191,37 +217,53 @@ struct agent {
     unsigned proposals_in_flight;
     struct agent_sync node;
     bool compared; /* A comparison of all records with the catalog has succeeded at least once. */
-    /* The last comparison found that this node's serfHealth check was not passing. */
+    /* The last comparison with the catalog found that this node's serfHealth check was not
+     * passing. */
     bool node_failed;
     struct agent_fetch *fetch; /* catalog read in progress, or NULL */
-    bool fetch_again;          /* The catalog may have changed since `fetch` began. */
-    uint64_t full_sync_ms;     /* interval between comparisons of all records with the catalog */
+    /* The catalog may have changed since `fetch` began, so another read must follow. */
+    bool fetch_again;
+    uint64_t full_sync_ms; /* interval between comparisons of all records with the catalog */
     uint64_t full_due_ms;
     uint64_t retry_at_ms;
     uint64_t backoff_ms;
-    uint64_t warn_at_ms;   /* Until this time, failures are logged at debug level. */
-    bool compare_wanted;   /* The last comparison failed, or a write has failed since. */
-    bool compare_skipped;  /* The last comparison skipped a record that was being written. */
-    bool compare_repaired; /* The current comparison has been counted in `repairs`. */
-    uint64_t repairs;      /* see agent_repairs() */
+    /* Until this time, repeated sync failures are logged at debug level instead of as warnings. */
+    uint64_t warn_at_ms;
+    /* Another comparison with the catalog is needed, because the last one failed or a write has
+     * failed since. */
+    bool compare_wanted;
+    /* The last comparison with the catalog skipped a record that was being written, so another one
+     * must follow. */
+    bool compare_skipped;
+    /* The current comparison with the catalog has already been counted in `repairs`. */
+    bool compare_repaired;
+    /* number of comparisons that found a catalog record of this node that someone else had added or
+     * changed */
+    uint64_t repairs;
 
     struct agent_waiter waiters; /* list head of the requests that wait for a change */
     /* list head of the requests that wait for the catalog and the disk */
     struct agent_waiter sync_waiters;
-    /* sync_is_late is set when a wait for the catalog has timed out. Requests then do not wait for
-     * the catalog until it responds again. store_is_late does the same for the disk. */
+    /* sync_is_late is set when a request has timed out waiting for its change to reach the catalog.
+     * Later requests then skip that wait until the catalog responds again. store_is_late does the
+     * same for writes to the disk. */
     bool sync_is_late, store_is_late;
 
     /* agent_settle.c */
     void (*on_settled)(void *context);
     void (*on_unsettled)(void *context);
     void *context;
-    /* agent_settle() is in progress, so the catalog's view of this node may be very old. */
+    /* True while the agent is bringing the catalog up to date after startup, a reconnection or a
+     * stalled sync. Meanwhile, the catalog's view of this node may be very old. */
     bool settling;
     /* A comparison of all records with the catalog has completed since agent_settle(). */
     bool settle_compared;
-    uint64_t settle_due_ms; /* After this time, stop waiting for checks that have not run. */
-    uint64_t overdue_ms;    /* when the pending sync becomes overdue; 0 after any progress */
+    /* After this time, the agent can count as settled even if some checks that agent_settle()
+     * started have not finished. */
+    uint64_t settle_due_ms;
+    /* when the pending sync with the catalog will count as stalled; reset to 0 after any
+     * progress */
+    uint64_t overdue_ms;
 };
 
 /* --- agent.c --- */
@@ -253,9 +295,11 @@ struct slice agent_token(const struct agent *agent, const json_t *definition, bo
 
 /* --- agent_lists.c --- */
 
-/* Returns NULL if the check does not exist or is marked as deleted. */
+/* Returns the check with this id, or NULL if it does not exist or is marked as deleted. */
 struct agent_check *agent_check_find(const struct agent *agent, struct slice id);
-/* These lookup functions also return services and checks that are marked as deleted. */
+/* These functions look up a service or check by id. Unlike agent_service_find() and
+ * agent_check_find(), they also return one that is deregistered but not yet removed from the
+ * catalog. */
 struct agent_service *agent_service_find_any(const struct agent *agent, struct slice id);
 struct agent_check *agent_check_find_any(const struct agent *agent, struct slice id);
 /* These functions return the service or check with this id, and insert an empty one if none exists.
@@ -315,7 +359,7 @@ void agent_check_keep_state(const struct agent_check *check, struct slice output
 
 /* A check to register, and its origin. */
 struct agent_check_input {
-    struct slice token; /* result of agent_token_given() */
+    struct slice token; /* ACL token to store with the check, from agent_token_given() */
     const json_t *json;
     struct slice id;
     struct slice name;
@@ -388,10 +432,12 @@ void agent_reap(struct agent *agent);
 
 /* --- agent_primary.c --- */
 
-/* Notes the role of a service that has just been registered together with its checks. If a client
- * has changed the role of a tied service, hurries the checks. */
+/* Call this after a service has been registered together with its checks. It records the service's
+ * last tag, which is where Patroni puts the member's role. If a client has changed that role and
+ * the service belongs to a Patroni cluster, its checks run at short intervals until they pass. */
 void agent_primary_registered(struct agent *agent, struct agent_service *service, bool by_client);
-/* Returns whether the service is tied to a Patroni member whose member key is held. */
+/* Returns whether the service belongs to a Patroni member that is still running, that is, whose
+ * member key is locked. Such a service is not deregistered for being critical. */
 bool agent_primary_keeps(const struct agent *agent, struct slice service_id);
 
 /* --- agent_tls.c --- */
@@ -413,16 +459,20 @@ void agent_alias_forget(struct agent_check *check);
 
 /* --- agent_settle.c --- */
 
-/* Calls on_settled if the work that agent_settle() started is complete. Returns the time at which
- * to call this function again, or UINT64_MAX if no timer is needed. */
+/* Ends the settling phase and calls on_settled if the checks have run and the catalog has all local
+ * records and results. Returns the time at which to call this function again, or UINT64_MAX if no
+ * timer is needed. */
 uint64_t agent_settle_turn(struct agent *agent);
-/* Calls on_unsettled and starts settling again if the sync is overdue. Returns the time at which to
- * check again, or UINT64_MAX if no timer is needed. */
+/* Checks whether syncing with the catalog has made no progress for AGENT_OVERDUE_MS. If so, marks
+ * the agent as not settled, schedules a comparison with the catalog and calls on_unsettled. Returns
+ * the time at which to check again, or UINT64_MAX if no timer is needed. */
 uint64_t agent_settle_watch(struct agent *agent);
 
 /* --- agent_tags.c --- */
 
-/* Records a registration that is about to replace the service's record with `encoded`. */
+/* Call this before a registration replaces the service's record with `encoded`. It notes that the
+ * catalog does not have the registration yet, and remembers the old tags, so that the agent does
+ * not adopt them from the catalog again (EnableTagOverride). */
 void agent_tags_registered(struct agent_service *service, const struct buffer *encoded);
 /* Records that the catalog has received the service's last registration. */
 void agent_tags_confirmed(struct agent *agent, struct agent_service *service);
@@ -435,7 +485,8 @@ bool agent_tags_compare(struct agent *agent, struct agent_service *service,
 
 /* Schedules pending changes to be sent in the next event loop iteration. */
 void agent_sync_kick(struct agent *agent);
-/* Records a change to the service or check that `sync` belongs to. */
+/* Records a local change to the service or check that `sync` belongs to: gives the change the next
+ * sequence number, and sets the sync state to `state`. */
 void agent_sync_note(struct agent *agent, struct agent_sync *sync, enum agent_sync_state state);
 /* Returns the number (generation) of the first local change that the catalog lacks, or UINT64_MAX
  * if the catalog has all changes. */

@@ -51,7 +51,9 @@ void agent_load_service(void *context, const json_t *document)
     }
     if (agent_service_find(agent, slice_from_text(id)) != NULL) {
         agent_store_remove(agent->store, AGENT_STORE_SERVICES, slice_from_text(id));
-        return; /* The definition in the configuration takes precedence. */
+        /* The configuration defines a service with the same id, and takes precedence over the saved
+         * one. */
+        return;
     }
     if (agent_service_add(&input, json, AGENT_ORIGIN_FILE) != AGENT_OK) {
         log_write(LOG_ERROR, "agent", "skipping service %s saved in data_dir: %s", id, err.text);
@@ -78,7 +80,9 @@ void agent_load_check(void *context, const json_t *document)
     }
     if (agent_check_find(agent, slice_from_text(id)) != NULL) {
         agent_store_remove(agent->store, AGENT_STORE_CHECKS, slice_from_text(id));
-        return; /* The definition in the configuration takes precedence. */
+        /* The configuration defines a check with the same id, and takes precedence over the saved
+         * one. */
+        return;
     }
     int rc;
     if (type != NULL && strcmp(type, agent_check_type_text(AGENT_CHECK_MAINTENANCE)) == 0) {
@@ -100,8 +104,9 @@ void agent_load_check(void *context, const json_t *document)
         return;
     }
     struct agent_check *check = agent_check_find(agent, slice_from_text(id));
-    /* Ignore the initial status in the saved definition, because it is out of date. Only the
-     * catalog may still have the latest status. */
+    /* Ignore the initial status in the saved definition, because it dates from when the check was
+     * first registered. Start as critical instead. The catalog may still have the latest status,
+     * which the agent adopts when it first compares its records. */
     check->status = PROBE_CRITICAL;
 }
 
@@ -111,7 +116,9 @@ void agent_check_keep_state(const struct agent_check *check, struct slice output
     const int64_t ttl_s = check->spec.ttl_ns / NS_PER_S;
 
     if (store == NULL || ttl_s <= 0) {
-        return; /* A TTL shorter than a second would expire during any restart. */
+        /* There is no data_dir, or the TTL is under a second and would expire during any
+         * restart. */
+        return;
     }
     /* json_stringn() returns NULL if the output is not valid UTF-8. */
     json_t *text = json_stringn(output.data == NULL ? "" : output.data, output.size);
@@ -235,7 +242,8 @@ int agent_reload(struct agent *agent, const struct config *config, struct errmsg
                   "the reload failed, and the previous service and check definitions could not be "
                   "restored; fix the configuration and reload again: %s",
                   cause.text);
-        /* After a failure, entries may be wrongly marked as stale, so do not remove any. */
+        /* Both attempts to apply a configuration stopped partway, so services and checks may be
+         * wrongly marked as stale. Return without removing the stale ones. */
         return rc;
     }
     for (size_t i = agent->check_count; i > 0; i--) {

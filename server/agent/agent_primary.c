@@ -1,12 +1,13 @@
-/* Applies the ties between this node's services and Patroni clusters (kv/catalog/primary.h) to
- * their checks. A member that takes a new role is checked at once, and a member that is still
- * running is not deregistered for being critical. */
+/* Adapts the checks of this node's services that are "tied", that is, linked to the leader key of a
+ * Patroni cluster (kv/catalog/primary.h). When a member takes a new role, its checks run at once.
+ * The service of a member that is still running is not deregistered for being critical. */
 
 #include "kv/catalog/primary.h"
 #include "kv/util/hash.h"
 #include "server/agent/agent_internal.h"
 
-/* Returns true if the encoded `ties` include the service, and then sets `*flags`. */
+/* Looks up a service in `ties`, the encoded list of services that are linked to a Patroni cluster.
+ * Returns true if it is there, and then sets `*flags` to its enum primary_flag bits. */
 static bool ties_find(struct slice ties, struct slice service_id, unsigned *flags)
 {
     struct reader it = reader_from(ties);
@@ -34,8 +35,10 @@ static bool ties_valid(struct slice ties)
     return !it.failed;
 }
 
-/* Hurries the service's checks until `until_ms`, except those that pass already. If `inherited` is
- * set, a passing status counts only if the check has confirmed it since it was registered. */
+/* Makes the service's checks run at short intervals until they pass or `until_ms` is reached.
+ * Checks that already pass are left alone. `inherited` means that a passing status may be left over
+ * from before the last registration. Such a status then counts only if a run since the registration
+ * has succeeded. */
 static void service_hurry(struct agent *agent, const struct agent_service *service,
                           uint64_t until_ms, bool inherited)
 {
@@ -50,8 +53,9 @@ static void service_hurry(struct agent *agent, const struct agent_service *servi
     }
 }
 
-/* Hurries the checks for a role that was registered recently, once the service is tied. A service
- * that is new to the catalog gets its tie only after the registration. */
+/* If the service was recently registered with a new role and is tied to a Patroni cluster, runs its
+ * checks at short intervals until they pass. This is also called when the list of ties changes,
+ * because the servers tie a new service only after its registration has reached them. */
 static void service_follow_role(struct agent *agent, struct agent_service *service)
 {
     unsigned flags = 0;
@@ -70,7 +74,8 @@ void agent_primary_registered(struct agent *agent, struct agent_service *service
     struct slice tag;
     uint64_t role = HASH_INITIAL;
 
-    /* Patroni appends the role to the tags that the site has configured. */
+    /* Take the last tag as the role, because Patroni appends the role to the tags that the operator
+     * has configured. */
     while (strings_next(&it, &tag)) {
         role = hash_slice(HASH_INITIAL, tag);
     }
@@ -88,7 +93,8 @@ bool agent_primary_keeps(const struct agent *agent, struct slice service_id)
     return ties_find(buffer_slice(&agent->ties), service_id, &flags) && (flags & PRIMARY_LIVE) != 0;
 }
 
-/* Returns true if the service declares its tie, and its member is a running leader. */
+/* Returns true if the service's metadata links it to a Patroni cluster, and `ties` says that its
+ * member holds the leader key and is running as the leader. */
 static bool ties_lead(struct slice ties, const struct agent_service *service)
 {
     const unsigned both = PRIMARY_DECLARED | PRIMARY_LEADING;
@@ -111,8 +117,9 @@ bool agent_set_ties(struct agent *agent, struct slice ties)
         struct agent_service *service = agent->services[i];
 
         service_follow_role(agent, service);
-        /* The lock alone is not enough: Patroni's check passes as soon as the member holds it,
-         * while PostgreSQL is still read-only. */
+        /* Run the checks early only once the member reports that it is running as the leader.
+         * Holding the leader lock is not enough: Patroni's health check passes as soon as the
+         * member has the lock, while PostgreSQL is still read-only. */
         if (ties_lead(ties, service) && !ties_lead(buffer_slice(&before), service)) {
             service_hurry(agent, service, uv_now(agent->loop) + AGENT_HURRY_MS_MAX, false);
         }

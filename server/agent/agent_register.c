@@ -198,8 +198,8 @@ static int agent_service_authorize_check(void *context, const json_t *json)
     return rc;
 }
 
-/* The client needs write permission for the new service, and for every existing service and check
- * that the registration would replace. */
+/* Checks the client's permissions for a service registration. The client needs write permission for
+ * the new service, and for every existing service and check that the registration would replace. */
 static int agent_service_authorize(struct agent_service_input *input)
 {
     int rc = agent_authorize_name(input->agent, input->client, input->spec.common.name, input->err);
@@ -314,8 +314,9 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     service->from_config = input->from_config;
     service->stale = false;
     service->deleted = false;
-    /* Compare a definition loaded from disk with the catalog before sending it. With
-     * EnableTagOverride, the catalog may have newer tags. */
+    /* A definition that was loaded from data_dir is compared with the catalog before it is sent
+     * (AGENT_SYNC_UNKNOWN), because with EnableTagOverride the catalog may have newer tags. Any
+     * other definition is sent at once. */
     agent_sync_note(agent, &service->sync,
                     input->keep || input->from_config ? AGENT_SYNC_DIRTY : AGENT_SYNC_UNKNOWN);
     if (input->keep || input->from_config) {

@@ -51,9 +51,11 @@ static bool settle_checks_ran(const struct agent *agent)
     return true;
 }
 
-/* An agent that is cut off together with other members still hears gossip, so only the stalled sync
- * reveals the partition. The agent must report that before the partition ends, because any other
- * member may be the first to tell the servers that this node is alive. */
+/* This function detects a network partition by the stalled sync with the catalog. Gossip may not
+ * reveal it, because an agent that is separated from the servers together with other members still
+ * hears from those. The agent must report that it is unsettled before the partition ends.
+ * Afterwards, any other member may be the first to tell the servers that this node is alive, while
+ * the catalog still has the node's old check results. */
 uint64_t agent_settle_watch(struct agent *agent)
 {
     const uint64_t now_ms = uv_now(agent->loop);

@@ -48,7 +48,7 @@ struct agent_store {
     uv_work_t work;
     bool working;
     bool orphaned;
-    /* While `working` is set, a worker thread owns `first`. */
+    /* The queue of jobs. While `working` is set, a worker thread owns `first`. */
     struct agent_store_job *first, *last;
     size_t job_count, job_bytes; /* number of queued jobs and total size of their texts */
     uint64_t written;            /* number of jobs finished since startup */
@@ -222,8 +222,9 @@ static json_t *agent_store_read(const char *path, char *problem, size_t problem_
     return document;
 }
 
-/* Converts a document that a Consul agent saved into Proconsul's format, in place. Returns the
- * object's id, or an empty slice if the document is already in Proconsul's format. */
+/* Converts a service or check document that a Consul agent saved into Proconsul's format, in place.
+ * Returns the id of the service or check, or an empty slice if the document is already in
+ * Proconsul's format. */
 static struct slice agent_store_translate(json_t *document)
 {
     static const char *const of_check[] = {"CheckID", "Name", "Notes", "ServiceID"};
@@ -309,8 +310,8 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
     return AGENT_OK;
 }
 
-/* Returns this object's job if one is queued and has not started yet, or NULL. A later write reuses
- * that job. At most one job per object therefore waits while the disk hangs. */
+/* Returns the queued job for the file `name` if that job has not started yet, or NULL. A new write
+ * to the same file reuses the job, so at most one job per file waits while the disk hangs. */
 static struct agent_store_job *agent_store_waiting(const struct agent_store *store,
                                                    enum agent_store_folder folder,
                                                    const char name[AGENT_STORE_NAME_BYTES])
@@ -326,7 +327,8 @@ static struct agent_store_job *agent_store_waiting(const struct agent_store *sto
     return job;
 }
 
-/* Returns NULL if memory runs out or the queue is full. */
+/* Appends a new job for the file `name` to the queue. Returns the job, or NULL if memory runs out
+ * or the queue is full. */
 static struct agent_store_job *agent_store_append(struct agent_store *store,
                                                   enum agent_store_folder folder,
                                                   const char name[AGENT_STORE_NAME_BYTES])

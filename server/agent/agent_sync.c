@@ -25,8 +25,9 @@ struct agent_proposal {
     struct agent_proposal *next, *previous;
     enum agent_proposal_kind kind;
     uint64_t sent_ms;
-    struct slice token;                  /* borrowed until the write has been sent */
-    struct agent_proposal_object object; /* object.id is NULL for a write of the node */
+    struct slice token; /* ACL token for the write; borrowed until the write has been sent */
+    /* the service or check being written; object.id is NULL if the node record is written */
+    struct agent_proposal_object object;
     /* checks sent together with a service */
     struct agent_proposal_object checks[AGENT_PROPOSAL_OBJECTS_MAX];
     size_t check_count;
@@ -105,8 +106,9 @@ static bool agent_check_equal(const struct catalog_check *ours, const struct cat
 
 /* --- the full comparison --- */
 
-/* Returns true if the comparison must skip a record, because its read may predate a write of the
- * record. Another comparison follows when the writes have ended. */
+/* Returns true if the comparison with the catalog must skip a record, because a write of that
+ * record overlapped with the catalog read, which may therefore show an old version. Another
+ * comparison follows when the writes have ended. */
 static bool agent_compare_skips(struct agent *agent, const struct agent_sync *sync)
 {
     const bool skips = sync->in_flight || sync->written;
@@ -234,7 +236,9 @@ static void agent_compare_rest(struct agent *agent)
     for (size_t i = agent->service_count; i > 0; i--) {
         struct agent_service *service = agent->services[i - 1];
         if (!service->sync.seen && !agent_compare_skips(agent, &service->sync)) {
-            service->catalog_index = 0; /* The indexes may have started again in a new cluster. */
+            /* Forget the remembered ModifyIndex. The catalog lacks the service, so this may be a
+             * new cluster whose indexes have started again from the beginning. */
+            service->catalog_index = 0;
             if (service->deleted && !agent->config->acl.enabled) {
                 agent_service_drop(agent, service);
             } else {
@@ -309,8 +313,8 @@ static void agent_sync_failed(struct agent *agent, const char *failure)
 /* The outcome of a write to the catalog. */
 enum agent_outcome {
     AGENT_OUTCOME_DONE,
-    /* ACLs denied the write. The record counts as synced until the next comparison with the
-     * catalog. */
+    /* ACLs denied the write. The agent treats the record as synced, so it does not try again before
+     * the next comparison with the catalog. */
     AGENT_OUTCOME_DENIED,
     AGENT_OUTCOME_REFUSED, /* The catalog rejected the record. */
     AGENT_OUTCOME_FAILED,  /* There is no leader, or it is unknown whether the write was applied. */
@@ -350,7 +354,9 @@ static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
     if (outcome == AGENT_OUTCOME_FAILED) {
         return false;
     }
-    if (sync->generation != generation) { /* The record changed again during the write. */
+    /* The record changed again during the write, so the catalog still lacks the changes after the
+     * one that was sent. */
+    if (sync->generation != generation) {
         sync->oldest = generation + 1;
         return false;
     }
@@ -384,7 +390,9 @@ static void agent_proposal_settle_service(struct agent *agent,
     struct agent_service *service = agent_service_find_any(agent, slice_from_text(object->id));
     const uint64_t now_ms = uv_now(agent->loop);
 
-    /* A slow write may have been sent to several servers. */
+    /* A write that failed or was slow may have been sent to several servers, and a delayed copy
+     * could still reach the catalog. Note how long to distrust old tags that such a copy could
+     * bring back. */
     if (service != NULL && (outcome == AGENT_OUTCOME_FAILED ||
                             duration_since_ms(proposal->sent_ms, now_ms) >= AGENT_OVERDUE_MS)) {
         service->stray_until_ms = now_ms + AGENT_STRAY_WRITE_MS;
@@ -467,8 +475,9 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
         agent->sync_is_late = false;
         break;
     case AGENT_OUTCOME_REFUSED:
-        /* Someone else may have changed the catalog, so schedule an early comparison with it.
-         * Meanwhile, continue to send the other records. */
+        /* The catalog may have rejected the record because someone else changed this node's
+         * records, so schedule an early comparison. Meanwhile, continue to send the other
+         * records. */
         agent->full_due_ms = agent_sync_back_off(agent, failure, AGENT_RETRY_MS_MAX);
         break;
     case AGENT_OUTCOME_FAILED:
@@ -661,7 +670,7 @@ static void agent_send_changes(struct agent *agent)
         if (!agent->node.in_flight) {
             agent_send_node(agent);
         }
-        return; /* The catalog must have the node first. */
+        return; /* Send services and checks only after the catalog has the node's record. */
     }
     for (size_t i = 0; i < agent->service_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
          i++) {
@@ -712,7 +721,8 @@ void agent_retire(struct agent *agent)
 void agent_catalog_changed(struct agent *agent)
 {
     if (agent->fetch != NULL) {
-        agent->fetch_again = true; /* The read in progress may predate the change. */
+        /* The catalog read in progress may predate the change, so read again afterwards. */
+        agent->fetch_again = true;
     } else {
         agent->full_due_ms = uv_now(agent->loop);
         agent_sync_kick(agent);
@@ -875,7 +885,8 @@ void agent_sync_on_timer(uv_timer_t *timer)
     }
     if (now_ms >= agent->full_due_ms && agent->fetch == NULL) {
         agent_fetch_start(agent);
-        /* A write failed while a comparison with the catalog was in progress. */
+        /* A comparison with the catalog is due, typically after a failed write, but the previous
+         * one is still in progress. Start another one when it ends. */
     } else if (now_ms >= agent->full_due_ms) {
         agent->fetch_again = true;
         agent->full_due_ms = UINT64_MAX;
@@ -900,12 +911,14 @@ void agent_sync_on_timer(uv_timer_t *timer)
 void agent_sync_free(struct agent *agent)
 {
     if (agent->fetch != NULL) {
-        agent->fetch->agent = NULL; /* The response still arrives and frees the fetch. */
+        /* The catalog read still completes, and agent_fetch_on_done() then frees its state. */
+        agent->fetch->agent = NULL;
         agent->fetch = NULL;
     }
     struct agent_proposal *it = agent->proposals;
     while (it != NULL && it->agent != NULL) {
-        it->agent = NULL; /* The response still arrives and frees the proposal. */
+        /* The catalog write still completes, and agent_proposal_on_done() then frees its state. */
+        it->agent = NULL;
         it = it->next;
     }
     agent->proposals = NULL;

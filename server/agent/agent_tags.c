@@ -1,6 +1,8 @@
-/* Decides whose tags win for a service with EnableTagOverride. Tags that another program sets after
- * the last registration win. Older tags lose, even if they reach the catalog later through a
- * restore or a delayed write. They could otherwise name a former primary indefinitely. */
+/* Decides whether a service with EnableTagOverride keeps its local tags or adopts those in the
+ * catalog. The agent adopts tags that another program has set after the service's last
+ * registration. It overwrites older tags, even if they reach the catalog later through a snapshot
+ * restore or a delayed write. Otherwise, old tags could mark a former database primary as the
+ * primary indefinitely. */
 
 #include "kv/util/hash.h"
 #include "server/agent/agent_internal.h"
@@ -31,7 +33,8 @@ void agent_tags_confirmed(struct agent *agent, struct agent_service *service)
     }
 }
 
-/* Returns whether the catalog's tags, which differ from the local ones, were set later. */
+/* Returns whether the tags in the catalog's record `theirs`, which differ from the local tags, were
+ * set after the service's last registration. */
 static bool tags_are_newer(const struct agent *agent, const struct agent_service *service,
                            const struct catalog_service *theirs)
 {
@@ -41,8 +44,9 @@ static bool tags_are_newer(const struct agent *agent, const struct agent_service
     return !service->unconfirmed && !stray && theirs->modify_index > service->catalog_index;
 }
 
-/* Saves adopted tags, so that they still win over restored ones after a restart. If that fails, the
- * saved definition keeps its previous tags. */
+/* Saves the tags that the agent has adopted from the catalog in the service's definition on disk.
+ * After a restart, they then still take precedence over older tags from a snapshot restore. If
+ * saving fails, the saved definition keeps its previous tags. */
 static void tags_keep(struct agent *agent, struct agent_service *service)
 {
     static const char *const own[] = {"Tags", NULL};
@@ -80,7 +84,9 @@ bool agent_tags_compare(struct agent *agent, struct agent_service *service,
         return true;
     }
     if (!tags_are_newer(agent, service, theirs)) {
-        service->catalog_index = 0; /* The indexes may have started again in a new cluster. */
+        /* Forget the remembered ModifyIndex, because this may be a new cluster whose indexes have
+         * started again from the beginning. */
+        service->catalog_index = 0;
         if (!service->unconfirmed) {
             service->unconfirmed = true;
             agent_service_keep(agent, service);

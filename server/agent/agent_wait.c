@@ -79,7 +79,9 @@ static bool wait_wake(struct agent_waiter *list, uint64_t now_ms, uint64_t oldes
         if (it->deadline_ms <= now_ms || (it->generation < oldest && it->stored <= stored)) {
             due = due || it->deadline_ms <= now_ms;
             agent_wait_cancel(it);
-            wait_append(&woken, it); /* Another waiter's callback may still cancel this one. */
+            /* Keep the waiter on a list until it is woken, because another waiter's callback may
+             * still cancel it. */
+            wait_append(&woken, it);
         }
     }
     while (woken.next != &woken) {
@@ -161,7 +163,8 @@ void agent_on_wait_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(agent->loop);
 
     if (wait_wake(&agent->sync_waiters, now_ms, 0, 0)) {
-        /* Later requests skip the wait until a write completes again. */
+        /* A request has timed out. Note whether the catalog or the disk was too slow, so that later
+         * requests do not wait for it until one of its writes completes again. */
         agent->sync_is_late =
             agent->sync_is_late || agent_sync_oldest(agent) <= agent->next_generation;
         agent->store_is_late = wait_stored(agent) < wait_asked(agent);

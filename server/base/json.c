@@ -310,10 +310,11 @@ static int base64_digit(char c)
 
 bool json_base64_decode(struct buffer *out, struct slice text, struct errmsg *err)
 {
-    unsigned digits = 0; /* number of digits in the current group */
+    unsigned digits = 0; /* number of base64 digits read of the current group of four */
     unsigned padding = 0;
     uint32_t group = 0;
-    bool over = false; /* set after a padded group, which must be the last */
+    /* set after a group that ends in '=' padding, which must be the last group */
+    bool over = false;
 
     for (size_t at = 0; at < text.size; at++) {
         const char c = text.data[at];

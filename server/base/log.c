@@ -12,8 +12,8 @@
 #include <strings.h>
 #include <time.h>
 
-/* Relaxed ordering is enough, because it does not matter exactly when a level change takes
- * effect. */
+/* The lowest level that is written to the outputs. Relaxed atomic ordering is enough, because it
+ * does not matter exactly when a level change takes effect. */
 static atomic_int log_level_now = LOG_INFO;
 /* lowest level for the callback of log_tap_set(); LOG_ERROR + 1 if there is no callback */
 static atomic_int log_tap_level = LOG_ERROR + 1;
@@ -72,7 +72,8 @@ const char *log_level_name(enum log_level level)
 
 void log_tap_set(log_tap tap, void *context, enum log_level level)
 {
-    /* The tap callback never logs, so this cannot deadlock. */
+    /* The lock is also held while the callback runs. The callback never logs, so no thread takes
+     * the lock twice. */
     (void)pthread_mutex_lock(&log_tap_lock);
     log_tap_call = tap;
     log_tap_context = context;
@@ -240,8 +241,8 @@ static size_t log_marks(const char *format, struct log_mark marks[LOG_FIELDS_MAX
     return 0;
 }
 
-/* Maps the offset `size` in the format string to an offset in the formatted text, by formatting
- * only that prefix. */
+/* Returns how many bytes the first `size` bytes of `format` produce with these arguments. This
+ * converts an offset in the format string to the matching offset in the formatted text. */
 static size_t log_printed(const char *format, size_t size, va_list arguments)
 {
     char head[LOG_TEXT_BYTES_MAX];
@@ -255,9 +256,9 @@ static size_t log_printed(const char *format, size_t size, va_list arguments)
     return printed < 0 ? SIZE_MAX : (size_t)printed;
 }
 
-/* Splits the event's text into a message and fields. The split is based on the format string, so an
- * untrusted value cannot forge a field. If the text was truncated, the whole text is used as the
- * message. */
+/* Splits the event's text into a message and key=value fields, for JSON output and log subscribers.
+ * The fields are located in the format string, not in the formatted text, so an untrusted argument
+ * cannot forge a field. If the text was truncated, the whole text is used as the message. */
 static void log_find_fields(struct log_event *event, struct log_field fields[LOG_FIELDS_MAX],
                             const char *format, va_list arguments)
 {

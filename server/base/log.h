@@ -41,7 +41,8 @@ enum {
     LOG_MODULE_BYTES_MAX = 128,
     /* The maximum size of a formatted and escaped log line. */
     LOG_LINE_BYTES_MAX = 2 * LOG_TEXT_BYTES_MAX + 256,
-    LOG_FIELDS_MAX = 16, /* maximum fields per event; an event with more is treated as plain text */
+    /* maximum key=value fields per log event; an event with more is treated as plain text */
+    LOG_FIELDS_MAX = 16,
 };
 
 struct log_field {
@@ -101,8 +102,9 @@ int log_open(const struct log_options *options, struct errmsg *err);
 bool log_is_kept(void);
 /* Returns whether the log is written as JSON, in which case log_write must extract the fields. */
 bool log_is_json(void);
-/* Writes the event to every output, unless it is suppressed as a repetition. Only log_write should
- * call this. Write errors are ignored. */
+/* Writes the event to stderr, the log file and syslog, as configured. A warning or error is dropped
+ * if the same text has been logged too often within a minute. Only log_write should call this.
+ * Write errors are ignored. */
 void log_output(const struct log_event *event);
 
 #endif

@@ -17,7 +17,8 @@
 #include "server/base/log.h"
 
 enum {
-    /* identical warnings or errors logged per minute; the rest are suppressed */
+    /* maximum number of times per minute that the same warning or error is logged; further repeats
+     * are suppressed */
     LOG_REPEATS_MAX = 10,
     LOG_REPEAT_S = 60,
     LOG_REPEAT_SLOTS = 32,
@@ -204,7 +205,8 @@ int log_open(const struct log_options *options, struct errmsg *err)
 
     sinks.open = true;
     sinks.options = *options;
-    sinks.options.file = NULL; /* The string is only borrowed for this call. */
+    /* Do not keep the caller's string, which is valid only during this call. */
+    sinks.options.file = NULL;
     sinks.file = -1;
     sinks.syslog =
         options->syslog_facility < 0 ? -1 : socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);

@@ -18,8 +18,10 @@ enum {
     /* Quantiles are estimated from a histogram with four buckets for each power of two (octave), so
      * an estimate is at most 25% too high. */
     METRICS_BUCKETS_PER_OCTAVE = 4,
-    METRICS_OCTAVE_MIN = -14, /* All samples below 2^-14 ms (61 ns) share one bucket. */
-    METRICS_OCTAVE_MAX = 26,  /* All samples above 2^26 ms (18 hours) share one bucket. */
+    /* Lower end of the histogram: all samples below 2^-14 ms (61 ns) share one bucket. */
+    METRICS_OCTAVE_MIN = -14,
+    /* Upper end of the histogram: all samples above 2^26 ms (18 hours) share one bucket. */
+    METRICS_OCTAVE_MAX = 26,
     METRICS_BUCKETS = (METRICS_OCTAVE_MAX - METRICS_OCTAVE_MIN) * METRICS_BUCKETS_PER_OCTAVE + 2,
 };
 
@@ -37,8 +39,8 @@ struct metrics_entry {
     char *name;  /* owned */
     char *label; /* owned; "name=value", or "" */
     const char *help;
-    bool kept;              /* whether the metric passes the prefix filters */
-    atomic_bool set;        /* for a gauge, whether it has a value */
+    bool kept;       /* whether the metric is reported, which telemetry.prefix_filter decides */
+    atomic_bool set; /* for a gauge, whether it has a value */
     _Atomic uint64_t count; /* number of events in the current interval */
     _Atomic double sum;     /* sum of the current interval's events, or the value of a gauge */
     _Atomic double squares;
@@ -52,7 +54,8 @@ struct metrics_entry {
 };
 
 struct metrics {
-    /* The first `count` pointers are set. Once set, a pointer never changes. */
+    /* The registered metrics, indexed by their number. The first `count` pointers are set, and a
+     * pointer never changes once it is set. */
     struct metrics_entry *entries[METRICS_MAX];
     atomic_int count;
     char *prefix;
@@ -110,8 +113,8 @@ static void metrics_entry_free(struct metrics_entry *entry)
     }
 }
 
-/* Copies the label, expanding "node" to "node=<name>". The caller frees the result. Returns NULL
- * when out of memory. */
+/* Returns a copy of a metric's label. The special label "node" becomes "node=NAME", with this
+ * agent's node name. The caller frees the result. Returns NULL when out of memory. */
 static char *metrics_label(const struct metrics *metrics, const char *label)
 {
     char *text = NULL;

@@ -36,7 +36,7 @@ struct metrics;
 /* The telemetry settings. metrics_new copies the strings. */
 struct metrics_options {
     const char *prefix;   /* telemetry.metrics_prefix, such as "consul" */
-    const char *node;     /* the value of the "node" label */
+    const char *node;     /* this agent's node name, for metrics that have the "node" label */
     const char *hostname; /* inserted before the name of each gauge, unless NULL */
     /* telemetry.filter_default: whether to report metrics that match no filter */
     bool filter_default;

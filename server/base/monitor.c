@@ -11,7 +11,8 @@
 
 struct monitor {
     uv_async_t async;
-    struct monitor_client clients; /* list head */
+    /* head of the circular list of subscribed clients; not a client itself */
+    struct monitor_client clients;
     size_t count;
     /* Any thread may use the next fields while it holds `lock`. */
     pthread_mutex_t lock;
@@ -19,8 +20,8 @@ struct monitor {
     uint64_t dropped;
 };
 
-/* Encodes an event. The module name and the text are stored with their terminating NULs, so that
- * the decoder can use them without copying. */
+/* Encodes a log event for the queue of undelivered events. The module name and the text are stored
+ * with their terminating NULs, so that monitor_take_event can use them without copying. */
 static void monitor_put_event(struct buffer *out, const struct log_event *event)
 {
     buffer_put_u8(out, (uint8_t)event->level);
@@ -68,7 +69,8 @@ static void monitor_tap(void *context, const struct log_event *event)
     struct monitor *monitor = context;
     struct buffer *pending = &monitor->pending;
 
-    (void)pthread_mutex_lock(&monitor->lock); /* This fails only on recursive locking. */
+    /* This could fail only if this thread already held the lock, and it never does. */
+    (void)pthread_mutex_lock(&monitor->lock);
     const size_t before = pending->size;
 
     monitor_put_event(pending, event);

@@ -66,7 +66,8 @@ static double real_from(uint64_t bits, size_t size)
     return size == sizeof(single) ? (double)single : real;
 }
 
-/* Decodes a first byte outside 0xc0 to 0xdf. Such a byte contains the number or length itself. */
+/* Decodes the first byte of a MessagePack value in one of the short forms (fixint, fixstr, fixarray
+ * or fixmap), which lie outside 0xc0 to 0xdf. Such a byte contains the number or length itself. */
 static struct pack_value small_value(uint8_t first)
 {
     if (first >= 0xe0) {

@@ -44,7 +44,8 @@ void usage_read(struct usage *out)
         (void)fclose(file); /* The file was only read. */
     }
     *out = (struct usage){
-        .open_fds = usage_count("/proc/self/fd") - 1, /* excludes usage_count's own descriptor */
+        /* Subtract the descriptor that usage_count opens to list the directory. */
+        .open_fds = usage_count("/proc/self/fd") - 1,
         .max_fds = usage_limit(RLIMIT_NOFILE),
         .threads = usage_count("/proc/self/task"),
         .resident_bytes = (double)resident_pages * page_bytes,

@@ -8,7 +8,8 @@ struct usage {
     double open_fds, max_fds;
     double threads;
     double resident_bytes;
-    double virtual_bytes, virtual_bytes_max; /* The maximum is 2^64 if there is no limit. */
+    /* virtual memory in use, and its limit (RLIMIT_AS), which is 2^64 if there is none */
+    double virtual_bytes, virtual_bytes_max;
 };
 
 /* Fills `*out` with the current usage and limits. It cannot fail, but a value that cannot be read

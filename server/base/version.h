@@ -5,7 +5,8 @@
  * emulates. */
 
 #define PROCONSUL_VERSION "0.3.0"
-/* Increment this when a release writes data that earlier releases cannot read. */
+/* The version of Proconsul's data format. Increment it when a release writes data that earlier
+ * releases cannot read. */
 #define PROCONSUL_FORMAT 3
 /* The Consul version that Proconsul emulates and reports. Clients choose their behaviour based on
  * this version. */

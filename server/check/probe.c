@@ -130,8 +130,9 @@ static bool probe_is_method(const struct probe *probe, struct slice method)
     return slice_equal(buffer_slice(&probe->request.method), method);
 }
 
-/* Prepares the request for a redirect by removing the headers that only the original host may
- * see. */
+/* Prepares the request for a redirect to probe->current. If the redirect leads to another host,
+ * removes the headers that only the original host may see. `named` and `with_body` are passed to
+ * probe_request_redirect(). */
 static void probe_lead_to(struct probe *probe, bool named, bool with_body)
 {
     struct probe_url first;
@@ -164,7 +165,7 @@ static bool probe_redirect(struct probe *probe)
     struct probe_url base;
     struct buffer next = {0};
     const bool parsed = probe_url_parse(buffer_slice(&probe->current), &base, &next);
-    assert(parsed); /* We have already sent a request to this URL. */
+    assert(parsed); /* Parsing cannot fail, because we have already sent a request to this URL. */
     (void)parsed;
     probe_url_resolve(&base, location, &next);
     buffer_deinit(&probe->current);
@@ -224,8 +225,9 @@ static void probe_on_end(void *context, const char *problem)
 {
     struct probe *probe = probe_of(context);
 
-    /* A body without a declared length ends when the connection closes. Even if the body was cut
-     * short, the HTTP status decides the result. */
+    /* The connection has ended. That is the normal end of a response body without a declared
+     * length. Even if the body was cut short, the HTTP status decides the result once it has
+     * arrived. */
     if (probe->http && answer_has_status(&probe->answer)) {
         probe_answered(probe);
     } else {

@@ -35,11 +35,14 @@ struct probe_spec {
     struct slice body;
     const json_t *header; /* JSON object of string arrays, or NULL */
     uint64_t timeout_ms;
-    uint64_t output_bytes_max; /* 0 for PROBE_OUTPUT_BYTES_DEFAULT */
+    /* size limit of the body in the output; 0 for PROBE_OUTPUT_BYTES_DEFAULT */
+    uint64_t output_bytes_max;
     bool disable_redirects;
-    struct tls_context *tls; /* If this is NULL, an https:// check is critical. */
+    /* TLS context for https:// URLs. If it is NULL, such a check is critical. */
+    struct tls_context *tls;
     bool tls_skip_verify;
-    struct slice tls_server_name; /* if empty, the URL's host is used */
+    /* name that the server's certificate must have; if empty, the URL's host */
+    struct slice tls_server_name;
 };
 
 struct probe;

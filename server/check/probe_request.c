@@ -129,7 +129,9 @@ void probe_request_redirect(struct probe_request *request, const struct probe_ur
 {
     request->without_body = !with_body;
     if (named) {
-        buffer_clear(&request->host); /* The Host header applied to the previous URL. */
+        /* The redirect names a host, so drop the check definition's Host header, which was meant
+         * for the previous URL. */
+        buffer_clear(&request->host);
     }
     if (!probe_url_is_below(to, first)) {
         buffer_clear(&request->secret);

@@ -30,9 +30,10 @@ void probe_request_init(struct probe_request *request, struct slice method, cons
 void probe_request_deinit(struct probe_request *request);
 
 /* Adjusts the request for a redirect to `to`, following Go's rules. `first` is the URL in the check
- * definition. Credentials are removed permanently unless probe_url_is_below(to, first) is true.
- * `named` means that the redirect's Location header contains a host. The definition's Host header
- * is then dropped. `with_body` says whether the next request includes the body. Cannot fail. */
+ * definition. Credentials are removed permanently unless `to` is on the same host as `first` or on
+ * a subdomain (probe_url_is_below()). `named` means that the redirect's Location header contains a
+ * host. The definition's Host header is then dropped. `with_body` says whether the next request
+ * includes the body. Cannot fail. */
 void probe_request_redirect(struct probe_request *request, const struct probe_url *first,
                             const struct probe_url *to, bool named, bool with_body);
 

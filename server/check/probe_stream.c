@@ -77,7 +77,8 @@ void probe_stream_close(struct probe_stream *stream)
     assert(!stream->closed);
     stream->closed = true;
     if (stream->looking_up) {
-        /* The callback runs whether or not the cancellation succeeds. */
+        /* probe_stream_on_lookup() runs whether or not the cancellation succeeds, so the result
+         * does not matter. */
         (void)uv_cancel((uv_req_t *)&stream->lookup);
     }
     stream_close(&stream->tcp);

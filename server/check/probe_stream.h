@@ -23,7 +23,8 @@ struct probe_stream_target {
     char host[PROBE_HOST_BYTES_MAX + 1]; /* host name or IP address, without brackets */
     char port[PROBE_PORT_BYTES_MAX + 1];
     struct tls_context *tls; /* NULL for plain TCP; borrowed until the stream is closed */
-    char tls_server_name[PROBE_HOST_BYTES_MAX + 1]; /* if empty, `host` is used */
+    /* name that the server's certificate must have; if empty, `host` */
+    char tls_server_name[PROBE_HOST_BYTES_MAX + 1];
     bool tls_skip_verify;
 };
 

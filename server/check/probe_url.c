@@ -48,7 +48,8 @@ static size_t probe_authority_size(struct slice text)
     return size;
 }
 
-/* Applies the rules of Go's validUserinfo(), and also requires each '%' to start a valid escape. */
+/* Returns whether `user`, the "name:password" part of a URL, is valid. Applies the rules of Go's
+ * validUserinfo(), and also requires each '%' to start a valid escape. */
 static bool probe_user_is_valid(struct slice user)
 {
     for (size_t i = 0; i < user.size; i++) {
@@ -108,7 +109,8 @@ bool probe_url_parse(struct slice text, struct probe_url *out, struct buffer *pr
     return true;
 }
 
-/* Returns whether the location starts with a scheme, which makes the base URL irrelevant. */
+/* Returns whether a redirect's `location` starts with a scheme such as "https:", in which case it
+ * does not depend on the previous URL. */
 static bool probe_location_is_absolute(struct slice location)
 {
     for (size_t i = 0; i < location.size; i++) {
@@ -181,7 +183,8 @@ void probe_url_put_user(struct buffer *out, const struct probe_url *url)
 bool probe_url_is_below(const struct probe_url *url, const struct probe_url *base)
 {
     const struct slice host = url->host;
-    const size_t more = host.size - base->host.size; /* only used if `host` is longer */
+    /* length of the subdomain prefix; only used if `host` is longer than the base URL's host */
+    const size_t more = host.size - base->host.size;
 
     if (!slice_equal(probe_url_port(url), probe_url_port(base)) ||
         (probe_url_is_secure(base) && !probe_url_is_secure(url))) {

@@ -21,8 +21,8 @@ struct probe_url {
     struct slice scheme;
     struct slice user;      /* percent-encoded "name:password" before the '@', or empty */
     struct slice authority; /* host and port as written, for the Host header */
-    struct slice host;      /* without the brackets of an IPv6 address */
-    struct slice port;      /* empty for the scheme's default port */
+    struct slice host;      /* host name or IP address, without the brackets of an IPv6 address */
+    struct slice port;      /* port number as text; empty for the scheme's default port */
     struct slice path;      /* path and query without the fragment; may be empty */
 };
 

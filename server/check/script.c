@@ -41,12 +41,14 @@ struct script {
     struct script_handlers handlers;
 
     /* The worker thread sets the next four fields. */
-    pid_t pid; /* also the process group id; 0 if the process has not started */
+    /* the script's process id, which is also its process group id; 0 until it has started */
+    pid_t pid;
     int pipe_fd;
     int pid_fd;
     int error; /* errno value if the process could not be started */
 
-    /* The output so far. It is trimmed when it exceeds twice output_bytes_max. */
+    /* The script's output so far. When it exceeds twice output_bytes_max, all but the last
+     * output_bytes_max bytes are dropped. */
     struct buffer text;
     uint64_t written; /* total number of output bytes received */
 };
@@ -70,7 +72,8 @@ static void script_free_when_idle(struct script *script)
         return;
     }
     if (script->pipe_fd >= 0) {
-        (void)close(script->pipe_fd); /* A read-only descriptor has no data to lose. */
+        /* Errors are ignored, because a read-only descriptor has no data to lose. */
+        (void)close(script->pipe_fd);
     }
     if (script->pid_fd >= 0) {
         (void)close(script->pid_fd);
@@ -118,8 +121,10 @@ static void script_end(struct script *script)
 static void script_kill(const struct script *script)
 {
     if (!script->working && script->pid > 0 && !script->gone) {
-        (void)kill(-script->pid, SIGKILL); /* The group may already be empty. */
-        (void)kill(script->pid, SIGKILL);  /* The process may not have its own group yet. */
+        /* An error only means that the process group is already empty. */
+        (void)kill(-script->pid, SIGKILL);
+        /* Also kill the process directly, in case it does not have its own group yet. */
+        (void)kill(script->pid, SIGKILL);
     }
 }
 
@@ -299,8 +304,9 @@ static void script_spawn(uv_work_t *work)
     script->pipe_fd = fds[0];
     (void)fcntl(script->pipe_fd, F_SETFL, O_NONBLOCK);
     script->pid_fd = (int)syscall(SYS_pidfd_open, script->pid, 0);
-    /* The kernel is older than Linux 5.3, or no descriptor is free. We cannot wait for the process
-     * without a pidfd, so kill it. */
+    /* pidfd_open() fails if the kernel is older than Linux 5.3 or no descriptor is free. Without a
+     * pidfd the event loop cannot notice when the process exits, so kill the process and report the
+     * error. */
     if (script->pid_fd < 0) {
         int ignored;
 
@@ -363,14 +369,14 @@ static void script_on_spawned(uv_work_t *work, int status)
         int ignored;
 
         script_kill(script);
-        /* The process was just killed, so this returns quickly. */
+        /* The process was just killed, so this blocking waitpid() returns quickly. */
         (void)waitpid(script->pid, &ignored, 0);
         script_report(script, PROBE_CRITICAL, SLICE_LITERAL("out of memory"));
         script_end(script);
         return;
     }
-    /* If polling cannot be started, the pipe is still read once when the process exits. That yields
-     * as much output as the pipe can hold. */
+    /* Poll the output pipe, and ignore a failure to do so. The pipe is still read once when the
+     * process exits, which yields as much output as the pipe can hold. */
     (void)script_watch(script, &script->output, script->pipe_fd, script_on_output);
 }
 

@@ -22,7 +22,7 @@ enum {
 struct script_spec {
     const json_t *args; /* JSON array of strings: the program and its arguments */
     uint64_t timeout_ms;
-    uint64_t output_bytes_max; /* from 1 to SCRIPT_OUTPUT_BYTES_MAX */
+    uint64_t output_bytes_max; /* size limit of the output, from 1 to SCRIPT_OUTPUT_BYTES_MAX */
     /* Open file limit for the program. If the value is 0 or exceeds the agent's own limit, the
      * program inherits the agent's limit. */
     uint64_t open_files;

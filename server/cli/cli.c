@@ -20,7 +20,8 @@ enum {
     CLI_HELP_WIDTH = 96,
 };
 
-/* The help uses this program name because existing scripts expect Consul's output. */
+/* The program name shown in the help. It is "consul" because existing scripts expect Consul's
+ * output. */
 static const char cli_name[] = "consul";
 
 int cli_fail(const char *format, ...)
@@ -388,8 +389,9 @@ static bool asks_for_help(const struct cli_command *command, int argc, char **ar
 {
     static const char *const help[] = {"-h", "-help", "--help", "--h", NULL};
 
-    /* If the command accepts arbitrary arguments, stop looking for -h at the first positional
-     * argument. A later -h may belong to a child command. */
+    /* A command such as `lock` or `watch` accepts any number of arguments, which may form a child
+     * command line. For such commands, stop looking for -h at the first positional argument,
+     * because a later -h may be meant for the child. */
     for (int i = 0; i < argc && strcmp(argv[i], "--") != 0; i++) {
         if (is_one_of(argv[i], help)) {
             return true;

@@ -32,12 +32,14 @@ enum cli_kind {
 struct cli_option {
     const char *name;
     enum cli_kind kind;
-    /* placeholder in the help, such as "regexp"; NULL to derive it from `kind` */
+    /* placeholder that the help shows for the option's value, such as "regexp"; NULL to derive it
+     * from `kind` */
     const char *value;
     const char *about;
 };
 
-/* The -format option of commands that print a table or a record. See cli_wants_json(). */
+/* The option table entry for -format=pretty|json, shared by commands that print a table or a
+ * record. Commands read it with cli_wants_json(). */
 #define CLI_FORMAT {"format", CLI_OUTPUT, NULL, "Output format. Default: pretty."}
 
 /* Returns the placeholder that the help shows for a value of this kind, as a static string. The
@@ -54,7 +56,9 @@ struct cli_command {
     const char *about;     /* longer description, or NULL */
     const char *examples;  /* example command lines without the program name, or NULL */
     const struct cli_option *options; /* the command's own options, or NULL */
-    bool local;        /* The command contacts no agent and does not accept cli_client_options. */
+    /* The command runs without contacting an agent, so it does not accept connection options such
+     * as -http-addr (cli_client_options). */
+    bool local;
     int arguments_max; /* maximum number of positional arguments, or CLI_ARGUMENTS_ANY */
     /* Runs the command and returns the exit status. NULL for a group, whose subcommands are in
      * `commands`. */
@@ -74,8 +78,9 @@ struct cli_call {
     char name[64]; /* full command name, such as "kv get" */
     int argc;      /* number of positional arguments after the options */
     char **argv;
-    /* The command talks to the agent that started this process. The agent's certificate is not
-     * verified, and CONSUL_HTTP_SSL is ignored. */
+    /* Set if an agent started this process to run one of its configured watches, so that the
+     * command talks to that same agent. The agent's certificate is then not verified, and
+     * CONSUL_HTTP_SSL is ignored. */
     bool own_agent;
     size_t given_count;
     struct cli_given given[CLI_GIVEN_MAX];

@@ -17,7 +17,8 @@ static const struct acl_noun {
 #define POLICY (&acl_nouns[1])
 #define ROLE (&acl_nouns[2])
 
-/* The list-valued members of tokens and roles. */
+/* The JSON members of tokens and roles that hold lists. Each has a heading for the output, and the
+ * option that makes `acl token update` keep the existing items. */
 static const struct acl_list {
     const char *member, *title, *merge_option;
 } acl_lists[] = {{"Policies", "Policies", "merge-policies"},
@@ -110,7 +111,9 @@ static void print_record(const struct cli_call *call, json_t *record, bool liste
     } else if (listed) {
         (void)json_object_set_new(record, "Legacy", json_false());
     } else if (noun == TOKEN) {
-        (void)json_object_del(record, "ID"); /* The bootstrap response repeats the secret in ID. */
+        /* The response of `acl bootstrap` repeats the token's secret as "ID". Do not print it
+         * twice. */
+        (void)json_object_del(record, "ID");
     }
     for (size_t i = 0; i < count; i++) {
         const json_t *value = json_object_get(record, lines[i][0]);
@@ -207,15 +210,17 @@ static bool find_id(const struct cli_call *call, const struct acl_noun *noun, co
     return found == 1 || cli_fail("Error determining %s ID: %s", noun->one, err.text) == 0;
 }
 
-/* The record that -id or -name selects. */
+/* The token, policy or role that -id or -name selects, with its URL path and the prefix for error
+ * messages about it. */
 struct acl_target {
     char id[ACL_ID_BYTES];
     char path[96];
     char failure[96];
 };
 
-/* Resolves -id or -name and fills in `out`. `verb` starts the message in `out->failure`. Prints an
- * error and returns false if the record cannot be identified. */
+/* Finds the token, policy or role that -id or -name selects, and fills in `out`. `suffix` is
+ * appended to the record's URL path. `verb`, such as "Error updating", starts the error prefix in
+ * `out->failure`. Prints an error and returns false if the record cannot be identified. */
 static bool target_find(const struct cli_call *call, const char *verb, const char *suffix,
                         struct acl_target *out)
 {
@@ -260,7 +265,8 @@ static json_t *service_identity(const char *text)
     return identity;
 }
 
-/* Applies one option to `record`. Prints an error and returns false if the value is invalid. */
+/* Applies one command-line option to `record`, the JSON of a token, policy or role. Prints an error
+ * and returns false if the value is invalid. */
 static bool record_take(const struct cli_call *call, json_t *record, const char *option,
                         const char *value)
 {
@@ -448,7 +454,8 @@ static int acl_set_agent_token(const struct cli_call *call)
     }
     int status = cli_read_data(call->argv[1], &secret) ? 0 : 1;
 
-    /* Overwrite the secret, because other users can read this process's arguments. */
+    /* Overwrite the secret in argv, because other users can read this process's arguments, for
+     * example with ps. */
     memset(call->argv[1], 'x', strlen(call->argv[1]));
     secret.size -= secret.size > 0 && secret.data[secret.size - 1] == '\n';
     json_open(&body, '{');

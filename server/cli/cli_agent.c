@@ -17,8 +17,8 @@ static void cli_agent_usage(FILE *out)
     config_print_flags(out);
 }
 
-/* Treats -h in any position as a request for help. In "-node -h", Consul would take -h as the node
- * name, but nobody is expected to rely on that. */
+/* Returns true if -h or -help appears in any position, even as the value of another flag. In "-node
+ * -h", Consul would take -h as the node name, but nobody is expected to rely on that. */
 static bool cli_agent_asks_for_help(int argc, char **argv)
 {
     for (int i = 0; i < argc; i++) {

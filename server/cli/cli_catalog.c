@@ -25,7 +25,7 @@ static void catalog_put_query(struct buffer *path, const struct cli_call *call)
         while ((value = cli_option_next(call, names[i], &position)) != NULL) {
             const size_t key = strcmp(names[i], "node-meta") == 0 ? strcspn(value, "=") : 0;
 
-            /* The flag is written as "key=value", but the API expects "key:value". */
+            /* -node-meta is written as "key=value", but the API expects "key:value". */
             buffer_printf(path, "%c%s=%.*s%s", mark, names[i], (int)key, value, key > 0 ? ":" : "");
             cli_put_escaped(path, value + key + (key > 0 ? 1 : 0));
             mark = '&';

@@ -82,7 +82,8 @@ pid_t cli_child_fork(void (*run)(void *context), void *context)
 
     if (pid == 0) {
         child_follow(parent, SIGKILL);
-        /* Ctrl-C signals the whole process group. Let the parent handle it. */
+        /* Ctrl-C sends SIGINT to the whole process group. The child ignores it, so that the parent
+         * decides when the child stops. */
         (void)signal(SIGINT, SIG_IGN);
         (void)signal(SIGTERM, SIG_DFL);
         run(context);

@@ -82,14 +82,15 @@ static int client_split(const char *address, const char *default_port, struct cl
     struct slice host, port;
 
     if (!address_split(slice_from_text(address), &host, &port)) {
-        /* Treat the text after the last colon, if any, as the port. This handles an IPv6 address
-         * without brackets. A malformed host fails later, in the name lookup. */
+        /* address_split rejects some addresses, such as an IPv6 address without brackets. For
+         * those, treat the text after the last colon, if any, as the port. A malformed host fails
+         * later, in the name lookup. */
         const char *colon = strrchr(address, ':');
 
         host = slice_from(address, colon != NULL ? (size_t)(colon - address) : strlen(address));
         port = colon != NULL ? slice_from_text(colon + 1) : SLICE_EMPTY;
     }
-    /* Go treats ":8500" as localhost. */
+    /* As in Go, an address without a host, such as ":8500", means localhost. */
     if (!slice_copy_text(host.size > 0 ? host : SLICE_LITERAL("localhost"), out->host,
                          sizeof(out->host))) {
         return errmsg_set(err, -1, "the address is too long: %.100s", address);

@@ -17,7 +17,8 @@ enum {
     CLI_ANSWER_BYTES_MAX = 256 * 1024 * 1024,
     /* maximum size of a command's ACL token, including the terminating NUL */
     CLI_TOKEN_BYTES_MAX = 4096,
-    CLI_TIMEOUT_S = 120, /* default time without progress after which a request fails */
+    /* default time without any data transfer after which a command's HTTP request fails */
+    CLI_TIMEOUT_S = 120,
     CLI_COLUMNS_MAX = 8, /* maximum number of columns in a table that a command prints */
 };
 

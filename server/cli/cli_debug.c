@@ -39,9 +39,9 @@ static void debug_on_signal(int number)
     debug_interrupted = number;
 }
 
-/* Requests the item debug_targets[which] from the agent and appends the response to the item's
- * file. A failure is reported but does not stop the command, because `debug` is often run against
- * an unhealthy agent. */
+/* Fetches one kind of data, debug_targets[which], from the agent and appends the response to that
+ * target's file, unless -capture excludes the target. A failure is reported but does not stop the
+ * command, because `debug` is often run against an unhealthy agent. */
 static void debug_capture(const struct debug *debug, unsigned which)
 {
     const struct debug_target *target = &debug_targets[which];

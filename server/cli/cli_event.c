@@ -72,8 +72,8 @@ int cli_event(const struct cli_call *call)
     if (name == NULL || name[0] == 0) {
         return cli_misuse(call, "Event name must be specified");
     }
-    /* Consul's CLI first checks that the agent is reachable. Do the same to produce the same error
-     * message. */
+    /* Consul's CLI checks that the agent is reachable before it fires the event. Do the same, so
+     * that an unreachable agent produces the same error message. */
     json_t *self = cli_fetch(call, "/v1/agent/self", &err);
     if (self == NULL) {
         return cli_fail("Error querying Consul agent: %s", err.text);

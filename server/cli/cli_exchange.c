@@ -16,7 +16,8 @@
 
 enum {
     EXCHANGE_PIECE_BYTES = 256 * 1024,
-    EXCHANGE_CHUNK_HEAD_BYTES = 10, /* a chunk header: eight hex digits and CRLF */
+    /* size of a chunk header in HTTP's chunked encoding: eight hex digits and CRLF */
+    EXCHANGE_CHUNK_HEAD_BYTES = 10,
     EXCHANGE_CHUNK_TAIL_BYTES = 2,
 };
 
@@ -48,7 +49,7 @@ static void exchange_on_timer(uv_timer_t *timer)
     exchange->status = UV_ETIMEDOUT;
 }
 
-/* Restarts the inactivity timeout. */
+/* Restarts the request's inactivity timeout. It is called whenever the request makes progress. */
 static void exchange_moved(struct exchange *exchange)
 {
     const uint64_t silence_s =
@@ -237,7 +238,8 @@ static void exchange_write(struct exchange *exchange, struct slice bytes)
     exchange->written = false;
     exchange->write = (struct stream_write){.on_written = exchange_on_written, .context = exchange};
     if (stream_write(&exchange->stream, &exchange->write, &part, 1) != 0) {
-        /* The peer has closed the connection. The read callback reports the outcome. */
+        /* The write failed because the server has closed the connection. It may have sent a
+         * response first, so let the read callback report the outcome. */
         exchange->written = true;
     }
     exchange_await(exchange, exchange->written || exchange->answered);
@@ -289,7 +291,8 @@ static int exchange_run(struct exchange *exchange, const struct cli_place *place
     }
     exchange_await(exchange, exchange->answered);
     if (exchange->status != 0) {
-        return exchange->status == UV_ECANCELED ? -1 /* `err` is already set. */
+        /* UV_ECANCELED means that the read callback has already set `err`. */
+        return exchange->status == UV_ECANCELED ? -1
                : exchange->status == UV_EOF
                    ? errmsg_set(exchange->err, -1, "EOF")
                    : errmsg_set(exchange->err, -1, "%s",

@@ -22,7 +22,8 @@ enum { INIT_STATUS_SIGNALED = 128 };
 
 static _Noreturn void init_supervise(pid_t child, const sigset_t *signals)
 {
-    /* This process also holds the command-line arguments, which may contain secrets. */
+    /* Disable core dumps and ptrace for this supervising process. Like the child, it holds the
+     * command-line arguments, which may contain secrets. */
     (void)prctl(PR_SET_DUMPABLE, 0);
     for (;;) {
         siginfo_t info;
@@ -37,8 +38,8 @@ static _Noreturn void init_supervise(pid_t child, const sigset_t *signals)
                 }
             }
         } else if (number > 0 && !(number == SIGINT && info.si_code == SI_KERNEL)) {
-            /* Do not forward a Ctrl-C from the terminal. The child has received it too, and a
-             * second signal would abort the child's graceful shutdown. */
+            /* Forward the signal to the child, unless it is a Ctrl-C from the terminal. The child
+             * has received that one too, and a second SIGINT would abort its graceful shutdown. */
             (void)kill(child, number);
         }
     }
@@ -68,7 +69,8 @@ void cli_fork_if_init(void)
     }
     (void)sigprocmask(SIG_SETMASK, &before, NULL);
 
-    /* Sockets that were passed to process 1 are meant for the child. */
+    /* With socket activation, LISTEN_PID names the process that may use the inherited sockets. If
+     * it names process 1, change it to this child, which runs the command. */
     const char *listen_pid = getenv("LISTEN_PID");
 
     if (listen_pid != NULL && strcmp(listen_pid, "1") == 0) {

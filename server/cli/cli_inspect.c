@@ -14,14 +14,16 @@
 #include "session/session.h"
 
 enum {
-    INSPECT_RECORD_BYTES = 8, /* per-record overhead in the file for the key and value lengths */
+    /* bytes that a snapshot file uses to store the lengths of each record's key and value */
+    INSPECT_RECORD_BYTES = 8,
     INSPECT_COLUMNS = 3,
     INSPECT_COLUMN_BYTES_MIN = 8,
     INSPECT_GAP_BYTES = 6, /* spaces between columns */
 };
 
-/* The record type that is reported for each table, using Consul's name where one exists. Records of
- * a derived table (a secondary index) add to the size but not to the count. */
+/* The record type that `snapshot inspect` reports for each store table, using Consul's name where
+ * one exists. A `derived` table is a secondary index. Its records add to the type's size but not to
+ * its count. */
 static const struct {
     const char *name;
     bool derived;
@@ -83,9 +85,9 @@ static void sums_deinit(struct inspect_sums *sums)
     buffer_deinit(&sums->list);
 }
 
-/* Adds `bytes` and `count` to the last total in the list if that total has this name. Otherwise
- * appends a new total. sums_finish() merges duplicate names later. Returns false if out of
- * memory. */
+/* Adds `bytes` and `count` to the total for `name`. Only the last total in the list is checked for
+ * that name. If it does not match, a new total is appended, and sums_finish() merges duplicate
+ * names later. Returns false if out of memory. */
 static bool sums_add(struct inspect_sums *sums, struct slice name, uint64_t bytes, uint64_t count)
 {
     struct inspect_sum *last = sums_count(sums) > 0 ? sums_at(sums, sums_count(sums) - 1) : NULL;
@@ -255,8 +257,8 @@ static bool print_sums(const char *title, const struct inspect_sums *sums)
 /* --- the report, as text or JSON --- */
 
 struct inspect {
-    const char *id;  /* ID from meta.json */
-    int64_t version; /* Version from meta.json */
+    const char *id;  /* the snapshot's ID, from meta.json in the archive */
+    int64_t version; /* the snapshot's format version, from meta.json in the archive */
     struct inspect_sums types, keys;
 };
 
@@ -395,8 +397,9 @@ bool cli_inspect(struct archive *archive, const struct cli_inspect_options *opti
 
 /* --- locks --- */
 
-/* Adds a locked key to `locks` with its session ID, or a session to `sessions` with its
- * description. Ignores other records. Returns false if memory runs out. */
+/* Examines one snapshot record. For a locked key, adds an entry to `locks` that maps the key to its
+ * session ID. For a session, adds an entry to `sessions` that maps its ID to a description. Ignores
+ * other records. Returns false if memory runs out. */
 static bool locks_add(json_t *locks, json_t *sessions, enum store_table table, struct slice key,
                       struct slice value)
 {

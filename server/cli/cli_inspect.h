@@ -13,10 +13,11 @@
 struct archive;
 
 struct cli_inspect_options {
-    bool details;           /* -kvdetails */
-    bool json;              /* -format=json */
-    size_t depth;           /* -kvdepth */
-    const char *key_prefix; /* -kvfilter */
+    bool details; /* -kvdetails: also print totals for each key prefix */
+    bool json;    /* -format=json */
+    size_t depth; /* -kvdepth: number of path segments by which keys are grouped */
+    /* -kvfilter: only keys with this prefix are included in the totals for key prefixes */
+    const char *key_prefix;
 };
 
 /* Reads the remaining records of the archive and prints their statistics to stdout in the format of

@@ -87,7 +87,9 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
     int rc;
 
     (void)printf("==> %s\n", keyring_actions[action].announcement);
-    (void)fflush(stdout); /* The response takes several seconds if a member does not reply. */
+    /* Show the announcement now, because the request takes several seconds if a member does not
+     * reply. */
+    (void)fflush(stdout);
     if (action <= KEYRING_LIST_PRIMARY) {
         pools = cli_fetch(call, path, &err);
         rc = pools == NULL ? -1 : 0;

@@ -60,7 +60,7 @@ bool cli_read_data(const char *argument, struct buffer *out)
     const bool read = file != NULL && kv_read_all(file, out);
 
     if (!read) {
-        /* Go spells this error in lower case. */
+        /* Consul's CLI prints Go's lower-case message for a missing file, so use the same text. */
         (void)fprintf(stderr, "Error! Failed to read file: open %s: %s\n", argument + 1,
                       errno == ENOENT ? "no such file or directory" : strerror(errno));
     }
@@ -251,7 +251,8 @@ static int kv_send(const struct cli_call *call, const char *method, struct buffe
     return rc;
 }
 
-/* Describes one of the four kinds of `kv put`, with its messages for success and refusal. */
+/* Describes one of the four kinds of `kv put` (-cas, -acquire, -release or a plain write), with its
+ * messages for success and refusal. */
 struct kv_write {
     const char *flag;     /* option that selects this kind; also the name of the query parameter */
     const char *argument; /* option that supplies the query parameter's value */
@@ -275,8 +276,8 @@ static bool kv_put_data(const char *argument, bool base64, struct buffer *out)
     bool good = cli_read_data(argument, base64 ? &text : out);
 
     if (good && base64 && !json_base64_decode(out, buffer_slice(&text), &err)) {
-        /* Consul's CLI continues here and writes an empty value. Fail instead, to preserve the
-         * existing value. */
+        /* If the data is not valid base64, Consul's CLI continues and writes an empty value. Fail
+         * instead, to preserve the key's existing value. */
         (void)fprintf(stderr, "Error! Cannot base 64 decode data: %s\n", err.text);
         good = false;
     }

@@ -28,10 +28,13 @@ enum {
     /* Wait time of a blocking query while the lock is being acquired. It is short, because signals
      * are checked only between queries. */
     LOCK_WAIT_TAKE_MS = 3000,
-    /* request timeout; must exceed the wait time plus the server's 1/16 jitter */
+    /* Inactivity timeout of the blocking queries on the lock's key. It must exceed their wait time
+     * plus the jitter of up to 1/16 that the server adds. */
     LOCK_SILENCE_S = 30,
-    LOCK_DELAY_RETRY_S = 1, /* retry interval while lock-delay blocks a free key */
-    LOCK_CHILD_GRACE_S = 5, /* time between SIGTERM and SIGKILL after the lock is lost */
+    /* retry interval while the key is unlocked but its lock-delay still prevents acquiring it */
+    LOCK_DELAY_RETRY_S = 1,
+    /* time between sending SIGTERM and SIGKILL to the child after the lock is lost */
+    LOCK_CHILD_GRACE_S = 5,
 };
 
 #define LOCK_FLAGS "3304740253564472344"
@@ -93,7 +96,8 @@ static int lock_put(const struct lock *lock, const struct buffer *path, const ch
     return rc;
 }
 
-/* Returns the wait time for the next blocking query. */
+/* Returns the ?wait time for the next blocking query on the lock's key. Until the lock is acquired,
+ * the time is short and ends by the -try deadline. */
 static uint64_t lock_wait_ms(const struct lock *lock)
 {
     const uint64_t now_ms = monotonic_now_ms();
@@ -180,7 +184,8 @@ static void lock_renew(void *context)
 {
     for (;;) {
         (void)sleep(LOCK_RENEW_S);
-        /* If this fails, the next attempt still comes within the TTL. */
+        /* A failed renewal is ignored, because the next attempt still comes before the session's
+         * TTL expires. */
         lock_session_put(context, "renew");
     }
 }
@@ -211,7 +216,9 @@ static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err
         return errmsg_set(err, -1, "Existing key does not match lock use");
     }
     if (taken) {
-        return 0; /* The next read blocks until the entry changes. */
+        /* Another session holds the lock. The next attempt's read blocks until the entry
+         * changes. */
+        return 0;
     }
     (void)snprintf(query, sizeof(query), "?acquire=%s&flags=%s", lock->session, LOCK_FLAGS);
     const int rc = lock_put(lock, &lock->path, query, SLICE_EMPTY, err);
@@ -253,9 +260,10 @@ static void lock_free(const struct lock *lock)
  * The value of the .lock key lists the sessions that hold a slot. Each contender also locks a key
  * that is named after its session, which shows that the session is alive. */
 
-/* Returns a new JSON object with the semaphore's live holders. A holder that `entry` lists is live
- * if its session still locks its contender key. Returns NULL and sets `err` if the contender keys
- * cannot be listed. */
+/* Returns a new JSON object whose keys are the sessions that still hold a slot of the semaphore.
+ * `entry` is the .lock key, which lists the holders. Each contender also locks a key named after
+ * its session, so a listed holder is dropped if it no longer locks such a key. Returns NULL and
+ * sets `err` if those keys cannot be listed. */
 static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, struct errmsg *err)
 {
     const char *value = lock_text(entry, "Value");
@@ -288,8 +296,9 @@ static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, s
     return holders;
 }
 
-/* Writes the list of holders with check-and-set. Takes ownership of `holders`. Returns the result
- * of lock_put(). */
+/* Writes `holders` to the semaphore's .lock key, with a check-and-set on the ModifyIndex of
+ * `entry`. Takes ownership of `holders`. Returns 1 on success, 0 if the key has changed, or -1 with
+ * a message in `err`. */
 static int semaphore_write(const struct lock *lock, const json_t *entry, json_t *holders,
                            struct errmsg *err)
 {
@@ -330,7 +339,8 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
     } else if (json_object_size(holders) < lock->places) {
         (void)json_object_set_new(holders, lock->session, json_true());
         rc = semaphore_write(lock, entry, holders, err);
-        /* If another contender wrote first, read again without blocking. */
+        /* If the check-and-set failed because another contender wrote first, reset the index so
+         * that the next read does not block. */
         *index = rc == 0 ? 0 : *index;
     } else {
         json_decref(holders);
@@ -339,7 +349,8 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
     return rc;
 }
 
-/* Appends the URL path of this session's contender key. */
+/* Appends the URL path of this command's contender key, PREFIX/SESSION. The command locks that key
+ * to show other users of the semaphore that its session is alive. */
 static void semaphore_put_contender(struct buffer *out, const struct lock *lock)
 {
     cli_put_key(out, lock->prefix);
@@ -378,7 +389,9 @@ static void semaphore_free(const struct lock *lock)
 
         (void)json_object_del(holders, lock->session);
         if (holders == NULL) {
-            rc = -1; /* Other contenders drop this holder once its contender key is gone. */
+            /* Give up on updating the list of holders. This session's own key is deleted below, and
+             * other contenders then drop the session from the list. */
+            rc = -1;
         } else if (json_object_size(holders) > 0) {
             rc = semaphore_write(lock, entry, holders, &err);
         } else {
@@ -420,8 +433,9 @@ static bool semaphore_is_ours(const struct lock *lock, const json_t *entry)
 
 /* --- running the command --- */
 
-/* Runs in a helper process. Returns when the lock is lost or more than -monitor-retry consecutive
- * queries have failed. */
+/* Monitors the lock from a helper process. Returns when the lock is lost or more than
+ * -monitor-retry consecutive queries have failed. The helper then exits, which makes the parent
+ * terminate the child command. */
 static void lock_watch(void *context)
 {
     const struct lock *lock = context;
@@ -509,7 +523,8 @@ static int lock_run(struct lock *lock)
             lock->watcher = 0;
             (void)fprintf(stderr, "Lock lost, killing child\n");
             (void)kill(lock->child, SIGTERM);
-            (void)alarm(LOCK_CHILD_GRACE_S); /* handled by lock_on_alarm() */
+            /* lock_on_alarm() kills the child if it is still running by then. */
+            (void)alarm(LOCK_CHILD_GRACE_S);
         }
     }
     (void)alarm(0);

@@ -11,7 +11,8 @@ enum { MANUAL_DEPTH_MAX = 4 }; /* maximum nesting depth of subcommands */
 
 /* An iterator that visits every command, each parent before its subcommands. */
 struct manual_walk {
-    const struct cli_command *at[MANUAL_DEPTH_MAX]; /* next command to visit at each level */
+    /* next command to visit at each level of the command tree */
+    const struct cli_command *at[MANUAL_DEPTH_MAX];
     const struct cli_command *path[MANUAL_DEPTH_MAX];
     size_t depth;  /* depth of the command returned last; 1 for a top-level command */
     char name[64]; /* full name of the command returned last, such as "kv get" */

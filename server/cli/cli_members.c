@@ -64,7 +64,8 @@ static void members_put_address(struct buffer *table, const json_t *member)
     buffer_append_char(table, 0);
 }
 
-/* Appends all tags as one cell. The agent has already sorted them alphabetically. */
+/* Appends all of a member's tags as one table cell. The agent's response already has them in
+ * alphabetical order. */
 static void members_put_tags(struct buffer *table, const json_t *member)
 {
     json_t *tags = json_object_get(member, "Tags");
@@ -96,7 +97,8 @@ static void members_put_rest(struct buffer *table, const json_t *member)
         return;
     }
     cli_put_cell(table, server ? "server" : "client");
-    buffer_append(table, build, strcspn(build, ":")); /* Omit the revision after the colon. */
+    /* The build tag is "version:revision". Show only the version. */
+    buffer_append(table, build, strcspn(build, ":"));
     buffer_append_char(table, 0);
     cli_put_cell(table, members_tag(member, "vsn"));
     cli_put_cell(table, members_tag(member, "dc"));

@@ -3,9 +3,10 @@
  *
  * The Proconsul servers join Consul's gossip pool, but reject requests from Consul agents as long
  * as any Consul server is a member. To switch over, the command asks the last Consul server to
- * leave. That server then rejects writes but serves snapshots for five more seconds. Agents retry
- * their requests for seven seconds. Within that window, the command copies the state, compares the
- * copy with the original, and removes the Consul servers from the gossip pool. */
+ * leave. That server then rejects writes but serves snapshots for five more seconds, and the agents
+ * retry their failed requests for seven seconds. Within that window, the command copies the state,
+ * compares the copy with the original, and removes the Consul servers from the gossip pool. The
+ * Proconsul servers then start to accept the agents' requests. */
 
 #include <inttypes.h>
 #include <signal.h>
@@ -23,7 +24,8 @@ enum {
     MIGRATE_LEAVE_MS = 60 * 1000, /* time to wait for the Consul server to stop accepting writes */
     MIGRATE_POLL_US = 50 * 1000,
     MIGRATE_DIFFERENCES_SHOWN = 10,
-    /* Maximum number of attempts at the final copy of the state. Any log entries that appear even
+    /* After Consul has stopped accepting writes, its state is copied again as long as its Raft log
+     * is ahead of the copy, but at most this many times in total. Any log entries that appear even
      * later are the Consul leader's own internal writes. */
     MIGRATE_COPIES = 3,
     SERF_ALIVE = 1,
@@ -36,7 +38,7 @@ struct migration {
     json_t *old_self, *our_self;
     json_t *consul_servers; /* maps the name of each Consul server to its Serf status */
     uint64_t began_ms;
-    uint64_t index; /* Raft index of the most recent copy */
+    uint64_t index; /* Raft index of the snapshot that was most recently copied from Consul */
     bool frozen;    /* Consul has stopped accepting writes. */
     unsigned obstacles, losses, differences;
     struct errmsg err;
@@ -124,7 +126,9 @@ static void check_settings(struct migration *migration)
     } obstacles[] = {
         {at(ours, "Member.Tags.cluster") == NULL,
          "-http-addr must be the address of a Proconsul server"},
-        /* This check also prevents overwriting a Proconsul cluster that is already in use. */
+        /* The -from server must be a live member of Proconsul's gossip pool. This check also
+         * prevents overwriting a Proconsul cluster that is already in use, because such a cluster
+         * has no Consul server as a member. */
         {json_integer_value(json_object_get(migration->consul_servers,
                                             text_at(old, "Config.NodeName"))) != SERF_ALIVE,
          "-from must be the address of a running Consul server, and the Proconsul servers must "
@@ -265,7 +269,8 @@ static bool compare_list(struct migration *migration, const char *path, const ch
     {
         char *text = essence(record);
 
-        /* If this fails, the record is reported as different. */
+        /* If this insertion fails, the matching Consul record is not found below and is reported as
+         * different. */
         (void)json_object_set_new(known, text, json_true());
         free(text);
     }
@@ -344,8 +349,8 @@ static int ask(struct migration *migration, const struct cli_call *side, const c
     return answer.status;
 }
 
-/* Returns true if the switch can proceed. Otherwise prints the steps that the operator must take
- * first. */
+/* Returns true if the switch from Consul to Proconsul can proceed. Otherwise prints the steps that
+ * the operator must take first. `copy_ms` is how long the trial copy took, including its checks. */
 static bool is_ready(struct migration *migration, uint64_t copy_ms)
 {
     int64_t drain_ns = 0;
@@ -386,7 +391,8 @@ static bool freeze(struct migration *migration)
     const uint64_t deadline_ms = wall_now_ms() + MIGRATE_LEAVE_MS;
 
     say(migration, NULL, "Asking the last Consul server to leave");
-    /* The server responds only after it has left, so do not wait for the response. */
+    /* Consul responds to this request only after the server has left, so wait for just one second
+     * and accept a timeout. */
     int status = ask(migration, &migration->old, "PUT", "/v1/agent/leave", 1);
 
     while ((status == 0 || status == 200) && wall_now_ms() < deadline_ms) {
@@ -417,8 +423,9 @@ static bool copy_last(struct migration *migration)
                 strtoull(text_at(self, "Stats.raft.last_log_index"), NULL, 10) <= migration->index;
         json_decref(self);
     }
-    /* Comparing the two clusters may be impossible now. A leaving Consul server that has never been
-     * a follower rejects all stale reads except snapshots. */
+    /* Compare the two clusters if possible, but accept the copy if the comparison's requests fail.
+     * A leaving Consul server that has never been a follower rejects all stale reads except
+     * snapshots. */
     if (copied && !compare(migration) && migration->differences == 0) {
         say(migration, NULL,
             "Skipped the final comparison; the copy was verified only by the snapshot's checksums: "
@@ -464,8 +471,8 @@ static int migrate(struct migration *migration)
         say(migration, NULL, "Ready: run this command again with -switch to migrate");
         return 0;
     }
-    /* Block all signals. An interruption after this point would leave the agents without any
-     * server. */
+    /* Block all signals before making the last Consul server leave. An interruption after that
+     * would leave the agents without any server. */
     (void)sigfillset(&all);
     (void)sigprocmask(SIG_BLOCK, &all, NULL);
     if (!freeze(migration) || !copy_last(migration)) {

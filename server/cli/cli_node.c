@@ -9,7 +9,8 @@
 #include "server/cli/cli_client.h"
 #include "server/net/reload_socket.h"
 
-enum { NODE_MONITOR_SILENCE_S = 7 * 24 * 3600 }; /* The log may be quiet for days. */
+/* inactivity timeout of `monitor`; long, because an agent's log may be quiet for days */
+enum { NODE_MONITOR_SILENCE_S = 7 * 24 * 3600 };
 
 /* --- info --- */
 

@@ -14,7 +14,8 @@
 enum {
     /* maximum length of a path that `operator log` and `operator snapshot` read */
     OPERATOR_PATH_BYTES_MAX = 4096,
-    OPERATOR_STATUS_MISUSE = 2, /* exit status for a usage error; 1 means corrupt data */
+    /* exit status for a usage error, because status 1 is used for corrupt data */
+    OPERATOR_STATUS_MISUSE = 2,
 };
 
 static void operator_on_progress(uint64_t records)

@@ -186,7 +186,8 @@ int cli_validate(const struct cli_call *call)
         argv[argc++] = file_flag;
         argv[argc++] = call->argv[i];
     }
-    /* Suppress the warnings about keys that have no effect. They are not errors. */
+    /* Loading the configuration logs warnings about keys that have no effect in Proconsul. Suppress
+     * them, because they are not errors. */
     log_level_set(LOG_ERROR);
     struct config *config = cli_load_config(argc, argv, false, "Config validation failed: ");
 

@@ -42,9 +42,10 @@ static void say_lower(char *out, size_t size, int error)
 
 /* --- subcommands --- */
 
-/* Appends one field of -append-filename to a file name. `word` is the field's name, and `text` is
- * its value. Appends "-" and `text` only if the comma-separated `list` contains `word` and `text`
- * is not NULL. Prints an error and returns false if the text to append contains a slash. */
+/* Handles one of the fields that -append-filename can add to a snapshot's file name. `list` is that
+ * option's comma-separated value, `word` is the field's name, and `text` is the field's value. If
+ * `list` contains `word` and `text` is not NULL, appends "-" and `text` to `out`. Prints an error
+ * and returns false if the text to append contains a slash. */
 static bool name_append(struct buffer *out, const char *list, const char *word, const char *text)
 {
     const size_t size = strlen(word);
@@ -71,8 +72,9 @@ static const char *member_text(const json_t *object, const char *name)
     return json_string_value(json_object_get(object, name));
 }
 
-/* Appends each field that `list` selects. Prints an error and returns false if a field cannot be
- * part of a file name. */
+/* Appends to a file name each field that `list`, the value of -append-filename, selects. The
+ * fields' values come from `self`, the response of /v1/agent/self. Prints an error and returns
+ * false if a value cannot be part of a file name. */
 static bool name_append_all(struct buffer *out, const char *list, const json_t *self)
 {
     const json_t *config = json_object_get(self, "Config");
@@ -243,7 +245,8 @@ int cli_snapshot_save(const struct cli_call *call)
     return status;
 }
 
-/* Verifies the snapshot file `fd` and returns its locks as cli_inspect_locks does. */
+/* Verifies the snapshot file `fd` and returns a new JSON object that maps each locked key to a
+ * description of its holder. Returns NULL with a message in `err` on failure. */
 static json_t *locks_of_file(int fd, struct errmsg *err)
 {
     struct consul_import import = consul_import_begin("");
@@ -257,9 +260,10 @@ static json_t *locks_of_file(int fd, struct errmsg *err)
     return locks;
 }
 
-/* Returns the cluster's current locks as cli_inspect_locks does. They are read from a new snapshot,
- * because a token that may restore need not be able to read keys, and a listing would silently omit
- * them. */
+/* Returns a new JSON object that maps each key that is currently locked in the cluster to a
+ * description of its holder, or NULL with a message in `err`. The locks are read from a new
+ * snapshot instead of a KV listing. A token that may restore snapshots may lack permission to read
+ * keys, and a listing would silently omit those keys. */
 static json_t *locks_of_cluster(const struct cli_call *call, struct errmsg *err)
 {
     struct cli_request request = {
@@ -285,7 +289,8 @@ static void put_lock_row(struct buffer *table, const char *key, const json_t *no
     cli_put_cell(table, restored != NULL ? json_string_value(restored) : "nobody");
 }
 
-/* Prints the locks whose holders differ. Returns the exit status. */
+/* Prints the locks that a restore would change. `now` and `restored` map locked keys to their
+ * holders in the cluster and in the snapshot. Returns the exit status. */
 static int print_lock_changes(const struct cli_call *call, json_t *now, json_t *restored)
 {
     struct buffer table = {0};

@@ -18,11 +18,15 @@
 #include "server/config/config.h"
 
 enum {
-    WATCH_RETRY_S = 5, /* delay after the first failed query; doubles after each further failure */
+    /* delay before retrying the first failed query; doubles after each further failure, except in
+     * watches that an agent runs */
+    WATCH_RETRY_S = 5,
     /* maximum seconds between retries of a failed watch query, as in Consul */
     WATCH_RETRY_S_MAX = 180,
-    WATCH_POST_S = 10,     /* default timeout of an HTTP handler */
-    WATCH_SILENCE_S = 700, /* request timeout; exceeds the ten-minute maximum of a blocking query */
+    WATCH_POST_S = 10, /* default timeout of an HTTP handler */
+    /* inactivity timeout of a watch's query; exceeds the ten-minute maximum wait of a blocking
+     * query */
+    WATCH_SILENCE_S = 700,
 };
 
 /* Consul's CLI prints every field of its Go structs in declaration order, even if the response
@@ -56,9 +60,12 @@ struct watch_run {
     const struct cli_call *call; /* connection options and the handler's command line */
     const json_t *plan; /* what to watch, in the format of a `watches` configuration entry */
     const struct config_watch_type *type;
-    const json_t *http; /* http_handler_config for an HTTP handler, otherwise NULL */
+    /* the plan's http_handler_config if results are sent to a URL, otherwise NULL */
+    const json_t *http;
     bool shell;
-    bool steadfast; /* Keep watching after a handler fails, and retry queries without backoff. */
+    /* Set for a watch that an agent runs. Such a watch continues after its handler fails, and
+     * retries failed queries without backoff. */
+    bool steadfast;
 };
 
 static const char *plan_text(const json_t *plan, const char *name)
@@ -75,8 +82,8 @@ static void watch_put_param(struct buffer *out, const char *name, const json_t *
     }
 }
 
-/* Appends the request path and query for the plan. The result ends in '?' or '&', so that the
- * caller can append another parameter. */
+/* Appends the request path and query that fetch the data which the watch `plan` describes. The
+ * result ends in '?' or '&', so that the caller can append another parameter. */
 static void watch_put_path(struct buffer *out, const json_t *plan,
                            const struct config_watch_type *type)
 {
@@ -139,7 +146,9 @@ static void watch_put(struct buffer *out, json_t *shape, json_t *value)
         buffer_append_char(out, ']');
         break;
     case JSON_STRING:
-        if (json_is_integer(shape)) { /* cli_fetch_next() has converted Flags to a string. */
+        /* The template expects a number, so this is a KV entry's Flags, which cli_fetch_next() has
+         * converted to a string. Write it without quotes. */
+        if (json_is_integer(shape)) {
             buffer_append_text(out, json_string_value(value));
             break;
         }
@@ -180,8 +189,8 @@ static void watch_put_result(struct buffer *out, const struct config_watch_type 
     json_decref(shapes);
 }
 
-/* Removes all events up to and including the one whose ID is `seen`, and sets `seen` to the ID of
- * the newest event. */
+/* Reduces `events` to those that the handler has not received yet, by removing all events up to and
+ * including the one whose ID is `seen`. Also sets `seen` to the ID of the newest event. */
 static void watch_keep_new_events(json_t *events, char seen[UUID_TEXT_BYTES + 1])
 {
     size_t old = json_array_size(events);
@@ -268,7 +277,7 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
     int64_t ns;
     int status = 1;
 
-    /* The plan may have no headers. */
+    /* Add the handler's configured headers. The call fails harmlessly if there are none. */
     (void)json_object_update(header, json_object_get(http, "header"));
     if (duration_parse(slice_from_text(plan_text(http, "timeout")), &ns, NULL)) {
         spec.timeout_ms = (uint64_t)ns / 1000000;
@@ -382,7 +391,8 @@ static int watch_for_agent(const struct cli_call *outer)
     (void)prctl(PR_SET_NAME, "proconsul-watch");
     (void)prctl(PR_SET_DUMPABLE, 0);
     closefrom(STDERR_FILENO + 1);
-    (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* The agent reads only this process's stderr. */
+    /* Send stdout to stderr, because the agent reads only this process's stderr. */
+    (void)dup2(STDERR_FILENO, STDOUT_FILENO);
     (void)setvbuf(stderr, NULL, _IOLBF, 0);
     call.own_agent = true;
     (void)json_array_append_new(words, json_sprintf("-token=%s", plan_text(plan, "token")));
@@ -435,7 +445,8 @@ int cli_watch(const struct cli_call *call)
         "passingonly", passing == NULL ? NULL : json_boolean(cli_option_on(call, "passingonly")));
 
     for (size_t i = 0; i < sizeof(parameters) / sizeof(parameters[0]); i++) {
-        /* This call fails harmlessly for options that were not given. */
+        /* For an option that was not given, the value is NULL. The call then fails harmlessly and
+         * adds nothing to the plan. */
         (void)json_object_set_new(plan, parameters[i],
                                   json_string_nocheck(cli_option_text(call, parameters[i])));
     }

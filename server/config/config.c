@@ -24,7 +24,9 @@ struct config_sources {
     struct config_settings settings;
 };
 
-/* Records a failure to read one source, so that the remaining sources can still be checked. */
+/* If `rc` is nonzero, records the error in `err` from reading a configuration file or flag, and
+ * marks the settings as incomplete. The caller continues, so that errors in the remaining sources
+ * are reported too. */
 static void config_note(struct config_settings *settings, int rc, const struct errmsg *err)
 {
     if (rc != 0) {
@@ -135,7 +137,7 @@ static int config_read_source(struct config_settings *settings, const char *path
     struct stat status;
 
     if (stat(path, &status) != 0) {
-        /* Go writes the ENOENT message in lower case. */
+        /* Consul prints Go's lower-case message for ENOENT, so use the same text. */
         return errmsg_set(err, -1, "config: Open failed on %.300s. open %.100s: %s", path, path,
                           errno == ENOENT ? "no such file or directory" : strerror(errno));
     }
@@ -157,13 +159,14 @@ static void config_merge_flags(struct config_settings *settings, json_t *values)
 
         config_note(settings, config_settings_set(settings, "flags", key, json_incref(value), &err),
                     &err);
-        /* The flag overrides any value from a file. */
+        /* The value now comes from a flag, so error messages must not point to this key's position
+         * in a file. */
         (void)json_object_del(settings->origins, path);
     }
 }
 
-/* Merges the sources in Consul's order: list flags first, then the files in order, then -hcl
- * fragments, then all other flags. */
+/* Merges all configuration sources in Consul's order: first the flags that hold lists (such as
+ * -retry-join), then the files in order, then -hcl fragments, then all other flags. */
 static void config_merge_sources(struct config_settings *settings, const struct config_flags *flags)
 {
     struct errmsg err;
@@ -244,8 +247,8 @@ struct config *config_examine(int argc, char **argv, bool opens_log, struct buff
                 &settings->skipped);
     config_warn("config keys without effect, docs/reference/configuration.md says why",
                 &settings->ignored);
-    /* Skip this if a file could not be read, because the keys in that file would be reported as
-     * missing. */
+    /* Do not build and validate the configuration if a file could not be read, because the keys in
+     * that file would be reported as missing. */
     if (!settings->incomplete) {
         config_build(settings, flags.dev, config);
     }

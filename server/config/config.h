@@ -35,7 +35,8 @@ enum {
  * other setting takes effect only after a restart. */
 struct config_reloadable {
     enum log_level log_level;
-    uint64_t raft_snapshot_threshold;   /* log entries that trigger a snapshot; default 16384 */
+    /* number of new Raft log entries that trigger a snapshot; default 16384 */
+    uint64_t raft_snapshot_threshold;
     uint32_t raft_snapshot_interval_ms; /* how often to check if a snapshot is due; default 30 s */
     uint64_t raft_trailing_logs;        /* log entries retained after a snapshot; default 10240 */
     uint64_t kv_value_bytes_max;        /* limits.kv_max_value_size; default 512 KiB */
@@ -48,16 +49,20 @@ struct config_reloadable {
     struct rate rpc_rate;
     struct rate read_rate;  /* limits.request_limits.read_rate */
     struct rate write_rate; /* limits.request_limits.write_rate */
-    /* true if excess requests are rejected, false if they are only reported */
+    /* true if requests beyond read_rate or write_rate are rejected, false if they are only
+     * reported */
     bool request_limits_enforced;
-    uint64_t check_update_interval_ms; /* default 5 minutes */
-    uint32_t check_output_bytes_max;   /* check_output_max_size; default 4096 */
+    /* how long an agent delays syncing a check to the catalog if only its output changed; default 5
+     * minutes */
+    uint64_t check_update_interval_ms;
+    /* check_output_max_size: the most output that is stored for a check; default 4096 */
+    uint32_t check_output_bytes_max;
     bool discard_check_output;
     bool script_checks; /* enable_script_checks: clients may register script checks */
     /* whether configuration files may define script checks; implied by `script_checks` */
     bool local_script_checks;
-    /* How long a node must stay failed before its sessions are invalidated. The default is 0. This
-     * is a Proconsul extension. */
+    /* How long a node must stay failed before the sessions that depend on its serfHealth check are
+     * invalidated. The default is 0. This is a Proconsul extension. */
     uint32_t session_check_grace_ms;
     /* If set, a node's graceful leave also ends those of its sessions that have a TTL but no health
      * checks. This is a Proconsul extension. */
@@ -66,12 +71,13 @@ struct config_reloadable {
 
 /* Consul's gossip_lan settings. All members should use the same values. */
 struct config_gossip {
-    uint32_t probe_interval_ms;  /* default 1 s */
-    uint32_t probe_timeout_ms;   /* default 0.5 s */
-    uint32_t gossip_interval_ms; /* default 0.2 s */
-    uint32_t gossip_nodes;       /* default 3 */
-    uint32_t suspicion_mult;     /* default 4 */
-    uint32_t retransmit_mult;    /* default 4 */
+    uint32_t probe_interval_ms;  /* time between failure detection probes; default 1 s */
+    uint32_t probe_timeout_ms;   /* time to wait for a probe's acknowledgement; default 0.5 s */
+    uint32_t gossip_interval_ms; /* time between rounds of gossip messages; default 0.2 s */
+    uint32_t gossip_nodes;       /* number of members that each round is sent to; default 3 */
+    /* scales how long a member stays suspected before it is declared failed; default 4 */
+    uint32_t suspicion_mult;
+    uint32_t retransmit_mult; /* scales how often a gossip message is retransmitted; default 4 */
 };
 
 /* The TLS settings of one port. Unset strings are NULL. */
@@ -90,29 +96,34 @@ struct config {
     uint32_t bootstrap_expect;
     char *datacenter; /* default "dc1" */
     char *node_name;  /* defaults to the host name */
-    /* If NULL, the ID comes from data_dir/node-id, which is generated at the first start. */
+    /* The configured node ID. If NULL, the ID comes from data_dir/node-id, which is generated at
+     * the first start. */
     char *node_id;
     json_t *node_meta; /* object of strings, or NULL */
     char *data_dir;    /* NULL with -dev */
     char *bind_addr;   /* default "0.0.0.0" */
     char *client_addr; /* one or more addresses separated by spaces; default "127.0.0.1" */
-    /* defaults to bind_addr or, if that is a wildcard, to the private IPv4 address */
+    /* The address that other agents use to reach this one. It defaults to bind_addr or, if that is
+     * a wildcard, to the machine's private IPv4 address. */
     char *advertise_addr;
-    char **retry_join; /* also includes start_join and -join */
+    char **retry_join; /* addresses to join at startup, from retry_join, start_join and -join */
     size_t retry_join_count;
-    uint32_t retry_interval_ms; /* default 30 s */
-    uint32_t retry_max;         /* 0 means retry forever */
+    uint32_t retry_interval_ms; /* time between join attempts; default 30 s */
+    uint32_t retry_max;         /* maximum number of join attempts; 0 means retry forever */
     bool rejoin_after_leave;
     struct config_gossip gossip_lan;
-    uint32_t reconnect_timeout_s; /* default 72 hours */
-    char *serf_lan;               /* the listen address for gossip; defaults to bind_addr */
+    /* time after which a failed gossip member is forgotten; default 72 hours */
+    uint32_t reconnect_timeout_s;
+    char *serf_lan;          /* the listen address for gossip; defaults to bind_addr */
     char **serf_lan_allowed; /* serf_lan_allowed_cidrs: allowed member networks; empty allows all */
     size_t serf_lan_allowed_count;
     char *encrypt; /* the gossip encryption key in base64, or NULL */
     bool encrypt_verify_incoming;
     bool encrypt_verify_outgoing;
     bool disable_coordinates;
-    bool disable_keyring_file; /* If set, only the `encrypt` key is used. */
+    /* If set, gossip keys are not saved to disk, and the agent starts with only the `encrypt`
+     * key. */
+    bool disable_keyring_file;
     /* A port number of -1 means that the port is disabled. */
     int http_port;        /* default 8500 */
     int dns_port;         /* default 8600 */
@@ -122,17 +133,23 @@ struct config {
     int serf_wan_port;  /* default 8302; only displayed by members?wan, and nothing listens on it */
     char *http_address; /* addresses.http, or NULL to use client_addr */
     char *dns_address;  /* addresses.dns, or NULL to use client_addr */
-    uint32_t raft_multiplier;     /* performance.raft_multiplier; default 1 */
-    uint32_t rpc_hold_timeout_ms; /* performance.rpc_hold_timeout; default 7 s */
-    /* performance.disk_stall_timeout, a Proconsul extension; 0 disables it */
+    /* performance.raft_multiplier, which scales Raft's timeouts; default 1 */
+    uint32_t raft_multiplier;
+    /* performance.rpc_hold_timeout: how long a request may wait for a leader; default 7 s */
+    uint32_t rpc_hold_timeout_ms;
+    /* performance.disk_stall_timeout, a Proconsul extension. If a sync of the Raft log takes longer
+     * than this, the leader transfers leadership to another server. 0 disables the transfer. */
     uint32_t disk_stall_timeout_ms;
-    /* Initial autopilot settings. After that, the settings stored in the cluster apply. */
+    /* The autopilot settings for a new cluster. Once the cluster has stored autopilot settings,
+     * those apply instead. */
     struct autopilot_config autopilot;
-    uint64_t session_ttl_min_ns; /* default 10 s */
-    uint64_t state_bytes_max;    /* limits.state_max_size, a Proconsul extension; default 16 GiB */
-    char *pid_file;              /* NULL if not set */
-    char *metrics_prefix;        /* telemetry.metrics_prefix; default "consul" */
-    char **metrics_filters;      /* telemetry.prefix_filter; each entry starts with '+' or '-' */
+    uint64_t session_ttl_min_ns; /* the shortest TTL that a session may have; default 10 s */
+    /* limits.state_max_size, a Proconsul extension: the maximum size of the state on disk; default
+     * 16 GiB */
+    uint64_t state_bytes_max;
+    char *pid_file;         /* NULL if not set */
+    char *metrics_prefix;   /* telemetry.metrics_prefix; default "consul" */
+    char **metrics_filters; /* telemetry.prefix_filter; each entry starts with '+' or '-' */
     size_t metrics_filter_count;
     bool metrics_filter_default;   /* telemetry.filter_default; default true */
     bool metrics_disable_hostname; /* telemetry.disable_hostname */
@@ -141,8 +158,11 @@ struct config {
     /* telemetry.statsd_address and telemetry.dogstatsd_addr; "" if not set */
     const char *statsd_addresses[2];
     const json_t *statsd_tags; /* telemetry.dogstatsd_tags, or NULL */
-    bool disable_journal;      /* a Proconsul extension */
-    bool primary_follows_lock; /* a Proconsul extension */
+    bool disable_journal;      /* turns off the journal of cluster events; a Proconsul extension */
+    /* Whether the instance that DNS and the API return as a Patroni cluster's primary is checked
+     * against Patroni's leader lock (docs/reference/primary-name.md). This is a Proconsul
+     * extension. */
+    bool primary_follows_lock;
     char *ui_path;         /* URL path of the web UI, such as "/ui/"; NULL if the UI is disabled */
     bool http_unprintable; /* whether URL paths may contain unprintable characters */
     /* If set, SIGTERM makes the agent leave the cluster gracefully and exit with status 0.
@@ -151,18 +171,26 @@ struct config {
     /* If set, the agent does not leave the cluster on SIGINT. The default is true on servers. */
     bool skip_leave_on_interrupt;
     struct acl_settings acl; /* ACL settings. The tokens in them can change at run time. */
-    struct config_tls tls_https, tls_rpc; /* the TLS settings at startup */
-    bool tls_for_checks;                  /* enable_agent_tls_for_checks */
+    /* the TLS settings of the HTTPS port and the server port, as they were at startup */
+    struct config_tls tls_https, tls_rpc;
+    /* enable_agent_tls_for_checks: health checks use the agent's TLS certificates */
+    bool tls_for_checks;
     /* server_name: the name that health checks over TLS expect in a certificate. If NULL, the host
      * in the check's address is used. */
     char *tls_server_name;
-    int https_port;                 /* default -1 */
-    char *https_address;            /* addresses.https, or NULL to use client_addr */
-    uint32_t https_handshake_ms;    /* limits.https_handshake_timeout; default 5 s */
-    struct cidr_list http_writers;  /* http_config.allow_write_http_from */
-    struct cidr_list consul_agents; /* consul_agent_cidrs, a Proconsul extension */
-    struct cidr_list rpc_allowed;   /* rpc_allowed_cidrs, a Proconsul extension */
-    char **http_blocked_prefixes;   /* http_config.block_endpoints */
+    int https_port;              /* default -1 */
+    char *https_address;         /* addresses.https, or NULL to use client_addr */
+    uint32_t https_handshake_ms; /* limits.https_handshake_timeout; default 5 s */
+    /* http_config.allow_write_http_from: networks from which HTTP writes are allowed */
+    struct cidr_list http_writers;
+    /* consul_agent_cidrs, a Proconsul extension: networks from which Consul agents may connect to
+     * the server port */
+    struct cidr_list consul_agents;
+    /* rpc_allowed_cidrs, a Proconsul extension: if not empty, the only networks that may connect to
+     * the server port */
+    struct cidr_list rpc_allowed;
+    /* http_config.block_endpoints: prefixes of the URL paths that are blocked */
+    char **http_blocked_prefixes;
     size_t http_blocked_count;
     json_t *http_response_headers; /* http_config.response_headers, object or NULL */
     /* The domain, alt_domain and dns_config settings. The strings in `dns` are owned by other
@@ -176,7 +204,7 @@ struct config {
      * "enable_tag_override". */
     json_t *services;
     json_t *checks;                 /* array of check definitions, normalized like `services` */
-    const json_t *watches;          /* array of validated watch plans */
+    const json_t *watches;          /* the validated entries of the `watches` key, as an array */
     struct config_sources *sources; /* the original arguments and settings, used for reloads */
 };
 
@@ -209,8 +237,9 @@ bool config_recursor_split(const char *text, char host[CONFIG_HOST_BYTES_MAX + 1
 
 struct config_watch_type {
     const char *name;
-    const char *parameter; /* the required parameter, or NULL */
-    const char *taken;     /* the allowed parameters, each surrounded by spaces */
+    const char *parameter; /* the parameter that a watch of this type requires, or NULL */
+    /* the parameters specific to this type, each surrounded by spaces, as in " service state " */
+    const char *taken;
 };
 /* Returns the static description of a watch plan's type, for a plan such as {"type": "key", "key":
  * "a"}. Returns NULL with Consul's message in `err` if the type is unknown or the parameters are

@@ -12,7 +12,10 @@
 #include "kv/util/buffer.h"
 #include "server/config/config_internal.h"
 
-enum { CONFIG_TEMPLATES_MAX = 16 /* maximum number of templates in one value */ };
+enum {
+    CONFIG_TEMPLATES_MAX =
+        16 /* maximum number of {{ }} address templates in one configuration value */
+};
 
 bool config_is_ip(const char *text)
 {
@@ -156,7 +159,9 @@ char *config_address_private(struct errmsg *err)
     return strdup(text);
 }
 
-/* Evaluates one template. `body` is the text between {{ and }}. */
+/* Evaluates one address template, such as {{ GetPrivateIP }}, and writes the resulting IPv4 address
+ * to `out`. `body` is the text between the braces, and `key` names the setting in error
+ * messages. */
 static int config_template_evaluate(const char *key, struct slice body, char out[INET_ADDRSTRLEN],
                                     struct errmsg *err)
 {

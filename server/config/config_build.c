@@ -158,8 +158,9 @@ static struct rate build_rate(const struct config_builder *builder, const char *
     return (struct rate){.limited = per_second >= 0 && per_second < 1e9, .per_second = per_second};
 }
 
-/* Sets the burst size of a request limit to CONFIG_REQUEST_BURST_S seconds' worth of requests, as
- * Consul does. */
+/* Completes the read or write limit of limits.request_limits. As in Consul, the burst size is
+ * CONFIG_REQUEST_BURST_S seconds' worth of requests. If `used` is false, the limit is turned
+ * off. */
 static void build_request_burst(struct rate *rate, bool used)
 {
     const double burst = (double)CONFIG_REQUEST_BURST_S * rate->per_second;
@@ -201,7 +202,8 @@ static void build_limits(struct config_builder *builder)
                                                     CONFIG_RAFT_MULTIPLIER_MAX);
     config->rpc_hold_timeout_ms =
         builder_ms(builder, "performance.rpc_hold_timeout", 7 * CONFIG_SECOND_NS);
-    /* The default is the election timeout, which is how long followers wait for a silent leader. */
+    /* A leader whose disk stalls for this long transfers leadership. The default equals the
+     * election timeout, which is how long followers wait for a silent leader. */
     config->disk_stall_timeout_ms = builder_ms(builder, "performance.disk_stall_timeout",
                                                (int64_t)config->raft_multiplier * CONFIG_SECOND_NS);
     config->reloadable.raft_snapshot_threshold =
@@ -221,8 +223,8 @@ static void build_limits(struct config_builder *builder)
         (uint64_t)builder_int(builder, "limits.txn_max_req_len", KV_VALUE_BYTES_MAX_DEFAULT, 1,
                               CONFIG_KV_VALUE_BYTES_LIMIT);
     if (config->reloadable.txn_request_bytes_max < config->reloadable.kv_value_bytes_max) {
-        config->reloadable.txn_request_bytes_max =
-            config->reloadable.kv_value_bytes_max; /* Consul does the same. */
+        /* As in Consul, the limit for a transaction is never below the limit for one value. */
+        config->reloadable.txn_request_bytes_max = config->reloadable.kv_value_bytes_max;
     }
     const int64_t connections =
         builder_int(builder, "limits.http_max_conns_per_client", 200, INT32_MIN, UINT32_MAX);
@@ -296,8 +298,8 @@ static void build_telemetry(struct config_builder *builder)
     config->statsd_tags = builder_get(builder, "telemetry.dogstatsd_tags");
 }
 
-/* Rejects configured headers that the server sets itself. A second, conflicting value would make a
- * response ambiguous or break its framing. */
+/* Reads http_config.response_headers, and rejects any header that the HTTP server sets itself. A
+ * second, conflicting value would make a response ambiguous or break its framing. */
 static void build_response_headers(struct config_builder *builder)
 {
     static const char *const own[] = {

@@ -126,8 +126,8 @@ static bool build_recursor_is_right(const char *text)
     return false;
 }
 
-/* Returns all recursors as one owned, space-separated string, with templates expanded. One list
- * entry may name several recursors. */
+/* Returns all recursors (upstream DNS servers) as one owned, space-separated string, with address
+ * templates expanded. One entry of the `recursors` list may name several of them. */
 static char *build_recursor_words(struct config_builder *builder)
 {
     const json_t *list = builder_get(builder, "recursors");
@@ -177,7 +177,8 @@ static void build_recursors(struct config_builder *builder, struct dns_config *d
     }
 }
 
-/* Consul's default for max_stale is ten years, which is treated as no limit. */
+/* Consul's default for dns_config.max_stale, which is ten years. This value and any larger one mean
+ * that DNS data may be arbitrarily stale. */
 #define CONFIG_STALE_UNBOUNDED_NS (INT64_C(87600) * 3600 * CONFIG_SECOND_NS)
 
 static void build_recursor_strategy(struct config_builder *builder, struct dns_config *dns)

@@ -45,7 +45,8 @@ static char *build_address(struct config_builder *builder, const char *path, con
         builder_fail(builder, "%s", reason.text);
         return NULL;
     }
-    /* Rewrite "[::]" as "::". Consul accepts the bracketed form, and its package suggests it. */
+    /* Rewrite the wildcard "[::]" as "::", which is a valid IP address. Consul accepts the
+     * bracketed form, and the sample configuration in its package suggests it. */
     for (char *any = strstr(address, "[::]"); any != NULL; any = strstr(any, "[::]")) {
         any[0] = ':';
         memmove(any + 2, any + 4, strlen(any + 4) + 1);
@@ -77,7 +78,9 @@ static void build_serf_lan(struct config_builder *builder)
 
     config->serf_lan = build_address(builder, "serf_lan", config->bind_addr);
     if (config->serf_lan == NULL || builder_text(builder, "serf_lan", NULL) == NULL) {
-        return; /* Errors in bind_addr have already been reported. */
+        /* Either serf_lan is unset and defaults to bind_addr, which build_bind has validated, or
+         * its error has already been reported. */
+        return;
     }
     if (strchr(config->serf_lan, ' ') != NULL) {
         builder_fail(builder, "serf_lan: multiple addresses found: %.100s", config->serf_lan);
@@ -128,8 +131,9 @@ static int build_port(struct config_builder *builder, const char *path, int othe
     return port <= 0 ? -1 : (int)port;
 }
 
-/* Returns whether two address lists overlap, either through a shared address or through a
- * wildcard. */
+/* Returns whether listeners on the space-separated address lists `a` and `b` would conflict if they
+ * used the same port. They would if the lists share an address or one has a wildcard such as
+ * 0.0.0.0. */
 static bool build_addresses_meet(const char *a, const char *b)
 {
     char words[DNS_ADDRESSES_MAX * 64];

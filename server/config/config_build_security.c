@@ -65,15 +65,16 @@ static void build_acl(struct config_builder *builder)
         builder_fail(builder, "Unsupported down ACL policy: %.100s", down);
     }
     build_tokens(builder);
-    /* Only servers apply ACLs to DNS. A client agent gets its DNS data from the servers, which have
-     * already filtered it. */
+    /* Only a server checks ACLs when it answers DNS queries. A client agent gets its DNS data from
+     * the servers, which have already removed what its token may not read. */
     builder->config->dns.restricted = acl->enabled && builder->config->server;
 }
 
 /* --- TLS --- */
 
-/* Looks up a TLS key in the port's own section, then in tls.defaults, then at the top level.
- * Returns a borrowed value, or NULL if the key is not set. */
+/* Looks up a TLS key first in the section `port`, such as "tls.https.", then in tls.defaults, then
+ * at the top level of the configuration. Returns a borrowed value, or NULL if the key is not
+ * set. */
 static const json_t *tls_get(const struct config_builder *builder, const char *port,
                              const char *key)
 {
@@ -94,8 +95,9 @@ static char *tls_copy(struct config_builder *builder, const json_t *value)
     return json_string_length(value) == 0 ? NULL : builder_copy(builder, json_string_value(value));
 }
 
-/* Returns whether the minimum version is TLS 1.3. Versions before 1.2 are accepted in the
- * configuration but are never negotiated. */
+/* Parses tls_min_version and returns whether it requires TLS 1.3. Any other valid value results in
+ * a minimum of TLS 1.2: older versions are accepted in the configuration but are never
+ * negotiated. */
 static bool tls_only_1_3(struct config_builder *builder, struct slice version)
 {
     static const char *const names[] = {"tls13",   "TLSv1_3", "tls12",   "TLSv1_2",  "tls11",

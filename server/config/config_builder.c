@@ -9,9 +9,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Guesses which position in the configuration files the error message `text` is about. The best
- * match is the longest key that appears in the message. If no key appears, it is the longest value
- * that the message quotes. Returns NULL if nothing matches. */
+/* Guesses which setting the error message `text` is about, and returns that setting's
+ * "file:line:column". It picks the setting with the longest key that appears in the message. If no
+ * key appears, it picks the setting with the longest value that appears. Returns NULL if nothing
+ * matches. */
 static const char *builder_origin(const struct config_settings *settings, const char *text)
 {
     const char *path, *best = NULL;

@@ -113,7 +113,7 @@ static int config_flag_set_bool(struct config_flags *flags, const struct config_
                           "\"%.100s\": invalid syntax",
                           text, flag->name, text);
     }
-    if (flag->path == NULL) { /* This is -dev. */
+    if (flag->path == NULL) { /* The only boolean flag without a configuration key is -dev. */
         flags->dev = value;
         return 0;
     }

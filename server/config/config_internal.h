@@ -21,7 +21,8 @@ enum {
     CONFIG_PROBLEMS_BYTES_MAX = 64 * 1024, /* maximum size of the list of configuration errors */
     CONFIG_WATCHES_MAX = 256,              /* maximum number of watches; each runs as a process */
     CONFIG_NAME_BYTES_MAX = 127, /* maximum length of a node or datacenter name in gossip */
-    /* maximum length of a domain: RFC 1035's 253 bytes minus the SOA's "hostmaster." prefix */
+    /* Maximum length of the DNS domain. SOA records contain "hostmaster." plus the domain, and that
+     * name must fit in RFC 1035's 253 bytes. */
     CONFIG_DOMAIN_BYTES_MAX = 242,
 };
 
@@ -33,7 +34,7 @@ enum config_kind {
     CONFIG_DURATION, /* a duration string in Go's syntax */
     CONFIG_STRINGS,  /* a list of strings, concatenated across sources */
     CONFIG_MAP,      /* a map of strings, merged across sources; the later value wins */
-    CONFIG_SERVICE,  /* one definition, or a list of them */
+    CONFIG_SERVICE,  /* one service definition, or a list of them */
     CONFIG_SERVICES,
     CONFIG_CHECK,
     CONFIG_CHECKS,
@@ -42,10 +43,12 @@ enum config_kind {
 
 enum config_use {
     CONFIG_HONOURED,
-    /* The key has no effect. It logs a warning, unless its value disables the feature. */
+    /* Proconsul accepts the key but ignores it. A warning is logged, unless the value disables the
+     * key's feature. */
     CONFIG_IGNORED,
-    CONFIG_ALWAYS,  /* The feature is always on. Setting the key to false logs a warning. */
-    CONFIG_REFUSED, /* The key is an error, unless its value disables the feature. */
+    /* Proconsul always behaves as if the key were true. Setting it to false logs a warning. */
+    CONFIG_ALWAYS,
+    CONFIG_REFUSED, /* Setting the key is an error, unless the value disables the key's feature. */
 };
 
 struct config_key {
@@ -78,16 +81,20 @@ enum config_format { CONFIG_BY_NAME, CONFIG_JSON, CONFIG_HCL };
 
 /* The values merged from all sources, indexed by the paths in config_keys. */
 struct config_settings {
-    json_t *values;   /* object that maps each path to its type-checked value */
-    json_t *services; /* array of definitions, with keys in Consul's spelling */
+    json_t *values; /* object that maps each path to its type-checked value */
+    /* array of service definitions, with keys spelled as in config_service_keys */
+    json_t *services;
     json_t *checks;
     json_t *watches;
-    json_t *origins;           /* maps a path, or a name like "services.0", to "file:line:column" */
-    struct buffer problems;    /* one line per error found so far */
-    struct buffer ignored;     /* keys without effect, each preceded by a space */
-    struct buffer skipped;     /* files skipped for their extension, each preceded by a space */
-    struct slice text;         /* the text of the file being read */
-    json_t *places;            /* positions of the keys in `text`, for hcl_place */
+    json_t *origins;        /* maps a path, or a name like "services.0", to "file:line:column" */
+    struct buffer problems; /* one line per error found so far */
+    struct buffer ignored;  /* keys that were set but have no effect, each preceded by a space */
+    /* files skipped because their names end in neither .json nor .hcl, each preceded by a space */
+    struct buffer skipped;
+    struct slice text; /* the text of the file being read */
+    /* positions of the keys in `text`, from which hcl_place computes lines and columns for
+     * messages */
+    json_t *places;
     bool incomplete;           /* set if a file could not be read */
     bool quiet;                /* suppresses warnings in the log */
     enum config_format format; /* -config-format, which overrides file extensions */
@@ -105,12 +112,13 @@ int config_settings_read(struct config_settings *settings, const char *name, str
 int config_settings_set(struct config_settings *settings, const char *name,
                         const struct config_key *key, json_t *value, struct errmsg *err);
 
-/* The parsed flags, grouped by when they are merged. */
+/* The parsed command-line flags. Values are grouped by whether they are merged before or after the
+ * configuration files. */
 struct config_flags {
     bool dev;
     enum config_format format;
-    json_t *lists;  /* list values by path, merged before the files */
-    json_t *values; /* all other values by path, merged after the files */
+    json_t *lists;  /* values of flags that hold lists, by key path; merged before the files */
+    json_t *values; /* values of all other flags, by key path; merged after the files */
     json_t *files;  /* array of the -config-file and -config-dir paths, in order */
     json_t *hcl;    /* array of the -hcl fragments */
 };
@@ -118,7 +126,8 @@ int config_flags_parse(int argc, char **argv, struct config_flags *flags, struct
 void config_flags_deinit(struct config_flags *flags);
 struct config_flag {
     const char *name; /* the name without the leading dash */
-    /* a path in config_keys, or NULL if the flag parser handles the flag itself */
+    /* The key in config_keys that this flag sets, or NULL for a flag without a key, such as
+     * -config-file. */
     const char *path;
     const char *help;
 };

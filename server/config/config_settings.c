@@ -11,7 +11,8 @@
 #include "server/config/config_internal.h"
 #include "server/config/hcl.h"
 
-/* The current file and section, used for key lookups and error messages. */
+/* The configuration file and the section that are being read. `keys` is the table of keys that are
+ * valid there, and the other fields are used in error messages. */
 struct config_place {
     const char *source; /* file name */
     const char *prefix; /* prefix for key paths in messages, such as "" or "service." */
@@ -63,8 +64,9 @@ static void config_note_origin(struct config_settings *settings, const struct co
     buffer_deinit(&origin);
 }
 
-/* Records the file position of `item`, which is about to be appended to `list`. An item's position
- * is taken to be that of its first member. */
+/* Records, for later error messages, the file position of a service, check or watch definition
+ * `item` that is about to be appended to `list`. The position of the item's first member stands for
+ * that of the item. */
 static void config_note_item(struct config_settings *settings, const struct config_place *place,
                              const char *name, const json_t *list, json_t *item)
 {
@@ -276,7 +278,7 @@ static int config_check_kind(const struct config_place *place, const struct conf
     case CONFIG_CHECK:
     case CONFIG_CHECKS:
     case CONFIG_ANY:
-        break; /* These are validated by the code that reads them. */
+        break; /* Values of these kinds are validated later, by the code that reads them. */
     }
     return right ? 0 : config_wrong_type(place, key->path, config_kind_name(key->kind), value, err);
 }
@@ -455,8 +457,9 @@ static int config_read_weights(const struct config_place *place, const char *nam
     return 0;
 }
 
-/* Validates one member of a definition and adds it to `copy`. The member's name is spelled there as
- * in the key table. */
+/* Validates one member of a service or check definition and adds it to `copy`, the normalized
+ * definition. In `copy`, the member's name is spelled as in the key table, such as
+ * "enable_tag_override". */
 static int config_read_member(struct config_settings *settings, const struct config_place *place,
                               const char *name, json_t *value, json_t *copy, struct errmsg *err)
 {
@@ -491,7 +494,8 @@ static int config_read_member(struct config_settings *settings, const struct con
     return rc;
 }
 
-/* Copies a definition and normalizes the spelling of its keys. The caller owns `*out`. */
+/* Validates a service or check definition, and stores in `*out` a copy whose keys are spelled as in
+ * the key table. The caller owns `*out`. */
 static int config_read_definition(struct config_settings *settings,
                                   const struct config_place *place, json_t *definition,
                                   json_t **out, struct errmsg *err)
@@ -573,7 +577,8 @@ static int config_merge(json_t *values, const struct config_key *key, json_t *va
     if (present != NULL && key->kind == CONFIG_MAP) {
         return json_object_update(present, value);
     }
-    /* Store a copy, because later sources may be merged into it. */
+    /* Store a copy, because a list or map is modified in place when later files or flags add to
+     * it. */
     return json_object_set_new(values, key->path, json_deep_copy(value));
 }
 
@@ -692,7 +697,9 @@ static json_t *config_parse(const struct config_settings *settings, const char *
         char *quote = strstr(reason.text, " near '\"");
 
         if (quote != NULL) {
-            *quote = '\0'; /* Drop the quoted input, which may be a secret. */
+            /* jansson's message quotes the text near the error. Cut that part off, because it may
+             * be a secret. */
+            *quote = '\0';
         }
         (void)errmsg_set(err, -1, "failed to parse %s:%d:%d: %s", name, reason.line, reason.column,
                          reason.text);

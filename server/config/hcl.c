@@ -14,7 +14,8 @@
 #include "server/base/rune.h"
 
 enum {
-    HCL_KEYS_MAX = 4, /* maximum names before a block: its type and its labels */
+    /* maximum names before an HCL block's brace: its type and its labels, as in `key "a" {` */
+    HCL_KEYS_MAX = 4,
     /* The buffer size for a numeric literal. */
     HCL_NUMBER_BYTES_MAX = 64,
     HCL_PLACE_BYTES = 160,
@@ -29,7 +30,8 @@ struct hcl_frame {
 struct hcl {
     const char *start, *at, *end;
     struct errmsg *err;
-    json_t *places; /* NULL if positions are not recorded */
+    /* receives the position of each key, for error messages; NULL if positions are not needed */
+    json_t *places;
     bool failed;
     size_t depth;
     struct hcl_frame frames[HCL_DEPTH_MAX];
@@ -47,9 +49,10 @@ static void place_count(const char *start, const char *at, size_t *line, size_t 
     }
 }
 
-/* Builds the key under which a member's position is stored. The key consists of the address of the
- * enclosing object and the member's name. The address of the member's value would not be unique,
- * because jansson has only one instance each of true and false. */
+/* Builds the key under which the source position of an object's member is stored in `places`. The
+ * key consists of the address of the enclosing object and the member's name. The address of the
+ * member's value would not be unique, because jansson has only one instance each of true and
+ * false. */
 static const char *place_key(char out[HCL_PLACE_BYTES], const json_t *object, const char *name)
 {
     (void)snprintf(out, HCL_PLACE_BYTES, "%p %.128s", (const void *)object, name);
@@ -81,8 +84,9 @@ void hcl_place(struct buffer *out, struct slice text, const json_t *places, cons
     }
 }
 
-/* Records the positions of the members of a JSON object or array. The scan starts just after the
- * opening bracket and ends at the closing bracket. jansson has already limited the nesting
+/* Scans the source text of the JSON object or array `value`, which jansson has already parsed, and
+ * records the position of each member name. The scan starts just after the opening bracket and ends
+ * at the closing bracket. The recursion is bounded, because jansson has limited the nesting
  * depth. */
 static void place_members(struct hcl *hcl, const json_t *value)
 {
@@ -370,7 +374,8 @@ static json_t *hcl_read_number(struct hcl *hcl)
         return json_integer(whole);
     }
     const double real = strtod(number, &end);
-    json_t *value = size > 0 && *end == 0 ? json_real(real) : NULL; /* NULL for infinity */
+    /* json_real returns NULL for infinity. */
+    json_t *value = size > 0 && *end == 0 ? json_real(real) : NULL;
     if (value == NULL) {
         hcl_fail(hcl, begin, "expected a value");
     }
@@ -506,8 +511,9 @@ static void hcl_read_item(struct hcl *hcl)
         for (size_t i = 0; i < count && !hcl->failed; i++) {
             json_t *object = json_object();
 
-            /* Each block label creates an enclosing object. Such an object gets ' ' as its closing
-             * character, which tells hcl_leave to close it together with the block. */
+            /* `key "label" {` opens one nested object for each name, but a single '}' closes them
+             * all. The outer objects therefore get ' ' as their closing character, which tells
+             * hcl_leave to close them together with the innermost one. */
             hcl_put(hcl, keys[i], object, true);
             if (!hcl->failed) {
                 hcl_enter(hcl, object, i + 1 < count ? ' ' : '}');
@@ -521,8 +527,8 @@ static void hcl_read_item(struct hcl *hcl)
     }
 }
 
-/* Closes the innermost list or object, and the enclosing objects that were created for its
- * labels. */
+/* Closes the innermost list or object. If it is a block with labels, as in `key "label" {`, also
+ * closes the enclosing objects that were opened along with it. */
 static void hcl_leave(struct hcl *hcl)
 {
     do {

@@ -17,11 +17,12 @@ enum { HCL_DEPTH_MAX = 32 }; /* maximum nesting depth of blocks, lists and objec
  * list even if they appear only once. The caller releases the result with json_decref. On a syntax
  * error, returns NULL with a message in `err` that starts with "line:column: ". */
 json_t *hcl_parse(struct slice text, struct errmsg *err);
-/* Like hcl_parse, but also records the position of each member name in the JSON object `places`,
- * for hcl_place. */
+/* Like hcl_parse, but also records where each member name occurs in `text`. The positions are added
+ * to the JSON object `places`, from which hcl_place later gets the line and column for an error
+ * message. */
 json_t *hcl_parse_placed(struct slice text, json_t *places, struct errmsg *err);
-/* Records the position of each member name in `places` for a JSON document. `root` must be the
- * result of parsing `text` with jansson. */
+/* Records in `places` where each member name of a JSON document occurs in `text`, as
+ * hcl_parse_placed does for HCL. `root` must be the result of parsing `text` with jansson. */
 void hcl_place_json(struct slice text, const json_t *root, json_t *places);
 /* Appends ":line:column" for the member `name` of `object`. Appends nothing if its position is not
  * in `places`. */

@@ -41,7 +41,7 @@ bool metadata_check(const json_t *object, struct errmsg *err)
     json_t *value;
 
     if (json_object_size(object) > METADATA_PAIRS_MAX) {
-        /* Consul says "Node metadata" for services too. */
+        /* This is Consul's message, which says "Node metadata" even for a service. */
         (void)errmsg_set(err, METADATA_ERROR,
                          "Node metadata cannot contain more than %d key/value pairs",
                          METADATA_PAIRS_MAX);

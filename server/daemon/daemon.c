@@ -19,11 +19,16 @@
 enum {
     DAEMON_DRAIN_MS_MAX = 5000, /* longest wait for HTTP requests in progress during shutdown */
     DAEMON_CLOSE_MS_MAX = 5000, /* longest wait for event loop handles to close during shutdown */
-    DAEMON_WATCHDOG_MS = 250,   /* interval at which a server checks for event loop stalls */
-    /* interval at which a client agent checks for stalls; longer, so that it wakes up less often */
+    /* how often a server checks for event loop stalls and does its periodic work */
+    DAEMON_WATCHDOG_MS = 250,
+    /* How often a client agent checks for event loop stalls and does its periodic work. The
+     * interval is longer than a server's, so that an idle agent wakes up less often. */
     DAEMON_SLOW_MS = 1000,
-    DAEMON_STALL_MS_WARN = 500, /* a longer stall is logged */
-    DAEMON_SETTLED_MS = 5000,   /* startup is considered complete after this time */
+    /* a warning is logged if the event loop stalls for longer than this */
+    DAEMON_STALL_MS_WARN = 500,
+    /* This long after startup, the program pages that only startup needed are dropped from memory.
+     * Free heap memory is also returned to the system at this interval. */
+    DAEMON_SETTLED_MS = 5000,
 };
 
 /* State that only this file needs for startup and shutdown. It lives on the stack of daemon_run. */
@@ -38,12 +43,13 @@ struct daemon_life {
     uint64_t watchdog_due_ms; /* when the timer should fire next, by uv_hrtime */
     uint64_t pulse_ms;        /* when to send the next keep-alive to the service manager */
     uint64_t trim_ms;         /* when to return free memory to the system next */
-    uint64_t stall_ms_max;    /* longest stall so far */
-    uint64_t settled_ms;      /* when to call process_drop_start; 0 once that is done */
-    int lock_fd;              /* holds the lock on data_dir/.lock; -1 with -dev */
+    uint64_t stall_ms_max;    /* longest stall of the event loop so far */
+    /* when to drop the program pages that only startup needed; 0 once that is done */
+    uint64_t settled_ms;
+    int lock_fd; /* holds the lock on data_dir/.lock; -1 with -dev */
     int exit_status;
     bool handles_open;
-    bool pid_file_written; /* if false, any existing pid file belongs to another process */
+    bool pid_file_written; /* this process wrote the pid file, and so removes it at exit */
     bool leave_requested;  /* /v1/agent/leave started the shutdown, and no signal has followed */
 };
 
@@ -114,8 +120,8 @@ static void daemon_on_member(void *context, const struct member *member)
     daemon->role->on_member(daemon->context);
 }
 
-/* Called when gossip connectivity returns. The catalog's records of this node's services may be out
- * of date by then. */
+/* Called when gossip reaches other members again after this node was cut off. The catalog's records
+ * of this node's services may have become out of date meanwhile, so the agent syncs them again. */
 static void daemon_on_back(void *context)
 {
     struct daemon *daemon = context;
@@ -124,7 +130,8 @@ static void daemon_on_back(void *context)
     if (daemon->role->on_back != NULL) {
         daemon->role->on_back(daemon->context);
     }
-    if (daemon->agent != NULL) { /* An agent that has not started yet syncs when it starts. */
+    /* If the local services and checks have not started yet, they sync when they start. */
+    if (daemon->agent != NULL) {
         agent_settle(daemon->agent);
     }
 }
@@ -202,7 +209,7 @@ static void daemon_on_settled(void *context)
 {
     struct daemon *daemon = context;
 
-    if (daemon->membership != NULL) { /* NULL only in tests */
+    if (daemon->membership != NULL) { /* Gossip is missing only in tests. */
         membership_synced(daemon->membership);
     }
 }
@@ -211,7 +218,7 @@ static void daemon_on_unsettled(void *context)
 {
     struct daemon *daemon = context;
 
-    if (daemon->membership != NULL) { /* NULL only in tests */
+    if (daemon->membership != NULL) { /* Gossip is missing only in tests. */
         membership_unsynced(daemon->membership);
     }
 }
@@ -271,14 +278,15 @@ int daemon_reload(struct daemon *daemon, struct errmsg *err)
     log_level_set(config->reloadable.log_level);
     daemon_security_reload(daemon, config, &certificates);
     daemon->role->reload(daemon->context, config);
-    /* Other components hold pointers into the original configuration, so keep it and copy the
-     * reloadable settings into it. */
+    /* Other components hold pointers into daemon->config, so do not replace it. Move the reloadable
+     * settings into it instead. The old services and checks are swapped into `config` below and
+     * freed with it. */
     json_t *services = daemon->config->services;
     json_t *checks = daemon->config->checks;
     daemon->config->services = config->services;
     daemon->config->checks = config->checks;
     daemon->config->reloadable = config->reloadable;
-    /* The web UI reads this setting. */
+    /* DNS was reloaded above, but the web UI reads only_passing from here. */
     daemon->config->dns.only_passing = config->dns.only_passing;
     daemon_reload_http(daemon);
     daemon_watches_set(daemon, daemon->stopping ? NULL : config);
@@ -322,7 +330,8 @@ static void daemon_stop_signalled(void *context)
         return;
     }
     log_write(LOG_WARN, "agent", "caught a second signal, exiting immediately");
-    _exit(1); /* Every acknowledged write is already on disk. */
+    /* Exiting without cleanup is safe, because every acknowledged write is already on disk. */
+    _exit(1);
 }
 
 static void daemon_on_signal(uv_signal_t *handle, int signal_number)
@@ -520,8 +529,8 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
         if (!life->pid_file_written && config->server) {
             return -1;
         }
-        /* A client agent keeps running without a pid file, because local applications depend on the
-         * agent. */
+        /* Failing to write the pid file stops a server, above. A client agent only warns and keeps
+         * running, because local applications depend on it. */
         if (!life->pid_file_written) {
             log_write(LOG_WARN, "agent", "%s", err->text);
         }
@@ -561,7 +570,9 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
         log_write(LOG_INFO, "agent", "Requesting shutdown");
     } else {
         if (activation_explain_failure(&err)) {
-            life.exit_status = EX_CONFIG; /* The systemd unit does not restart after this status. */
+            /* Startup failed because of a conflict with the sockets that systemd passed. The
+             * systemd unit does not restart the agent after this exit status. */
+            life.exit_status = EX_CONFIG;
         }
         log_write(LOG_ERROR, "agent", "Error starting agent: error=\"%s\"", err.text);
         (void)fprintf(stderr, "==> %s\n", err.text);
@@ -584,8 +595,8 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     }
     if (!closed) {
         (void)fflush(stdout);
-        /* A worker thread is stuck on a disk or a name server. Use _exit(), because exit() would
-         * wait for that thread. */
+        /* The event loop did not close, usually because a worker thread is stuck on a disk or a
+         * name server. Use _exit(), because exit() would wait for that thread. */
         _exit(life.exit_status);
     }
     daemon_security_stop(daemon);

@@ -34,7 +34,8 @@ struct daemon_role {
     void (*end)(void *context);
     /* Called when a member joins, fails, recovers, leaves or changes. */
     void (*on_member)(void *context);
-    /* Called when this node regains contact after several seconds of isolation. May be NULL. */
+    /* Called when gossip reaches other members again after this node was cut off from them for
+     * several seconds. May be NULL. */
     void (*on_back)(void *context);
     /* Applies the reloadable settings of `config`, which is borrowed for the call. Logs any
      * failure. */
@@ -52,10 +53,12 @@ struct daemon_role {
     void (*tell_coordinate)(void *context);
 };
 
-/* The network coordinate that this node last reported. */
+/* The network coordinate that this node last wrote to the catalog, and the schedule for updating
+ * it. */
 struct daemon_coordinate {
     struct gossip_coordinate value;
-    uint64_t look_ms;  /* when to check the coordinate next; 0 before the first tick */
+    /* when to check next whether the coordinate has moved; 0 before the first tick */
+    uint64_t look_ms;
     uint64_t again_ms; /* when to report the coordinate even if it has not changed */
 };
 
@@ -69,7 +72,8 @@ struct daemon {
     bool restarted; /* An earlier process has used the data directory. */
     struct uuid node_id;
     char node_id_text[UUID_TEXT_BYTES + 1];
-    /* The original limit on open files, which child processes get; 0 if it is unknown. */
+    /* The limit on open files before this process raised it, or 0 if it is unknown. Child processes
+     * get this original limit. */
     uint64_t open_files_before;
     struct metrics *metrics;
     struct membership *membership;
@@ -79,12 +83,14 @@ struct daemon {
     struct http_server *http;
     struct daemon_coordinate coordinate;
     struct daemon_watch *watches; /* linked list of the configured watches */
-    unsigned statsd_batches;      /* statsd batches that have not been sent yet */
-    struct trust trust;           /* authentication settings of the server port */
+    /* batches of metrics that wait for the statsd server's name to be resolved */
+    unsigned statsd_batches;
+    struct trust trust; /* authentication settings of the server port */
     struct http_tls https;
-    json_t *tokens;               /* contents of acl-tokens.json; NULL if it was not loaded */
+    /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */
+    json_t *tokens;
     uint64_t certificates_due_ms; /* when to log certificate problems again */
-    struct v1 v1;                 /* the components that the HTTP endpoints borrow */
+    struct v1 v1; /* the state and the borrowed components that the /v1/ HTTP endpoints use */
     bool stopping;
     bool leaving; /* the node is leaving the cluster permanently */
 };

@@ -8,8 +8,11 @@
 #include "server/daemon/daemon_internal.h"
 
 enum {
-    COORDINATE_FIRST_MS = 5 * 1000, /* initial delay, so that gossip can measure some round trips */
-    COORDINATE_LOOK_MS = 15 * 1000, /* Consul's shortest update interval */
+    /* delay before the first update, so that gossip can measure some round trips */
+    COORDINATE_FIRST_MS = 5 * 1000,
+    /* How often this node checks whether its coordinate has moved enough to be written to the
+     * catalog again. The value is Consul's shortest interval between coordinate updates. */
+    COORDINATE_LOOK_MS = 15 * 1000,
     /* Interval at which even an unchanged coordinate is sent again. This is needed because
      * deregistering a node deletes its coordinate from the catalog. */
     COORDINATE_AGAIN_MS = 60 * 60 * 1000,

@@ -14,7 +14,7 @@
 #include "server/daemon/daemon_recursors.h"
 #include "server/net/activation.h"
 
-enum { METRICS_MS = 1000 /* how often the responder's statistics are read */ };
+enum { METRICS_MS = 1000 /* how often the DNS responder's statistics are copied to the metrics */ };
 
 /* Maps the counters in struct dns_stats to their metrics. */
 static const struct {
@@ -52,12 +52,14 @@ struct daemon_dns {
     /* A DNS thread signals this handle when a query needs the store to be up to date. */
     uv_async_t async;
     struct daemon_recursors *recursors;
-    /* DNS requests for an up-to-date store are numbered. This is the highest number that the
-     * running source.confirm call covers, or 0 if no call is running. */
+    /* DNS threads ask for the store to be brought up to date, and their requests are numbered.
+     * While source.confirm is working on that, this is the number of the latest request made before
+     * it began. Otherwise it is 0. */
     uint64_t confirming;
-    uint64_t metrics_ms;                          /* when to update the metrics next */
-    struct dns_times domain_times, reverse_times; /* the histograms at the last metrics update */
-    unsigned handles;                             /* number of open libuv handles */
+    uint64_t metrics_ms; /* when to update the metrics next */
+    /* the histograms of query times as of the last metrics update */
+    struct dns_times domain_times, reverse_times;
+    unsigned handles; /* number of open libuv handles */
 };
 
 static uint64_t dns_total(const struct dns_stats *stats, size_t index)
@@ -68,9 +70,10 @@ static uint64_t dns_total(const struct dns_stats *stats, size_t index)
     return total;
 }
 
-/* Records the DNS query times that were added to the histogram `now` since the earlier histogram
- * `seen`, as samples of `metric`. Then updates `seen`. The count and the sum are exact. Individual
- * samples are accurate to a factor of two. */
+/* Records the times of recent DNS queries as samples of `metric`. `now` is the responder's
+ * cumulative histogram, and `seen` is its copy from the previous call, which this function updates.
+ * The histogram's buckets are powers of two, so each sample is accurate only to a factor of two.
+ * The samples are scaled so that their count and sum are exact. */
 static void dns_tell_times(struct metrics *metrics, int metric, const struct dns_times *now,
                            struct dns_times *seen)
 {
@@ -126,8 +129,9 @@ static void dns_on_async(uv_async_t *async)
     struct daemon_dns *dns = async->data;
 
     if (dns->confirming == 0) {
-        /* Read the number of the latest request before the update starts. The update does not cover
-         * requests that arrive later. */
+        /* Start bringing the store up to date. First note the number of the DNS threads' latest
+         * request for that, because the update cannot satisfy requests that arrive after it has
+         * begun. */
         dns->confirming = dns_server_confirm_wanted(dns->server);
         dns->source.confirm(dns->source.context);
     }
@@ -140,10 +144,12 @@ void daemon_dns_confirmed(struct daemon_dns *dns, bool good)
     assert(wanted != 0);
     dns->confirming = 0;
     if (good) {
-        dns_server_set_fresh(dns->server, uv_hrtime() / 1000000); /* DNS uses the same clock. */
+        /* The DNS responder uses the same clock. */
+        dns_server_set_fresh(dns->server, uv_hrtime() / 1000000);
     }
     dns_server_confirm(dns->server, wanted, good);
-    /* Handle newer requests in the next event loop iteration, because we may be inside the source's
+    /* DNS threads may have asked for another update while this one was running. Start it in the
+     * next event loop iteration rather than now, because we may still be inside the source's
      * `confirm` callback. */
     if (dns_server_confirm_wanted(dns->server) > wanted) {
         (void)uv_async_send(&dns->async); /* fails only on a closed handle */

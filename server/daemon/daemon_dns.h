@@ -16,18 +16,20 @@ struct daemon_dns;
  * how current the store is. All pointers must stay valid until daemon_dns_stop. */
 struct daemon_dns_source {
     struct store *store;
-    /* The store has no usable data at first. This is the initial value for
-     * dns_server_set_absent. */
+    /* True if the store has no usable data when DNS starts. The `tick` callback can change this
+     * later with dns_server_set_absent. */
     bool absent;
-    /* a client agent's partial copy of the catalog; NULL if the store holds the whole catalog */
+    /* On a client agent, the store holds only the catalog entries that were looked up, and this
+     * interface finds or fetches them. NULL on a server, whose store holds the whole catalog. */
     const struct dns_mirror *mirror;
     uint64_t tick_ms;
     void *context;
     /* Called every tick_ms. The callback reports whether the store is current and usable, by
      * calling dns_server_set_fresh and dns_server_set_absent. */
     void (*tick)(void *context, struct dns_server *dns);
-    /* Asks the source to bring the store up to date with the cluster. The source must then call
-     * daemon_dns_confirmed, and may do so before it returns. */
+    /* Called when a DNS query needs fresher data than the store is known to have. The source must
+     * bring the store up to date with the cluster and then call daemon_dns_confirmed, which it may
+     * do before this callback returns. */
     void (*confirm)(void *context);
 };
 

@@ -15,7 +15,8 @@ static void http_on_leave(void *context)
 {
     struct daemon *daemon = context;
 
-    /* A second signal would end the process immediately. */
+    /* Leave the cluster by sending SIGTERM to this process. Do that only if shutdown has not begun,
+     * because a second signal would end the process immediately. */
     if (!daemon->leaving && !daemon->stopping) {
         daemon->leaving = true;
         (void)kill(getpid(), SIGTERM); /* daemon_on_signal starts the shutdown. */
@@ -112,7 +113,8 @@ void daemon_stop_monitor(struct daemon *daemon)
 void daemon_stop_http(struct daemon *daemon)
 {
     if (daemon->http != NULL) {
-        /* This ends the server's read transaction before the store is closed. */
+        /* Freeing the HTTP server ends its read transaction, which must happen before the store is
+         * closed. */
         http_server_free(daemon->http);
         daemon->http = NULL;
     }

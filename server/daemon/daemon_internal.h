@@ -47,7 +47,8 @@ void daemon_certificates_free(const struct daemon_certificates *certificates);
 void daemon_security_reload(struct daemon *daemon, const struct config *config,
                             const struct daemon_certificates *certificates);
 
-/* Implements v1.set_token. `context` is the struct daemon. */
+/* Sets the ACL token that this agent uses for the purpose `use`, and saves it to disk if token
+ * persistence is enabled. This is the callback v1.set_token, and `context` is the struct daemon. */
 int daemon_set_token(void *context, enum acl_use use, struct slice secret, struct errmsg *err);
 /* Updates the certificate gauges, and logs certificate problems once a day. */
 void daemon_certificates_watch(struct daemon *daemon);

@@ -98,7 +98,8 @@ static void statsd_on_resolved(uv_getaddrinfo_t *resolve, int status, struct add
     const struct addrinfo *to = found;
 
     while (to != NULL && to->ai_family != AF_INET && to->ai_next != NULL) {
-        /* Prefer IPv4, as Go does. With UDP, we would not notice that nothing listens on ::1. */
+        /* Prefer an IPv4 address, as Go does. If a name such as localhost resolved to ::1 and
+         * statsd listened only on IPv4, the UDP packets would be lost without an error. */
         to = to->ai_next;
     }
     const int fd =
@@ -162,7 +163,8 @@ static void statsd_feed(struct daemon *daemon)
                       json_string_value(json_array_get(config->statsd_tags, i)));
     }
     buffer_append_char(&tags, '\0');
-    /* Skip this interval if the previous lookup is still in progress. */
+    /* Drop this interval's metrics if the previous interval's are still waiting for the statsd
+     * server's name to be resolved. */
     if (!tags.failed && daemon->statsd_batches == 0) {
         statsd_send(daemon, config->statsd_addresses[0], NULL);
         statsd_send(daemon, config->statsd_addresses[1], tags.data);
@@ -175,7 +177,9 @@ void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms)
     if (!metrics_is_due(daemon->metrics, now_ms)) {
         return;
     }
-    /* A client agent updates its gauges here only if statsd or a metrics stream receives them. */
+    /* Update the gauges before the metrics interval ends. A client agent skips that work unless
+     * statsd or a client that streams metrics will receive them. It still checks its certificates,
+     * so that problems are logged. */
     if (daemon->config->server || statsd_is_fed(daemon->config) ||
         !LIST_EMPTY(&daemon->v1.metrics_streams)) {
         daemon_metrics_read(daemon);

@@ -19,7 +19,8 @@ struct recursor {
     bool due; /* the host name needs to be resolved */
     uint16_t port;
     uint64_t due_ms;
-    /* empty if the recursor is an IP address or the slot is unused */
+    /* The recursor's host name. Empty if the recursor is configured as an IP address or the slot is
+     * unused. */
     char host[CONFIG_HOST_BYTES_MAX + 1];
     char address[ADDRESS_BYTES_MAX]; /* the last resolved address, or empty */
 };
@@ -31,7 +32,7 @@ struct daemon_recursors {
     uv_getaddrinfo_t lookup;
     bool looking, freed;
     bool void_lookup; /* the running lookup predates a reload, so its result is discarded */
-    size_t index;     /* the recursor that is being resolved */
+    size_t index;     /* position in `list` of the recursor that is being resolved */
 };
 
 struct daemon_recursors *daemon_recursors_new(uv_loop_t *loop)
@@ -121,7 +122,9 @@ static void recursor_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addr
         recursor->due_ms = uv_now(recursors->loop) + RECURSOR_RETRY_MS;
     } else if (strcmp(before, recursor->address) != 0 &&
                dns_server_set_recursor(recursors->dns, recursors->index, recursor->address) != 0) {
-        memcpy(recursor->address, before, sizeof(before)); /* Out of memory; retry later. */
+        /* The DNS responder could not take the new address for lack of memory. Keep the old one and
+         * retry later. */
+        memcpy(recursor->address, before, sizeof(before));
         recursor->due_ms = uv_now(recursors->loop) + RECURSOR_RETRY_MS;
     } else {
         recursor->due = false;
@@ -161,5 +164,7 @@ void daemon_recursors_free(struct daemon_recursors *recursors)
         return;
     }
     recursors->freed = true;
-    (void)uv_cancel((uv_req_t *)&recursors->lookup); /* If this fails, the lookup ends by itself. */
+    /* If the lookup cannot be cancelled, it runs to its end. Either way, recursor_on_lookup frees
+     * `recursors`. */
+    (void)uv_cancel((uv_req_t *)&recursors->lookup);
 }

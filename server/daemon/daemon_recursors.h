@@ -14,10 +14,10 @@ struct daemon_recursors;
 /* Returns a new resolver, which the caller frees with daemon_recursors_free, or NULL if memory is
  * exhausted. */
 struct daemon_recursors *daemon_recursors_new(uv_loop_t *loop);
-/* Schedules a lookup for every recursor that `config` gives as a host name. If a name has been
- * resolved before, it is replaced in `config` by its last address. These address strings belong to
- * `recursors` and are valid until the next call. Call this function before starting or reloading
- * DNS with `config`. */
+/* Schedules a lookup for every DNS recursor that `config` gives as a host name. If a name was
+ * resolved before, it is replaced in `config` by its last known address, so that the recursor stays
+ * usable during the new lookup. These address strings belong to `recursors` and are valid until the
+ * next call. Call this function before starting or reloading DNS with `config`. */
 void daemon_recursors_take(struct daemon_recursors *recursors, struct dns_config *config);
 /* Starts the next lookup that is due, and later passes its result to `dns`. `dns` must use the
  * configuration from the last daemon_recursors_take, and must stay valid until

@@ -41,7 +41,8 @@ int daemon_certificates_read(const struct config *config, struct daemon_certific
     const struct config_tls *rpc = &config->tls_rpc;
 
     *out = (struct daemon_certificates){0};
-    /* Health checks trust the system's CAs if the agent has no CA configured. */
+    /* If health checks use the agent's TLS settings and no CA is configured, create the RPC context
+     * in any case and let it trust the system's CAs. */
     if (certificates_read_port(&config->tls_https, false, &out->https, err) != 0 ||
         certificates_read_port(
             rpc, config->tls_for_checks && rpc->ca_file == NULL && rpc->ca_path == NULL, &out->rpc,
@@ -58,9 +59,10 @@ void daemon_certificates_free(const struct daemon_certificates *certificates)
     tls_context_free(certificates->rpc);
 }
 
-/* Installs the TLS context `context` in `*place`. If `*place` already has a context, that context
- * is updated in place. It is never freed here, even if its files are no longer configured, because
- * running checks borrow it. */
+/* Installs the newly loaded TLS context `context` in `*place`. If `*place` already has a context,
+ * the new settings are moved into that one, because running health checks hold pointers to it. For
+ * the same reason, an existing context is kept even if `context` is NULL because its files are no
+ * longer configured. */
 static void certificates_take_port(struct tls_context **place, struct tls_context *context)
 {
     if (*place == NULL) {
@@ -86,9 +88,10 @@ static void certificates_take(struct daemon *daemon, const struct config *config
     daemon_certificates_watch(daemon);
 }
 
-/* Returns the number of certificate problems of one port, and logs them if `logs` is true. If the
- * port's certificate or CA expires in fewer than `*least_s` seconds, stores the remaining seconds
- * in `*least_s`. */
+/* Returns the number of certificate problems of one port: a missing certificate, if one is
+ * `needed`, and a certificate or CA that has expired or expires soon. Logs the problems if `logs`
+ * is true. Also lowers `*least_s` to the number of seconds until the certificate or CA expires, if
+ * that is smaller. */
 static unsigned certificates_judge(const struct tls_context *context, const char *port, bool needed,
                                    bool logs, int64_t *least_s)
 {
@@ -165,7 +168,9 @@ static struct slice keys_at(void *context, size_t position)
 int daemon_security_use_keys(struct daemon *daemon, struct errmsg *err)
 {
     if (keys_at(daemon, 0).size == 0) {
-        return 0; /* A keyring that starts empty never gets a key. */
+        /* Gossip is not encrypted. No key can be added at run time, so there is nothing to set
+         * up. */
+        return 0;
     }
     process_keep_secrets();
     daemon->trust.keys = (struct tls_keys){daemon, keys_at};
@@ -177,7 +182,8 @@ int daemon_security_use_keys(struct daemon *daemon, struct errmsg *err)
 
 /* --- tokens --- */
 
-/* Applies the persisted tokens, which override those in the configuration. */
+/* Applies the ACL tokens that were set through the API and saved in acl-tokens.json. They override
+ * the tokens in the configuration. */
 static void tokens_apply_kept(struct daemon *daemon)
 {
     const char *name;
@@ -232,7 +238,9 @@ static void credentials_changed(struct daemon *daemon, bool redial)
 {
     daemon->role->on_credentials(daemon->context, redial);
     if (daemon->agent != NULL) {
-        agent_catalog_changed(daemon->agent); /* Registrations that were denied may succeed now. */
+        /* Retry the registrations that ACLs denied, because they may succeed with the new
+         * credentials. */
+        agent_catalog_changed(daemon->agent);
     }
 }
 

@@ -23,7 +23,7 @@ struct daemon_watch {
     uv_pipe_t output;  /* output of the process and its handlers */
     unsigned handles;  /* how many of `process` and `output` are still open */
     uint64_t start_ms; /* earliest time for the next start */
-    bool dismissed;    /* removed from the list; freed when its handles have closed */
+    bool dismissed;    /* the watch was stopped, and is freed when its handles have closed */
     char line[WATCH_LINE_BYTES];
 };
 
@@ -84,8 +84,9 @@ static void watch_on_output(uv_stream_t *stream, ssize_t count, const uv_buf_t *
     }
 }
 
-/* Starts the watch process. The plan may contain a token, so it is passed in an anonymous file and
- * not on the command line. */
+/* Starts the process for one watch. The watch's definition (its "plan") may contain an ACL token.
+ * It is therefore passed on standard input through an anonymous file, and not on the command line
+ * where other users could see it. */
 static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
 {
     char name[] = "proconsul", command[] = "watch", option[] = "-plan";
@@ -148,7 +149,8 @@ static json_t *watch_options(const struct daemon *daemon, const struct config_tl
     const int size = (int)strcspn(first, " \t");
     const bool v6 = memchr(first, ':', (size_t)size) != NULL;
 
-    /* The wildcard address works too, because Linux treats it as the local host. */
+    /* Connect to the first address on which the HTTP API listens. That works even for a wildcard
+     * address such as 0.0.0.0, because Linux treats it as the local host. */
     return json_pack("[o, o, o]",
                      json_sprintf("-http-addr=http%s://%s%.*s%s:%d", plain ? "" : "s",
                                   v6 ? "[" : "", size, first, v6 ? "]" : "",
@@ -165,7 +167,8 @@ void daemon_watches_set(struct daemon *daemon, const struct config *config)
         daemon->watches = watch->next;
         watch->dismissed = true;
         if (watch->handles > 0 && uv_is_active((uv_handle_t *)&watch->process)) {
-            /* When the watch process dies, its running handler receives SIGTERM. */
+            /* Kill only the watch process. Any handler that it is running receives SIGTERM when the
+             * process dies. */
             (void)uv_process_kill(&watch->process, SIGKILL);
         }
         watch_release(watch);

@@ -31,12 +31,15 @@
 #include "server/base/version.h"
 
 enum {
-    /* longest time for the components to stop, in case a disk hangs */
+    /* Longest time that shutdown waits for the components to stop. After that the process exits
+     * anyway, because a disk may be hung. */
     PROCESS_STOP_MS_MAX = 10 * 1000,
-    /* Blocks of this size or more are mapped separately, and are unmapped when freed. */
+    /* malloc's mmap threshold: blocks of this size or more get their own mapping, and so go back to
+     * the system when they are freed. */
     PROCESS_MAPPED_BYTES_MIN = 1 << 20,
-    PROCESS_TABLE_BYTES_MIN = 1 << 14, /* replaces PROCESS_MAPPED_BYTES_MIN during startup */
-    /* This much free memory at the top of the heap is returned to the system. */
+    PROCESS_TABLE_BYTES_MIN = 1 << 14, /* the lower mmap threshold that applies during startup */
+    /* malloc's trim threshold: once this much memory is free at the top of the heap, it is returned
+     * to the system. */
     PROCESS_TRIMMED_BYTES_MIN = 1 << 19,
     /* Number of malloc arenas: one for the event loop, and one for all other threads. */
     PROCESS_ARENAS_MAX = 2,
@@ -53,8 +56,9 @@ enum {
 void process_tame_allocator(bool started)
 {
 #ifdef __GLIBC__
-    /* Most of the tables allocated at startup are never used. If malloc gets them from mmap, their
-     * pages are never touched, not even for zeroing, and so take no memory. */
+    /* Use a low mmap threshold during startup. The large tables allocated then stay mostly unused.
+     * If malloc gets them from mmap, their unused pages are never touched, not even for zeroing,
+     * and so take no memory. */
     (void)mallopt(M_MMAP_THRESHOLD, started ? PROCESS_MAPPED_BYTES_MIN : PROCESS_TABLE_BYTES_MIN);
     (void)mallopt(M_TRIM_THRESHOLD, PROCESS_TRIMMED_BYTES_MIN);
     (void)mallopt(M_ARENA_MAX, PROCESS_ARENAS_MAX);
@@ -269,7 +273,8 @@ void process_notify(const char *state)
     }
     memcpy(address.sun_path, path, strlen(path));
     if (path[0] == '@') {
-        address.sun_path[0] = '\0'; /* abstract socket */
+        /* A leading '@' denotes a socket in Linux's abstract namespace. */
+        address.sun_path[0] = '\0';
     }
     const int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (fd < 0) {
@@ -303,7 +308,8 @@ int process_write_pid_file(const char *path, struct errmsg *err)
  * deadline. The values below are the bytes that the guard thread receives through a pipe. */
 enum { GUARD_SIGNAL = 1, GUARD_DONE };
 
-/* This state is global, so that the signal handler can reach it. */
+/* The state of the thread that supervises shutdown. It is global, so that the signal handler can
+ * reach it. */
 static struct {
     pthread_t thread;
     int read_fd, write_fd;
@@ -316,7 +322,8 @@ static void process_guard_tell(char what)
     const int error = errno;
     const ssize_t written = write(process_guard.write_fd, &what, 1);
 
-    (void)written; /* If the pipe is full, the thread has been woken up already. */
+    /* A failed write is harmless: if the pipe is full, the guard thread is being woken anyway. */
+    (void)written;
     errno = error;
 }
 
@@ -341,7 +348,7 @@ static void *process_guard_run(void *context)
                 LOG_ERROR, "agent",
                 "shutdown did not finish in %d ms, exiting immediately; check for a hung disk",
                 PROCESS_STOP_MS_MAX);
-            _exit(1); /* Exit immediately, as a second signal would make the process do. */
+            _exit(1); /* Exit without further cleanup, as the process does on a second SIGTERM. */
         }
         if (poll(&told, 1, (int)(end_ms - now_ms)) == 1 && read(told.fd, &what, 1) == 1 &&
             what == GUARD_SIGNAL) {
@@ -361,7 +368,7 @@ bool process_guard_start(void (*on_signal)(void *context), void *context)
                   strerror(errno));
         return false;
     }
-    /* Never close the pipe, because a signal may arrive at any time. */
+    /* The pipe is never closed, because the signal handler may write to it at any time. */
     process_guard.read_fd = fds[0];
     process_guard.write_fd = fds[1];
     process_guard.on_signal = on_signal;
@@ -445,7 +452,8 @@ int process_mark_folder(const char *dir, struct errmsg *err)
                   PROCONSUL_VERSION);
     }
     (void)snprintf(text, sizeof(text), "%d\n", PROCONSUL_FORMAT);
-    /* A failure, such as a full disk, is ignored. The next start tries again to write the file. */
+    /* Record the format version. A failure, such as a full disk, is ignored, because the next start
+     * tries again. */
     (void)process_write_file(dir, "format", text, NULL);
     return 0;
 }

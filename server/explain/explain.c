@@ -17,13 +17,17 @@
 enum {
     STEP_ENTRIES = 4096,
     STEP_EVENTS = 16,
-    CLUES_REACH = 4096, /* number of clues examined before and after each event */
+    /* To find the cause of an event, at most this many related journal entries ("clues") are
+     * examined before it, and as many after it. */
+    CLUES_REACH = 4096,
     RECENT_MS = 2 * 60 * 1000,
 };
 
 struct event {
     uint64_t id, time_ms;
-    /* number of clues (journal entries that involve no session) collected up to this event */
+    /* The number of clues that the scan had collected when it reached this event. A clue is a
+     * journal entry that may explain an event. The search for this event's cause is centered on
+     * that position. */
     size_t clues;
 };
 
@@ -33,11 +37,14 @@ struct inquiry {
     uint64_t after, index; /* ID of the last entry scanned; highest Raft index seen */
     struct buffer answer;  /* the JSON result; empty until the scan is complete */
     size_t told;           /* number of events processed for `answer` so far */
-    struct buffer clues;   /* array of struct clue */
-    struct event events[EXPLAIN_EVENTS_MAX]; /* ring buffer during the scan, sorted afterwards */
+    struct buffer clues;   /* array of struct clue: the journal entries that may explain an event */
+    /* The journal entries to explain. During the scan this is a ring buffer that keeps the newest
+     * ones. Afterwards it is sorted. */
+    struct event events[EXPLAIN_EVENTS_MAX];
     size_t count;       /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
     uint64_t begins_ms; /* time of the oldest journal entry */
-    const struct clue *of_node[2 * CLUES_REACH]; /* the clues about the current event's node */
+    /* scratch space for the clues about the node of the event that is being explained */
+    const struct clue *of_node[2 * CLUES_REACH];
 };
 
 static void put_time(struct buffer *out, const char *name, uint64_t ms)
@@ -101,9 +108,10 @@ static bool node_runs(struct store_txn *txn, struct slice node, struct slice nam
  * - entries about the requested key, node or service;
  * - snapshot restores and leader elections;
  * - for a service, membership changes of the nodes that run it;
- * - for a key or node, JOURNAL_SENDER_MUTED entries.
- * Membership changes are skipped until a first entry has been selected. So are elections that do
- * not record since when the leader was missing. */
+ * - for a key or node, notices that the journal omitted a client's requests (JOURNAL_SENDER_MUTED).
+ *
+ * Until a first entry has been selected, membership changes are skipped, and so are elections that
+ * do not record when the cluster lost its leader. */
 static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_entry *entry)
 {
     const struct explain_question *question = &inquiry->question;
@@ -194,7 +202,8 @@ static int compare_clues(const void *left, const void *right)
                                     : (a->id > b->id) - (a->id < b->id);
 }
 
-/* Fills in the entries that are related to found->entry. */
+/* Finds the journal entries that may explain found->entry, such as an outage of its node or a
+ * leader election, and stores them and the conclusion in `found`. */
 static void inquiry_match(struct inquiry *inquiry, const struct event *event,
                           struct explain_case *found)
 {
@@ -221,7 +230,9 @@ static void inquiry_match(struct inquiry *inquiry, const struct event *event,
             inquiry->of_node[own++] = clue;
         }
     }
-    if (!sorted) { /* An entry was written late, for example because there was no leader. */
+    /* The clues are not in time order if an entry was written to the journal late, for example
+     * because there was no leader. */
+    if (!sorted) {
         qsort((void *)inquiry->of_node, own, sizeof(const struct clue *), compare_clues);
     }
     explain_weigh(entry, inquiry->of_node, own, &found->findings);

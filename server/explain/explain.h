@@ -18,7 +18,8 @@ struct explain_question {
     const struct caller *caller;
     uint64_t since_ms, now_ms; /* start of the time range and current time, in Unix milliseconds */
     enum caller_access key_access; /* access that the caller needs to see keys other than `name` */
-    /* reported as KnownLeader; without a leader the journal may be out of date */
+    /* Whether this server knows a Raft leader, reported as KnownLeader. Without a leader, the
+     * journal may be out of date. */
     bool known_leader;
 };
 

@@ -7,21 +7,26 @@
 #include "server/explain/explain.h"
 
 enum {
-    EXPLAIN_EVIDENCE_MAX = 10, /* entries about the node that are shown as evidence for one event */
-    SLACK_MS = 3000,           /* tolerated difference between the clocks of two machines */
+    /* maximum number of journal entries about a node that are shown as evidence for one event */
+    EXPLAIN_EVIDENCE_MAX = 10,
+    SLACK_MS = 3000, /* tolerated difference between the clocks of two machines */
 };
 
-/* The part of a journal entry that is needed to decide whether it is related to an event. */
+/* A summary of a journal entry that may explain an event, such as a node's failure or a change of a
+ * check. It holds only the fields that are needed to decide whether the two are related. */
 struct clue {
     uint64_t id, index, time_ms, since_ms;
     struct slice node, check;
     enum journal_kind kind;
-    bool critical;   /* The entry's status is critical. */
-    bool from_agent; /* The node's own agent sent the write, so it could reach a server. */
-    bool of_server;  /* The member that failed is a server. */
+    bool critical; /* The entry's status is critical. */
+    /* The write behind the entry came from the node's own agent, which proves that the agent could
+     * reach a server at that time. */
+    bool from_agent;
+    bool of_server; /* The member that the entry is about is a server, not a client agent. */
 };
 
-/* The reason why a node or a session's client fell silent. */
+/* The inferred reason why a node stopped responding, or why a client stopped renewing its
+ * session. */
 enum explain_blame {
     BLAME_UNKNOWN,
     BLAME_CLIENT,
@@ -33,14 +38,21 @@ enum explain_blame {
 
 struct explain_findings {
     enum explain_blame blame;
-    unsigned flaps;   /* status changes of the entry's check in the preceding ten minutes */
-    bool node_failed; /* The node failed or left around the time of the entry. */
-    bool node_left;   /* The command that wrote the entry also recorded that the node left. */
-    uint64_t evidence[EXPLAIN_EVIDENCE_MAX]; /* IDs of journal entries, ordered by time */
+    /* how often the check named in the explained entry changed its status in the ten minutes
+     * before */
+    unsigned flaps;
+    /* The explained entry's node failed or left the cluster at about that time. */
+    bool node_failed;
+    /* The command that wrote the explained entry also recorded that its node left the cluster. */
+    bool node_left;
+    /* IDs of the journal entries that are shown as evidence, ordered by time */
+    uint64_t evidence[EXPLAIN_EVIDENCE_MAX];
     size_t evidence_count;
 };
 
-/* Compares the entry with the clues about its node, which must be ordered by time. Cannot fail. */
+/* Infers what caused the journal entry `entry`, and stores the conclusion and its evidence in
+ * `out`. `clues` summarizes the other journal entries about the same node, and must be ordered by
+ * time. Cannot fail. */
 void explain_weigh(const struct journal_entry *entry, const struct clue *const *clues, size_t count,
                    struct explain_findings *out);
 
@@ -49,10 +61,10 @@ void explain_weigh(const struct journal_entry *entry, const struct clue *const *
 struct explain_case {
     struct journal_entry entry;
     struct explain_findings findings;
-    struct journal_entry evidence[EXPLAIN_EVIDENCE_MAX]; /* the entries that `findings` names */
-    struct journal_entry election; /* A leader was elected shortly before the entry. */
-    /* A server's report about a period without a leader. That period ended at the time of
-     * `entry`. */
+    /* the journal entries whose IDs are in findings.evidence */
+    struct journal_entry evidence[EXPLAIN_EVIDENCE_MAX];
+    struct journal_entry election; /* the entry of a leader election shortly before `entry` */
+    /* A server's report about a period without a leader that ended at about the time of `entry`. */
     struct journal_entry missed;
     bool sees_node; /* The caller may read the node, so no related entry was hidden by ACLs. */
 };

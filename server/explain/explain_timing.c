@@ -16,26 +16,35 @@ enum {
     FLAPPING_MS = 10 * 60 * 1000,
 };
 
-/* The times of the entry that is being explained. */
+/* The period in which an outage could have caused the journal entry that is being explained,
+ * typically the expiry of a session. */
 struct window {
-    uint64_t from_ms; /* the last renewal; earlier events cannot have started the silence */
-    uint64_t due_ms;  /* when the next renewal was due; equal to end_ms unless a TTL expired */
-    uint64_t end_ms;  /* the time of the entry */
+    /* start of the period, normally the session's last renewal; earlier events cannot be the
+     * cause */
+    uint64_t from_ms;
+    /* when the session's next renewal was due; equal to end_ms unless the entry is about an expired
+     * TTL */
+    uint64_t due_ms;
+    uint64_t end_ms; /* the time of the journal entry that is being explained */
 };
 
 /* A period in which the node's agent could not reach the servers. */
 struct outage {
-    const struct clue *first;  /* the stop, pause, failure or departure; NULL if there is none */
-    const struct clue *member; /* the first failure or departure, or NULL */
-    const struct clue *back;   /* the clue that ended the outage, or NULL */
-    uint64_t alive_ms;         /* the agent's last sign of life before the outage */
+    /* the journal entry that began the outage: an agent stop, a pause, or the member failing or
+     * leaving; NULL if there is none */
+    const struct clue *first;
+    /* the first entry in the outage that marks the member as failed or left, or NULL */
+    const struct clue *member;
+    const struct clue *back; /* the entry that shows that the outage had ended, or NULL */
+    uint64_t alive_ms;       /* time of the agent's last sign of life before the outage */
 };
 
 enum fit { FIT_NO, FIT_MAYBE, FIT_YES };
 
 struct weighing {
     struct window window;
-    struct outage best; /* the outage that fits best so far */
+    /* of the outages examined so far, the one whose timing best explains the journal entry */
+    struct outage best;
     enum fit fit;
 };
 
@@ -56,8 +65,10 @@ static struct window window_of(const struct journal_entry *entry)
     }
     const uint64_t ttl_ms = (uint64_t)ttl_ns / 1000000;
 
-    /* A new leader does not know the last renewal. It restarted the timer two TTLs before the
-     * expiry, and the session had been renewed at most two TTLs before that. */
+    /* The entry lacks the time of the last renewal if a new Raft leader never saw one. That leader
+     * restarted the session's timer two TTLs before the expiry, and the session had been renewed at
+     * most two TTLs before that. The last renewal was therefore at most four TTLs before the
+     * expiry. */
     return (struct window){entry->since_ms != 0 ? entry->since_ms : earlier(end_ms, 4 * ttl_ms),
                            earlier(end_ms, ttl_ms), end_ms};
 }
@@ -79,7 +90,8 @@ static enum fit outage_fit(const struct outage *outage, const struct window *win
         return FIT_NO;
     }
     if (outage->first->kind == JOURNAL_MEMBER_FAILED && begun_ms > window->due_ms) {
-        /* The servers notice a failure only some time after it has begun. */
+        /* The node was marked as failed only after the renewal was due. The outage may still have
+         * begun in time to be the cause, because the servers need some time to notice a failure. */
         if (window->due_ms == window->end_ms || outage->alive_ms > window->due_ms ||
             begun_ms > window->end_ms + SLACK_MS || begun_ms > window->due_ms + DETECTION_SLOW_MS) {
             return FIT_NO;
@@ -91,14 +103,16 @@ static enum fit outage_fit(const struct outage *outage, const struct window *win
     }
     if (outage->first->kind == JOURNAL_AGENT_STOPPED && outage->member == NULL &&
         outage->back == NULL && begun_ms + DETECTION_MS < window->end_ms) {
-        /* The servers never missed the agent, so it probably restarted without reporting that, as
-         * version 0.3.0 does. */
+        /* The agent reported that it was stopping, but the servers never marked it as failed or
+         * left. It has therefore probably restarted. Agents of version 0.3.0 do not report a
+         * restart. */
         return begun_ms + DETECTION_SLOW_MS < window->due_ms ? FIT_NO : FIT_MAYBE;
     }
     return lasted;
 }
 
-/* Keeps the outage if it fits better than the others. Among equals, the earliest is the cause. */
+/* Makes `outage` the best candidate if its timing explains the journal entry better than the
+ * previous candidate's. If both fit equally well, the earlier outage is taken as the cause. */
 static void weigh(struct weighing *weighing, const struct outage *outage)
 {
     const enum fit fit = outage->first != NULL ? outage_fit(outage, &weighing->window) : FIT_NO;
@@ -110,14 +124,16 @@ static void weigh(struct weighing *weighing, const struct outage *outage)
     }
 }
 
-/* Divides the clues into outages, and weighs each of them. */
+/* Groups the journal entries about a node (`clues`) into outages, and leaves the outage whose
+ * timing best explains the entry in weighing->best. */
 static void weigh_outages(struct weighing *weighing, const struct clue *const *clues, size_t count)
 {
     struct outage open = {0};
 
     for (size_t i = 0; i < count; i++) {
         const struct clue *clue = clues[i];
-        /* A stopping agent may still complete some requests. */
+        /* An agent that is stopping may still complete some requests, so a write from it just after
+         * an outage began does not show that the outage is over. */
         const bool draining = open.first != NULL && clue->time_ms < open.first->time_ms + SLACK_MS;
 
         if (clue->kind == JOURNAL_NODE_PAUSED) {
@@ -125,7 +141,9 @@ static void weigh_outages(struct weighing *weighing, const struct clue *const *c
         } else if (clue->kind == JOURNAL_MEMBER_FAILED || clue->kind == JOURNAL_MEMBER_LEFT) {
             if (open.first != NULL && open.member == NULL &&
                 clue->time_ms > open.first->time_ms + DETECTION_SLOW_MS) {
-                weigh(weighing, &open); /* The stop is too old to have caused this failure. */
+                /* The open outage began with an agent stop that is too long ago to have caused this
+                 * failure, so treat the two as separate outages. */
+                weigh(weighing, &open);
                 open.first = NULL;
             }
             open.first = open.first != NULL ? open.first : clue;
@@ -141,8 +159,10 @@ static void weigh_outages(struct weighing *weighing, const struct clue *const *c
     weigh(weighing, &open);
 }
 
-/* Returns the first check that became critical after the last renewal and stayed so, or NULL. Also
- * counts the recent changes of the entry's own check. */
+/* For an entry about an expired session, returns the first check on the node that became critical
+ * after the last renewal and stayed critical. Returns NULL if there is none or the entry has
+ * another cause. Also adds to `*flaps` the recent status changes of the check that `entry`
+ * names. */
 static const struct clue *find_check(const struct journal_entry *entry, const struct window *window,
                                      const struct clue *const *clues, size_t count, unsigned *flaps)
 {
@@ -170,11 +190,13 @@ static enum explain_blame blame_of(const struct weighing *weighing, const struct
     const struct clue *first = weighing->best.first;
 
     if (weighing->fit == FIT_NO) {
-        /* The agent reported the check after the last renewal, and no outage prevented a renewal.
-         * The client itself must therefore have stopped renewing. */
+        /* No outage prevented a renewal. If the node's agent also reported a failing check after
+         * the last renewal, the agent was working, so the client itself must have stopped
+         * renewing. */
         return check != NULL ? BLAME_CLIENT : BLAME_UNKNOWN;
     }
-    /* A check that failed before the outage suggests that the client had already stopped. */
+    /* Blame the outage only if its timing clearly fits and no check failed before it began. Such a
+     * check suggests that the client had already stopped. */
     if (weighing->fit == FIT_MAYBE ||
         (check != NULL && check->time_ms < outage_begun_ms(&weighing->best))) {
         return BLAME_UNKNOWN;
@@ -197,8 +219,9 @@ void explain_weigh(const struct journal_entry *entry, const struct clue *const *
     weigh_outages(&weighing, clues, count);
     out->blame = blame_of(&weighing, check);
 
-    /* The evidence consists of the decisive clues, and as many other changes of the agent's state
-     * as fit. */
+    /* Select the evidence. It always includes the up to four clues that decided the result: the
+     * failed check, the start of the outage, the member's failure and the end of the outage. The
+     * remaining slots take other changes of the agent's state from about the same time. */
     const struct clue *back = best->back != NULL && !best->back->from_agent ? best->back : NULL;
     size_t spare = EXPLAIN_EVIDENCE_MAX - 4;
 

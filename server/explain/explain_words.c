@@ -250,7 +250,8 @@ static bool is_restart(const struct journal_entry *entry)
            slice_equal(entry->text[JOURNAL_DETAIL], SLICE_LITERAL("restarted"));
 }
 
-/* Returns the template that presents an entry as evidence for another entry. */
+/* Returns the sentence template with which `entry` is shown as evidence for the entry that is being
+ * explained. */
 static const char *evidence_sentence(const struct journal_entry *entry)
 {
     switch (entry->kind) {
@@ -276,12 +277,14 @@ static const char *evidence_sentence(const struct journal_entry *entry)
     }
 }
 
-/* Appends the evidence in the order in which it happened. */
+/* Appends the evidence for an entry that records that a node or client stopped responding. The
+ * sentences are in chronological order. */
 static void put_silence(struct buffer *out, const struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
     const struct journal_entry *election = &found->election;
-    /* An election before the last renewal had no effect on the session. */
+    /* A leader election restarts all session TTLs. Mention it only if it came after the session's
+     * last renewal, because an earlier one had no effect on the expiry. */
     bool elected = entry->cause == JOURNAL_TTL_EXPIRED && election->time_ms > entry->since_ms;
 
     if (entry->cause == JOURNAL_TTL_EXPIRED) {
@@ -322,7 +325,9 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
     } else if (verdict == &outage) {
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
     } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_PRIMARY_KEPT) {
-        return; /* Check and Status hold the instance and its member here, not a health check. */
+        /* Show no evidence. In these entries, the Check and Status fields hold a service ID and a
+         * Patroni member's name, so they must not be presented as a health check. */
+        return;
     } else if (entry->text[JOURNAL_STATUS].size > 0 && entry->text[JOURNAL_CHECK].size > 0) {
         put_line(out, found, entry,
                  "Check {Check} was reported as {Status}[ through agent {Agent}][: {Detail}]");

@@ -11,9 +11,13 @@
 #define DEFAULT_NAMESPACE "service/"
 
 enum {
-    STEP_RECORDS = 2048,  /* A step ends with the first cluster after this many records. */
-    SCOPES_REACH = 1024,  /* names examined in the default namespace */
-    MEMBER_BYTES = 16384, /* A larger member key is not parsed. */
+    /* Limits the work of one patroni_survey_step() call. Once it has read this many records, it
+     * finishes the current cluster and returns. */
+    STEP_RECORDS = 2048,
+    /* maximum number of cluster names examined under Patroni's default key prefix, "service/" */
+    SCOPES_REACH = 1024,
+    /* The JSON value of a Patroni member key is parsed only up to this size. */
+    MEMBER_BYTES = 16384,
 };
 
 static const char *const status_names[PATRONI_STATUSES] = {
@@ -49,7 +53,8 @@ static struct slice key_of(struct key *key, struct slice prefix, const char *suf
 
 /* --- finding the clusters --- */
 
-/* Adds the cluster whose leader key is `prefix` followed by `suffix`. */
+/* Adds a Patroni cluster to the survey. Its leader key is `prefix` followed by `suffix`. Skips the
+ * cluster if the survey is full or the caller may not see that key. */
 static int survey_add(struct patroni_survey *survey, struct slice prefix, const char *suffix)
 {
     struct key key;
@@ -64,7 +69,9 @@ static int survey_add(struct patroni_survey *survey, struct slice prefix, const 
                                                                                  : STORE_ENOMEM;
 }
 
-/* Adds the cluster of a STORE_SESSION_KEY record, if a Patroni member holds its own key there. */
+/* Examines one locked key. `record` is its STORE_SESSION_KEY key: a session ID followed by the KV
+ * key. If it is a Patroni member key that is locked by the member's own session, adds the member's
+ * cluster to the survey. */
 static int survey_add_member(struct patroni_survey *survey, struct store_txn *txn,
                              struct slice record)
 {
@@ -91,7 +98,8 @@ static int survey_add_member(struct patroni_survey *survey, struct store_txn *tx
     return STORE_OK;
 }
 
-/* Searches the next locked keys for running members. Returns STORE_ENOTFOUND after the last. */
+/* Examines the next batch of locked keys, and adds the clusters of the running Patroni members that
+ * hold them. Returns STORE_ENOTFOUND once all locked keys have been examined. */
 static int survey_search_locks(struct patroni_survey *survey, struct store_txn *txn)
 {
     struct store_scan scan;
@@ -133,7 +141,8 @@ static int survey_search_ties(struct patroni_survey *survey, struct store_txn *t
     return unless_missing(rc);
 }
 
-/* Adds the cluster with this prefix if it has the two keys that Patroni never lets expire. */
+/* Adds the Patroni cluster with this key prefix if its "initialize" and "config" keys exist. Those
+ * two keys remain even when no member is running. */
 static int survey_add_initialized(struct patroni_survey *survey, struct store_txn *txn,
                                   struct slice prefix)
 {
@@ -145,8 +154,9 @@ static int survey_add_initialized(struct patroni_survey *survey, struct store_tx
     return rc != STORE_OK ? unless_missing(rc) : survey_add(survey, prefix, PATRONI_LEADER.data);
 }
 
-/* Searches Patroni's default namespace. When all members of a cluster are down, their keys expire
- * and their services are deregistered, so the other searches no longer find it. */
+/* Searches for clusters under Patroni's default key prefix, "service/". This finds clusters whose
+ * members are all down. Their member keys have expired and their services are deregistered, so the
+ * searches through locks and services miss them. */
 static int survey_search_namespace(struct patroni_survey *survey, struct store_txn *txn)
 {
     const struct slice root = SLICE_LITERAL(DEFAULT_NAMESPACE);
@@ -187,10 +197,12 @@ struct cluster {
     const struct patroni_survey *survey;
     struct store_txn *txn;
     struct buffer *out;
-    bool detailed;        /* The JSON is needed, not only the status. */
-    size_t records;       /* the number of records read, as a measure of the work done */
-    struct slice holder;  /* the value of the leader key */
-    struct slice service; /* the name of a tied service, or empty */
+    bool detailed;  /* True if the caller wants the JSON report, not only the cluster's status. */
+    size_t records; /* the number of records read, as a measure of the work done */
+    /* the member that holds the leader lock, as named by the leader key's value */
+    struct slice holder;
+    /* name of a service whose instances are linked to the leader key, or empty */
+    struct slice service;
     bool held, holder_tied, holder_named, other_named, stale_claim, hidden;
 };
 
@@ -261,7 +273,9 @@ static int cluster_put_members(struct cluster *cluster, struct slice leader_key)
     for (int i = 0;
          i < STEP_RECORDS && rc == STORE_OK && (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
          i++) {
-        cluster->records += 1 + entry.value.size / 64; /* Parsing takes most of the time. */
+        /* Count a large value as several records, because parsing its JSON takes most of the
+         * time. */
+        cluster->records += 1 + entry.value.size / 64;
         if (!uuid_is_zero(&entry.session) &&
             caller_may(survey->caller, RESOURCE_KEY, entry.key, survey->key_access)) {
             rc = cluster_put_member(cluster, &entry, prefix.size);
@@ -304,12 +318,16 @@ static int cluster_put_checks(struct cluster *cluster, const struct catalog_serv
     return unless_missing(rc);
 }
 
-/* Appends an instance and notes what DNS does with it. `tie` is zeroed if it is not tied. */
+/* Appends a service instance to the report, and records in `cluster` whether DNS returns it as the
+ * primary. `tie` is the instance's link to the cluster's leader key, and is zeroed if it has
+ * none. */
 static int cluster_put_instance(struct cluster *cluster, const struct catalog_service *service,
                                 const struct primary_tie *tie)
 {
     struct buffer *out = cluster->out;
-    /* A site declares the tie only on the definition of its primary, which may have no tag. */
+    /* An instance claims to be the primary if it has a leader tag, or if its metadata names the
+     * leader key. Operators put that metadata only on the definition of their primary service,
+     * which may have no tag. */
     const bool claims = (tie->flags & PRIMARY_DECLARED) != 0 || has_leader_tag(service->tags);
     const bool omitted = (tie->flags & PRIMARY_OMITTED) != 0;
     struct catalog_node node;
@@ -340,7 +358,9 @@ static int cluster_put_instance(struct cluster *cluster, const struct catalog_se
     json_member_bool(out, "Kept", (tie->flags & PRIMARY_KEPT) != 0);
     rc = cluster_put_checks(cluster, service, tie->flags, &healthy);
     const bool named = claims && healthy && !omitted;
-    /* An instance without a tie is taken for the holder's, unless the holder has a tied one. */
+    /* Decide whether the instance belongs to the member that holds the leader lock. An instance
+     * that is not linked to any member is assumed to, unless that member already has a linked
+     * instance. */
     const bool of_holder =
         tie->member.size > 0 ? slice_equal(tie->member, cluster->holder) : !cluster->holder_tied;
 
@@ -376,8 +396,9 @@ static int cluster_put_tied(struct cluster *cluster, struct slice leader_key)
     return unless_missing(rc);
 }
 
-/* Appends the instances of the cluster's service that have a leader's tag but no tie. DNS names
- * them as Consul does. */
+/* Appends the instances of the cluster's service that have a leader tag, such as "primary", but are
+ * not linked to a Patroni leader key. As in Consul, DNS returns them regardless of who holds the
+ * lock. */
 static int cluster_put_untied(struct cluster *cluster)
 {
     struct catalog_scan scan;

@@ -8,25 +8,28 @@
 #include "kv/acl/caller.h"
 
 enum {
-    /* Patroni clusters that the web UI and the metrics report on; further ones are ignored */
+    /* Maximum number of Patroni clusters that the web UI and the metrics report on. Further
+     * clusters are ignored. */
     PATRONI_CLUSTERS_MAX = 4096,
 };
 
 enum patroni_status {
     PATRONI_OK,
-    PATRONI_NO_PRIMARY,  /* Nobody holds the leader lock. */
-    PATRONI_WRONG_NAME,  /* DNS names a member that does not hold the lock. */
-    PATRONI_NOT_IN_DNS,  /* DNS does not name the holder. */
-    PATRONI_STALE_CLAIM, /* Another member would be named too, if it were not omitted. */
-    PATRONI_HIDDEN,      /* The caller may not read all of the cluster's instances. */
+    PATRONI_NO_PRIMARY, /* Nobody holds the leader lock. */
+    /* DNS returns a member as the primary that does not hold the leader lock. */
+    PATRONI_WRONG_NAME,
+    PATRONI_NOT_IN_DNS, /* DNS does not return the holder of the leader lock as the primary. */
+    /* A healthy member without the leader lock still claims to be the primary, and DNS omits it. */
+    PATRONI_STALE_CLAIM,
+    PATRONI_HIDDEN, /* The caller may not read all of the cluster's instances. */
     PATRONI_STATUSES
 };
 
 /* A survey in progress. Set the public fields and zero the rest. */
 struct patroni_survey {
-    const struct caller *caller;       /* Borrowed. What this caller may not read is omitted. */
-    enum caller_access key_access;     /* the access that the caller needs to see a key */
-    bool only_passing;                 /* dns_config.only_passing */
+    const struct caller *caller;   /* Borrowed. What this caller may not read is omitted. */
+    enum caller_access key_access; /* the access that the caller needs to see a key */
+    bool only_passing; /* dns_config.only_passing: DNS also omits instances with a warning */
     unsigned counts[PATRONI_STATUSES]; /* the result: the number of clusters with each status */
     /* The remaining fields are private. */
     struct json_t *keys; /* an object whose member names are the leader keys found so far */

@@ -75,9 +75,9 @@ static bool value_matches(const struct filter_match *match, const json_t *value)
     return false;
 }
 
-/* Follows the remaining components of the selector, starting with component number `piece` in
- * `object`, and evaluates the comparison on the value found. These components must not pass through
- * a list. */
+/* Evaluates a comparison on a value nested in `object`. It finds the value by following the
+ * components of the selector (the dotted field path) from number `piece` onwards. These components
+ * must not pass through a list. */
 static bool match_below(const struct filter_match *match, const json_t *object, size_t piece)
 {
     for (; piece < match->selector.count; piece++) {

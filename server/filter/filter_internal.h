@@ -43,9 +43,12 @@ enum filter_comparison {
     OPERATOR_NOT_MATCHES,
 };
 
-/* The path to a field. The slices point into the filter's `text`. */
+/* A selector: the dotted path to a field, such as Service.Meta.role. The slices point into the
+ * filter's `text`. */
 struct filter_selector {
-    size_t count; /* Number of components. Those beyond FILTER_PIECES_MAX appear only in `text`. */
+    /* Number of components in the path. Only the first FILTER_PIECES_MAX are stored in `pieces`,
+     * but `text` has all of them. */
+    size_t count;
     struct slice pieces[FILTER_PIECES_MAX];
     struct slice text; /* the components joined with dots */
 };
@@ -54,7 +57,8 @@ struct filter_selector {
 struct filter_match {
     enum filter_comparison comparison;
     enum filter_type type;
-    bool of_map; /* The selector includes a map key, which may be missing. */
+    /* The selector includes a map key, as in Meta.role, and an object may lack that key. */
+    bool of_map;
     /* If the selector passes through a list, this is the index of the component that names the
      * list. Otherwise it equals selector.count. */
     size_t list_piece;
@@ -71,7 +75,8 @@ struct filter {
     const struct filter_field *fields;
     struct filter_match *matches;
     size_t match_count;
-    /* steps in reverse Polish notation; each STEP_MATCH uses the next entry of `matches` */
+    /* The expression as enum filter_step values in reverse Polish notation. Each STEP_MATCH
+     * evaluates the next entry of `matches`. */
     uint8_t *program;
     size_t program_count;
     char *text; /* storage for the unquoted selectors and values */

@@ -15,7 +15,8 @@ void filter_parse_fail(struct parser *parser, size_t at, const char *text)
     size_t line = 1;
     size_t column = 1;
     for (size_t i = 0; i < at && i < parser->in.size; i++) {
-        column += (parser->in.data[i] & 0xc0) != 0x80; /* Count characters, not bytes. */
+        /* The column counts characters, so skip UTF-8 continuation bytes. */
+        column += (parser->in.data[i] & 0xc0) != 0x80;
         if (parser->in.data[i] == '\n') {
             line++;
             column = 1;

@@ -131,7 +131,8 @@ static bool coerce_int(struct slice text, int64_t *number, const char **fault)
         return false;
     }
     const unsigned base = number_base(&text);
-    /* An underscore may also follow a prefix, as in "0_7" or "0x_f". */
+    /* As in Go, an underscore may separate digits. It may also follow a base prefix, as in "0_7" or
+     * "0x_f". */
     bool after_digit = base != 10;
 
     for (size_t i = 0; i < text.size; i++) {

@@ -34,8 +34,12 @@ enum {
     UPSTREAM_REBALANCE_MS = 120 * 1000,
     /* Maximum number of retries of a request whose attempts keep failing within a second. */
     UPSTREAM_TRIES_MAX = 8,
-    UPSTREAM_STEP_MS = 50,   /* Timer interval while requests wait or a server is being dialed. */
-    UPSTREAM_IDLE_MS = 1000, /* Timer interval while there is no server but nothing is waiting. */
+    /* Interval of the upstream's timer while requests are waiting for a server or a server is being
+     * dialed. */
+    UPSTREAM_STEP_MS = 50,
+    /* Interval of the upstream's timer while no request is waiting, but the agent has no server or
+     * still has a replaced connection to close. */
+    UPSTREAM_IDLE_MS = 1000,
     UPSTREAM_READ_BYTES = 64 * 1024,
     /* Maximum amount of unsent data of a request whose body is streamed. Beyond this amount, the
      * sender must wait. */
@@ -49,7 +53,9 @@ struct upstream_peer {
     uint16_t port;
     struct sockaddr_storage endpoint;
     uint64_t retry_ms; /* The server is not dialed before this time (uv_now). */
-    uint64_t pause_ms; /* Retry delay after the next failure. */
+    /* How long this server will be avoided after its next failure. The delay doubles with each
+     * failure. */
+    uint64_t pause_ms;
 };
 
 /* A connection to a server. */
@@ -59,7 +65,9 @@ struct line {
     struct mux_conn *mux_conn;
     struct uuid server;
     bool up;
-    bool preferred; /* This connection replaces the current one as soon as it is established. */
+    /* This connection was dialed to spread the load over the servers, so it replaces the current
+     * connection as soon as it is established. */
+    bool preferred;
 };
 
 enum exchange_state {
@@ -75,8 +83,9 @@ struct upstream_exchange {
     void *context;
     enum exchange_state state;
     bool repeatable, waits, open_ended;
-    /* `paused` is set by upstream_pause. `crowded` means that the caller must wait for the on_room
-     * callback before it sends more of the body. */
+    /* `paused` means that the caller has stopped the delivery of the response with upstream_pause.
+     * `crowded` means that too much of a streamed request body is still unsent, so the caller must
+     * wait for the on_room callback before it sends more. */
     bool paused, crowded;
     bool writing;
     bool closed; /* The caller has closed the exchange or has received on_end. */
@@ -86,8 +95,10 @@ struct upstream_exchange {
     uint64_t try_ms;       /* Time of the last attempt. */
     uint64_t give_up_ms;   /* Deadline for finding a server. */
     struct buffer request; /* The request, kept for a retry until the response starts. */
-    size_t request_at;     /* Offset of the request line, after the client address. */
-    struct buffer more;    /* Unsent data of a request whose body is streamed. */
+    /* Offset of the HTTP request line in `request`. The buffer starts with the IP address of the
+     * original client. */
+    size_t request_at;
+    struct buffer more; /* Unsent data of a request whose body is streamed. */
     struct stream_write write;
     /* Must be the last field. A yamux channel needs only the first part of struct stream, so the
      * rest is not allocated. */
@@ -109,7 +120,9 @@ struct upstream {
     /* The server that last sent this agent away, or zero if another server has been used since. */
     struct uuid dismissed_by;
     uint64_t rebalance_ms;
-    void (*on_connected)(void *context); /* See upstream_watch. */
+    /* Called when the agent connects to a server after having had no connection. Set by
+     * upstream_watch. */
+    void (*on_connected)(void *context);
     void *on_connected_context;
     char problem[160]; /* Description of the last connection failure. */
     bool freed;
@@ -214,11 +227,15 @@ static void line_on_up(struct mux_conn *mux_conn)
     const bool reconnected = upstream->line == NULL;
     struct upstream_exchange *exchange;
 
-    assert(server != NULL); /* upstream_set_servers closes connections to unlisted servers. */
+    /* The server must still be in the list, because upstream_set_servers closes the connection to
+     * any server that it removes. */
+    assert(server != NULL);
     line->up = true;
     server->pause_ms = UPSTREAM_RETRY_MS_MIN;
     if (upstream->line != NULL && !line->preferred) {
-        line_end(upstream, line); /* Another connection came up first. */
+        /* Servers are dialed in parallel, and another connection was established first, so this one
+         * is not needed. */
+        line_end(upstream, line);
         return;
     }
     log_write(LOG_INFO, LOG_MODULE, "using server: name=%s address=%s:%u", server->name,
@@ -247,7 +264,9 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
     const uint64_t now_ms = uv_now(upstream->options.loop);
 
     if (upstream->line == line) {
-        upstream->line = NULL; /* The server still completes its pending requests. */
+        /* Send no new requests on this connection. A stopping server still completes the requests
+         * that it already has. */
+        upstream->line = NULL;
     }
     if (server != NULL && reason != MUX_STOPPING) {
         log_write(LOG_ERROR, LOG_MODULE,
@@ -422,7 +441,8 @@ static void exchange_failed(struct upstream_exchange *exchange, int error)
         exchange_end(exchange, "rpc error making call: EOF");
         return;
     }
-    stream_close(&exchange->stream); /* exchange_on_close retries the request. */
+    /* Once the channel has closed, exchange_on_close retries the request. */
+    stream_close(&exchange->stream);
 }
 
 static uv_buf_t exchange_on_alloc(struct stream *stream)
@@ -431,9 +451,9 @@ static uv_buf_t exchange_on_alloc(struct stream *stream)
     return uv_buf_init(upstream_input, sizeof(upstream_input));
 }
 
-/* If the response is "No cluster leader", switches to another server for later requests. The server
- * has waited for a leader for its whole rpc_hold_timeout, so it may be cut off from the other
- * servers. */
+/* Inspects the start of a server's response. If it is the error "No cluster leader", later requests
+ * go to another server. A server sends that error only after waiting for a leader for its whole
+ * rpc_hold_timeout, so it may be cut off from the other servers. */
 static void exchange_judge(struct upstream_exchange *exchange, struct slice answer)
 {
     static const struct slice text = SLICE_LITERAL("\r\n\r\nNo cluster leader");
@@ -538,7 +558,8 @@ static void exchange_start(struct upstream_exchange *exchange)
 
     if (line == NULL ||
         !mux_conn_open(line->mux_conn, &exchange->stream, &exchange_stream_handlers, exchange)) {
-        /* If there is a current connection, it has no free channel, so dial a new one. */
+        /* Either there is no current connection, or it has no free channel. In both cases, queue
+         * the request until a new connection has been dialed. */
         exchange->upstream->line = NULL;
         exchange_wait(exchange);
         return;
@@ -579,7 +600,9 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
     exchange->repeatable = terms->repeatable;
     exchange->waits = terms->waits;
     exchange->open_ended = terms->open_ended;
-    exchange->crowded = terms->open_ended; /* Cleared once the first write has completed. */
+    /* The caller must not send more of a streamed body until the first write has completed, which
+     * clears this flag. */
+    exchange->crowded = terms->open_ended;
     exchange->begin_ms = uv_now(upstream->options.loop);
     exchange->request = bytes;
     exchange->request_at = 1 + terms->client_bytes;
@@ -602,7 +625,8 @@ bool upstream_send(struct upstream_exchange *exchange, struct slice bytes)
 void upstream_hurry(struct upstream_exchange *exchange)
 {
     if (exchange->waits && exchange->state == EXCHANGE_SENT && !exchange->closed) {
-        /* Treat the ?wait as used up, so that the retried query returns at once. */
+        /* Pretend that the query began long ago, so that its ?wait is used up. Closing the channel
+         * makes exchange_on_close resend the query, which then returns at once. */
         exchange->begin_ms = 0;
         stream_close(&exchange->stream);
     }
@@ -665,7 +689,9 @@ static void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
         }
         TAILQ_REMOVE(&upstream->waiting, exchange, entry);
         exchange_end(exchange, upstream_problem(upstream, text, sizeof(text)));
-        exchange = TAILQ_FIRST(&upstream->waiting); /* The callback may have removed others. */
+        /* Restart from the head of the list, because the on_end callback may have removed other
+         * exchanges. */
+        exchange = TAILQ_FIRST(&upstream->waiting);
     }
     /* NOLINTEND(clang-analyzer-unix.Malloc) */
 }
@@ -700,7 +726,8 @@ static void upstream_on_timer(uv_timer_t *timer)
 
     if (rebalances) {
         upstream->rebalance_ms = now_ms + UPSTREAM_REBALANCE_MS;
-        /* Stay with the current server with probability 1/server_count. */
+        /* To spread the load, pick a server at random. The current server gets the same chance as
+         * any other, 1/server_count, and in that case nothing is dialed. */
         server =
             upstream->server_count < 2 || upstream_random((uint32_t)upstream->server_count) == 0
                 ? NULL
@@ -975,9 +1002,10 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
 
 void upstream_reconnect(struct upstream *upstream)
 {
-    /* Keep the connection unless the response to a ping is overdue. An overdue response means that
-     * packets were lost in the outage. TCP doubles its retransmission delay with each loss, so the
-     * connection would stay blocked for seconds. */
+    /* Keep the current connection unless the response to a ping on it is overdue. An overdue
+     * response means that the connection lost packets during the network outage. TCP doubles its
+     * retransmission delay with each loss, so such a connection would stay blocked for seconds, and
+     * a new one is faster. */
     if (upstream->line != NULL &&
         mux_conn_unanswered_ms(upstream->line->mux_conn) < UPSTREAM_RACE_MS) {
         return;

@@ -28,11 +28,14 @@
 enum {
     /* Maximum number of servers that a client agent tracks. Further servers are ignored. */
     UPSTREAM_SERVERS_MAX = 64,
-    UPSTREAM_ANSWER_MS = 15 * 1000, /* Default timeout for the response to a call. */
+    /* Default timeout for the response to a request that the client agent itself makes with
+     * upstream_call. */
+    UPSTREAM_ANSWER_MS = 15 * 1000,
     /* Default maximum size of the response to a client agent's own request. */
     UPSTREAM_ANSWER_BYTES_MAX = 16 * 1024 * 1024,
-    /* Minimum time that a blocking query waits for a server. This keeps the query's client from
-     * retrying in a busy loop. */
+    /* When no server is available, a blocking query waits at least this long for one before it
+     * fails, even if rpc_hold_timeout is shorter. Clients repeat a blocking query as soon as it
+     * ends, so failing at once would put them in a busy loop. */
     UPSTREAM_HOLD_MS_MIN = 1000,
 };
 
@@ -43,9 +46,10 @@ struct upstream;
 struct upstream_options {
     uv_loop_t *loop;
     const char *datacenter;
-    const char *node_name;     /* This agent's node name. */
-    const struct trust *trust; /* Connection security. NULL means unencrypted. */
-    uint64_t hold_ms;          /* How long a request waits for a server (rpc_hold_timeout). */
+    const char *node_name; /* This agent's node name. */
+    /* TLS settings for the connections to the servers. NULL means that they are unencrypted. */
+    const struct trust *trust;
+    uint64_t hold_ms; /* How long a request waits for a server (rpc_hold_timeout). */
 };
 
 /* Describes a server for upstream_set_servers, which copies the strings. */
@@ -74,9 +78,10 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
  * safe to repeat move to the new connection. Any other request that was already sent fails. */
 void upstream_reconnect(struct upstream *upstream);
 /* Sets a callback that runs when the agent connects to a server after having had no connection. The
- * callback does not run when the agent merely changes servers for load balancing. The outage may
- * have lasted any length of time, and the server may belong to a rebuilt cluster. The callback may
- * start and cancel calls. Pass NULL to remove the callback. */
+ * callback does not run when the agent merely changes servers for load balancing. It must assume
+ * that the agent was disconnected for any length of time, and that the cluster may have been
+ * rebuilt meanwhile. The callback may use upstream_call and upstream_cancel. Pass NULL to remove
+ * the callback. */
 void upstream_watch(struct upstream *upstream, void (*on_connected)(void *context), void *context);
 /* Returns the name of the current server, or NULL if none is connected. The string is valid until
  * the next event loop iteration. */
@@ -147,8 +152,9 @@ struct upstream_request {
     /* The request is safe to execute twice, so it is retried if the server fails. GET requests are
      * retried unless `once` is set. */
     bool repeatable;
-    /* The call fails if its connection is lost. Use this for a blocking query whose index may mean
-     * nothing to the next server, which may belong to a rebuilt cluster. */
+    /* Send the request only once: if its connection is lost, the call fails instead of being
+     * retried on another server. Use this for a blocking query whose ?index may mean nothing to the
+     * next server, because the cluster may have been rebuilt meanwhile. */
     bool once;
 };
 

@@ -165,7 +165,8 @@ void events_receive(struct events *events, struct slice name, struct slice paylo
     struct buffer copy = {0};
     struct event event;
 
-    /* Ignore "_rexec" events, which ask agents to run commands. */
+    /* Drop events that are invalid or whose filters exclude this agent. Also drop "_rexec" events,
+     * with which `consul exec` asks agents to run commands. */
     if (!events_decode(name, payload, &event) || slice_equal(event.name, SLICE_LITERAL("_rexec")) ||
         (events->handlers.is_meant != NULL &&
          !events->handlers.is_meant(events->handlers.context, &event))) {

@@ -269,7 +269,9 @@ void member_index_remove(struct member_index *member_index, struct entry *entry)
 struct member member_index_edit(struct member_index *member_index, struct entry *entry)
 {
     table_unlink(member_index, entry);
-    if (!entry->member.self) { /* This node's own entry keeps its position. */
+    /* Take the entry out of the array of visible entries until the edit is complete. The local
+     * node's entry stays, because it must remain first. */
+    if (!entry->member.self) {
         shown_remove(member_index, entry);
     }
     return entry->member;

@@ -21,22 +21,24 @@ struct entry {
     struct entry *next[MEMBER_INDEX_KEYS]; /* next entry in the bucket, for each key */
     TAILQ_ENTRY(entry) change; /* link in member_index.changes, used while `changed` is set */
     bool changed;
-    /* Gossip has forgotten the member. The code that removes the entry from the list of changes
-     * must free it. */
+    /* Gossip has forgotten the member, and the entry has been removed from the index. It remains
+     * only on the list of changes, and the code that takes it off that list must free it. */
     bool gone;
-    /* The member is a server of another cluster. It was able to join because one of the two
-     * clusters had no id yet. */
+    /* The member is a server of another cluster, so the entry is hidden. The server was able to
+     * join this gossip pool because one of the two clusters had no cluster id yet. */
     bool foreign;
     bool was_alive; /* The member has been alive at some time. */
-    /* Value of member_index.turns when the member last became alive or changed its id or
-     * address. */
+    /* A sequence number, taken from the counter member_index.turns when the member last became
+     * alive or changed its id or address. If two entries have the same id or address, it tells
+     * which one appeared later. */
     uint64_t since;
     size_t position; /* index in member_index.shown, or SIZE_MAX if the entry is hidden */
 };
 TAILQ_HEAD(entries, entry);
 
 struct member_index {
-    struct entry *(*buckets)[MEMBER_INDEX_KEYS]; /* bucket_count is 0 or a power of two */
+    /* Hash buckets, each with one chain per kind of key. bucket_count is 0 or a power of two. */
+    struct entry *(*buckets)[MEMBER_INDEX_KEYS];
     size_t bucket_count;
     size_t entry_count;
     struct entry **shown; /* visible entries: this member, then other servers, then clients */

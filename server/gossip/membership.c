@@ -39,7 +39,8 @@ enum {
 struct membership {
     uv_loop_t *loop;
     struct pool *pool;
-    struct serf_dir *dir; /* NULL if nothing is saved to disk */
+    /* Handle for the files in data_dir/serf, or NULL if nothing is saved to disk. */
+    struct serf_dir *dir;
     bool keeps_keys;
     struct metrics *metrics;
     void (*on_change)(void *context, const struct member *member);
@@ -55,10 +56,12 @@ struct membership {
 
     struct entry *self;
     struct member_index member_index;
-    /* Defers on_change until the gossip core has returned, because the core must not be called from
-     * its own callbacks. */
+    /* A timer that delivers member changes to on_change after the gossip core has returned.
+     * on_change may call the core, which must not be called from inside its own callbacks. */
     uv_timer_t timer;
-    uint64_t remember_ms; /* when to save the members next, or 0 if nothing has changed */
+    /* when to write the member list to serf/local.snapshot next, or 0 if nothing has changed since
+     * the last write */
+    uint64_t remember_ms;
     uint64_t remembered_ms;
     void (*left_done)(void *context);
     void *left_context;
@@ -218,7 +221,9 @@ static void entry_update(struct membership *membership, struct entry *entry,
         char *tags = malloc(said->meta.size);
 
         if (tags == NULL) {
-            return; /* The member's next update will try again. */
+            /* Out of memory. The entry stays as it is until the next gossip event about this
+             * member. */
+            return;
         }
         memcpy(tags, said->meta.data, said->meta.size);
         member->tags = slice_from(tags, said->meta.size);
@@ -245,7 +250,8 @@ static void on_gossip(void *context, const struct gossip_event *event)
 
     if (event->type == GOSSIP_EVENT_GONE) {
         membership->left = true;
-        membership->remember_ms = 1; /* Save the members immediately. */
+        /* A time in the past, so that the timer saves the member list at once. */
+        membership->remember_ms = 1;
         wake(membership);
     } else if (event->type == GOSSIP_EVENT_KEYRING) {
         if (membership->keeps_keys) {
@@ -254,7 +260,8 @@ static void on_gossip(void *context, const struct gossip_event *event)
     } else if (event->member != NULL) {
         struct entry *entry = member_index_find(&membership->member_index, event->member->name);
 
-        assert(entry != membership->self); /* Gossip sends no other events about this member. */
+        /* GOSSIP_EVENT_GONE, handled above, is the only event about the local node. */
+        assert(entry != membership->self);
         if (entry != NULL && event->type == GOSSIP_EVENT_REAPED) {
             member_index_remove(&membership->member_index, entry);
             wake(membership);
@@ -293,16 +300,18 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
     if (!is_allowed(membership, &newcomer->address)) {
         return "its address is not allowed by serf_lan_allowed_cidrs";
     }
-    /* The name appears only in the reason text. */
+    /* A failure to copy the name is harmless, because hello_fits() uses the name only in the text
+     * that explains a refusal. */
     (void)slice_copy_text(newcomer->name, peer.name, sizeof(peer.name));
     (void)snprintf(peer.datacenter, sizeof(peer.datacenter), "%s", membership->identity.datacenter);
     if (!uuid_parse(gossip_tag(newcomer, CLUSTER_TAG), &peer.cluster_id) ||
         hello_fits(&membership->identity, &peer, membership->reason, sizeof(membership->reason))) {
         return NULL;
     }
-    /* The server may have been admitted earlier, before both sides knew their cluster ids. An entry
-     * with another id is a different server. After a rebuild, agents still spread messages about
-     * the former servers, which must not hide their successors of the same name. */
+    /* The newcomer is a server of another cluster. It may have been admitted earlier, before both
+     * sides knew their cluster ids, so hide its entry if it has one. Do that only if the node id
+     * matches as well as the name. After a cluster is rebuilt, agents still spread messages about
+     * the former servers, and those must not hide new servers of the same name. */
     struct entry *entry = member_index_find(&membership->member_index, newcomer->name);
     if (entry != NULL && !entry->foreign && uuid_parse(gossip_tag(newcomer, "id"), &peer.id) &&
         uuid_equal(&peer.id, &entry->member.id)) {
@@ -314,8 +323,9 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
 
 /* --- deferred work --- */
 
-/* Saves the members to serf/local.snapshot. Failed members are included, because this member may be
- * the one that was cut off. */
+/* Saves the members' addresses to serf/local.snapshot, so that this node can rejoin after a
+ * restart. Failed members are included: they may only appear failed because this node is cut off
+ * from the network. */
 static void remember(struct membership *membership)
 {
     struct buffer text = {0};
@@ -332,7 +342,8 @@ static void remember(struct membership *membership)
     if (membership->left) {
         buffer_append_text(&text, "leave\n");
     }
-    /* If no other member is known, keep the old file, because its addresses may still help. */
+    /* If no other member is known, keep the old file, because its addresses may still help this
+     * node to rejoin after a restart. */
     if (text.size > 0) {
         buffer_printf(&text, "event-clock: %llu\n",
                       (unsigned long long)gossip_event_clock(pool_gossip(membership->pool)) - 1);
@@ -407,8 +418,10 @@ void membership_unsynced(struct membership *membership)
     self_set_synced(membership, false);
 }
 
-/* Sets MEMBER_TAG_UNSYNCED on this member when it reconnects. This function runs before the member
- * refutes its own failure, so the `alive` message that refutes it already carries the tag. */
+/* Called when gossip messages arrive again after this node was cut off from the network or stalled.
+ * Its services and checks in the catalog may now be out of date, so it sets MEMBER_TAG_UNSYNCED on
+ * itself. This happens before the node refutes any claim that it has failed, so the `alive` message
+ * with the refutation already carries the tag. */
 static void on_back(void *context)
 {
     struct membership *membership = context;
@@ -459,7 +472,8 @@ static void on_alone(void *context)
     }
 }
 
-/* Loads the gossip keys. Saved keys take precedence over `encrypt`, because they are newer. */
+/* Loads the gossip encryption keys. The keys in serf/local.keyring take precedence over the
+ * `encrypt` setting, because they include any later key rotation. */
 static int load_keys(const struct membership *membership, const char *encrypt,
                      struct gossip_keyring *out, struct errmsg *err)
 {
@@ -509,7 +523,8 @@ static int read_networks(struct membership *membership, const struct membership_
     return 0;
 }
 
-/* Starts the pool. `known` holds `known_count` consecutive NUL-terminated addresses. */
+/* Starts the gossip pool. `known` holds the member addresses that an earlier run saved, as
+ * `known_count` consecutive NUL-terminated strings. */
 static int start_pool(struct membership *membership, const struct membership_options *options,
                       const char *known, size_t known_count, uint64_t event_clock,
                       struct errmsg *err)

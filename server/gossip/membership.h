@@ -25,7 +25,7 @@ enum member_status {
     MEMBER_LEAVING = 2,
     MEMBER_LEFT = 3,
     MEMBER_FAILED = 4
-}; /* same values as in Serf */
+}; /* The member statuses above have the same numeric values as in Serf. */
 
 /* A gossip tag that only Proconsul sets. It means that the member has not yet synced its services
  * and checks, so their state in the catalog may be out of date. */
@@ -37,12 +37,16 @@ struct member {
     char name[GOSSIP_NAME_BYTES_MAX + 1];
     char address[64]; /* IP address without the port */
     uint16_t serf_port;
-    uint16_t server_port; /* 0 if the member is a client agent or a Consul server */
+    /* The member's server port (usually 8300) if it is a Proconsul server. 0 if it is a client
+     * agent or a Consul server. */
+    uint16_t server_port;
     enum member_status status;
     bool self;
-    uint64_t changed_ms;       /* uv_now() at the last change of status */
-    bool bootstrap;            /* The server was started with -bootstrap. */
-    uint32_t bootstrap_expect; /* becomes 0 once the server has Raft state */
+    uint64_t changed_ms; /* uv_now() at the last change of status */
+    bool bootstrap;      /* The server was started with -bootstrap. */
+    /* The number of servers that this server waits for before it bootstraps (-bootstrap-expect). It
+     * becomes 0 once the server has Raft state. */
+    uint32_t bootstrap_expect;
     /* The member is suspected or failed, and does not respond to this server's direct pings. */
     bool silent;
     struct slice tags; /* encoded tags; read them with member_tag() */
@@ -61,25 +65,35 @@ bool member_tag_next(const struct member *member, size_t *position, struct gossi
  * `metrics` must outlive the membership. */
 struct membership_options {
     uv_loop_t *loop;
-    struct link_identity self; /* server_port is 0 for a client agent */
-    const char *bind_addr;     /* address to listen on; the port is self.serf_port */
-    const char *const *join;   /* addresses to keep trying to join, as "host" or "host:port" */
+    /* This node's own id, name and addresses. Its server_port is 0 if it is a client agent. */
+    struct link_identity self;
+    const char *bind_addr;   /* address to listen on; the port is self.serf_port */
+    const char *const *join; /* addresses to keep trying to join, as "host" or "host:port" */
     size_t join_count;
-    uint32_t join_interval_ms;  /* retry_interval, or 0 for Consul's default of 30 s */
-    uint32_t join_attempts_max; /* retry_max, or 0 for no limit */
+    /* time between attempts to join (retry_interval), or 0 for Consul's default of 30 s */
+    uint32_t join_interval_ms;
+    /* number of attempts to join before on_alone is called (retry_max), or 0 for no limit */
+    uint32_t join_attempts_max;
     /* Members and keys are saved in data_dir/serf. If NULL, nothing is saved. */
     const char *data_dir;
     bool rejoin_after_leave; /* Rejoin the saved members even after a graceful leave. */
     bool acls;               /* ACLs are enabled. This is advertised in a tag, as in Consul. */
     bool bootstrap;
     uint32_t bootstrap_expect;
-    struct gossip_timing timing; /* all zero for GOSSIP_TIMING_LAN */
-    uint32_t forget_failed_s;    /* reconnect_timeout, or 0 for Consul's default of 72 h */
+    /* the gossip_lan settings, or all zero for the defaults (GOSSIP_TIMING_LAN) */
+    struct gossip_timing timing;
+    /* how long a failed member stays in the member list (reconnect_timeout), or 0 for Consul's
+     * default of 72 h */
+    uint32_t forget_failed_s;
     /* Gossip key in base64, or NULL. It is ignored if serf/local.keyring exists. */
     const char *encrypt;
-    bool forget_keys;  /* set if disable_keyring_file is true */
-    bool accept_plain; /* set if encrypt_verify_incoming is false */
-    bool send_plain;   /* set if encrypt_verify_outgoing is false */
+    /* Do not save the gossip keys to disk or load them from there (disable_keyring_file is
+     * true). */
+    bool forget_keys;
+    /* Accept unencrypted gossip even if there are keys (encrypt_verify_incoming is false). */
+    bool accept_plain;
+    /* Send gossip unencrypted even if there are keys (encrypt_verify_outgoing is false). */
+    bool send_plain;
     /* Networks, such as "10.0.0.0/8", from which members are accepted. An empty list allows all. */
     const char *const *allowed;
     size_t allowed_count;
@@ -89,8 +103,9 @@ struct membership_options {
     /* Called for each gossip event, including user events and query responses. It must not call
      * membership or pool functions. May be NULL. */
     void (*on_event)(void *context, const struct gossip_event *event);
-    /* Called when messages arrive again after this member was cut off or stalled for several
-     * seconds. Other members may have declared it failed in the meantime. May be NULL. */
+    /* Called when gossip messages arrive again after this node has received none for several
+     * seconds, because it was cut off from the network or stalled. Other members may have declared
+     * it failed in the meantime. May be NULL. */
     void (*on_back)(void *context);
     /* Called when join_attempts_max attempts to join have failed. May be NULL. */
     void (*on_alone)(void *context);
@@ -139,10 +154,13 @@ bool membership_force_leave(struct membership *membership, struct slice name, bo
  * membership owns it. Call pool_wake() after each change to its gossip core. */
 struct pool *membership_pool(struct membership *membership);
 
-/* Removes MEMBER_TAG_UNSYNCED from this member. The tag is set at startup, and again whenever the
- * member has been cut off (see on_back). */
+/* Tells the other members that the local node has synced its services and checks to the catalog, by
+ * removing the gossip tag MEMBER_TAG_UNSYNCED from it. The tag is set at startup, and again
+ * whenever the node regains contact with the gossip pool after a network outage or a stall. */
 void membership_synced(struct membership *membership);
-/* Sets MEMBER_TAG_UNSYNCED on this member until the next membership_synced(). Cannot fail. */
+/* Tells the other members that the local node's services and checks in the catalog may be out of
+ * date, by setting the gossip tag MEMBER_TAG_UNSYNCED on it. The tag stays until the next
+ * membership_synced(). Cannot fail. */
 void membership_unsynced(struct membership *membership);
 /* Sets and advertises this server's cluster id. From then on, servers of other clusters are hidden
  * and refused. */

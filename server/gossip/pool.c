@@ -30,7 +30,9 @@ struct exchange {
     struct gossip_address peer;
     uint64_t deadline_us;
     struct join *join; /* the join attempt that this exchange belongs to, or NULL */
-    bool asks;         /* We opened the connection. */
+    /* This node opened the connection and sends the request. If false, it accepted the connection
+     * and sends the response. */
+    bool asks;
 };
 
 /* An attempt to join. It resolves a host name and then contacts each of its addresses. */
@@ -39,11 +41,14 @@ struct join {
     uv_getaddrinfo_t resolve;
     char address[256];
     size_t waiting; /* number of exchanges in progress */
-    /* Do not log a failure. The address was saved by an earlier run and may be long obsolete. */
+    /* Do not log it if this attempt fails. Set for an address that an earlier run saved, which may
+     * be long obsolete. */
     bool quiet;
     bool joined;
     struct errmsg failure;
-    void (*done)(void *context, const char *failure); /* NULL for automatic attempts */
+    /* Receives the result of a join requested with pool_join(). NULL for the pool's automatic
+     * attempts. */
+    void (*done)(void *context, const char *failure);
     void *context;
 };
 
@@ -64,7 +69,8 @@ struct pool {
     uv_udp_t udp;
     uv_timer_t timer;
     struct stream_listener listener;
-    /* source address of outgoing TCP connections; the same as for datagrams */
+    /* Source address of outgoing TCP connections. It has the same IP address that the UDP socket is
+     * bound to. */
     struct sockaddr_storage source;
     size_t handles; /* number of open handles and pending name lookups */
     bool closing;
@@ -75,13 +81,17 @@ struct pool {
     struct addresses known;
     size_t known_next;
     uint32_t join_interval_ms;
-    uint32_t join_alone_ms; /* current retry interval while this member is alone */
-    uint64_t join_us;       /* time of the next attempt to join */
-    bool joined;            /* A join has succeeded, so we have received a member's full state. */
-    uint64_t alone_us;      /* when to call on_alone, or GOSSIP_NEVER */
-    uint64_t heard_us;      /* when a message last arrived from any sender */
-    uint64_t failed_us;     /* when a repeated join failure was last logged */
-    struct errmsg failure;  /* the most recently logged join failure */
+    /* current interval between attempts to join, used while this node has not found another live
+     * member */
+    uint32_t join_alone_ms;
+    uint64_t join_us; /* time of the next attempt to join */
+    bool joined;      /* A join has succeeded, so we have received a member's full state. */
+    /* when to report through on_alone that no other member has been found within retry_max, or
+     * GOSSIP_NEVER */
+    uint64_t alone_us;
+    uint64_t heard_us;     /* when a message last arrived from any sender */
+    uint64_t failed_us;    /* when a repeated join failure was last logged */
+    struct errmsg failure; /* the most recently logged join failure */
     char datagram[GOSSIP_PACKET_BYTES_MAX];
 };
 
@@ -266,7 +276,9 @@ static uv_buf_t exchange_on_alloc(struct stream *stream)
                        exchange->received.failed ? 0 : READ_BYTES);
 }
 
-/* Records that a message has arrived, and calls on_back if it ends a long silence. */
+/* Records that a gossip message has arrived. If none had arrived for POOL_SILENCE_MS, this node was
+ * probably cut off from the network or stalled, and the on_back callback reports that it has
+ * contact again. */
 static void pool_note_heard(struct pool *pool)
 {
     const uint64_t now_us = pool_now_us();
@@ -327,7 +339,8 @@ static const struct stream_handlers exchange_handlers = {.on_connect = exchange_
                                                          .on_read = exchange_on_read,
                                                          .on_close = exchange_on_close};
 
-/* Returns NULL if there are too many exchanges, the pool is closing, or memory runs out. */
+/* Creates an exchange that has no connection yet. Returns NULL if there are too many exchanges, the
+ * pool is closing, or memory runs out. */
 static struct exchange *exchange_new(struct pool *pool)
 {
     struct exchange *exchange = pool->exchange_count >= POOL_EXCHANGES_MAX || pool->closing
@@ -445,7 +458,9 @@ static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addri
     struct buffer request = {0};
     size_t count = 0;
 
-    join->waiting = 1; /* Keeps the join from finishing before the loop below has ended. */
+    /* Count this function as a pending exchange, so that an exchange that fails at once cannot free
+     * the join during the loop below. */
+    join->waiting = 1;
     (void)errmsg_set(&join->failure, 0, "%s",
                      status < 0 ? uv_strerror(status) : "too many connections");
     for (struct addrinfo *at = found; at != NULL && count < POOL_ADDRESSES_MAX && !pool->closing;
@@ -484,8 +499,9 @@ static void join_start(struct pool *pool, const char *address, const struct join
         }
         return;
     }
-    /* Usually the address is numeric and belongs to a live member. Detect that here to avoid waking
-     * a resolver thread on every retry. */
+    /* An automatic retry can be skipped if its address belongs to a live member, which is the usual
+     * case. For a numeric address, check that here, so that a resolver thread is not woken on every
+     * retry. */
     if (how->done == NULL && stream_address(host, port, &numeric) == 0) {
         const struct gossip_address known = address_from_socket((const struct sockaddr *)&numeric);
 
@@ -619,7 +635,7 @@ static void pool_on_send(void *context, const struct gossip_address *to, struct 
     const uv_buf_t part = uv_buf_init((char *)(uintptr_t)packet.data, (unsigned)packet.size);
 
     address_to_socket(to, &address);
-    /* An error counts as packet loss. */
+    /* Errors are ignored, because gossip tolerates lost datagrams. */
     (void)uv_udp_try_send(&pool->udp, &part, 1, (struct sockaddr *)&address);
 }
 
@@ -664,7 +680,9 @@ static int pool_listen(struct pool *pool, const char *bind_addr, uint16_t port, 
 {
     struct sockaddr_storage address;
 
-    (void)stream_address(bind_addr, 0, &pool->source); /* The next call reports a bad address. */
+    /* The result can be ignored, because the next call parses the same address and reports any
+     * error. */
+    (void)stream_address(bind_addr, 0, &pool->source);
     int rc = stream_address(bind_addr, port, &address);
     if (rc == 0) {
         rc = uv_udp_bind(&pool->udp, (struct sockaddr *)&address, 0);

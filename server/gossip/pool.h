@@ -14,13 +14,19 @@ enum {
     POOL_EXCHANGES_MAX = 512, /* Maximum number of concurrent gossip TCP connections. */
     /* Maximum total size of partly received messages on all gossip connections. */
     POOL_EXCHANGE_BYTES_MAX = 64 * 1024 * 1024,
-    POOL_ADDRESSES_MAX = 64,   /* Maximum number of IP addresses tried for one host name. */
-    POOL_JOIN_MS = 30 * 1000,  /* default interval between attempts to join */
-    POOL_JOIN_ALONE_MS = 1000, /* initial interval between attempts while this member is alone */
-    /* Maximum interval between attempts to join while this member is alone. */
+    POOL_ADDRESSES_MAX = 64,  /* Maximum number of IP addresses tried for one host name. */
+    POOL_JOIN_MS = 30 * 1000, /* default interval between attempts to join */
+    /* initial interval between attempts to join while this node has not found another live
+     * member */
+    POOL_JOIN_ALONE_MS = 1000,
+    /* Maximum interval between attempts to join while this node has not found another live
+     * member. */
     POOL_JOIN_ALONE_MS_MAX = 8000,
-    POOL_KNOWN_ASKED = 3, /* number of saved addresses tried in each attempt */
-    /* After receiving nothing for this long, this member may be declared dead by the others. */
+    /* Number of member addresses saved by an earlier run that are tried in each attempt to join. */
+    POOL_KNOWN_ASKED = 3,
+    /* If this node receives no gossip for this long, it assumes that it was cut off from the
+     * network or stalled, and that the other members may have declared it dead. The next message
+     * then triggers pool_options.on_back. */
     POOL_SILENCE_MS = 3000,
     POOL_REPEAT_MS = 60 * 1000, /* interval at which the same join failure is logged again */
 };
@@ -31,13 +37,17 @@ struct pool;
  * `context` must outlive the pool. */
 struct pool_options {
     uv_loop_t *loop;
-    struct gossip_options gossip; /* The pool sets the seed, nonce and callbacks itself. */
-    const char *bind_addr;        /* address to listen on; the port is gossip.address.port */
-    const char *const *join;      /* addresses to join, as "host" or "host:port" */
+    /* Options for the gossip core. The pool fills in the seed, nonce and callbacks itself. */
+    struct gossip_options gossip;
+    const char *bind_addr;   /* address to listen on; the port is gossip.address.port */
+    const char *const *join; /* addresses to join, as "host" or "host:port" */
     size_t join_count;
-    const char *const *known; /* "ip:port" of former members, tried while this member is alone */
+    /* "ip:port" of the members that an earlier run knew. They are tried as join addresses while
+     * this node has not found another live member. */
+    const char *const *known;
     size_t known_count;
-    uint32_t join_interval_ms; /* retry_interval, or 0 for POOL_JOIN_MS */
+    /* time between attempts to join (retry_interval), or 0 for POOL_JOIN_MS */
+    uint32_t join_interval_ms;
     /* retry_max: how many join intervals this member waits to find another member, or 0 for no
      * limit. */
     uint32_t join_attempts_max;
@@ -49,7 +59,8 @@ struct pool_options {
      * this member was cut off or stalled. The callback runs before the gossip core processes the
      * message, and may modify the core. May be NULL. */
     void (*on_back)(void *context);
-    /* See gossip_callbacks.refuse. */
+    /* Decides whether a node that announces itself may be a member. Returns NULL to accept it, or
+     * the reason for refusing it, as gossip_callbacks.refuse does. May be NULL. */
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     void *context;
 };

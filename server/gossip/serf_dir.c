@@ -25,7 +25,9 @@ struct serf_dir {
     char path[PATH_BYTES_MAX - 64];
     uv_work_t work;
     bool working;
-    bool orphaned;                     /* Free this struct once all pending writes have finished. */
+    /* The owner has called serf_dir_free(). The struct is freed once all pending writes have
+     * finished. */
+    bool orphaned;
     struct buffer waiting[SERF_FILES]; /* pending content of each file; empty if there is none */
     enum serf_file file;               /* the file that the worker thread is writing */
     struct buffer content;             /* the content that the worker thread is writing */
@@ -79,8 +81,9 @@ static uint64_t number_of(struct slice text)
     return number;
 }
 
-/* Consul appends a line to this file each time a member becomes alive, so an address can appear
- * several times. Duplicates are harmless and are not removed. */
+/* serf/local.snapshot may have been written by Consul, which appends a line each time a member
+ * becomes alive. An address can therefore appear several times. Duplicates are harmless and are not
+ * removed. */
 size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struct buffer *out,
                              uint64_t *event_clock)
 {
@@ -104,7 +107,8 @@ size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struc
             buffer_append_char(out, '\0');
             count++;
         } else if (slice_starts_with(line, SLICE_LITERAL("event-clock: "))) {
-            /* The file stores the time of the last event, not the next one. */
+            /* The file stores the Lamport time of the last user event, and the caller wants the
+             * time of the next one. Here `address` is simply the last word of the line. */
             *event_clock = number_of(address) + 1;
         }
     }

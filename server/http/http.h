@@ -62,7 +62,9 @@ enum {
     HTTP_PARAMS_MAX = 64,
     /* Maximum number of keys or key prefixes in the store that one blocking query can watch. */
     HTTP_WATCHES_MAX = 3,
-    /* Approximate number of bytes of a listing that are encoded in one step. */
+    /* A listing (a response that may have many entries, such as a recursive KV read) is encoded in
+     * steps, so that it does not block the event loop. This is the approximate number of bytes per
+     * step. */
     HTTP_PIECE_BYTES = 256 * 1024,
     /* Maximum size of a response that is built as a whole, such as a snapshot or a session list. */
     HTTP_ANSWER_BYTES_MAX = 256 * 1024 * 1024,
@@ -92,11 +94,11 @@ struct http_route {
     enum caller_resource resource; /* The ACL resource that the endpoint reads or writes. */
     enum http_judge judge;
     http_handler handler;
-    /* Returns true if an object with this name exists. This callback decides how to treat a path
-     * with an empty or dot segment. Consul always redirects such a path to its cleaned form, so an
-     * object with a name like "http://host/" can never be requested by name. Proconsul serves the
-     * path if the object exists, and redirects it otherwise. If this callback is NULL, such paths
-     * are always redirected. */
+    /* Returns true if an object with this name exists. The HTTP server calls it for a path that
+     * contains "//", "." or ".." segments. Consul always redirects such a path to its cleaned form,
+     * so an object with a name like "http://host/" can never be requested by name. Proconsul serves
+     * the path if the object exists, and redirects it otherwise. If this callback is NULL, such
+     * paths are always redirected. */
     bool (*exists)(const struct http_request *request, enum caller_resource resource,
                    struct slice name);
     /* Optional check that runs before the body is read, so that a client need not send a body for a
@@ -114,8 +116,9 @@ struct http_route {
     /* The endpoint is served only to client agents on the server port (http_server_serve_agents).
      * Requests on the HTTP port get a 404. */
     bool agents_only;
-    /* A client agent forwards the request to a server unchanged, and leaves method and ACL checks
-     * to that server. See http_relay_routes. */
+    /* A client agent does not serve this route itself. It forwards the request unchanged to a
+     * server, which also does the method and ACL checks. The routes in http_relay_routes set this
+     * flag. */
     bool relayed;
 };
 
@@ -129,7 +132,8 @@ struct http_limits {
     uint32_t client_conns_max; /* Connections allowed per client address; 0 means no limit. */
     struct rate requests; /* Rate limit for all requests except agent-local ones (http_is_local). */
     struct rate reads, writes; /* Separate rate limits for reads and for writes. */
-    /* If false, requests that exceed `reads` or `writes` are logged but still served. */
+    /* Requests that exceed the `reads` or `writes` rate limit are rejected. If false, they are
+     * logged but still served. */
     bool enforced;
 };
 
@@ -138,7 +142,8 @@ struct http_limits {
 struct http_tls {
     const char *addresses;
     int port;
-    struct tls_context *context; /* If NULL, every handshake fails. */
+    /* The certificates and keys for HTTPS. If NULL, every handshake fails. */
+    struct tls_context *context;
     bool verify_incoming;
     uint32_t handshake_ms;
 };
@@ -150,8 +155,9 @@ struct http_options {
     const char *addresses; /* Space-separated IP addresses to listen on. */
     int port; /* Port for all addresses. 0 picks a free port, and a negative value disables HTTP. */
     const struct http_tls *tls; /* NULL disables HTTPS. */
-    /* NULL-terminated array of route tables. The first route of the first table is looked up by a
-     * fast path. Its path must end in '/' and must not be a prefix of any other route. */
+    /* NULL-terminated array of route tables. Each request is compared with the first route of the
+     * first table before any hash lookup, so that should be the busiest route. Its path must end in
+     * '/' and must not be a prefix of any other route. */
     const struct http_route *const *routes;
     void *context; /* Passed to handlers as request->context. */
     /* JSON object of header names and values to add to every response. May be NULL. */
@@ -167,7 +173,8 @@ struct http_options {
     /* Networks that may use methods other than GET, HEAD and OPTIONS. NULL allows all. */
     const struct cidr_list *writers;
     struct http_limits limits;
-    /* Connection to the servers, for http_relay_routes. NULL on a server. */
+    /* On a client agent, the connection over which requests are forwarded to the servers. NULL on a
+     * server. */
     struct upstream *upstream;
     /* The store that serves reads. `store`, `replica` and `watches` are NULL on a client agent,
      * whose local endpoints do not need them. */
@@ -191,15 +198,17 @@ void http_server_serve_agents(struct http_server *http, struct port *port);
  * timeouts as HTTP requests. Each connection or channel has its own `state`, which starts zeroed.
  * If a callback returns false, that connection or channel is closed. */
 struct http_adapter {
-    bool multiplexed; /* The connection uses yamux, and each channel carries the protocol. */
+    /* The connection is multiplexed with yamux, and the adapter translates each channel
+     * separately. */
+    bool multiplexed;
     size_t state_bytes;
     /* Translates received bytes and appends the resulting HTTP to `request`. `bytes` is empty at
      * the end of the input. */
     bool (*hear)(void *context, void *state, struct slice bytes, struct buffer *request);
     /* Translates the next bytes of the HTTP response and appends the result to `reply`. */
     bool (*say)(void *context, void *state, struct slice answer, struct buffer *reply);
-    /* Frees the state of a response that has been sent. If `all` is true, the connection is closing
-     * and everything else that `state` owns must be freed as well. */
+    /* Frees what `state` holds for the call whose response has just been sent. If `all` is true,
+     * the connection is closing and everything else that `state` owns must be freed as well. */
     void (*forget)(void *context, void *state, bool all);
 };
 /* Takes over a connection to the server port and serves it through `adapter`. Call it from a
@@ -259,12 +268,13 @@ struct http_request {
     void (*filter_free)(struct filter *filter);
     /* Storage for the handler: the ID of the object that the request creates or refers to. */
     struct uuid id;
-    /* Set by the session handler when it rejects a TTL. It stays set for later requests on the same
-     * connection. */
+    /* The session handler sets this flag when it rejects a session's TTL. It stays set for later
+     * requests on the same connection, and makes /v1/agent/self include Config.SessionTTLMin, which
+     * Patroni reads after such a rejection to adjust its TTL. */
     bool session_ttl_refused;
-    /* The handler sets this flag while it waits for an event that may take a long time. While the
-     * flag is set, a half-close by the client cancels the request. Otherwise a client that
-     * half-closes still gets its response. */
+    /* The handler sets this flag while it waits for an event that may take a long time. A client
+     * that closes its sending side looks the same as one that has left. While the flag is set, such
+     * a half-close cancels the request. Otherwise the client still gets its response. */
     bool sleeps;
     bool cancelled;
 
@@ -305,9 +315,9 @@ void http_request_hold(struct http_request *request);
 /* Releases one hold. Returns true if the caller still has to respond. Returns false if the request
  * was cancelled, in which case the caller must not use it again. */
 bool http_request_release(struct http_request *request);
-/* Call this before responding from a callback outside the handler, and before http_request_release.
- * Until the matching http_conn_leave, the connection is not freed and does not start its next
- * request. Calls may nest. */
+/* Protects the connection while a request is completed from a callback outside its handler. Until
+ * the matching http_conn_leave, the connection is not freed and does not start its next request.
+ * Call it before responding, and before http_request_release. Calls may nest. */
 void http_conn_enter(struct http_conn *conn);
 /* Ends a section that http_conn_enter began. The outermost call processes any pipelined requests
  * and may free the connection. */
@@ -323,15 +333,16 @@ struct slice http_token_sent(const struct http_request *request);
  * token's. Returns an empty slice if ACLs are disabled or the secret is malformed. The slice is
  * borrowed from the request. */
 struct slice http_token_secret(const struct http_request *request);
-/* Responds with 403 and the text from caller_refusal. */
+/* Responds with 403. The body is the text from caller_refusal, which says why the caller was
+ * denied. */
 void http_reply_denied(struct http_request *request);
 /* Checks a permission with caller_may. If it is denied, responds with 403 and returns false. */
 bool http_may(struct http_request *request, enum caller_resource resource, struct slice name,
               enum caller_access access);
-/* Refreshes request->caller and repeats the route's ACL check (see route->judge). Call this
- * function after a request has waited, because the token's permissions may have changed. If the
- * check fails, sends an error response and returns false. http_read_start calls this function each
- * time before it reads the store. */
+/* Authorizes the request again: looks up the token's current permissions for request->caller, and
+ * repeats the ACL check that route->judge selects. Call this function after a request has waited,
+ * because the permissions may have changed. If the check fails, sends an error response and returns
+ * false. http_read_start calls this function each time before it reads the store. */
 bool http_judge_again(struct http_request *request);
 
 /* --- responses --- */
@@ -359,7 +370,9 @@ void http_reply_empty(struct http_request *request, int status);
 struct http_meta {
     bool index;
     uint64_t index_value;
-    bool leader; /* Send `known_leader` and `last_contact_ms` even if `index` is false. */
+    /* Send X-Consul-Knownleader and X-Consul-Lastcontact even if `index` is false, that is, without
+     * X-Consul-Index. */
+    bool leader;
     bool known_leader;
     uint64_t last_contact_ms;
     const char *effective; /* Value of X-Consul-Effective-Consistency, or NULL to omit it. */
@@ -392,21 +405,24 @@ struct http_read_result {
     bool error;               /* `body` is an error message and is sent as text/plain. */
 };
 
-/* The progress of a listing that may be long and is therefore read in chunks. All members except
- * `out` start zeroed. Free it with http_piece_deinit. */
+/* The progress of a listing, which is a response that may have many entries, such as a recursive KV
+ * read. A listing is read in chunks ("pieces"), so that it does not block the event loop. All
+ * members except `out` start zeroed. Free it with http_piece_deinit. */
 struct http_piece {
     struct buffer *out; /* Receives the output. NULL if the read only computes X-Consul-Index. */
-    struct buffer last; /* The last key that was read. */
-    struct buffer name; /* The last name that was listed. */
+    struct buffer last; /* The last store key that was read. The next chunk continues after it. */
+    struct buffer name; /* The last name that was written to the output. */
     bool begun;         /* At least one entry has been read or listed. */
     bool done;          /* The read is complete. */
     /* Set together with `done` if there is nothing to list. The status is then 404. */
     bool missing;
-    /* All entries have been listed, but more must be read to compute X-Consul-Index. */
+    /* The output is complete, but more entries must still be read from the store to compute
+     * X-Consul-Index. */
     bool listed;
-    /* Later chunks need not compute X-Consul-Index, because it is known or not needed. */
+    /* The value of X-Consul-Index is already known or is not needed, so later chunks need not
+     * compute it. */
     bool indexed;
-    uint64_t index; /* The index of the data that has been read so far. */
+    uint64_t index; /* The value of X-Consul-Index for the data that has been read so far. */
     void *state;    /* State that the handler keeps between chunks. on_free releases it. */
     void (*on_free)(void *state);
 };
@@ -419,12 +435,14 @@ enum http_read_flags {
     HTTP_READ_INDEX_HEADERS = 1 << 0,
     /* Send X-Consul-Effective-Consistency (catalog and health endpoints). */
     HTTP_READ_EFFECTIVE = 1 << 1,
-    /* Send index 1, Knownleader false and Lastcontact 0 with a 500. */
+    /* If the read fails with a 500, send X-Consul-Index: 1, X-Consul-Knownleader: false and
+     * X-Consul-Lastcontact: 0, as Consul does on some endpoints. */
     HTTP_READ_ERROR_HEADERS = 1 << 2,
     HTTP_READ_CACHEABLE = 1 << 4, /* Send X-Cache if the query has ?cached. */
     /* Send X-Consul-Knownleader and X-Consul-Lastcontact without an index. */
     HTTP_READ_LEADER_HEADERS = 1 << 3,
-    /* Omit the index headers from a 404, unless the client accepts gzip. */
+    /* Omit X-Consul-Index and the leader headers from a 404, unless the client accepts gzip. This
+     * imitates a quirk of Consul on some endpoints. */
     HTTP_READ_BARE_404 = 1 << 5,
 };
 
@@ -437,8 +455,9 @@ struct http_read_spec {
         bool prefix;
     } watches[HTTP_WATCHES_MAX];
     size_t watch_count;
-    /* Replaces `run` for listings. Each call reads a bounded chunk, starting where the previous
-     * call stopped. All chunks come from the same store snapshot. */
+    /* Used instead of `run` if the response is a listing that may have many entries. Each call
+     * reads a bounded chunk, starting where the previous call stopped. All chunks come from the
+     * same read transaction. */
     int (*piece)(struct http_request *request, struct store_txn *txn, struct http_piece *piece);
     /* Fills `result`. Returning a store error causes a 500, and returning CALLER_EDENIED a 403. */
     int (*run)(struct http_request *request, struct store_txn *txn,
@@ -492,9 +511,9 @@ void http_read_cache_header(struct http_request *request);
 /* Returns an empty buffer for encoding a command. The server owns the buffer, and the handler may
  * use it until it returns. */
 struct buffer *http_command(struct http_request *request);
-/* Returns a journal entry that is filled in with the request's sender: the client's address, the
- * forwarding agent and the token's accessor ID. The strings in the entry are borrowed. They are
- * valid until the next call or the end of the request. */
+/* Returns a journal entry that records who sent the request: the client's address, the agent that
+ * the client connected to, and the token's accessor ID. The strings in the entry are borrowed. They
+ * are valid until the next call or the end of the request. */
 struct journal_entry http_evidence(const struct http_request *request);
 /* Checks with command_authorize that the caller may run `command`. If not, responds with 403 (or
  * with 500 if the check itself fails) and returns false. */
@@ -516,7 +535,9 @@ struct http_follow {
     TAILQ_ENTRY(http_follow) entry;
     struct http_request *request;
     bool listed;
-    bool chunked; /* If false, closing the connection marks the end of the response. */
+    /* The response uses chunked encoding. If false (HTTP/1.0), closing the connection marks the end
+     * of the response. */
+    bool chunked;
 };
 /* Starts a 200 response that continues until the client disconnects or http_follow_end is called.
  * `follow` must be zeroed and part of the request's state, and both on_cancel and on_free must call
@@ -534,9 +555,9 @@ void http_follow_end(struct http_follow *follow);
 
 /* --- bodies in files, for snapshots --- */
 
-/* Takes ownership of the file that holds the request body. The route must have `spooled` set. The
- * handler may read the file on a worker thread. The handler must call http_spool_free afterwards,
- * so that another client can upload a body. */
+/* Takes ownership of the "spool", the temporary file that holds the request body. The route must
+ * have `spooled` set. The handler may read the file on a worker thread. The handler must call
+ * http_spool_free afterwards, because the number of concurrent uploads is limited. */
 struct http_spool *http_spool_take(struct http_request *request);
 /* Returns the file descriptor of the spooled body. The spool still owns it. */
 int http_spool_fd(const struct http_spool *spool);
@@ -547,8 +568,9 @@ void http_spool_shut(struct http_spool *spool);
  * concurrent uploads. Accepts NULL. */
 void http_spool_free(struct http_spool *spool);
 
-/* At most HTTP_SAVES_MAX response files may be created or sent at the same time. This function
- * reserves one of these slots. If none is available, responds with 503 and returns false. */
+/* At most HTTP_SAVES_MAX snapshot files may be created or sent to clients at the same time. This
+ * function reserves one of these slots for the request. If none is available, responds with 503 and
+ * returns false. */
 bool http_save_admit(struct http_request *request);
 /* Releases the reservation made by http_save_admit. Call this function once the file has been
  * created. http_reply_file makes its own reservation while it sends the file. */

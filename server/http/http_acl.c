@@ -17,16 +17,19 @@ enum {
     /* Associativity of the token cache: the number of slots in http->tokens in which a given secret
      * can be stored. */
     TOKEN_WAYS = 4,
-    /* Timeout for refreshing a token when the cached permissions can still be used. */
+    /* When a client agent's cached permissions for a token have expired, it fetches them from a
+     * server again. If it may fall back on the cached ones (acl.down_policy is extend-cache), it
+     * waits only this long for the server. */
     TOKEN_RENEWAL_MS = 1000,
 };
 
 /* A resolved token. Its permissions never change, so they stay the same throughout a listing. */
 struct http_token {
     unsigned references;
-    bool kept;             /* The token is in the cache http->tokens. */
-    uint64_t since_ms;     /* When the token was resolved (uv_now). */
-    struct rights *rights; /* Owned. NULL if the secret is unknown. */
+    bool kept;         /* The token is in the cache http->tokens. */
+    uint64_t since_ms; /* When the token was resolved (uv_now). */
+    /* The token's permissions, owned by this struct. NULL if the secret is unknown. */
+    struct rights *rights;
     size_t size;
     char secret[];
 };
@@ -261,8 +264,9 @@ void http_acl_identify(struct http_request *request)
     if (acl->enabled) {
         const struct slice sent = http_token_sent(request);
 
-        /* The default token applies only to direct clients. Client agents add their own default
-         * token before they forward a request. */
+        /* Without a token from the client, use this agent's default token, or the anonymous token
+         * if the request was forwarded. A forwarding client agent has already added its own default
+         * token, if it has one. */
         request_resolve(request, sent.size > 0         ? sent
                                  : conn->agent != NULL ? SLICE_LITERAL(ACL_ANONYMOUS_SECRET)
                                                        : acl_secret_for(acl, ACL_USE_DEFAULT));
@@ -274,7 +278,8 @@ void http_acl_identify(struct http_request *request)
 void http_reply_denied(struct http_request *request)
 {
     const struct http_route *route = request->private->route;
-    /* Consul includes the index headers when it denies these reads. */
+    /* When Consul denies a read, it includes X-Consul-Index and the leader headers, except on
+     * agent-local, snapshot, KV and operator endpoints. */
     const struct http_meta meta = {.index = request->method == HTTP_METHOD_GET &&
                                             !http_is_local(request->path) && !route->spooled &&
                                             route->resource != RESOURCE_KEY &&
@@ -325,11 +330,13 @@ bool http_judge_again(struct http_request *request)
     if (request->caller.unrestricted) {
         return true;
     }
-    /* Permissions that acl.down_policy granted have no accessor ID. They stay in effect for the
-     * whole request. */
+    /* Resolve the token again unless it is still in the cache, which means that its permissions are
+     * current. Permissions without an accessor ID are not resolved again either. They come from
+     * acl.down_policy, and stay in effect for the whole request. */
     if (token == NULL || token->kept ||
         (token->rights != NULL && token->rights->accessor.size == 0)) {
-        request_use(request, token); /* This checks again whether the token has expired. */
+        /* Keep the same token, but check again whether it has expired. */
+        request_use(request, token);
     } else {
         request_resolve(request, http_token_secret(request));
     }
@@ -362,7 +369,8 @@ bool http_acl_check(struct http_request *request)
         http_reply_text(request, 500, SLICE_LITERAL("Cannot resolve root ACL"));
         return false;
     }
-    /* Authorize an upload now, so that an unauthorized client cannot write a snapshot to disk. */
+    /* Authorize a snapshot upload now, before its body is read, so that an unauthorized client
+     * cannot make this server write a large file. */
     return !route->spooled || request->method == HTTP_METHOD_GET || http_judge_again(request);
 }
 
@@ -381,9 +389,10 @@ static bool leader_is_optional(const struct http_request *request)
     return http_is_local(request->path) || http_has_param(request, "stale");
 }
 
-/* Returns true if the store must catch up with the leader before the request is authorized.
- * Catching up is necessary in two cases: before a request is denied, and before a write whose
- * required permissions depend on the data that the write replaces. */
+/* Returns true if the local store must catch up with the leader before the request is authorized,
+ * because the store may lack a recent change. Catching up is necessary in two cases: before a
+ * request is denied, since its token may be new, and before a write whose required permissions
+ * depend on the data that the write replaces. */
 static bool leader_is_needed(const struct http_request *request)
 {
     const bool writes = request->method != HTTP_METHOD_GET && !http_is_local(request->path);

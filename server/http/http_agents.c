@@ -25,7 +25,8 @@ enum {
     /* After this many seconds without a leader, client agents are told to use another server. A
      * normal election takes less time. */
     AGENTS_LEADERLESS_S = 3,
-    /* Time for which a write to a follower's log may hang before agents are sent away. */
+    /* If a write to this follower's Raft log hangs for this long, client agents are told to use
+     * another server. */
     AGENTS_DISK_WAIT_MS = 3000,
 };
 
@@ -33,11 +34,16 @@ struct http_agent {
     LIST_ENTRY(http_agent) entry;
     struct http_server *http;
     struct mux_conn *mux_conn; /* NULL if the connection has ended or is not multiplexed. */
-    struct http_client client; /* Resources used by all requests of this agent. */
-    size_t references;         /* One for the multiplexed connection and one for each http_conn. */
+    /* Accounts for the resources of all requests that this agent forwards, as if they came from one
+     * client address. */
+    struct http_client client;
+    /* Reference count: one for the multiplexed connection and one for each http_conn. */
+    size_t references;
     char node[256];
-    const struct http_adapter *adapter; /* NULL for a Proconsul agent. */
-    void *context;                      /* The adapter's context. */
+    /* Translates the agent's protocol, such as Consul's RPC, to HTTP. NULL for a Proconsul agent,
+     * which sends HTTP. */
+    const struct http_adapter *adapter;
+    void *context; /* The adapter's context. */
 };
 
 static void agent_release(struct http_agent *agent)
@@ -103,7 +109,9 @@ bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count)
     if (!ok) {
         http_conn_close(conn);
     } else if (request.size == 0 && conn->state == HTTP_CONN_HEAD && count == 0) {
-        (void)stream_shutdown(&conn->stream); /* EOF between two calls is a graceful close. */
+        /* The peer closed its side between two RPC calls, which is a graceful close, so close ours
+         * too. */
+        (void)stream_shutdown(&conn->stream);
     } else if (request.size == 0 && conn->state == HTTP_CONN_HEAD &&
                conn->deadline_ms == UINT64_MAX) {
         http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
@@ -172,7 +180,8 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
                   hello.datacenter.data);
         return -MUX_OTHER_DATACENTER;
     }
-    /* The name fits, because its length is a u8. */
+    /* The copy cannot fail. The hello stores the name's length in one byte, and the buffer has
+     * 256. */
     (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node));
     return size;
 }
@@ -183,7 +192,9 @@ static void agent_on_channel(struct mux_conn *mux_conn)
     struct http_conn *conn = http_conn_new_channel(agent->http);
 
     if (conn == NULL) {
-        return; /* This refuses the channel, and the agent retries the request. */
+        /* Out of memory. Returning without mux_conn_accept refuses the channel, and the agent
+         * retries the request. */
+        return;
     }
     mux_conn_accept(mux_conn, &conn->stream, &http_stream_handlers, conn);
     agent_adopt(agent, conn);
@@ -191,7 +202,9 @@ static void agent_on_channel(struct mux_conn *mux_conn)
 
 static void agent_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
 {
-    (void)mux_conn; /* The agent closes the connection itself after its last response. */
+    /* Nothing needs to be done when an agent announces that it is going away. It closes the
+     * connection itself once it has received its last response. */
+    (void)mux_conn;
     (void)reason;
 }
 
@@ -231,7 +244,8 @@ void http_server_take(struct http_server *http, struct stream *stream,
     if (agent == NULL) {
         return;
     }
-    /* client.count starts at 1 so that http_client_put never frees this embedded client. */
+    /* http_client_put frees a client whose connection count drops to 0. This client is embedded in
+     * the agent and must not be freed that way, so its count starts at 1. */
     *agent = (struct http_agent){
         .http = http, .references = 1, .client.count = 1, .adapter = adapter, .context = context};
     if (adapter != NULL && stream_peer(stream, &from) == 0) {
@@ -290,13 +304,14 @@ static void agents_dismiss(struct http_server *http)
     }
 }
 
-/* Sends the agents away if this server has no leader. It may be cut off from the other servers, and
- * the agents' clients would then wait in vain. This happens once per outage, because an agent that
- * comes back has found no better server.
- *
- * A follower that cannot write to its disk sends them away for as long as that lasts. It still
- * hears from the leader, so nothing else would end their blocking queries, which see no more
- * changes. The leader always remains for them. */
+/* Runs once a second, and tells the client agents to use another server in two cases. The first is
+ * that this server has had no leader for AGENTS_LEADERLESS_S. It may be cut off from the other
+ * servers, and the agents' requests would then wait in vain. The agents are told only once per
+ * outage, because an agent that comes back has found no better server. The second case is that this
+ * server is a follower that cannot write to its disk. It applies no more changes but still hears
+ * from the leader, so nothing else would end the agents' blocking queries. The agents are told
+ * repeatedly for as long as that lasts. The leader never sends them away for this reason, so they
+ * always have a server to go to. */
 static void agents_on_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;

@@ -124,7 +124,9 @@ void http_conn_close(struct http_conn *conn)
     conn->file = NULL;
     buffer_deinit(&conn->in);
     buffer_deinit(&conn->ahead);
-    stream_close(&conn->stream); /* If there is no socket, http_conn_discard frees `conn`. */
+    /* The stream's close callback lets `conn` be freed. A connection that never had a socket gets
+     * no callback, and http_conn_discard frees it. */
+    stream_close(&conn->stream);
 }
 
 void http_conn_discard(struct http_conn *conn)
@@ -237,8 +239,6 @@ void http_body_unref(struct http_body *body)
     }
 }
 
-/* This function closes only the write side and keeps reading for a short time. A full close with
- * unread input would reset the connection, and the client could lose the response. */
 /* Returns true if a client that waited for "100 Continue" may still send a small body. Consul keeps
  * such a connection open until the body arrives, although its response says "Connection: close". */
 static bool conn_may_get_body(const struct http_conn *conn)
@@ -258,7 +258,8 @@ void http_conn_linger(struct http_conn *conn)
         return;
     }
     if (!conn_may_get_body(conn)) {
-        /* This fails only after a reset, which the next read reports. */
+        /* Close only the write side, so that input can still be read and discarded. This fails only
+         * if the client has reset the connection, which the next read reports. */
         (void)stream_shutdown(&conn->stream);
     }
     http_conn_set_deadline(conn, HTTP_LINGER_TIMEOUT_MS);
@@ -281,8 +282,8 @@ void http_conn_resume(struct http_conn *conn)
     }
 }
 
-/* Besides discarding input, this function moves the pipelined bytes in conn->ahead to the end of
- * conn->in. */
+/* Discards the first `cut` bytes of conn->in. Then appends to conn->in the pipelined input that was
+ * collected in conn->ahead while the request was being handled. */
 void http_conn_shift(struct http_conn *conn, size_t cut)
 {
     assert(cut <= conn->in.size);
@@ -320,8 +321,8 @@ void http_conn_next(struct http_conn *conn)
         return;
     }
     if (conn->call != NULL && conn->stream.mux_conn != NULL) {
-        /* Set no idle timeout. If the server closed an idle channel, a Consul agent would still
-         * reuse it, and the agent's call would fail. */
+        /* This channel carries a Consul agent's RPC calls, so set no idle timeout. If the server
+         * closed an idle channel, the agent would still reuse it, and its next call would fail. */
         conn->deadline_ms = UINT64_MAX;
     } else {
         http_conn_set_deadline(conn, HTTP_IDLE_TIMEOUT_MS);
@@ -339,7 +340,9 @@ void http_conn_answered(struct http_conn *conn)
     if (conn->call != NULL) {
         http_call_answered(conn);
     } else if (conn->agent != NULL) {
-        (void)stream_shutdown(&conn->stream); /* On a channel, EOF marks the end of the response. */
+        /* A client agent's channel carries only one request, and EOF marks the end of the
+         * response. */
+        (void)stream_shutdown(&conn->stream);
         http_conn_close(conn);
         return;
     }
@@ -394,7 +397,7 @@ static void conn_on_written(struct stream_write *write, int status)
 
     pending_free(pending);
     if (conn->state == HTTP_CONN_CLOSED) {
-        return; /* The close callback runs after this one. */
+        return; /* The stream's close callback runs after this one and cleans up the connection. */
     }
     if (status < 0) {
         http_conn_close(conn);
@@ -471,7 +474,8 @@ static void conn_send(struct http_conn *conn, struct slice head, struct http_bod
 void http_conn_send(struct http_conn *conn, struct slice head, struct http_body *body)
 {
     if (conn->state == HTTP_CONN_CLOSED) {
-        /* If the connection is already closed, it was kept allocated only for this response. */
+        /* The connection was closed while the handler was still working, and was kept allocated
+         * only until the handler responded. Discard the response and free the connection. */
         http_conn_maybe_free(conn);
     } else if (conn->call == NULL) {
         conn_send(conn, head, body);
@@ -513,7 +517,9 @@ static void conn_on_input(struct http_conn *conn, size_t count)
     case HTTP_CONN_LINGER:
         buffer_clear(&conn->in);
         if (conn->raw_bytes == 0 && conn_may_get_body(conn)) {
-            (void)stream_shutdown(&conn->stream); /* http_conn_linger postponed this. */
+            /* http_conn_linger left the write side open because the client might still send a body.
+             * Input has now arrived, so close it. */
+            (void)stream_shutdown(&conn->stream);
         }
         conn->raw_bytes += count;
         if (conn->raw_bytes > HTTP_LINGER_BYTES_MAX) {

@@ -11,7 +11,9 @@ enum { FILE_PIECE_BYTES = 128 * 1024 };
 
 struct http_file {
     struct http_server *http;
-    struct http_conn *conn; /* NULL if the connection was closed during a read. */
+    /* The connection that receives the file. NULL if it was closed while a worker thread was
+     * reading the file. */
+    struct http_conn *conn;
     int fd;
     uint64_t bytes;
     uint64_t offset;        /* Number of bytes read so far. */
@@ -48,7 +50,9 @@ void http_file_free(struct http_file *file)
     }
     file->conn = NULL;
     if (file->reading) {
-        return; /* file_on_read will free the file. */
+        /* A worker thread is still reading. file_on_read calls this function again when the read
+         * has finished. */
+        return;
     }
     assert(file->http->saves > 0);
     file->http->saves--;
@@ -77,7 +81,9 @@ static void file_on_read(uv_fs_t *read)
         log_write(LOG_ERROR, "agent.http",
                   "aborted a snapshot download, failed to read the temporary file: %s",
                   got == 0 ? "unexpected end of file" : uv_strerror((int)got));
-        http_conn_close(conn); /* The client detects the truncation from Content-Length. */
+        /* The client notices the failure because it receives fewer bytes than Content-Length
+         * announced. */
+        http_conn_close(conn);
     } else {
         file->offset += (uint64_t)got;
         file->body->bytes.size = (size_t)got;
@@ -110,6 +116,6 @@ void http_file_sent(struct http_conn *conn)
     const int rc = uv_fs_read(file->http->loop, &file->read, file->fd, &buf, 1,
                               (int64_t)file->offset, file_on_read);
 
-    assert(rc == 0); /* The call can only fail without a callback. */
+    assert(rc == 0); /* uv_fs_read fails immediately only if it is given invalid arguments. */
     (void)rc;
 }

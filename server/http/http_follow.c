@@ -1,5 +1,5 @@
-/* Open-ended responses, which send each event as it happens to clients that follow the log or the
- * metrics. */
+/* Open-ended responses, which stay open and send each new event as it happens. They serve clients
+ * that stream the agent's log or metrics. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -108,7 +108,8 @@ void http_follow_end(struct http_follow *follow)
     const uv_buf_t end = stream_part(SLICE_LITERAL("0\r\n\r\n"));
 
     if (follow->chunked) {
-        /* If this write fails, the client still sees the connection close. */
+        /* Send the empty chunk that ends the response. If this write fails, the client still sees
+         * the connection close. */
         (void)stream_try_write(&conn->stream, &end, 1);
     }
     http_conn_close(conn);

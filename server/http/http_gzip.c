@@ -112,7 +112,9 @@ static struct http_gzip *gzip_new(void)
 static void gzip_free(struct http_gzip *gzip)
 {
     if (gzip != NULL) {
-        (void)deflateEnd(&gzip->stream); /* An error only means that the stream was unfinished. */
+        /* deflateEnd frees the state even if it returns an error, which only means that the gzip
+         * stream was unfinished. */
+        (void)deflateEnd(&gzip->stream);
         free(gzip);
     }
 }

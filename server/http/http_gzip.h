@@ -10,12 +10,14 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* Each compressor uses 264 KiB of memory. */
+/* Limits on compression. They are needed because each compressor uses 264 KiB of memory and runs on
+ * the event loop. */
 enum {
     /* Maximum number of responses that are compressed incrementally at the same time. Further
      * responses are sent uncompressed. */
     HTTP_GZIP_MAX = 32,
-    /* Input compressed in one step, which takes about a millisecond. */
+    /* Number of bytes of a large response that are compressed in one step. A step takes about a
+     * millisecond. */
     HTTP_GZIP_PIECE_BYTES = 64 * 1024,
     /* Maximum size of a response that is compressed in a single call. Larger ones are compressed
      * incrementally. */

@@ -27,17 +27,20 @@ enum {
     /* Maximum number of snapshots that are being created or downloaded at the same time. Further
      * requests get a 503. */
     HTTP_SAVES_MAX = 4,
-    /* A snapshot upload or download is never aborted for slowness during this initial time. */
+    /* A snapshot upload or download that has been running for less than this time is never aborted
+     * for being slow. */
     HTTP_SLOT_GRACE_MS = 30 * 1000,
-    /* A snapshot transfer slower than this many bytes per second is aborted if the limit on
-     * concurrent transfers blocks another client. */
+    /* When the limit on concurrent snapshot transfers is reached and another client wants to start
+     * one, a running transfer that is slower than this many bytes per second is aborted to make
+     * room. */
     HTTP_SLOT_RATE_BYTES = 64 * 1024,
     /* Maximum amount of pipelined input that is buffered while a request is being handled. */
     HTTP_PIPELINE_BYTES_MAX = 64 * 1024,
     /* Maximum size of an unneeded request body that is read and discarded. A larger one closes the
      * connection. */
     HTTP_DRAIN_BYTES_MAX = 256 * 1024,
-    /* Maximum amount of input that is discarded between the last response and the close. */
+    /* Maximum amount of input that is read and discarded after a connection's last response, while
+     * waiting for the client to close. */
     HTTP_LINGER_BYTES_MAX = 4 * 1024 * 1024,
     /* Maximum size of a response body that is copied into the same buffer as its headers. */
     HTTP_COPY_BYTES_MAX = 16 * 1024,
@@ -47,7 +50,8 @@ enum {
     /* Maximum number of listening addresses, for HTTP and HTTPS together. */
     HTTP_LISTENERS_MAX = 16,
     HTTP_TOKENS_MAX = 1024, /* Maximum number of tokens whose permissions are cached. */
-    /* Maximum number of ?cached requests that are remembered for the X-Cache header. */
+    /* Maximum number of ?cached requests whose hashes are remembered, so that a repeated request
+     * can be reported as a hit in the X-Cache header. */
     HTTP_CACHED_MAX = 1024,
     /* Time allowed from the first byte of a request to the end of its headers. */
     HTTP_HEADER_TIMEOUT_MS = 10 * 1000,
@@ -60,13 +64,15 @@ enum {
     HTTP_LINGER_TIMEOUT_MS = 2 * 1000,
     /* Transferring this many bytes restarts the body or write timeout. */
     HTTP_RATE_BYTES = 4 * 1024,
-    /* Time budget per event loop iteration for woken blocking queries and long listings, in
-     * microseconds. */
+    /* Time budget per event loop iteration, in microseconds, for responding to blocking queries
+     * that a change has woken and for encoding long listings. */
     HTTP_TURN_US_MAX = 2000,
-    /* Time budget for encoding a response that many woken blocking queries share, in
-     * microseconds. */
+    /* When a change wakes a blocking query for a listing, it may read for up to this many
+     * microseconds in one go. If that completes the response, identical queries that the same
+     * change woke can share it. */
     HTTP_WOKEN_US_MAX = 10 * 1000,
-    /* Maximum size of a listing that is buffered as a whole. A longer one is streamed. */
+    /* Maximum size of a listing (a response with many entries, such as a recursive KV read) that is
+     * buffered as a whole. A longer one is streamed. */
     HTTP_WHOLE_BYTES_MAX = 1024 * 1024,
     /* Used instead of HTTP_WHOLE_BYTES_MAX for requests with ?pretty, because only a buffered
      * listing can be indented. */
@@ -74,14 +80,18 @@ enum {
     /* Maximum number of store snapshots (read transactions) that listings hold open. Further
      * listings are queued. */
     HTTP_STREAMS_MAX = 32,
-    /* A client that reads fewer bytes per second than this counts as stalled. */
+    /* A client that reads a streamed listing at fewer bytes per second than this counts as
+     * stalled. */
     HTTP_STREAM_RATE_BYTES = 1024 * 1024,
-    /* A listing gives up its store snapshot after its client has stalled for this long. */
+    /* A streamed listing holds a store snapshot (read transaction) open. Once its client has
+     * stalled for this long, the rest of the listing is buffered in memory so that the snapshot can
+     * be closed. */
     HTTP_STREAM_STALL_MS = 5000,
-    /* Used instead of HTTP_STREAM_STALL_MS while other listings are waiting for a store
-     * snapshot. */
+    /* A shorter stall time that replaces HTTP_STREAM_STALL_MS while other listings are waiting for
+     * a store snapshot to become available. */
     HTTP_STREAM_WANTED_MS = 1000,
-    HTTP_STREAM_TICK_MS = 1000, /* Interval between checks for stalled clients. */
+    /* Interval between checks for clients that read a streamed listing too slowly. */
+    HTTP_STREAM_TICK_MS = 1000,
     /* Maximum size of a listing that is buffered for one stalled client. Beyond it, the connection
      * is closed. */
     HTTP_STREAM_COPY_BYTES_MAX = 64 * 1024 * 1024,
@@ -93,10 +103,14 @@ enum {
 enum http_phase {
     HTTP_PHASE_BODY,    /* The body is incomplete, so the handler has not been called yet. */
     HTTP_PHASE_HANDLER, /* The handler has to respond. */
-    HTTP_PHASE_READ,    /* The request waits for replica_read. */
-    HTTP_PHASE_PARKED,  /* A blocking query waits for a change or for its timeout. */
-    HTTP_PHASE_WOKEN,   /* The request was woken and is queued to run again. */
-    HTTP_PHASE_STREAM,  /* A long listing is being encoded and sent in chunks. */
+    /* The request waits until the Raft layer confirms that the local store is current enough
+     * (replica_read). */
+    HTTP_PHASE_READ,
+    HTTP_PHASE_PARKED, /* A blocking query waits for a change or for its timeout. */
+    /* The request is queued to run its read again, usually because a change has woken its blocking
+     * query. */
+    HTTP_PHASE_WOKEN,
+    HTTP_PHASE_STREAM, /* A long listing is being encoded and sent in chunks. */
     /* The request waits for a call that cannot be cancelled (http_request_hold). */
     HTTP_PHASE_HELD,
     HTTP_PHASE_ANSWERED,
@@ -124,36 +138,47 @@ struct http_request_private {
     enum http_phase phase;
     unsigned holds;                 /* Number of unreleased http_request_hold calls. */
     const struct http_route *route; /* Set once the request has been routed. */
-    /* The path matched an endpoint, so the response gets Vary and the configured headers. */
+    /* The path belongs to a known endpoint. As in Consul, only responses to such paths get the Vary
+     * header and the configured response headers. */
     bool known;
     bool counted;          /* The request was charged to the rate limits (http_limit.c). */
     bool bad_query;        /* The query has a malformed escape or too many parameters. */
     bool gzip;             /* The client accepts gzip. */
     struct buffer headers; /* Complete header lines from http_add_header. */
-    /* Size of `headers` before the first run of the read. Each later run truncates `headers` to
-     * this size. */
+    /* Size of `headers` before the read first ran. A blocking query runs its read several times,
+     * and each run truncates `headers` to this size to drop the headers that the previous run
+     * added. */
     size_t headers_before;
     char *text; /* Storage for the parameter array and the decoded path and query. */
     size_t text_bytes;
     uint64_t start_ns; /* Start time from uv_hrtime, or 0 if the request is not timed. */
     /* Reference to the request's token. NULL if ACLs are disabled or the secret is malformed. */
     struct http_token *token;
-    /* Used by http_write.c. */
+    /* The callback that was passed to http_write_start. It responds once the write has
+     * succeeded. */
     void (*write_done)(struct http_request *request, const struct command_result *result);
-    /* Used by http_read.c. */
+    /* The description of the read that was passed to http_read_start. */
     struct http_read_spec spec;
-    union { /* The phase determines which member is in use. */
-        struct http_watch watches[HTTP_WATCHES_MAX]; /* HTTP_PHASE_PARKED and HTTP_PHASE_STREAM */
-        struct replica_read read;                    /* HTTP_PHASE_READ */
+    union { /* What the request is waiting for. `phase` determines which member is in use. */
+        /* Watches on the store, in HTTP_PHASE_PARKED and HTTP_PHASE_STREAM. */
+        struct http_watch watches[HTTP_WATCHES_MAX];
+        struct replica_read read; /* The pending replica_read call, in HTTP_PHASE_READ. */
         TAILQ_ENTRY(http_conn) woken;
     } wait;
     enum replica_consistency consistency;
     bool parsed;    /* http_parse_common has succeeded. */
     bool timed_out; /* The wait time has expired, so the current result must be sent. */
     bool changed;   /* A watched key changed while the listing was being read. */
-    bool put_off;   /* read_put_off deferred the request to the queue of woken requests. */
-    struct http_stream *stream; /* Owned; see http_stream.c. */
-    struct http_relay *relay;   /* Owned; see http_relay.c. */
+    /* The request is in the queue of woken requests although no change has woken it. It was
+     * deferred (read_put_off) because the event loop iteration had used up its time for
+     * listings. */
+    bool put_off;
+    /* The state of a response that is sent in chunks (http_stream.c), or NULL. Owned by the
+     * request. */
+    struct http_stream *stream;
+    /* The state of a request that this client agent forwards to a server (http_relay.c), or NULL.
+     * Owned by the request. */
+    struct http_relay *relay;
     uint64_t min_index;
     uint64_t wait_ms;
 };
@@ -173,10 +198,12 @@ enum http_conn_state {
 /* The resources that all connections from one client address use together. */
 struct http_client {
     struct http_client *next;
-    unsigned count;            /* Number of connections. */
-    unsigned stream_snapshots; /* This client's share of http->stream_snapshots. */
+    unsigned count; /* Number of connections. */
+    /* Number of store snapshots (read transactions) that this client's listings hold open. */
+    unsigned stream_snapshots;
     uint64_t stream_copied_bytes;
-    unsigned char address[16]; /* An IPv4 address occupies the first four bytes. */
+    /* The client's IP address. An IPv4 address occupies the first four bytes. */
+    unsigned char address[16];
 };
 
 #define HTTP_CONN_MAGIC 0x48434f4eU
@@ -186,12 +213,13 @@ struct http_conn {
     enum http_conn_state state;
     struct http_server *http;
     struct http_conn *next, *previous;
-    struct http_client *client; /* NULL if the address is unknown. */
+    /* The resource accounting for the peer's IP address. NULL if the address is unknown. */
+    struct http_client *client;
     /* The agent that forwards requests over this connection or channel. NULL for a connection to
      * the HTTP port. */
     struct http_agent *agent;
-    /* State of the agent's protocol adapter, which lasts across requests. NULL if the peer speaks
-     * HTTP. */
+    /* If the peer is a Consul agent that makes RPC calls, the state of the protocol adapter that
+     * translates them to HTTP. It lasts across requests. NULL if the peer speaks HTTP. */
     void *call;
 
     /* Input buffers. `in` starts at the first byte of the current request. Bytes that arrive while
@@ -205,17 +233,22 @@ struct http_conn {
     size_t raw_bytes;  /* Body bytes received so far, including chunk headers. */
     size_t rate_bytes; /* Body bytes received since the timeout was last restarted. */
     size_t end;        /* Offset in `in` at which the current request ends, once it is complete. */
-    struct http_spool *spool; /* Receives the request body. If NULL, the body stays in `in`. */
-    struct http_file *file;   /* Source of the response body, or NULL if the body is in memory. */
-    uint64_t slot_ms;         /* When the transfer to `spool` or from `file` began (uv_now). */
+    /* The temporary file that receives a large request body. If NULL, the body stays in `in`. */
+    struct http_spool *spool;
+    struct http_file *file; /* Source of the response body, or NULL if the body is in memory. */
+    /* When the snapshot upload into `spool` or download from `file` began (uv_now). Used to detect
+     * slow transfers. */
+    uint64_t slot_ms;
     llhttp_t parser;
-    bool complete;      /* The whole request has been read. */
-    bool eof;           /* The client has closed its write side. */
-    bool paused;        /* Reading is paused, for example because `ahead` is full. */
-    bool addressed;     /* On a channel, the original client's address has been read. */
+    bool complete; /* The whole request has been read. */
+    bool eof;      /* The client has closed its write side. */
+    bool paused;   /* Reading is paused, for example because `ahead` is full. */
+    /* A request that a client agent forwards is preceded by the original client's address. This
+     * flag is set once that address has been read. */
+    bool addressed;
     bool stream_closed; /* The stream's on_close has been called. */
 
-    /* The current request. */
+    /* The following fields describe the current request. */
     char method[HTTP_METHOD_BYTES_MAX + 1];
     bool http_1_0;
     bool keep_alive;
@@ -229,20 +262,27 @@ struct http_conn {
 
     /* The connection's deadline and its position in the heap http->deadlines. */
     uint64_t deadline_ms;
-    uint64_t heap_key_ms; /* Sort key in the heap, at most deadline_ms. See http_server.c. */
-    size_t heap_at;       /* Index in the heap, or SIZE_MAX if the connection is not in it. */
-    size_t write_queued;  /* Unsent bytes at the time when the write deadline was set. */
+    /* The connection's sort key in the heap of deadlines. It can be earlier than deadline_ms,
+     * because extending a deadline does not update the heap. */
+    uint64_t heap_key_ms;
+    size_t heap_at;      /* Index in the heap, or SIZE_MAX if the connection is not in it. */
+    size_t write_queued; /* Unsent bytes at the time when the write deadline was set. */
 
     /* Must be the last field. For a yamux channel, only its first STREAM_CHANNEL_BYTES are
      * allocated. */
     struct stream stream;
 };
 
-/* The stages of a long listing. See http_stream.c. */
+/* The stages of a long listing, which is a response with many entries that http_stream.c reads and
+ * sends in chunks. */
 enum http_stream_state {
-    HTTP_STREAM_QUEUED,  /* Waiting for a store snapshot. */
+    /* Waiting to open a store snapshot (read transaction), of which only HTTP_STREAMS_MAX may be
+     * open. */
+    HTTP_STREAM_QUEUED,
     HTTP_STREAM_COLLECT, /* Encoding into memory, in case the listing turns out to be short. */
-    HTTP_STREAM_INDEX,   /* The listing is long. Reading ahead to compute X-Consul-Index. */
+    /* The listing is too long to buffer. X-Consul-Index must be sent before the body, so the stream
+     * first reads to the end to compute it. */
+    HTTP_STREAM_INDEX,
     HTTP_STREAM_SEND,
 };
 
@@ -251,9 +291,11 @@ struct http_stream {
     struct http_request *request;
     struct replica_freshness freshness;
     enum http_stream_state state;
-    bool waits;  /* Waiting for the client to read the previous chunk. */
-    bool copies; /* The client has stalled, so the rest is being buffered in `body`. */
-    bool last;   /* The final chunk has been sent. */
+    bool waits; /* Waiting for the client to read the previous chunk. */
+    /* The client reads too slowly, so the rest of the listing is being copied into `body`, which
+     * lets the store snapshot be closed. */
+    bool copies;
+    bool last; /* The final chunk has been sent. */
     bool txn_open;
     struct store_txn txn;
     uint64_t sent_bytes; /* Bytes sent since the last stall check. */
@@ -264,7 +306,8 @@ struct http_stream {
     struct http_piece scout;
     struct buffer body;     /* Encoded output that has not been sent yet. */
     struct http_gzip *gzip; /* Owned. NULL if the response is not compressed. */
-    /* If set, a reference to a complete response body that replaces `body`. */
+    /* If the stream only compresses a response that is already complete, a reference to that
+     * response's body, which is used instead of `body`. Otherwise NULL. */
     struct http_body *whole;
     size_t taken;         /* Bytes of `body` or `whole` that have been compressed. */
     struct buffer packed; /* Compressed output that has not been sent yet. */
@@ -275,8 +318,9 @@ TAILQ_HEAD(http_conn_list, http_conn);
 TAILQ_HEAD(http_stream_list, http_stream);
 TAILQ_HEAD(http_follow_list, http_follow);
 
-/* The response to the blocking query that was woken most recently, cached for identical queries.
- * The cache is usable only while more woken requests are queued and the store has not changed. */
+/* One change often wakes many identical blocking queries. This struct caches the response to the
+ * query that was served last, so that the others can reuse it. The cache is usable only while more
+ * woken requests are queued and the store has not changed. */
 struct http_shared {
     bool kept;
     /* The result is a long listing. No body is cached, and each request is streamed. */
@@ -306,24 +350,36 @@ struct http_server {
     struct http_client nobody; /* Stands for all clients whose address is unknown. */
     struct buffer spares[HTTP_SPARE_BUFFERS_MAX];
     size_t spare_count;
-    struct buffer out;        /* Scratch buffer for a response head and a short body. */
-    struct buffer packed;     /* Scratch buffer for a body that is compressed in a single call. */
-    struct buffer body;       /* Scratch buffer for the result of a read. */
-    struct buffer command;    /* Scratch buffer for encoding commands. */
-    unsigned char sender[16]; /* The address that http_evidence formatted last. */
+    struct buffer out;     /* Scratch buffer for a response head and a short body. */
+    struct buffer packed;  /* Scratch buffer for a body that is compressed in a single call. */
+    struct buffer body;    /* Scratch buffer for the result of a read. */
+    struct buffer command; /* Scratch buffer for encoding commands. */
+    /* The client address that http_evidence last converted to text. It is kept so that the
+     * conversion can be skipped for the next request from the same address. */
+    unsigned char sender[16];
     char sender_text[INET6_ADDRSTRLEN]; /* The text form of `sender`. */
     struct store_txn txn;               /* Shared by all reads, and reset after each. */
     bool txn_open;
     struct http_gzip_pool gzip;
-    uint64_t gzip_turn_ms;    /* uv_now of the last loop iteration that compressed a response. */
-    uint64_t gzip_turn_ns;    /* Time spent compressing in that iteration. */
-    uint64_t listing_turn_ms; /* uv_now of the last loop iteration that started a listing. */
-    uint64_t listing_turn_ns; /* Time spent starting listings in that iteration. */
-    unsigned archives;        /* Number of snapshot uploads in progress, up to HTTP_ARCHIVES_MAX. */
-    unsigned saves;           /* Number of files being created or sent, up to HTTP_SAVES_MAX. */
-    uint64_t cached[HTTP_CACHED_MAX];           /* Hashes of recent ?cached requests. */
-    struct rate_bucket requests, reads, writes; /* Token buckets for options.limits. */
-    struct http_timing *timings;    /* Owned, and NULL until first used. See http_timing.c. */
+    /* Identifies, by its uv_now, the last event loop iteration that compressed a response. */
+    uint64_t gzip_turn_ms;
+    /* Time spent compressing responses in the iteration that gzip_turn_ms identifies. */
+    uint64_t gzip_turn_ns;
+    /* Identifies, by its uv_now, the last event loop iteration that started a listing. */
+    uint64_t listing_turn_ms;
+    /* Time spent starting listings in the iteration that listing_turn_ms identifies. */
+    uint64_t listing_turn_ns;
+    unsigned archives; /* Number of snapshot uploads in progress, up to HTTP_ARCHIVES_MAX. */
+    /* Number of snapshot files being created or downloaded, up to HTTP_SAVES_MAX. */
+    unsigned saves;
+    /* Hashes of recent ?cached requests, which decide between HIT and MISS in the X-Cache
+     * header. */
+    uint64_t cached[HTTP_CACHED_MAX];
+    /* Token buckets that enforce the request rate limits in options.limits. */
+    struct rate_bucket requests, reads, writes;
+    /* Hash table of the latency metrics, one per endpoint and method (http_timing.c). Owned, and
+     * NULL until first used. */
+    struct http_timing *timings;
     struct buffer response_headers; /* options.response_headers, formatted as header lines. */
     char date[40];
     int64_t date_s;
@@ -336,8 +392,8 @@ struct http_server {
     size_t deadline_count, deadline_capacity;
     uint64_t timer_due_ms;
 
-    /* The idle handle is active while woken requests or listings have work to do. See
-     * http_turn.c. */
+    /* A libuv idle handle, which runs once per event loop iteration while woken blocking queries or
+     * long listings have work to do (http_turn.c). */
     uv_idle_t idle;
     struct http_conn_list woken;
     struct http_shared shared;
@@ -348,18 +404,21 @@ struct http_server {
     uv_timer_t stream_timer; /* Checks for stalled clients while there are listings. */
     struct http_follow_list follows;
 
-    /* Used by http_acl.c. */
+    /* The cache of ACL tokens and their permissions, which http_acl.c manages. */
     struct http_token *tokens[HTTP_TOKENS_MAX]; /* Token cache. Each entry holds a reference. */
-    struct watch tokens_watch; /* Watches the tokens, policies and roles in the store. */
+    /* Watches the tokens, policies and roles in the store, so that the token cache is flushed when
+     * any of them changes. */
+    struct watch tokens_watch;
     bool tokens_watched;
     uint64_t tokens_seed;        /* Hash seed for the token cache. */
     struct rate_bucket failures; /* Limits the rate at which failed requests are logged. */
 
-    /* Used by http_agents.c. */
+    /* State for serving the client agents that connect to the server port (http_agents.c). */
     bool serves_agents;
     uv_timer_t agents_timer;
     unsigned leaderless_s; /* Seconds for which this server has not known a leader. */
-    struct port *port;     /* NULL if client agents are not being accepted. */
+    /* The server port on which client agents are accepted. NULL if they are not being accepted. */
+    struct port *port;
     struct mux_conns mux_conns;
     LIST_HEAD(, http_agent) agents;
 
@@ -415,7 +474,9 @@ bool http_conn_ends(const struct http_conn *conn);
 bool http_conn_body_is_uncertain(const struct http_conn *conn);
 /* Closes the connection immediately and cancels any pending request. */
 void http_conn_close(struct http_conn *conn);
-/* Closes the connection gracefully after its last response, discarding any further input. */
+/* Closes the connection gracefully after its last response. It closes the write side, and reads and
+ * discards any further input for a short time. A full close with unread input would reset the
+ * connection, and the client could lose the response. */
 void http_conn_linger(struct http_conn *conn);
 /* Frees the connection if nothing refers to it any more. */
 void http_conn_maybe_free(struct http_conn *conn);
@@ -537,16 +598,18 @@ void http_reply_refuse(struct http_conn *conn, int status, const char *text);
  * store_read_reset before returning to the event loop. Returns 0 or a store error. */
 int http_read_txn(struct http_server *http);
 void http_read_cancel(struct http_request *request);
-/* Completes a parked blocking query with the current result, because its wait time has expired or
- * the server is shutting down. */
+/* Ends the wait of a blocking query and responds with the current result, because its wait time has
+ * expired or the server is shutting down. */
 void http_read_expire(struct http_request *request);
 
-/* Registers the request's watches. Returns false if memory runs out. */
+/* Registers the watches that wake this blocking query when its keys in the store change. Returns
+ * false if memory runs out. */
 bool http_read_watch(struct http_request *request);
 void http_read_unwatch(struct http_request *request);
 /* Repeats the read of a request that has reached the front of the queue of woken requests. */
 void http_read_woken(struct http_request *request);
-/* Parks a blocking query. http_read_watch must have been called. */
+/* Makes a blocking query wait ("parks" it) until one of its watches fires or its wait time expires.
+ * http_read_watch must have been called. */
 void http_read_park(struct http_request *request);
 /* Responds with a complete result. */
 void http_read_reply(struct http_request *request, struct http_read_result *result,
@@ -555,29 +618,35 @@ void http_read_reply(struct http_request *request, struct http_read_result *resu
 /* --- http_turn.c --- */
 void http_turn_init(struct http_server *http);
 void http_turn_close(struct http_server *http, uv_close_cb closed);
-/* Schedules the processing of woken requests and runnable listings. */
+/* Schedules work for the next event loop iteration: responding to blocking queries that a change
+ * has woken, and continuing long listings. */
 void http_turn_start(struct http_server *http);
-/* Starts the periodic check for stalled clients, unless it is already running. */
+/* Starts the periodic check for clients that read a long listing too slowly, unless it is already
+ * running. */
 void http_turn_tick(struct http_server *http);
-/* Queues a request that a change has woken. */
+/* Queues a blocking query that a change has woken, so that its read runs again in a later event
+ * loop iteration. */
 void http_wake_add(struct http_request *request);
 void http_wake_remove(struct http_request *request);
-/* Returns true if the cached response in http->shared also fits this request. In that case, adds
- * the cached headers to the request's response. */
+/* Returns true if this woken blocking query can reuse the response in http->shared, which was built
+ * for an identical query. In that case, adds the cached headers to the request's response. */
 bool http_shared_find(struct http_request *request);
-/* Caches a response for other woken requests. `body` may be NULL. */
+/* Caches a blocking query's response in http->shared, for identical queries that the same change
+ * has woken. `body` may be NULL. */
 void http_shared_keep(struct http_request *request, const struct http_read_result *result,
                       struct http_body *body);
-/* Caches only the fact that the result is a long listing. */
+/* Records in http->shared that this query's result is too long to cache, so that identical woken
+ * queries start streaming at once. */
 void http_shared_keep_long(struct http_request *request);
 
 /* --- http_stream.c --- */
-/* Responds with a listing that spec.piece reads in chunks. */
+/* Responds with a long listing, which the endpoint's http_read_spec.piece callback reads in
+ * chunks. */
 void http_stream_start(struct http_request *request, const struct replica_freshness *freshness);
 void http_stream_cancel(struct http_request *request);
-/* Sends a complete body, compressing it incrementally. Returns true if this function has taken over
- * the request. Returns false if it did nothing, in which case the caller sends the body
- * uncompressed. */
+/* Sends a response whose body is already complete, compressing it in steps so that the event loop
+ * is not blocked. Returns true if this function has taken over the request. Returns false if it did
+ * nothing, in which case the caller sends the body uncompressed. */
 bool http_stream_pack(struct http_request *request, int status, const char *content_type,
                       const struct http_meta *meta, struct http_body *body);
 /* Called when the previous chunk has been written to the client. */
@@ -603,7 +672,8 @@ bool http_relay_takes(struct http_request *request);
 bool http_relay_begin(struct http_request *request);
 /* Forwards the next part of a body for which http_relay_begin was called. */
 void http_relay_add(struct http_conn *conn, const char *data, size_t size);
-/* Pauses reading if the server cannot accept more of the body yet. */
+/* Pauses reading from the client if the server to which the request is forwarded cannot accept more
+ * of the body yet. */
 void http_relay_step(struct http_conn *conn);
 /* Marks the end of the forwarded body. */
 void http_relay_end(struct http_conn *conn);
@@ -623,7 +693,8 @@ void http_agents_drain(struct http_server *http);
 void http_agents_close(struct http_server *http);
 
 /* --- http_file.c --- */
-/* Takes ownership of `fd` on success. Returns NULL if memory runs out. */
+/* Prepares to send the first `bytes` bytes of `fd` as the connection's response body. Takes
+ * ownership of `fd` on success. Returns NULL if memory runs out. */
 struct http_file *http_file_new(struct http_conn *conn, int fd, uint64_t bytes);
 /* Called when the previous chunk of the file has been written to the client. */
 void http_file_sent(struct http_conn *conn);
@@ -633,7 +704,8 @@ uint64_t http_file_read_bytes(const struct http_file *file);
 void http_file_free(struct http_file *file);
 
 /* --- http_spool.c --- */
-/* Creates a spool for the body of the current request. Returns NULL if memory runs out. */
+/* Creates a spool, which writes the body of the current request to a temporary file. Returns NULL
+ * if memory runs out. */
 struct http_spool *http_spool_new(struct http_conn *conn);
 /* Buffers part of the body. Call http_spool_step after adding everything from one socket read. */
 void http_spool_add(struct http_spool *spool, const char *data, size_t size);
@@ -657,15 +729,16 @@ void http_timing_end(struct http_request *request);
 
 /* --- protocol adapters (http_agents.c): these functions close the connection on failure --- */
 
-/* Replaces the last `count` bytes of `input` with their HTTP translation. A `count` of 0 signals
- * the end of the input. Returns false on failure. */
+/* Passes the last `count` bytes of `input`, which are RPC data from a Consul agent, to the
+ * connection's protocol adapter, and replaces them with their HTTP translation. A `count` of 0
+ * signals the end of the input. Returns false on failure. */
 bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count);
-/* Translates part of an HTTP response. Returns an owned body, which may be empty, or NULL on
- * failure. */
+/* Translates part of an HTTP response into the agent's RPC protocol, using the connection's
+ * protocol adapter. Returns an owned body, which may be empty, or NULL on failure. */
 struct http_body *http_call_say(struct http_conn *conn, struct slice head,
                                 const struct http_body *body);
-/* Closes the multiplexed connections of Consul agents. If the channels were reset one by one
- * instead, each channel would cause one failed call on the agent. */
+/* Closes the multiplexed connections of Consul agents at the end of a graceful shutdown. If their
+ * channels were reset one by one instead, each channel would cause one failed call on the agent. */
 void http_agents_hang_up(struct http_server *http);
 /* Tells the adapter that the response has been sent. */
 void http_call_answered(struct http_conn *conn);

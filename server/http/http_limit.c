@@ -55,7 +55,9 @@ bool http_limit_check(struct http_request *request)
     if (http_is_local(request->path)) {
         return true;
     }
-    if (request->conn->agent == NULL && /* A forwarding agent applies its own rpc_rate. */
+    /* Forwarded requests are exempt, because the client agent has already applied its own
+     * limits.rpc_rate. */
+    if (request->conn->agent == NULL &&
         !rate_take(&http->requests, &http->options.limits.requests, uv_hrtime())) {
         metrics_count(http->options.metrics, METRIC_CLIENT_RPC_EXCEEDED, 1);
         http_reply_empty(request, 429);

@@ -227,7 +227,9 @@ static int conn_parse_head(struct http_conn *conn, struct http_head *head, const
     request->method = method_from(conn->method);
     conn->no_body = request->method == HTTP_METHOD_HEAD;
     if (conn->no_body && head->content_length > 0) {
-        return 400; /* Reject this as Go does. A proxy might treat the body as the next request. */
+        /* Reject a HEAD request with a body, as Go does. A proxy might treat the body as the next
+         * request. */
+        return 400;
     }
     request->has_content_length = head->content_lengths > 0;
     request->content_length = head->content_length;
@@ -276,8 +278,8 @@ static void conn_take_request(struct http_conn *conn)
     if (!http_route_check(request)) {
         return;
     }
-    /* Only some methods have a body that handlers use. For the other methods, the handler need not
-     * wait for the body. */
+    /* Handlers use the body only for PUT, POST and some DELETE requests. For any other request, the
+     * handler is called without waiting for a body. */
     const struct http_route *route = conn->private.route;
     const bool wants_body =
         request->method == HTTP_METHOD_PUT || request->method == HTTP_METHOD_POST ||
@@ -309,7 +311,8 @@ static void conn_take_request(struct http_conn *conn)
     conn->rate_bytes = 0;
     http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
     if (conn->expects_continue && conn->in.size == conn->head_bytes &&
-        /* If the request is forwarded, the upstream server sends the 100 Continue. */
+        /* If this client agent forwards the request, the "100 Continue" comes from the server that
+         * receives it. */
         conn->private.relay == NULL) {
         const uv_buf_t interim = stream_part(SLICE_LITERAL("HTTP/1.1 100 Continue\r\n\r\n"));
 
@@ -342,7 +345,9 @@ static bool conn_find_head(struct http_conn *conn)
             return true;
         }
         if (at == conn->in.size || (at + 1 == conn->in.size && data[at] == '\r')) {
-            conn->scanned = at - 1; /* Check this LF again when more input arrives. */
+            /* This LF may be followed by the blank line, which has not fully arrived. Resume the
+             * search at the LF when more input arrives. */
+            conn->scanned = at - 1;
             return false;
         }
     }
@@ -530,7 +535,9 @@ static void conn_end_input(struct http_conn *conn)
         break;
     case HTTP_CONN_BUSY:
         if (http_conn_sleeps(conn)) {
-            /* A half-close looks the same as a disconnect, so assume that the client has left. */
+            /* The request is in a long wait, such as a blocking query, and the client has closed
+             * its sending side. That looks the same as a disconnect, so assume that the client has
+             * left. */
             http_conn_close(conn);
         }
         break;

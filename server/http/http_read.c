@@ -156,8 +156,9 @@ uint64_t http_wait_index(const struct http_request *request)
 uint64_t http_wait_ms(struct http_request *request)
 {
     const uint64_t wait_ms = request->private->wait_ms;
-    /* RPC calls get only half of the jitter, because Consul agents from 1.14 on time out as soon as
-     * the wait time plus the full jitter has passed. */
+    /* A blocking query from a Consul agent's RPC call gets only half of the usual jitter. Consul
+     * agents from 1.14 on time out as soon as the wait time plus the full jitter has passed, so the
+     * response must come earlier. */
     const uint64_t most_ms = wait_ms / WAIT_JITTER_FRACTION / (http_is_call(request) ? 2 : 1);
 
     return wait_ms + http_random(request->conn->http) % (most_ms + 1);
@@ -180,7 +181,7 @@ bool http_check_datacenter(struct http_request *request, unsigned flags)
     struct slice datacenter = http_param_value(request, "dc");
 
     if (datacenter.size == 0) {
-        /* Later Consul releases use this name. */
+        /* Later Consul releases also accept ?datacenter in place of ?dc. */
         datacenter = http_param_value(request, "datacenter");
     }
 
@@ -250,15 +251,16 @@ struct http_meta http_read_meta(const struct http_request *request,
 {
     const struct http_request_private *private = request->private;
 
-    /* A missing token or policy is reported with status 403. That response gets the same headers as
-     * a successful one. */
+    /* An error response gets no X-Consul headers, except for a 500 on endpoints with
+     * HTTP_READ_ERROR_HEADERS. A 403 does not count as an error here. It reports that the requested
+     * token or policy does not exist, and gets the same headers as a success. */
     if (result->error && result->status != 403) {
         return (struct http_meta){.index = result->status == 500 &&
                                            (private->spec.flags & HTTP_READ_ERROR_HEADERS) != 0};
     }
-    /* On these endpoints, Consul sets the index headers only after it has written the head of a
-     * 404, so the client never gets them. With gzip, Consul writes the head later, and the headers
-     * are included. */
+    /* On endpoints with HTTP_READ_BARE_404, a 404 has no index headers. This imitates Consul, which
+     * sets them only after it has written the response head, so the client never gets them. With
+     * gzip, Consul writes the head later, and the headers are included. */
     const bool bare =
         result->status == 404 && !private->gzip && (private->spec.flags & HTTP_READ_BARE_404) != 0;
 
@@ -301,8 +303,8 @@ void http_read_reply(struct http_request *request, struct http_read_result *resu
 
 static void read_on_wake(struct watch *watch);
 
-/* Call this function in the same callback as the read that found no change. Otherwise a change
- * could be missed. */
+/* Call this function in the same event loop callback as the read which found that the query must
+ * wait. Otherwise a change could be applied between the read and the watch, and would be missed. */
 bool http_read_watch(struct http_request *request)
 {
     struct http_request_private *private = request->private;
@@ -336,7 +338,9 @@ void http_read_park(struct http_request *request)
     struct http_conn *conn = request->conn;
 
     private->phase = HTTP_PHASE_PARKED;
-    if (conn->deadline_ms == UINT64_MAX) { /* A request that is parked again keeps its deadline. */
+    /* Set the deadline only on the first wait. A query that was woken without a new result and
+     * waits again keeps its original deadline. */
+    if (conn->deadline_ms == UINT64_MAX) {
         http_conn_shrink(conn);
         http_conn_set_deadline(conn, http_wait_ms(request));
     }
@@ -362,9 +366,10 @@ int http_read_txn(struct http_server *http)
     return rc;
 }
 
-/* Reads the result. If the result is a long listing, reads only its start and sets `*whole` to
- * false. A request that a change has woken may read for longer, because other woken requests can
- * share its result. */
+/* Runs the endpoint's read and fills `result`. If the result is a long listing, reads only its
+ * start and sets `*whole` to false. `woken` means that a change has woken this blocking query. It
+ * may then read for longer before it gives up on a whole result, because identical woken queries
+ * can share that result. */
 static int read_call(struct http_request *request, struct http_read_result *result, bool woken,
                      bool *whole)
 {
@@ -423,7 +428,8 @@ static void read_run(struct http_request *request, const struct replica_freshnes
         .status = 200, .content_type = "application/json", .body = http->body};
     bool whole;
 
-    /* http_read_woken has already authorized a woken request. */
+    /* Check the ACL permissions again, since the request may have waited. If a change has woken the
+     * request, http_read_woken has already done so. */
     if (!woken && !http_judge_again(request)) {
         return;
     }
@@ -449,7 +455,9 @@ static void read_run(struct http_request *request, const struct replica_freshnes
     } else if (!result.error && http_read_blocks(request, result.index)) {
         if (http_read_watch(request)) {
             http_read_park(request);
-        } else { /* The client already has this result, so report the failure instead. */
+            /* There is no memory for the watch, so the query cannot wait. The client already has
+             * the current result, so respond with an error instead of repeating it. */
+        } else {
             http_reply_failure(request, private->spec.flags, store_strerror(STORE_ENOMEM));
         }
     } else if (woken) {
@@ -464,9 +472,10 @@ static void read_run(struct http_request *request, const struct replica_freshnes
     }
 }
 
-/* Limits the time that new listings take in one event loop iteration. If the budget is used up,
- * adds the request to the queue of woken requests and returns true. The delay does not weaken
- * consistency, because the store can only become more current. */
+/* Limits the time spent on starting listings (responses with many entries) in one event loop
+ * iteration. If the budget is used up, defers the request to a later iteration, through the queue
+ * of woken requests, and returns true. The delay does not weaken consistency, because the store can
+ * only become more current. */
 static bool read_put_off(struct http_request *request)
 {
     struct http_server *http = request->conn->http;
@@ -475,7 +484,9 @@ static bool read_put_off(struct http_request *request)
     if (request->private->spec.piece == NULL) {
         return false;
     }
-    if (http->listing_turn_ms != now_ms) { /* uv_now is constant within a loop iteration. */
+    /* uv_now is constant within an event loop iteration, so a new value starts a new time
+     * budget. */
+    if (http->listing_turn_ms != now_ms) {
         http->listing_turn_ms = now_ms;
         http->listing_turn_ns = 0;
     }
@@ -493,7 +504,8 @@ static void read_run_timed(struct http_request *request, const struct replica_fr
     const bool listing = request->private->spec.piece != NULL;
     const uint64_t began_ns = listing ? uv_hrtime() : 0;
 
-    read_run(request, freshness, false); /* This frees the request if it responds. */
+    /* The request must not be used after this call, which may respond and free it. */
+    read_run(request, freshness, false);
     if (listing) {
         http->listing_turn_ns += uv_hrtime() - began_ns;
     }
@@ -524,7 +536,9 @@ static void read_on_wake(struct watch *watch)
     struct http_request *request = waiter->request;
 
     static_assert(offsetof(struct http_watch, watch) == 0, "the cast above");
-    http_read_unwatch(request); /* One change is enough, so remove the other watches too. */
+    /* A query can have several watches. The first one that fires wakes it, so remove the others
+     * too. */
+    http_read_unwatch(request);
     if (request->private->phase == HTTP_PHASE_STREAM) {
         request->private->changed = true;
         return;

@@ -13,9 +13,10 @@
 
 struct http_relay {
     struct http_conn *conn;
-    struct upstream_exchange *exchange; /* NULL once the exchange has ended. */
-    struct buffer head;                 /* Buffers the response head until it is complete. */
-    bool headed;                        /* The response head has been passed to the client. */
+    /* The request's exchange with the server. NULL once the exchange has ended. */
+    struct upstream_exchange *exchange;
+    struct buffer head; /* Buffers the response head until it is complete. */
+    bool headed;        /* The response head has been passed to the client. */
 };
 
 static void relay_on_free(struct http_request *request)
@@ -49,7 +50,9 @@ void http_relay_sent(struct http_conn *conn)
     const struct http_relay *relay = conn->private.relay;
 
     if (conn->state != HTTP_CONN_WRITE) {
-        return; /* The write completed immediately. */
+        /* The write to the client completed immediately, so the server's response was never paused
+         * and there is nothing to resume. */
+        return;
     }
     conn->state = HTTP_CONN_BUSY;
     conn->deadline_ms = UINT64_MAX;
@@ -100,15 +103,18 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
         if (!slice_starts_with(head, SLICE_LITERAL("HTTP/1.1 1"))) {
             relay->headed = true;
             conn->close_after = relay_closes(head);
-            /* Servers up to 0.3.0 do not close the connection when a body announced with "Expect:
-             * 100-continue" was left unread. The agent therefore checks for that case too. */
+            /* Add "Connection: close" if this agent is shutting down, or if a body announced with
+             * "Expect: 100-continue" was left unread, which makes it unclear where the next request
+             * starts. Proconsul servers up to 0.3.0 do not add the header in the second case, so
+             * the agent must check for it too. */
             if (!conn->close_after && (conn->http->draining || http_conn_body_is_uncertain(conn))) {
                 conn->close_after = true;
                 bytes = relay_say_close(relay, bytes, head.size - 2);
             }
             return bytes;
         }
-        /* The client waits for 100 Continue. See conn_take_request. */
+        /* This is an interim response, "100 Continue". Pass it on if the client is still expected
+         * to send its body, because the client may be waiting for it. */
         if (conn->state == HTTP_CONN_BODY) {
             (void)stream_try_write(&conn->stream, &interim, 1);
         }
@@ -136,14 +142,16 @@ static void relay_on_answer(void *context, struct slice bytes)
         return;
     }
     http_conn_enter(conn);
-    /* The server has responded without reading the rest of the body. */
+    /* If the client is still sending its body, the server has responded early. Stop forwarding the
+     * body. */
     if (conn->state == HTTP_CONN_BODY) {
         conn->state = HTTP_CONN_BUSY;
         conn->deadline_ms = UINT64_MAX;
     }
     http_conn_send(conn, bytes, NULL);
     if (conn->state == HTTP_CONN_WRITE) {
-        /* http_relay_sent resumes the response once the write to the client has completed. */
+        /* The client cannot take more data yet, so pause the server's response. http_relay_sent
+         * resumes it once the write to the client has completed. */
         upstream_pause(relay->exchange);
     }
     http_conn_leave(conn);
@@ -160,7 +168,9 @@ static void relay_on_end(void *context, const char *problem)
     }
     http_conn_enter(conn);
     if (problem != NULL && relay->headed) {
-        http_conn_close(conn); /* The client detects that the response is truncated. */
+        /* Part of the response has been sent, so an error status is no longer possible. The client
+         * sees that the response is truncated. */
+        http_conn_close(conn);
     } else if (problem != NULL || !relay->headed) {
         conn->state = HTTP_CONN_BUSY;
         http_reply_text(&conn->request, 500,
@@ -254,7 +264,8 @@ static bool relay_open(struct http_request *request, bool open_ended)
 static void relay_handle(struct http_request *request)
 {
     if (relay_open(request, false)) {
-        http_conn_shrink(request->conn); /* The request may wait for a long time. */
+        /* Free the input buffer, because a forwarded blocking query may wait for a long time. */
+        http_conn_shrink(request->conn);
     }
 }
 

@@ -82,7 +82,8 @@ static void put_meta(struct buffer *out, const struct http_meta *meta, bool deni
     }
     if (meta->index) {
         buffer_append_text(out, "X-Consul-Index: ");
-        /* With index 0, clients would poll in a busy loop instead of blocking. */
+        /* Send 1 instead of 0. A client passes this value back as ?index, and ?index=0 does not
+         * block, so the client would poll in a busy loop. */
         json_put_u64(out, meta->index_value > 0 ? meta->index_value : 1);
         buffer_append(out, "\r\n", 2);
     } else if (!meta->leader) {
@@ -103,8 +104,9 @@ static void put_meta(struct buffer *out, const struct http_meta *meta, bool deni
 /* Returns true if the connection closes after this response. */
 static bool reply_closes(const struct http_conn *conn)
 {
-    /* A server that is shutting down does not send "Connection: close" for a forwarded request. The
-     * client is connected to the client agent, and that connection stays open. */
+    /* Shutting down is a reason to close only for direct clients. The response to a forwarded
+     * request is passed on to a client of the client agent, and that client's connection stays
+     * open. */
     if (conn->close_after || !conn->keep_alive || (conn->http->draining && conn->agent == NULL) ||
         http_conn_ends(conn) || http_conn_body_is_uncertain(conn)) {
         return true;
@@ -220,7 +222,9 @@ static bool reply_gzips(const struct http_request *request, size_t body_bytes)
  * memory runs out, or this event loop iteration has used up its time for compression. */
 static bool reply_pack(struct http_server *http, struct slice body)
 {
-    const uint64_t now_ms = uv_now(http->loop); /* uv_now is constant within a loop iteration. */
+    /* uv_now is constant within an event loop iteration, so a new value starts a new time
+     * budget. */
+    const uint64_t now_ms = uv_now(http->loop);
 
     if (http->gzip_turn_ms != now_ms) {
         http->gzip_turn_ms = now_ms;
@@ -350,7 +354,8 @@ void http_reply_buffer(struct http_request *request, int status, const char *con
     large = body->failed ? NULL : http_body_new(body);
     if (large == NULL) {
         buffer_clear(body);
-        /* This makes reply_compose close the connection without a response. */
+        /* Memory ran out. Marking the headers as failed makes reply_compose close the connection
+         * without a response. */
         request->private->headers.failed = true;
     }
     http_reply_body(request, status, content_type, meta, large);

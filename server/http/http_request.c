@@ -152,7 +152,9 @@ int http_head_check(struct slice lines, struct http_head *out, const char **text
 
         for (size_t i = 0; i < name.size; i++) {
             if (!is_token((unsigned char)name.data[i])) {
-                return 400; /* This also rejects a folded line and a space before the colon. */
+                /* A space is not a token character, so this also rejects a folded header line and a
+                 * space before the colon. */
+                return 400;
             }
         }
         const struct slice value = http_trim((struct slice){colon + 1, line.size - name.size - 1});
@@ -181,8 +183,9 @@ struct slice http_header(const struct http_request *request, const char *name)
     bool bad = false;
     bool bare_lf = false;
 
-    /* Handlers look up two or three headers at most, so a linear search is cheaper than a table. A
-     * waiting request has already freed its head. */
+    /* Search the raw request head line by line. Handlers look up two or three headers at most, so
+     * that is cheaper than building a table. A waiting request has already freed its head, and
+     * finds nothing. */
     if (conn->head_bytes == 0 || conn->in.size < conn->head_bytes) {
         return SLICE_EMPTY;
     }
@@ -230,7 +233,8 @@ static bool unescape(struct slice in, bool plus_is_blank, char *to, size_t *size
     return true;
 }
 
-/* Strips the scheme and authority from an absolute-form target. */
+/* Reduces a request target such as "http://host/path?query" (absolute form) to its path and query.
+ * Returns any other target unchanged. */
 static struct slice target_origin(struct slice target)
 {
     static const char *const schemes[] = {"http://", "https://"};

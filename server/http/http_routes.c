@@ -22,7 +22,7 @@ static size_t route_place(const struct http_server *http, struct slice path)
     at %= HTTP_ROUTE_SLOTS;
     while (http->routes[at] != NULL &&
            !slice_equal(path, slice_from_text(http->routes[at]->path))) {
-        /* This terminates, because half of the slots are empty. */
+        /* Linear probing ends, because at least half of the slots are always empty. */
         at = (at + 1) % HTTP_ROUTE_SLOTS;
     }
     return at;
@@ -53,7 +53,9 @@ const struct http_route *http_route_find(const struct http_server *http, struct 
     const struct http_route *route = NULL;
 
     if (slice_starts_with(path, slice_from_text(first->path))) {
-        return first; /* Most requests match the first route, and no longer route overlaps it. */
+        /* Shortcut for the busiest route, which is listed first. No other route starts with its
+         * path, so no longer match is possible. */
+        return first;
     }
     for (size_t size = path.size < ROUTE_PATH_BYTES ? path.size : ROUTE_PATH_BYTES;
          size > 0 && route == NULL; size--) {
@@ -96,7 +98,8 @@ static bool path_is_clean(struct slice path)
         return false;
     }
     for (size_t i = 0; i + 1 < path.size; i++) {
-        /* The path may contain "//", "/." or "/..", so let http_path_clean decide. */
+        /* A path with "//" or "/." may need cleaning. Returning false makes the caller run
+         * http_path_clean to find out. */
         if (path.data[i] == '/' && (path.data[i + 1] == '/' || path.data[i + 1] == '.')) {
             return false;
         }
@@ -119,7 +122,8 @@ static bool route_lacks_slash(const struct http_server *http, struct slice path)
     return http->routes[route_place(http, slice_from(slashed, path.size + 1))] != NULL;
 }
 
-/* Returns true if the path, without cleaning, names an existing object. */
+/* Returns true if the request path, taken literally with any "//" or dot segments, names an object
+ * that exists. Such a path is served instead of being redirected to its cleaned form. */
 static bool path_exists(const struct http_request *request)
 {
     const struct http_route *route = http_route_find(request->conn->http, request->path);
@@ -161,8 +165,8 @@ static bool route_redirect_slash(struct http_request *request, const struct http
 
     const struct http_server *http = request->conn->http;
 
-    /* No other route starts with the first route's path. A request that matched the first route
-     * therefore needs no lookup. */
+    /* Skip the lookup if the request matched the first route of the first table. No other route
+     * starts with that route's path, so adding a slash cannot lead to another one. */
     if (route == http->options.routes[0] || !route_lacks_slash(http, request->path)) {
         return false;
     }
@@ -247,7 +251,9 @@ bool http_route_check(struct http_request *request)
         http_reply_empty(request, 200);
         return false;
     }
-    if (http_relay_takes(request)) { /* The server does the remaining checks. */
+    /* This client agent forwards the request. It applies only its own access restrictions and rate
+     * limits, and the server does the remaining checks. */
+    if (http_relay_takes(request)) {
         if (route_is_blocked(request)) {
             http_reply_text(request, 403,
                             SLICE_LITERAL("Endpoint is blocked by agent configuration"));
@@ -314,7 +320,8 @@ bool http_route_check(struct http_request *request)
 
     assert(size <= request->path.size);
     request->rest = (struct slice){request->path.data + size, request->path.size - size};
-    /* As in Consul, requests rejected after this point are timed too. */
+    /* Start the latency metric here, so that requests which the checks below reject are measured
+     * too, as in Consul. */
     http_timing_begin(request);
     if (!http_acl_check(request) || !http_limit_check(request)) {
         return false;

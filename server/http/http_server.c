@@ -18,7 +18,9 @@
 enum {
     LISTEN_BACKLOG = 1024,
     DRAIN_POLL_MS = 10,
-    DRAIN_IDLE_MS = 50, /* Grace period at shutdown for requests that are still in transit. */
+    /* At shutdown, idle connections stay open this long, because a request may already be on its
+     * way. */
+    DRAIN_IDLE_MS = 50,
     /* Maximum number of file descriptors that HTTP clients must leave free for other uses. If the
      * open file limit is below 4096, a quarter of it is reserved. */
     HTTP_DESCRIPTORS_RESERVED_MAX = 1024,
@@ -180,7 +182,8 @@ static void conn_on_deadline(struct http_conn *conn)
         if (conn->private.phase == HTTP_PHASE_PARKED) {
             http_read_expire(&conn->request);
         } else {
-            /* The request is already being processed. Prevent it from waiting again. */
+            /* The wait time of a blocking query has expired while its read is queued or running.
+             * Mark it, so that it responds instead of waiting again. */
             conn->private.timed_out = true;
         }
         break;
@@ -191,7 +194,8 @@ static void conn_on_deadline(struct http_conn *conn)
             conn->write_queued = queued;
             http_conn_set_deadline(conn, HTTP_WRITE_TIMEOUT_MS);
         } else {
-            /* The client has read less than HTTP_RATE_BYTES, so drop it and free the response. */
+            /* The client has read less than HTTP_RATE_BYTES during a whole write timeout, so drop
+             * it and free the response. */
             http_conn_close(conn);
         }
         break;
@@ -215,7 +219,8 @@ static void server_on_timer(uv_timer_t *timer)
             continue;
         }
         if (conn->deadline_ms > now) {
-            /* This cannot fail, because the removal above freed a slot. */
+            /* The deadline was extended after the connection entered the heap, so insert it again.
+             * This cannot fail, because the removal above freed a slot. */
             (void)heap_set(http, conn);
             continue;
         }
@@ -586,8 +591,9 @@ static bool server_is_quiet(const struct http_server *http)
     return true;
 }
 
-/* Closes the connections that have not received a complete request. The components that serve
- * requests would be shut down before the rest of such a request arrived. */
+/* At the end of a graceful shutdown, closes the connections that have not received a complete
+ * request. The components that serve requests would be shut down before the rest of such a request
+ * arrived. */
 static void server_close_incomplete(struct http_server *http)
 {
     struct http_conn *next;
@@ -601,8 +607,9 @@ static void server_close_incomplete(struct http_server *http)
     }
 }
 
-/* Closes the connections on which no request has started. Connections of Consul agents stay open
- * until the drain ends, because only a response can tell such an agent to use another server. */
+/* During a graceful shutdown, closes the connections on which no request has started. Connections
+ * of Consul agents stay open until the shutdown ends, because only an error response makes such an
+ * agent use another server. */
 static void server_close_idle(struct http_server *http)
 {
     struct http_conn *next;
@@ -654,7 +661,8 @@ void http_server_drain(struct http_server *http, uint64_t timeout_ms, void (*don
         if (conn->private.relay != NULL) {
             http_relay_hurry(conn);
         } else if (conn->agent != NULL && conn->call == NULL && http_conn_sleeps(conn)) {
-            /* The agent retries on another server while its client keeps waiting. */
+            /* Close a blocking query that a client agent has forwarded. The agent retries it on
+             * another server, so its client keeps waiting undisturbed. */
             http_conn_close(conn);
         } else if (conn->state == HTTP_CONN_BUSY && conn->private.phase == HTTP_PHASE_PARKED) {
             http_read_expire(&conn->request);

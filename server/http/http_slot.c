@@ -25,7 +25,9 @@ static bool slot_moved(const struct http_conn *conn, bool archives, uint64_t *by
     const uint64_t read = http_file_read_bytes(conn->file);
     const size_t left = stream_queue_bytes(&conn->stream);
 
-    *bytes = read > left ? read - left : 0; /* `left` may include the response head. */
+    /* The client has received what was read from the file, minus what is still queued. The queue
+     * may also hold the response head, so it can be the larger number. */
+    *bytes = read > left ? read - left : 0;
     return true;
 }
 

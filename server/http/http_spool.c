@@ -23,14 +23,17 @@ enum {
 
 struct http_spool {
     struct http_server *http;
-    /* NULL after a handler has taken the spool or the connection has closed. */
+    /* The connection that delivers the body. NULL after a handler has taken the spool or the
+     * connection has closed. */
     struct http_conn *conn;
     const char *folder;
     uint64_t announced; /* The Content-Length, or 0 if none was given. */
     struct buffer coming;
     bool ended; /* The whole body has arrived. */
     bool freed; /* http_spool_free was called. The spool is freed when the worker has finished. */
-    bool busy;  /* A worker is running and owns the members below. */
+    /* A worker thread is writing to the file. While this is set, only that thread may use the
+     * fields below. */
+    bool busy;
     uv_work_t work;
     struct buffer writing;
     int fd;
@@ -229,7 +232,7 @@ static void spool_start(struct http_spool *spool)
     spool->http->handles++; /* The server must not be freed before the worker is done. */
     const int rc = uv_queue_work(spool->http->loop, &spool->work, spool_on_work, spool_on_written);
 
-    assert(rc == 0); /* The call can only fail without a callback. */
+    assert(rc == 0); /* uv_queue_work fails only if it is given no work callback. */
     (void)rc;
 }
 

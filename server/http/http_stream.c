@@ -99,7 +99,8 @@ static void listing_attach(struct http_stream *stream)
 {
     struct http_request_private *private = stream->request->private;
 
-    memset(&private->wait, 0, sizeof(private->wait)); /* The request has no watches yet. */
+    /* Clear the union, so that the watches in it count as unregistered. */
+    memset(&private->wait, 0, sizeof(private->wait));
     private->phase = HTTP_PHASE_STREAM;
     private->stream = stream;
 }
@@ -139,7 +140,9 @@ static void listing_fail(struct http_stream *stream, int rc)
         log_write(LOG_ERROR, "agent.http",
                   "aborted a list response, failed to read from the state store: %s",
                   store_strerror(rc));
-        http_conn_close(conn); /* The client detects that the response is truncated. */
+        /* The response head has been sent, so an error status is no longer possible. The client
+         * sees that the response is truncated. */
+        http_conn_close(conn);
         return;
     }
     http_read_unwatch(request);
@@ -170,14 +173,16 @@ static void listing_begin(struct http_stream *stream)
     stream->piece.out = &stream->body;
     request->private->changed = false;
     if (http_read_blocks(request, 0) && !http_read_watch(request)) {
-        /* There is no memory for the watch, so respond with the current result. */
+        /* There is no memory for the watch, so the query cannot wait. Treat it as timed out, so
+         * that it responds with the current result. */
         request->private->timed_out = true;
     }
 }
 
-/* Decides whether a blocking query must wait, now that the listing's index is known. Returns true
- * if the client already has this index. In that case the stream has been freed, and the request has
- * been parked or restarted. */
+/* Decides whether a blocking query must wait, now that the listing's X-Consul-Index is known.
+ * Returns true if the client already has this index. In that case the stream has been freed and the
+ * request waits for a change. If a change has already arrived during the read, the listing is
+ * started again instead. */
 static bool listing_parks(struct http_stream *stream, uint64_t index)
 {
     struct http_request *request = stream->request;
@@ -223,7 +228,8 @@ static void listing_answer_whole(struct http_stream *stream)
     http_conn_leave(conn);
 }
 
-/* Sends the contents of http->out, followed by `bytes` as one chunk. */
+/* Sends whatever the caller has put into http->out, such as the response head, followed by `bytes`
+ * as one HTTP chunk. */
 static void listing_send_chunk(struct http_stream *stream, struct buffer *bytes)
 {
     struct http_conn *conn = stream->request->conn;
@@ -281,13 +287,15 @@ static void listing_pack(struct http_stream *stream)
         return;
     }
     stream->taken += next.size;
-    /* The client's reading speed is measured in uncompressed bytes. */
+    /* Count uncompressed bytes, which is the unit in which the check for stalled clients measures
+     * their speed. */
     stream->sent_bytes += next.size;
     if (all && stream->whole == NULL) {
         buffer_deinit(&stream->body);
         stream->taken = 0;
     }
-    /* Release the compressor now instead of waiting for the client to read the end. */
+    /* Compressors are limited in number, so release this one as soon as the output is complete,
+     * without waiting for the client to read it. */
     if (stream->last) {
         http_gzip_free(&listing_server(stream)->gzip, stream->gzip);
         stream->gzip = NULL;
@@ -340,7 +348,9 @@ bool http_stream_pack(struct http_request *request, int status, const char *cont
     stream->whole = http_body_ref(body);
     stream->gzip = gzip;
     listing_attach(stream);
-    request->on_cancel = NULL; /* The handler has finished with the request. */
+    /* The stream completes the response from here on, so the handler need not be told if the client
+     * disconnects. */
+    request->on_cancel = NULL;
     request->sleeps = false;
     TAILQ_INSERT_TAIL(&http->streams, stream, entry);
     listing_open_packed(stream, status, content_type, meta);
@@ -434,8 +444,8 @@ static struct http_stream *listing_hoarder(struct http_server *http)
     return most;
 }
 
-/* Encodes the next chunk into memory while the client is stalled, so that the snapshot can be
- * closed sooner. */
+/* While the client reads too slowly, encodes the next chunk of the listing into memory instead of
+ * waiting, so that the store snapshot can be closed sooner. */
 static void listing_copy(struct http_stream *stream)
 {
     struct http_server *http = listing_server(stream);
@@ -516,7 +526,9 @@ struct http_stream *http_stream_next(struct http_server *http)
             break;
         }
         if (listing_client(stream)->stream_snapshots < least) {
-            next = stream; /* Among equals, the earliest stream in the queue wins. */
+            /* Prefer the client that holds the fewest store snapshots. On a tie, the stream that
+             * was queued first wins. */
+            next = stream;
         }
     }
     return next;

@@ -21,8 +21,9 @@ static void shared_drop(struct http_shared *shared)
     buffer_clear(&shared->headers);
 }
 
-/* Appends a cache key that contains everything that the response depends on, except the store's
- * contents. ?index and ?wait are left out, because they only affect when the response is sent. */
+/* Appends the key under which a blocking query's response is cached for identical queries. The key
+ * contains everything that the response depends on, except the store's contents. ?index and ?wait
+ * are left out, because they only affect when the response is sent. */
 static void shared_identity(struct buffer *out, const struct http_request *request)
 {
     buffer_put_string(out, request->caller.rights == NULL ? SLICE_EMPTY
@@ -40,8 +41,8 @@ static void shared_identity(struct buffer *out, const struct http_request *reque
         buffer_put_u8(out, param->has_value);
         buffer_put_string(out, param->value);
         if (slice_equal(param->value, SLICE_LITERAL("_agent")) && request->conn->agent != NULL) {
-            /* The node name "_agent" in ?near refers to a different node for each forwarding
-             * agent. */
+            /* ?near=_agent means the agent that the client is connected to, so the response differs
+             * for each forwarding agent. Add that agent's name to the key. */
             buffer_append_text(out, http_agent_node(request));
         }
     }
@@ -67,7 +68,8 @@ bool http_shared_find(struct http_request *request)
 {
     struct http_server *http = request->conn->http;
     const struct http_shared *shared = &http->shared;
-    struct buffer *identity = &http->command; /* This buffer is unused while no handler runs. */
+    /* Borrow the command buffer for the cache key. Only handlers use it, and none is running. */
+    struct buffer *identity = &http->command;
 
     if (!shared->kept || shared->run != request->private->spec.run ||
         shared->piece != request->private->spec.piece) {
@@ -173,7 +175,9 @@ static void streams_turn(struct http_server *http, uint64_t until_ns)
         struct http_stream *stream = http_stream_next(http);
 
         if (stream != NULL) {
-            http_stream_step(stream); /* This opens a snapshot and dequeues the stream. */
+            /* The stream was queued for a store snapshot. Its first step opens one and takes it off
+             * the queue. */
+            http_stream_step(stream);
             continue;
         }
         stream = TAILQ_FIRST(&http->streams);

@@ -34,7 +34,8 @@ static void write_on_done(void *context, enum replica_error error,
             metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
             http_reply_failure(request, 0, replica_strerror(error));
         } else if (result->status == COMMAND_REFUSED) {
-            /* Send the state machine's text unchanged, because clients match on its prefix. */
+            /* The state machine refused the command. Send its error text unchanged, because clients
+             * match on the text's prefix. */
             http_reply_failure(request, 0, result->error.text);
         } else if (result->status == COMMAND_DENIED) {
             http_reply_text(request, 403, slice_from_text(result->error.text));
@@ -88,8 +89,9 @@ bool http_write_authorize(struct http_request *request, struct slice command)
         rc = command_authorize(&http->txn, &request->caller, command, &err);
         store_read_reset(&http->txn);
     }
-    /* If the object is missing and the client is a client agent, respond with 403. The agent would
-     * keep retrying after a 500. */
+    /* CALLER_EMISSING means that the record which determines the required permission does not
+     * exist. That is normally a 500, but the endpoints for client agents respond with 403, because
+     * an agent would keep retrying after a 500. */
     if (rc == CALLER_EDENIED || (rc == CALLER_EMISSING && request->private->route->agents_only)) {
         http_reply_denied(request);
     } else if (rc != 0) {

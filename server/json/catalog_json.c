@@ -77,9 +77,9 @@ void catalog_json_weights(struct buffer *out, const struct catalog_service *serv
     buffer_append_char(out, '}');
 }
 
-/* Appends the fields that are stored as JSON text (see service_json_extra()). Proxy and Connect
- * default to Consul's empty values. Fields from later Consul versions appear only if they were
- * set. */
+/* Appends the service fields that are stored only as JSON text in `extra` (see
+ * service_json_extra()), with `prefix` before each name. Proxy and Connect default to Consul's
+ * empty values. Fields from Consul versions after 1.8 appear only if they were set. */
 static void catalog_json_extra(struct buffer *out, struct slice extra, const char *prefix)
 {
     static const struct {

@@ -170,7 +170,7 @@ static bool text_from_json(struct buffer *out, struct slice text, enum form form
         buffer_put_u8(&bytes, 1);
         buffer_put_u64(&bytes, __builtin_bswap64(ms == 0 ? 0 : TIME_1970_S + ms / 1000));
         buffer_put_u32(&bytes, __builtin_bswap32((uint32_t)(ms % 1000) * NS_PER_MS));
-        buffer_put_u16(&bytes, UINT16_MAX); /* UTC */
+        buffer_put_u16(&bytes, UINT16_MAX); /* A zone offset of -1 means UTC. */
     } else if (form == FORM_STATUS) {
         for (number = 4; number > 0 && !slice_equal(text, slice_from_text(statuses[number]));
              number--) {
@@ -186,8 +186,8 @@ static bool text_from_json(struct buffer *out, struct slice text, enum form form
     return ok;
 }
 
-/* Converts a string whose opening quote has been consumed. Returns its text with the escapes
- * unresolved. */
+/* Reads a JSON string whose opening quote has been consumed, and appends it to `out` as
+ * MessagePack. Returns the string's text with its escapes unresolved. */
 static struct slice string_from_json(struct buffer *out, struct reader *it, enum form form)
 {
     const char *begin = it->at;

@@ -10,9 +10,9 @@
 enum { RECORD_DEPTH_MAX = 32 }; /* Maximum nesting of a record's lists and maps. */
 
 /* Converts an untrusted MessagePack value to JSON and appends it to `out`. Record fields with a
- * zero value are omitted, because Go sends every field that its version knows. Empty lists and
- * empty user-defined maps are retained. Returns false if the value is malformed or nested too
- * deeply, or if memory runs out; `out` may then hold partial output. */
+ * zero value are omitted, because Consul sends every field that its version knows, whether or not
+ * it is set. Empty lists and empty user-defined maps are retained. Returns false if the value is
+ * malformed or nested too deeply, or if memory runs out; `out` may then hold partial output. */
 bool record_to_json(struct buffer *out, struct slice packed);
 /* Converts JSON to one MessagePack value and appends it to `out`. The JSON must have been written
  * by Proconsul and must not contain whitespace between tokens. Returns false if it is malformed or

@@ -257,7 +257,8 @@ static void service_json_set_object(json_t *object, const char *name, const json
     }
 }
 
-/* Copies Ports with Consul's spelling of the field names, however the client spelled them. */
+/* Returns a copy of a service's "Ports" array in which the field names have Consul's spelling,
+ * regardless of how the client spelled them. */
 static json_t *service_json_copy_ports(const json_t *ports)
 {
     json_t *copy = json_array();

@@ -15,23 +15,28 @@ enum {
     RETRY_MS_MIN = 250, /* Delay after the first failed fetch; doubles with each failure. */
     /* Maximum delay before a failed fetch of a mirror entry is retried. */
     RETRY_MS_MAX = 1000,
-    /* Delay before a mirror entry is fetched again after its response could not be stored. */
+    /* Delay before a mirror entry is fetched again if the server's last response was invalid or
+     * could not be stored. */
     RETRY_UNUSABLE_MS = 8000,
     /* If no fetch of a mirror entry has ever succeeded, the entry is dropped this long after its
      * last query. */
     UNANSWERED_MS = 8000,
-    QUIET_MS = 5,           /* Delay before the next fetch after an unchanged response. */
-    LATER_MS = 100,         /* Delay of a fetch that exceeds a rate limit. */
-    ABSENT_LATER_MS = 1000, /* Like LATER_MS, for names that do not exist. */
-    CONFIRM_MS = 2000,      /* mirror_confirm refetches the entries queried within this time. */
+    /* Delay before an entry's next blocking query if the last one returned unchanged data. */
+    QUIET_MS = 5,
+    LATER_MS = 100, /* How long a fetch is postponed if it would exceed a rate limit. */
+    /* How long the next fetch of a nonexistent name is postponed if it would exceed rate_absent. */
+    ABSENT_LATER_MS = 1000,
+    /* mirror_confirm refetches only the entries that DNS has used within this time. */
+    CONFIRM_MS = 2000,
     HOUSEKEEPING_MS = 60 * 1000,
 };
 
 /* Limits the rate at which new names are fetched, because each one costs the servers a request. */
 static const struct rate rate_new = {.limited = true, .per_second = 500, .burst = 100};
-/* Limits the blocking queries that wait for a nonexistent name to appear. */
+/* Limits the rate of fetches for names that do not exist. The mirror keeps a blocking query open
+ * for each such name, to notice when it appears. */
 static const struct rate rate_absent = {.limited = true, .per_second = 16, .burst = 32};
-/* Limits the fetches of a single entry that changes constantly. */
+/* Limits how often a single entry is fetched again if its data changes constantly. */
 static const struct rate rate_changes = {.limited = true, .per_second = 10, .burst = 20};
 
 struct mirror_entry {
@@ -39,17 +44,22 @@ struct mirror_entry {
     bool asking;     /* A fetch is in progress. */
     bool stale;      /* Any server, not only the leader, may respond to the fetch. */
     bool confirming; /* mirror_confirm is waiting for the fetch. */
-    bool vouched; /* The leader has supplied the entry since startup or the last mirror_refresh. */
-    bool saved;   /* The entry was loaded from disk and has not been fetched since. */
+    /* True if the entry's last response came from the leader, and arrived after startup and the
+     * last mirror_refresh. Only then is `index` used for a blocking query. */
+    bool vouched;
+    bool saved; /* The entry was loaded from disk and has not been fetched since. */
     bool exists;
     enum dns_mirror_kind kind;
-    uint64_t index;    /* Index of the last response, or 0 if there has never been one. */
-    uint64_t due_ms;   /* When to fetch next, unless a fetch is in progress. */
-    uint64_t good_ms;  /* When the entry was last known to be up to date. */
-    uint64_t asked_ms; /* When the entry was last queried; updated by entry_asked_ms. */
+    uint64_t index;   /* Raft index of the last response, or 0 if there has never been one. */
+    uint64_t due_ms;  /* When to fetch next, unless a fetch is in progress. */
+    uint64_t good_ms; /* When the entry was last known to be up to date. */
+    /* When a DNS query last used the entry. Read it through entry_asked_ms, which refreshes it. */
+    uint64_t asked_ms;
     unsigned failures; /* Failed fetches since the last response. */
     struct rate_bucket changes;
-    struct buffer known; /* See mirror_store_put. */
+    /* Hashes of the records in the last response, so that mirror_store_put can skip unchanged
+     * records. */
+    struct buffer known;
     size_t name_size;
     char name[MIRROR_NAME_BYTES_MAX];
 };
@@ -61,7 +71,9 @@ struct mirror {
     uint64_t version;
     /* When DNS may start to use the entries loaded from disk, or 0 if it already may. */
     uint64_t release_ms;
-    bool indexes_void;   /* mirror_store_forget_indexes must be called before the next write. */
+    /* True if the Raft indexes recorded in the store can no longer be compared with those of new
+     * responses. They must be reset with mirror_store_forget_indexes before the next write. */
+    bool indexes_void;
     unsigned confirming; /* Number of fetches that mirror_confirm is waiting for. */
     bool confirm_good;
     size_t count; /* Number of slots ever used. The memory of the rest is untouched. */
@@ -78,7 +90,8 @@ static bool bucket_take(struct rate_bucket *bucket, const struct rate *rate, uin
     return rate_take(bucket, rate, now_ms * 1000000);
 }
 
-/* Returns when the entry was last queried. DNS threads record that in whole seconds. */
+/* Returns when a DNS query last used the entry. The DNS threads record that time only in whole
+ * seconds. */
 static uint64_t entry_asked_ms(const struct mirror *mirror, struct mirror_entry *entry)
 {
     const uint64_t noted_ms = 1000 * (uint64_t)mirror->options.asked_s(
@@ -140,7 +153,8 @@ static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint
     entry->failures++;
     entry->due_ms = now_ms + (retry_ms < RETRY_MS_MAX ? retry_ms : RETRY_MS_MAX);
     if (entry_is_new(entry) && entry->failures % 2 == 1) {
-        entry->due_ms = now_ms; /* Retry at once, this time accepting any server. */
+        /* The leader did not supply this new entry, so retry at once and let any server respond. */
+        entry->due_ms = now_ms;
     }
     confirm_done(mirror, entry, false);
 }
@@ -148,14 +162,15 @@ static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint
 static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
     const bool first = entry_is_new(entry) && !entry->confirming;
-    /* Use a short timeout while queries wait for the entry. Queries soon stop waiting for an entry
-     * that was loaded from disk, so retries for such an entry get the normal timeout. */
+    /* While DNS queries are waiting for a new entry, give the leader only a short timeout, so that
+     * another server can be tried in time. For an entry loaded from disk, DNS soon falls back to
+     * the saved data, so only the first attempt gets the short timeout. */
     const bool hurried = first && (!entry->saved || entry->failures == 0);
     const bool current = entry->vouched && entry->failures == 0;
 
     assert(!entry->asking);
-    /* Until an entry's first response arrives, attempts alternate between the leader and any
-     * server. */
+    /* Until a server has first supplied the entry, attempts alternate between requiring the leader
+     * and accepting any server (a stale read). */
     entry->stale = first && entry->failures % 2 == 1;
     const struct mirror_fetch fetch = {
         .kind = entry->kind,
@@ -177,16 +192,17 @@ static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_
 static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry, bool news,
                               uint64_t now_ms)
 {
-    /* This entry covers the whole catalog, so fetch it rarely. */
+    /* The entry for reverse lookups holds every address in the catalog, so fetch it rarely. */
     if (entry->kind == DNS_MIRROR_ADDRESS) {
         return now_ms + MIRROR_ADDRESSES_MS;
     }
     if (!entry->exists && !bucket_take(&mirror->absents, &rate_absent, now_ms)) {
         return now_ms + ABSENT_LATER_MS;
     }
-    /* A response without changes does not count against the rate limit. The index of a node entry
-     * advances whenever any node changes, so a delayed fetch often returns at once with the same
-     * data. Counting that response would delay the next fetch too. */
+    /* A response without changes does not count against the entry's rate limit. Such responses are
+     * common for a node entry, whose Raft index advances whenever any node changes: a delayed
+     * blocking query then returns at once with the same data. If that response counted, it would
+     * delay the next fetch too. */
     if (!news) {
         return now_ms + QUIET_MS;
     }
@@ -206,8 +222,8 @@ static int entry_put(struct mirror *mirror, struct mirror_entry *entry, uint64_t
         return rc;
     }
     mirror->indexes_void = false;
-    /* Each attempt repeats the whole write. To need few attempts, evict twice as many entries each
-     * time. */
+    /* If the store is full, evict other entries and retry. Each retry repeats the whole write, so
+     * double the number of evictions each time to keep retries few. */
     for (size_t count = 1;; count *= 2) {
         rc = mirror_store_put(mirror->options.store, entry->kind, entry_name(entry), index, records,
                               &entry->known, told, err);
@@ -238,8 +254,9 @@ static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64
     return rc == 0;
 }
 
-/* Schedules an immediate fetch of every entry, and discards all state that depends on the indexes
- * of earlier responses. */
+/* Schedules an immediate, non-blocking fetch of every entry, and discards all state that depends on
+ * the Raft indexes of earlier responses. This is needed when those indexes may come from another
+ * cluster, or the ACL token has changed. */
 static void entries_restart(struct mirror *mirror, uint64_t now_ms)
 {
     mirror->indexes_void = true;
@@ -266,17 +283,19 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
     assert(place < MIRROR_ENTRIES_MAX);
     assert(entry->used && entry->asking);
     entry->asking = false;
-    /* A response in stale mode may come from a server that has only just begun to replay its log.
-     * Do not trust such a response if it is empty or older than the saved entry. */
+    /* Index 0 means that the fetch failed. Also treat the response to a stale read as a failure if
+     * it is empty or older than the saved entry, because it may come from a server that has only
+     * just begun to replay its log. */
     if (index == 0 || (entry->stale && (records.size == 0 || index < entry->index))) {
         entry_failed(mirror, entry, now_ms);
         return;
     }
-    if (entry->vouched && index < entry->index) { /* The cluster was replaced or rebuilt. */
+    /* The Raft index went backwards, so the cluster was replaced or rebuilt. */
+    if (entry->vouched && index < entry->index) {
         entries_restart(mirror, now_ms);
     }
-    /* A blocking query that times out returns the same index, and then there is nothing to
-     * store. */
+    /* Store the response, unless it has the same Raft index as the leader's previous one. That
+     * happens when a blocking query times out without a change. */
     if ((!entry->vouched || index != entry->index) &&
         !entry_take(mirror, entry, index, records, &news)) {
         entry_failed(mirror, entry, now_ms);
@@ -352,9 +371,10 @@ static struct mirror_entry *entry_find(struct mirror *mirror, enum dns_mirror_ki
 /* Returns a slot for a new entry, and evicts another entry if necessary. Returns NULL if no slot
  * can be freed.
  *
- * Entries for nonexistent names are evicted first. Once there are MIRROR_ABSENT_MAX such entries, a
- * new entry can only replace one of them, so that invented names cannot displace real ones. An
- * entry that is waiting for its first response is never evicted. */
+ * Entries for nonexistent names are evicted first. Once MIRROR_ABSENT_MAX entries are nonexistent
+ * or not yet fetched, a new entry can only replace a nonexistent one, so that names invented by
+ * clients cannot displace real ones. An entry that is waiting for its first response is never
+ * evicted. */
 static struct mirror_entry *entry_make_room(struct mirror *mirror)
 {
     struct mirror_entry *vacant = NULL;
@@ -410,7 +430,7 @@ static struct mirror_entry *entry_add(struct mirror *mirror, enum dns_mirror_kin
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
                  struct slice name)
 {
-    /* All addresses are fetched as one entry. */
+    /* A single entry serves the reverse lookups of all addresses, so the address is ignored. */
     name = kind == DNS_MIRROR_ADDRESS ? MIRROR_ALL : name;
     struct mirror_entry *entry = entry_find(mirror, kind, name);
 
@@ -436,8 +456,8 @@ static bool entry_is_idle(const struct mirror *mirror, struct mirror_entry *entr
            now_ms - asked_ms > idle_ms;
 }
 
-/* Lets DNS use the entries that were loaded from disk, once the wait for newer data from the
- * servers has timed out. */
+/* After startup, the entries loaded from disk are hidden from DNS while newer data is requested
+ * from the servers. Once that wait has timed out, this function lets DNS use them. */
 static void entries_release(struct mirror *mirror, uint64_t now_ms)
 {
     if (mirror->release_ms == 0 || now_ms < mirror->release_ms) {
@@ -488,8 +508,9 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
 {
     assert(mirror->confirming == 0);
     mirror->confirm_good = true;
-    /* Start the counter at 1. Otherwise a fetch that fails immediately could bring it to 0 before
-     * all fetches have started. */
+    /* Start the count of outstanding fetches at 1, and subtract that after the loop. Otherwise a
+     * fetch that fails immediately could bring the count to 0 and report completion before all
+     * fetches have started. */
     mirror->confirming = 1;
     for (size_t i = 0; i < mirror->count; i++) {
         struct mirror_entry *entry = &mirror->entries[i];
@@ -510,7 +531,8 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms)
 {
     entries_restart(mirror, now_ms);
-    /* The result is ignored; the caller gets it from its own mirror_turn. */
+    /* Start the fetches now. The returned wake-up time is not needed, because the caller also calls
+     * mirror_turn itself. */
     (void)mirror_turn(mirror, now_ms);
 }
 
@@ -562,7 +584,8 @@ static void load_withhold(struct mirror *mirror, uint64_t now_ms)
     const bool withhold = mirror->count > 0 && mirror->options.withhold_ms > 0;
 
     mirror->indexes_void = mirror_store_forget_indexes(store) != 0;
-    /* Write the flag even if it is false, because the previous process may have left it set. */
+    /* Store the flag that hides saved entries even if it is false, because the previous process may
+     * have left it set. If the write fails, entries_release clears the flag later. */
     if (mirror_store_withhold(store, withhold) != 0 || withhold) {
         mirror->release_ms = now_ms + mirror->options.withhold_ms;
     }
@@ -571,7 +594,8 @@ static void load_withhold(struct mirror *mirror, uint64_t now_ms)
 int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mirror **out,
                struct errmsg *err)
 {
-    struct mirror *mirror = calloc(1, sizeof(*mirror)); /* Untouched pages cost nothing. */
+    /* The struct is large, but pages that are never touched use no memory. */
+    struct mirror *mirror = calloc(1, sizeof(*mirror));
     struct load load = {mirror, now_ms};
 
     if (mirror == NULL) {

@@ -35,9 +35,12 @@ enum {
     MIRROR_NAME_BYTES_MAX = 255,
     /* An entry that has not been queried for this long is dropped. */
     MIRROR_IDLE_MS = 10 * 60 * 1000,
-    /* Interval at which the table for reverse lookups is refreshed. */
+    /* Interval at which the table of all addresses, which serves reverse lookups, is fetched
+     * again. */
     MIRROR_ADDRESSES_MS = 10 * 1000,
-    MIRROR_FIRST_MS = 1000, /* How long the first fetch of an entry waits for the leader. */
+    /* Timeout for the first fetch of an entry from the leader. After that, any server may
+     * respond. */
+    MIRROR_FIRST_MS = 1000,
     /* For this long after startup, a query waits for a server's response instead of using data
      * saved on disk. */
     MIRROR_WITHHOLD_MS = 2 * MIRROR_FIRST_MS,
@@ -45,29 +48,36 @@ enum {
 
 enum mirror_error { MIRROR_EINVAL = -601 /* A server's response is invalid. */ };
 
-/* A request to the servers for one entry. It is borrowed for the call. */
+/* A request for the catalog records of one mirror entry, to be sent to a server. The `fetch`
+ * callback borrows it for the call. */
 struct mirror_fetch {
     enum dns_mirror_kind kind;
     struct slice name;
-    uint64_t index;     /* Block until the index differs from this one; 0 means do not block. */
+    uint64_t index;     /* The Raft index for a blocking query; 0 requests an immediate response. */
     bool stale;         /* Any server may respond, even without a leader. */
     uint64_t answer_ms; /* Timeout for the response; 0 means the default. */
 };
 
 struct mirror_options {
     struct store *store;
-    uint64_t withhold_ms; /* Normally MIRROR_WITHHOLD_MS; 0 lets DNS use saved entries at once. */
+    /* How long after startup DNS must not use entries saved by an earlier run, unless a server has
+     * confirmed them. Normally MIRROR_WITHHOLD_MS; 0 allows them at once. */
+    uint64_t withhold_ms;
     void *context;
-    /* Sends a request for the entry in slot `place`. The implementation must report the outcome
-     * later with mirror_answered, never from within this call. Returns false if the request cannot
-     * be sent now. */
+    /* Sends a request for one entry to the servers. `place` is the entry's slot number, which
+     * identifies the request. The implementation must report the outcome later with
+     * mirror_answered, never from within this call. Returns false if the request cannot be sent
+     * now. */
     bool (*fetch)(void *context, unsigned place, const struct mirror_fetch *fetch);
     void (*cancel)(void *context, unsigned place);
-    /* Returns when an entry was last queried; see dns_server_asked_s. */
+    /* Returns when a DNS query last used the entry, in seconds of CLOCK_MONOTONIC, or 0 if
+     * never. */
     uint32_t (*asked_s)(void *context, enum dns_mirror_kind kind, struct slice name);
-    /* Called when an entry may have become available to mirror_find; see dns_server_mirrored. */
+    /* Called when an entry may have become available to mirror_find, so that the DNS queries that
+     * wait for it can be woken. */
     void (*on_news)(void *context);
-    /* Called when a mirror_confirm completes. */
+    /* Called when the update that mirror_confirm started has finished. `good` is true if all its
+     * fetches succeeded. */
     void (*on_confirmed)(void *context, bool good);
 };
 
@@ -85,14 +95,15 @@ void mirror_free(struct mirror *mirror);
  * which borrows from `txn`. May be called from any thread. */
 bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
-/* Adds an entry that a query is waiting for. The next mirror_turn fetches the entry. `name` is
- * copied. The call does nothing if the name is too long, or if MIRROR_ABSENT_MAX entries are
- * already awaiting their first response. The caller must therefore repeat the call for as long as
- * the query waits. */
+/* Asks the mirror to fetch a name for which a DNS query is waiting. The next mirror_turn starts the
+ * fetch. `name` is copied. The request is silently dropped if the name is too long, or if
+ * MIRROR_ABSENT_MAX entries are already awaiting their first response. The caller must therefore
+ * repeat the call for as long as the query waits. */
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
                  struct slice name);
-/* Reports the outcome of the fetch for slot `place`. `records` is the response, borrowed for the
- * call. An `index` of 0 means that the fetch failed. A failed fetch is retried later. */
+/* Reports the outcome of the request that the `fetch` callback sent for slot `place`. `records` is
+ * the server's response, borrowed for the call, and `index` is its Raft index. An `index` of 0
+ * means that the fetch failed; it is then retried later. */
 void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uint64_t index,
                      struct slice records);
 /* Starts the fetches that are due and drops idle entries. Returns the time at which to call this

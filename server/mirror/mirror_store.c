@@ -1,5 +1,5 @@
-/* Writes the servers' responses to the mirror's store, using the state machine's own catalog
- * code. */
+/* Writes the servers' responses to the store of a client agent's DNS mirror. It uses the same
+ * catalog functions as the servers' state machine. */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -22,9 +22,10 @@ static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a'};
 
 enum { MARK_KEY_BYTES = sizeof(MARK_PREFIX) + MIRROR_NAME_BYTES_MAX };
 
-/* Prefix of the per-node records in STORE_INDEX. Each holds the index of the newest response that
- * described the node and its node-level checks. This is needed because two services on one node
- * arrive in separate responses, and the older response may arrive last. */
+/* Key prefix of per-node records in STORE_INDEX. Each holds the Raft index of the newest response
+ * that described the node and its node-level checks. Two services on one node are fetched
+ * separately, and the older response may arrive last. The record keeps that response from
+ * overwriting newer data about the node. */
 #define NODE_PREFIX "mirror."
 
 enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
@@ -34,15 +35,16 @@ enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
 
 /* --- marks: records that say that an entry has been fetched --- */
 
-/* The index that mirror_store_forget_indexes gives to every entry. No response has a lower
- * index. */
+/* The Raft index to which mirror_store_forget_indexes resets every entry. No real response has a
+ * lower index, so the next one always counts as current. */
 enum { MARK_INDEX_FORGOTTEN = 1 };
 
 struct mark {
     uint64_t index;
     bool exists;
     bool of_service;
-    struct slice name; /* See dns_mirrored.name. */
+    /* The node or service that a node name or an address resolves to, or empty. */
+    struct slice name;
 };
 
 static struct slice mark_key(char out[MARK_KEY_BYTES], enum dns_mirror_kind kind, struct slice name)
@@ -123,8 +125,9 @@ bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice 
     if (mark_get(txn, kind, address ? MIRROR_ALL : name, &mark) != 0) {
         return false;
     }
-    /* Saved addresses are never hidden. A reverse lookup that finds no entry goes to the recursors,
-     * and their negative response would be cached. */
+    /* After a restart, hide a saved entry until a server confirms it or the wait for that times
+     * out. Addresses are exempt: a reverse lookup that finds no entry goes to the recursors, and
+     * clients would cache their negative response. */
     if (!address && mark.index == MARK_INDEX_FORGOTTEN &&
         store_get(txn, STORE_SETTING, WITHHOLD_KEY, &value) == 0) {
         return false;
@@ -200,9 +203,11 @@ static bool places_have(const struct places *places, struct slice node, struct s
 
 struct answer {
     struct store_txn txn;
-    uint64_t index;        /* The response's index in the cluster. */
-    uint64_t before;       /* The index of the entry's previous response. */
-    uint64_t applied;      /* The index that the mirror assigns to this change. */
+    uint64_t index;  /* The Raft index of the server's response. */
+    uint64_t before; /* The Raft index of the previous response for the same entry. */
+    /* A local counter that stands in for the Raft index when the records are written to the
+     * mirror's catalog. */
+    uint64_t applied;
     struct slice service;  /* The service's name, or empty for other kinds of entry. */
     struct slice records;  /* The response: a list of registration commands. */
     struct places places;  /* The service instances in the response. */
@@ -210,9 +215,12 @@ struct answer {
     struct buffer known;   /* Sorted u64 hashes of the previous response's records; borrowed. */
     struct buffer told;    /* Hashes of this response's records. */
     struct buffer changed; /* Names of the nodes that have new or changed records. */
-    struct buffer scratch; /* The filtered checks of one registration. */
-    struct buffer gone;    /* Records to remove, as pairs of node name and ID. */
-    struct buffer ended;   /* Required by the catalog functions; a mirror has no sessions. */
+    /* Holds the checks of one registration after registration_keep_checks has filtered them. */
+    struct buffer scratch;
+    struct buffer gone; /* Records to remove, as pairs of node name and ID. */
+    /* Output buffer for ended sessions, which the catalog functions require. A mirror has no
+     * sessions. */
+    struct buffer ended;
     struct errmsg *err;
 };
 
@@ -249,7 +257,7 @@ static void answer_list(struct answer *answer)
         for (uint32_t i = 0; i < registration.check_count; i++) {
             const bool decoded = catalog_check_decode(reader_string(&checks), &check);
 
-            assert(decoded); /* Validated with the registration. */
+            assert(decoded); /* answer_next has already validated the checks. */
             if (answer->checks.list != NULL) {
                 answer->checks.list[answer->checks.count] =
                     (struct place){registration.node.name, check.id};
@@ -284,7 +292,8 @@ static int answer_begin(struct answer *answer, struct store *store)
         return errmsg_set(answer->err, MIRROR_EINVAL,
                           "the response is not a valid list of registrations");
     }
-    answer_list(answer); /* The first pass only counts. */
+    /* With the lists still NULL, this call only counts the instances and checks. */
+    answer_list(answer);
     answer->places.list = calloc(answer->places.count + 1, sizeof(struct place));
     answer->checks.list = calloc(answer->checks.count + 1, sizeof(struct place));
     if (answer->places.list == NULL || answer->checks.list == NULL) {
@@ -352,8 +361,9 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
     return slice_from(out, size + node.size);
 }
 
-/* Reports whether a newer response has already described the node. A service's index advances with
- * every change to its nodes, so the response with the higher index has the more recent data. */
+/* Sets `*newer` if a more recent response, for another mirror entry, has already described the
+ * node. The Raft indexes of different responses can be compared for this, because a service's index
+ * advances with every change to its nodes. */
 static int node_is_newer(struct answer *answer, struct slice node, bool *newer)
 {
     char key[NODE_KEY_BYTES];
@@ -411,9 +421,9 @@ static int node_release(struct answer *answer, struct slice node)
 
 /* --- adding records --- */
 
-/* Reports whether the stored instance with this ID now belongs to another service. An instance can
- * be registered again under another service name, and the newer response for that name may have
- * arrived first. */
+/* Sets `*lost` if the registration is outdated because the instance has moved to another service.
+ * An instance ID can be registered again under a different service name. The mirror fetches the two
+ * services separately, so the newer response for the new name may already be stored. */
 static int instance_is_lost(struct answer *answer, const struct catalog_registration *registration,
                             bool *lost)
 {
@@ -481,8 +491,9 @@ static int answer_register(struct answer *answer, struct catalog_registration *r
     if (rc != 0 || lost || (newer && answer->service.size == 0)) {
         return rc;
     }
-    /* Clear the node ID. Otherwise, renaming or replacing a node would remove records that belong
-     * to other mirror entries. Those entries receive their own updates. */
+    /* Clear the node ID. With an ID, catalog_register would detect a renamed or replaced node and
+     * remove its old records, including those that belong to other mirror entries. Those entries
+     * are updated by their own responses. */
     registration->node.id = SLICE_EMPTY;
     registration->address_optional = true;
     registration->skip_node_update = newer;
@@ -517,7 +528,7 @@ static int hash_compare(const void *left, const void *right)
 static bool answer_knows(struct answer *answer, const char *record, const char *end)
 {
     const size_t count = answer->known.size / sizeof(uint64_t);
-    uint64_t hash = HASH_INITIAL; /* FNV-1a, one word at a time. */
+    uint64_t hash = HASH_INITIAL; /* A variant of FNV-1a that hashes eight bytes at a time. */
 
     for (; record < end; record += sizeof(uint64_t)) {
         const size_t left = (size_t)(end - record);
@@ -531,9 +542,9 @@ static bool answer_knows(struct answer *answer, const char *record, const char *
     return count > 0 && bsearch(&hash, answer->known.data, count, sizeof(hash), hash_compare);
 }
 
-/* Reports whether the stored node is unchanged since this entry's previous response. The response
- * for another entry may have changed the node, for example by adding a check that no longer
- * exists. */
+/* Sets `*untouched` if no response newer than this entry's previous one has written the node. Only
+ * then may an unchanged record be skipped. Otherwise the response for another entry may have
+ * changed the stored node, for example by adding a check that has since been removed. */
 static int node_is_untouched(struct answer *answer, struct slice node, bool *untouched)
 {
     char key[NODE_KEY_BYTES];
@@ -558,8 +569,8 @@ static int answer_register_all(struct answer *answer, struct slice *first)
             *first = registration.node.name;
         }
         if (answer->service.size == 0 && registration.has_service) {
-            /* Skip the services in the response for a node. They are stored by the mirror entries
-             * for those services. */
+            /* The response for a node entry also lists the node's services. Skip them, because each
+             * service is stored by its own mirror entry. */
             continue;
         }
         bool known = answer_knows(answer, record, it.at);
@@ -622,8 +633,10 @@ static int answer_remove_instances(struct answer *answer)
     return rc;
 }
 
-/* Adds to answer->gone the node's stored checks that are missing from the response. Only checks
- * that this kind of response would include are considered. */
+/* Finds the node's stored checks that no longer exist, and adds them to answer->gone. A check
+ * counts as removed if the response lacks it although it would have listed it. That covers the
+ * checks of the response's service, and the node-level checks unless a newer response has described
+ * the node. */
 static int answer_find_checks(struct answer *answer, struct slice node)
 {
     struct catalog_scan scan;
@@ -639,8 +652,9 @@ static int answer_find_checks(struct answer *answer, struct slice node)
         return rc;
     }
     while ((rc = catalog_checks_next(&scan, &check)) == 0) {
-        /* An instance in the response may have moved to another service since, so compare the
-         * service name that is stored for it. */
+        /* Decide whether this response is authoritative for the check. For a service check, use the
+         * service name stored for its instance, because the instance may have moved to another
+         * service after this response was made. */
         const bool told =
             check.service_id.size == 0
                 ? !newer
@@ -665,8 +679,9 @@ static int answer_remove_checks(struct answer *answer)
     while (rc == 0 && !reader_done(&it)) {
         const struct slice next = reader_string(&it);
 
-        assert(!it.failed);             /* answer_register_all encoded these bytes. */
-        if (!slice_equal(next, node)) { /* The entries for one node are adjacent. */
+        assert(!it.failed); /* answer_register_all encoded these bytes. */
+        /* Repeats of a node name are adjacent, so this visits each node once. */
+        if (!slice_equal(next, node)) {
             node = next;
             rc = answer_find_checks(answer, node);
         }
@@ -780,7 +795,8 @@ static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct
     }
     mark->name = first;
     if (rc == 0 && old_size > 0 && !slice_equal_nocase(first, slice_from(old_node, old_size))) {
-        /* The name previously resolved to another node. That node may no longer be needed. */
+        /* This node entry, whose name may be an ID prefix, used to resolve to another node. Update
+         * the entry first, and then remove that node unless something else needs it. */
         rc = mark_put(&answer->txn, kind, name, mark);
         rc = rc == 0 ? node_release(answer, slice_from(old_node, old_size)) : rc;
     }
@@ -823,7 +839,8 @@ int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slic
 
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name)
 {
-    struct answer answer = {.index = UINT64_MAX, /* Newer than any real response. */
+    /* The entry is removed by applying an empty response that counts as newer than any real one. */
+    struct answer answer = {.index = UINT64_MAX,
                             .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
                             .records = SLICE_EMPTY};
     char key[MARK_KEY_BYTES];

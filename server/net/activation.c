@@ -20,7 +20,9 @@ enum {
     ACTIVATION_NAME_BYTES = 128,
     ACTIVATION_ADDRESS_BYTES = 96,
     ACTIVATION_UNIT_BYTES = ACTIVATION_NAME_BYTES + 48,
-    ACTIVATION_REJECT_BATCH = 4096, /* The kernel's default maximum listen backlog. */
+    /* Maximum number of waiting clients that are rejected on one socket in one pass. It equals the
+     * kernel's default maximum listen backlog. */
+    ACTIVATION_REJECT_BATCH = 4096,
 };
 
 struct activation_socket {
@@ -35,7 +37,9 @@ struct activation_socket {
 static struct {
     struct activation_socket sockets[ACTIVATION_SOCKETS_MAX];
     size_t count;
-    struct errmsg conflict; /* The first conflict that was found, or an empty text. */
+    /* Error message about the first problem with the service manager's sockets, such as one that
+     * occupies a configured port. Empty if there is none. */
+    struct errmsg conflict;
 } activation;
 
 /* Compares the IP address and port, and ignores all other fields. */
@@ -65,7 +69,8 @@ static bool address_is_ip(const struct sockaddr *address)
     return address->sa_family == AF_INET || address->sa_family == AF_INET6;
 }
 
-/* The port is at the same offset in both IP families. */
+/* Returns the port of an IPv4 or IPv6 address. The cast works for both, because the port is at the
+ * same offset. */
 static unsigned address_port(const struct sockaddr *address)
 {
     return ntohs(((const struct sockaddr_in *)(const void *)address)->sin_port);
@@ -107,7 +112,8 @@ static const struct sockaddr *socket_address(const struct activation_socket *it)
     return (const struct sockaddr *)&it->address;
 }
 
-/* systemd names a descriptor after its unit, unless the unit sets FileDescriptorName=. */
+/* Describes the systemd socket unit that passed this socket, for error messages. The socket's name
+ * is the name of that unit, unless the unit sets FileDescriptorName=. */
 static void socket_describe_unit(const struct activation_socket *it,
                                  char out[ACTIVATION_UNIT_BYTES])
 {
@@ -137,7 +143,8 @@ static void socket_reject_waiting(const struct activation_socket *it)
         if (fd < 0) {
             return;
         }
-        /* If this fails, the client sees an ordinary close. */
+        /* A linger time of zero makes close() reset the connection. If setting it fails, the client
+         * sees an ordinary close. */
         (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset));
         (void)close(fd);
     }
@@ -162,8 +169,8 @@ static bool socket_inspect(struct activation_socket *out)
     size = sizeof(out->address);
     if (out->type == SOCK_DGRAM &&
         getpeername(out->fd, (struct sockaddr *)&out->address, &size) == 0) {
-        /* activation_end in an earlier process has connected this socket to itself. Disconnect it,
-         * which cannot fail. */
+        /* An earlier Proconsul process did not use this UDP socket, and connected it to itself to
+         * reject its clients (activation_end). Disconnect it again, which cannot fail. */
         (void)connect(out->fd, &(struct sockaddr){.sa_family = AF_UNSPEC}, sizeof(struct sockaddr));
     }
     size = sizeof(out->address);
@@ -224,7 +231,8 @@ int activation_begin(struct errmsg *err)
     return rc;
 }
 
-/* Records a conflict if a passed socket would make binding `address` fail. */
+/* Records a conflict if a socket that the service manager passed to this process would make binding
+ * `address` fail. */
 static void activation_find_conflict(const char *name, int type, const struct sockaddr *address)
 {
     for (size_t i = 0; i < activation.count && activation.conflict.text[0] == '\0'; i++) {
@@ -237,7 +245,7 @@ static void activation_find_conflict(const char *name, int type, const struct so
         if (it->type != type || !address_is_ip(socket_address(it))) {
             continue;
         }
-        /* For IPv4, this fails and leaves v6_only at 0. */
+        /* For an IPv4 socket, getsockopt fails and leaves v6_only at 0. */
         (void)getsockopt(it->fd, IPPROTO_IPV6, IPV6_V6ONLY, &v6_only, &size);
         if (address_covers(socket_address(it), v6_only != 0, address) ||
             address_covers(address, false, socket_address(it))) {
@@ -339,8 +347,8 @@ void activation_end(void)
 
 void activation_tick(void)
 {
-    /* shutdown() cannot be used here, because systemd shares the socket and would mark the unit as
-     * failed. */
+    /* Reject the clients of each unused socket one by one. Calling shutdown() on the socket is not
+     * an option, because systemd shares the socket and would mark its unit as failed. */
     for (size_t i = 0; i < activation.count; i++) {
         if (!activation.sockets[i].taken) {
             socket_reject_waiting(&activation.sockets[i]);

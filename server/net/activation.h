@@ -34,8 +34,9 @@ int activation_take(const char *name, int type, const struct sockaddr *address);
  * occupies this port, activation_explain_failure can then report the conflict. */
 void activation_note_port(const char *name, int type, const char *ip, uint16_t port);
 
-/* Call it after a failed start. If the passed sockets conflict with the configuration, replaces
- * `err` with a message that names the socket unit, rejects all waiting clients and returns true. */
+/* Call this function after a failed start. If the sockets from the service manager conflict with
+ * the configuration, it replaces `err` with a message that names the systemd socket unit, rejects
+ * all waiting clients and returns true. */
 bool activation_explain_failure(struct errmsg *err);
 
 /* Call this function after a successful start. It logs an error for each socket from the service

@@ -28,8 +28,9 @@ bool hello_is_ip(const char *text);
 bool hello_fits(const struct link_identity *self, const struct link_identity *peer, char *reason,
                 size_t reason_bytes);
 
-/* The hello of a client agent (see port.h). It is encoded as a u8 version, the datacenter and the
- * node name. Each name is a u8 length followed by the text. */
+/* The hello with which a client agent introduces itself when it connects to a server port. It is
+ * encoded as a u8 version, the datacenter and the node name. Each name is a u8 length followed by
+ * the text. */
 struct hello_agent {
     struct slice datacenter, node; /* Borrowed from the input of hello_agent_get. */
 };

@@ -24,8 +24,9 @@ static int answer_on_status(llhttp_t *parser, const char *at, size_t length)
     return 0;
 }
 
-/* Long header names are truncated. A truncated name cannot be mistaken for Location or
- * X-Consul-Index, because both are shorter than the limit. */
+/* Collects a header's name, truncated to ANSWER_FIELD_BYTES_MAX. Only Location and X-Consul-Index
+ * are of interest. Both names are shorter than that limit, so a truncated name cannot be mistaken
+ * for them. */
 static int answer_on_field(llhttp_t *parser, const char *at, size_t length)
 {
     struct answer *answer = parser->data;
@@ -57,7 +58,8 @@ static int answer_on_value(llhttp_t *parser, const char *at, size_t length)
 
     if (answer->header == ANSWER_INDEX) {
         for (size_t i = 0; i < length && at[i] >= '0' && at[i] <= '9'; i++) {
-            /* Overflow is harmless. */
+            /* Too many digits make the unsigned number wrap around, which only yields a wrong
+             * index. */
             answer->index = answer->index * 10 + (uint64_t)(at[i] - '0');
         }
     }
@@ -67,7 +69,8 @@ static int answer_on_value(llhttp_t *parser, const char *at, size_t length)
     if (answer->location.size + length <= ANSWER_LOCATION_BYTES_MAX) {
         buffer_append(&answer->location, at, length);
     } else {
-        buffer_clear(&answer->location); /* A truncated URL would point somewhere else. */
+        /* Drop a Location that is too long, because a truncated URL would point somewhere else. */
+        buffer_clear(&answer->location);
         answer->header = ANSWER_OTHER;
     }
     return 0;

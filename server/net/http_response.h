@@ -19,7 +19,9 @@ struct answer {
     uint64_t bytes_max;
     uint64_t body_bytes_max;
     struct buffer reason;
-    struct buffer body; /* Trimmed to body_bytes_max whenever it exceeds twice that size. */
+    /* The end of the body received so far. Whenever it exceeds twice body_bytes_max, only its last
+     * body_bytes_max bytes are kept. */
+    struct buffer body;
     struct buffer field;
     struct buffer location;
     uint64_t index;

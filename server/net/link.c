@@ -35,8 +35,9 @@ struct link {
     const struct link_identity *self;
     const struct link_handlers *handlers;
     void *context;
-    struct link_listener *listener; /* NULL for an outgoing link. */
-    struct link *next, *previous;   /* Neighbors in the listener's list. */
+    /* The listener that accepted this link, or NULL for an outgoing link. */
+    struct link_listener *listener;
+    struct link *next, *previous; /* Neighbors in the listener's list. */
 
     char host_name[256];
     char address[280];
@@ -57,9 +58,11 @@ struct link {
     bool writing;
     struct link_identity peer;
     struct buffer in;
-    size_t in_at;          /* Offset up to which `in` has been parsed. */
-    struct buffer out;     /* Queued frames. */
-    struct buffer sending; /* Lent to the stream while `writing` is true. */
+    size_t in_at;      /* Offset up to which `in` has been parsed. */
+    struct buffer out; /* Queued frames. */
+    /* The frames that are being written to the socket. The stream uses this buffer while `writing`
+     * is true. */
+    struct buffer sending;
 };
 
 struct link_listener {
@@ -170,7 +173,9 @@ void link_free(struct link *link)
     link_unlist(link);
     stream_close(&link->stream);
     if (link->state == LINK_RESOLVING) {
-        (void)uv_cancel((uv_req_t *)&link->resolve); /* The callback runs either way. */
+        /* link_on_resolved runs and drops its reference whether or not the lookup could be
+         * cancelled. */
+        (void)uv_cancel((uv_req_t *)&link->resolve);
     }
     uv_close((uv_handle_t *)&link->timer, link_on_handle_closed);
 }
@@ -194,7 +199,9 @@ static bool link_queue(struct link *link, uint8_t type, struct slice payload)
     }
     header = buffer_reserve(&link->out, LINK_FRAME_HEADER_BYTES + payload.size);
     if (header == NULL) {
-        link->out.failed = false; /* Only this frame is lost. The earlier ones are intact. */
+        /* Out of memory. Clear the buffer's error flag, because only this frame is lost and the
+         * frames queued earlier can still be sent. */
+        link->out.failed = false;
         return false;
     }
     link_put_u32(header, (uint32_t)payload.size);
@@ -651,9 +658,12 @@ void link_identity_changed(struct link *link)
 {
     if (link->freed || link->state < LINK_GREETING ||
         (link->state == LINK_GREETING && link->listener != NULL)) {
-        return; /* No hello has been sent yet. */
+        /* This link has not sent its hello yet. When it does, the hello will carry the new cluster
+         * ID. */
+        return;
     }
-    /* Send the hello before checking the peer, so that both sides can log a mismatch. */
+    /* Send the new hello before checking the peer's cluster ID. A mismatch closes the link, and the
+     * peer can log the cause only if it has received the hello. */
     link_send_hello(link);
     if (link_is_up(link)) {
         (void)link_check_peer(link);
@@ -723,7 +733,8 @@ static void link_admit(struct link *link, int status)
     link_greet(link);
 }
 
-/* Takes over a connection after the port has read its protocol byte. */
+/* Creates an incoming link from a connection to the server port whose first byte was
+ * LINK_PROTOCOL_BYTE. */
 static void link_take(void *context, struct stream *stream)
 {
     struct link_listener *listener = context;

@@ -27,7 +27,9 @@
 #include "kv/util/uuid.h"
 
 enum {
-    LINK_PROTOCOL_BYTE = 0x50, /* The letter 'P'. Consul uses the values 0 to 8. */
+    /* The first byte of a connection, which identifies it as a link on the server port. It is the
+     * letter 'P', which cannot collide with Consul's values 0 to 8. */
+    LINK_PROTOCOL_BYTE = 0x50,
     LINK_VERSION = 1,
     /* Maximum payload size of a frame between servers. */
     LINK_FRAME_BYTES_MAX = 64 * 1024 * 1024,
@@ -59,7 +61,8 @@ struct link_identity {
     uint16_t serf_port;
     uint16_t server_port;
     struct uuid cluster_id; /* Zero if the server does not have or know one yet. */
-    bool has_cluster_id;    /* The peer's version supports cluster IDs. */
+    /* The hello contained the cluster ID field, which older versions do not send. */
+    bool has_cluster_id;
 };
 
 struct link;

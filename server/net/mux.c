@@ -22,7 +22,9 @@ enum frame_flags {
 
 enum {
     BUCKETS_MIN = 16,
-    ID_LAST = INT32_MAX, /* Highest channel ID. A new connection is needed after it. */
+    /* Upper limit of channel IDs. IDs are not reused, so a connection that reaches it cannot open
+     * more channels. */
+    ID_LAST = INT32_MAX,
 };
 
 struct frame {
@@ -191,7 +193,9 @@ void mux_write(struct mux *mux, struct mux_channel *channel, struct slice bytes)
         return;
     }
     if (last != NULL && last[1] == FRAME_WINDOW && get_u32(last + 8) == 0) {
-        last[1] = FRAME_DATA; /* Reuse the empty SYN or ACK frame for the data. */
+        /* The last unsent frame is this channel's empty SYN or ACK. Turn it into a data frame,
+         * which saves a header. */
+        last[1] = FRAME_DATA;
         put_u32(last + 8, (uint32_t)bytes.size);
     } else {
         mux_put_frame(mux, FRAME_DATA, 0, channel->id, (uint32_t)bytes.size);
@@ -252,7 +256,9 @@ static void mux_end(struct mux *mux, struct mux_channel *channel, enum mux_end e
     }
     channel->ended = true;
     if (end != MUX_FINISHED) {
-        channel->finished = true; /* The peer would ignore further data. */
+        /* The channel was reset or refused, so this side stops sending too. The peer would ignore
+         * further data. */
+        channel->finished = true;
     }
     mux->handlers->on_end(mux->context, channel, end);
 }
@@ -314,7 +320,9 @@ static bool mux_take_channel_frame(struct mux *mux, const struct frame *frame)
     mux->receiver = NULL;
     mux->ends = false;
     if (channel == NULL) {
-        return true; /* The channel is already closed here, so skip its late frames. */
+        /* This side has already closed the channel, so discard frames that the peer sent before it
+         * knew. */
+        return true;
     }
     channel->accepted = channel->accepted || (frame->flags & FLAG_ACK) != 0;
     if ((frame->flags & FLAG_RST) != 0) {

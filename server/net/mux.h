@@ -47,10 +47,12 @@ struct mux_channel {
     uint32_t id;              /* 0 if the channel is not open. */
     uint32_t send_bytes;      /* Send window: bytes that the peer accepts now. */
     uint32_t receive_bytes;   /* Receive window: bytes that the peer may send. */
-    uint32_t taken_bytes;     /* Bytes consumed but not yet added back to the receive window. */
-    bool accepted;            /* Both sides know about the channel. */
-    bool finished;            /* This side has finished sending. */
-    bool ended;               /* The peer has finished sending. */
+    /* Received bytes that the caller has consumed (mux_taken), but for which the peer has not been
+     * sent a window update yet. */
+    uint32_t taken_bytes;
+    bool accepted; /* Both sides know about the channel. */
+    bool finished; /* This side has finished sending. */
+    bool ended;    /* The peer has finished sending. */
 };
 
 /* Callbacks of a multiplexer. They may call any function in this header except mux_feed and
@@ -72,7 +74,8 @@ struct mux {
     /* Bytes to send. The caller removes them from the front and calls mux_sent. */
     struct buffer out;
     size_t last_at; /* Offset in `out` of the last frame. */
-    /* Channel ID of the last frame in `out`, or 0 if that frame can no longer be modified. */
+    /* Channel ID of the last frame in `out`. While that frame is unsent, data or a FIN for the same
+     * channel can be merged into it. 0 if it can no longer be modified. */
     uint32_t last_id;
 
     struct mux_channel **buckets; /* Hash table of channels by ID. */
@@ -80,16 +83,17 @@ struct mux {
     uint32_t seed;
     size_t channel_count;
     uint32_t next_id; /* ID for the next channel that this side opens. */
-    bool opens;       /* This side opens the channels, and the peer may not. */
-    bool leaves;      /* The peer accepts no new channels. */
-    bool stopping;    /* This side accepts no new channels. */
+    bool opens;       /* This side is the one that opens channels. The peer may only accept them. */
+    bool leaves;      /* The peer has sent a go-away frame, so it accepts no new channels. */
+    bool stopping;    /* This side has sent a go-away frame, so it accepts no new channels. */
 
     /* State of the frame that is being received. */
     unsigned char header[MUX_HEADER_BYTES];
     size_t header_bytes;
     uint32_t payload_bytes;       /* Payload bytes still expected. */
     struct mux_channel *receiver; /* Channel that receives the payload. NULL discards it. */
-    bool ends;                    /* The frame is the peer's last one on that channel. */
+    /* The frame has the FIN flag, so the peer sends nothing on that channel after this payload. */
+    bool ends;
 };
 
 /* Initializes a multiplexer. `opens` is true on the side that opens channels. `seed` must be
@@ -104,8 +108,9 @@ void mux_deinit(struct mux *mux);
  * protocol or memory has run out. The caller must then close the connection. After a protocol
  * violation, `out` ends with a go-away frame for the peer. */
 bool mux_feed(struct mux *mux, struct slice bytes);
-/* Call this function after taking bytes from `out`. The multiplexer may otherwise still modify its
- * last frame, although that frame has already been sent. */
+/* Call this function after taking bytes from mux->out to send them. The multiplexer merges new data
+ * and flags into the last frame in that buffer when it can, and this call tells it that the frame
+ * is gone. */
 void mux_sent(struct mux *mux);
 
 /* Opens a channel. Returns false if the peer accepts no new channels, too many are open, the IDs

@@ -13,7 +13,9 @@
 enum {
     MUX_CONN_READ_BYTES = 64 * 1024,
     MUX_CONN_KEEP_BYTES = 4096, /* An idle connection frees an output buffer larger than this. */
-    MUX_CONN_UNACKNOWLEDGED_MS = 10000, /* TCP_USER_TIMEOUT, as for links between servers. */
+    /* The connection fails if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT).
+     * Links between servers use the same value. */
+    MUX_CONN_UNACKNOWLEDGED_MS = 10000,
     MUX_CONN_KEEPALIVE_S = 15,
 };
 
@@ -31,27 +33,31 @@ struct mux_conn {
     struct mux_conns *owner;
     LIST_ENTRY(mux_conn) entry;
     TAILQ_ENTRY(mux_conn) turn;
-    bool due; /* The connection is in owner->due. */
+    bool due; /* The connection has deferred work and is queued for it in the list owner->due. */
     enum mux_conn_state state;
-    const struct mux_conn_handlers *handlers; /* NULL once no more callbacks may be made. */
+    /* The owner's callbacks, or NULL once none of them may be called any more. */
+    const struct mux_conn_handlers *handlers;
     void *context;
     struct stream stream;
     bool closed;          /* `stream` has finished closing. */
     const char *failure;  /* An error from mux_conn_connect, reported later from the event loop. */
     struct buffer hello;  /* The part of the peer's hello received so far. */
-    struct buffer flying; /* Output that is being written. */
+    struct buffer flying; /* Output that has been passed to stream_write and is still in flight. */
     struct stream_write write; /* The write request for `flying`. */
     bool writing;
-    bool wrote; /* Something was written since the last tick. */
+    /* Something was written since the last timer tick. If not, the tick may free the output
+     * buffer. */
+    bool wrote;
     struct mux mux;
     struct stream_list turns;   /* Channels with pending callbacks. */
     struct stream_list blocked; /* Channels that wait for space in the output buffer. */
     struct stream *accepted;    /* The channel that on_channel has just accepted. */
     size_t stream_count;        /* Number of channels whose on_close is still to be called. */
-    size_t held_bytes;          /* Input buffered for channels that are not being read. */
-    uint64_t since_ms;          /* When the current state was entered. */
-    uint64_t heard_ms;          /* When data last arrived. */
-    uint64_t asked_ms;          /* When the unanswered ping was sent, or 0 if there is none. */
+    /* Total size of the input that is buffered for channels whose owners have stopped reading. */
+    size_t held_bytes;
+    uint64_t since_ms; /* When the current state was entered. */
+    uint64_t heard_ms; /* When data last arrived. */
+    uint64_t asked_ms; /* When the unanswered ping was sent, or 0 if there is none. */
 };
 
 /* All connections share this read buffer. That is safe because each read is processed before the
@@ -268,7 +274,9 @@ static void channel_feed_held(struct stream *stream)
     struct buffer *held = channel->held;
     struct slice rest = buffer_slice(held);
 
-    channel->held = NULL; /* Detach the buffer, because the owner may close the stream. */
+    /* Detach the buffer while its contents are delivered. The owner's callback may close the
+     * channel, which must not free the buffer meanwhile. */
+    channel->held = NULL;
     channel_feed(stream, &rest);
     if (rest.size == 0 || !stream->open) {
         channel_free_held(stream, held);
@@ -380,7 +388,8 @@ static void parcel_on_written(struct stream_write *write, int status)
 {
     struct mux_conn_parcel *parcel = write->context;
 
-    (void)status; /* stream_send does not report the result. */
+    /* The write came from stream_send, which has no callback to report the result to. */
+    (void)status;
     buffer_deinit(&parcel->bytes);
     free(parcel);
 }
@@ -559,7 +568,9 @@ static struct mux_channel *mux_conn_on_open(void *context)
         return NULL;
     }
     if (stream->uv.channel.shut || !STAILQ_EMPTY(&stream->uv.channel.writing)) {
-        channel_set_due(stream); /* Send what the owner wrote during on_channel. */
+        /* The owner wrote to the channel or shut it down during on_channel, before the channel
+         * could send. Schedule that output now. */
+        channel_set_due(stream);
     }
     return &stream->uv.channel.mux;
 }
@@ -651,7 +662,8 @@ static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice byte
         assert((size_t)rc <= conn->hello.size);
         mux_conn_set_state(conn, MUX_CONN_UP);
         mux_ping(&conn->mux); /* The ping tells the peer that its hello was accepted. */
-        /* The hello ends within `bytes`, so any data after the hello is at the end of `bytes`. */
+        /* The hello was incomplete until `bytes` arrived, so whatever follows the hello is the tail
+         * of `bytes`. Return that tail, which holds the first frames. */
         const size_t left = conn->hello.size - (size_t)rc;
 
         buffer_deinit(&conn->hello);
@@ -683,13 +695,15 @@ static void mux_conn_on_read(struct stream *stream, ssize_t count)
         return;
     }
     if (!mux_feed(&conn->mux, bytes)) {
-        mux_conn_flush(conn); /* Send the go-away frame with the reason. */
+        /* mux_feed has queued a go-away frame with the reason. Send it before closing. */
+        mux_conn_flush(conn);
         mux_conn_fail(conn, "the peer sent a malformed frame");
     }
     if (greeted && conn->handlers != NULL && !conn->mux.leaves) {
         conn->handlers->on_up(conn);
     }
-    mux_conn_set_due(conn); /* There may be reply frames to send. */
+    /* Processing the input may have queued frames, such as ping replies, so schedule a flush. */
+    mux_conn_set_due(conn);
 }
 
 static void mux_conn_on_connect(struct stream *stream, int status)
@@ -939,7 +953,8 @@ static void mux_conns_on_prepare(uv_prepare_t *prepare)
     struct mux_conn *conn;
 
     while ((conn = TAILQ_FIRST(&conns->due)) != NULL) {
-        /* This call also handles any new work that arises for the same connection while it runs. */
+        /* The connection stays in the list during this call, which also completes any new work that
+         * arises for it meanwhile. It can therefore be removed afterwards. */
         mux_conn_take_turn(conn);
         TAILQ_REMOVE(&conns->due, conn, turn);
         assert(TAILQ_FIRST(&conns->due) != conn);

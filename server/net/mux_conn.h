@@ -46,11 +46,14 @@ struct mux_conn;
 /* The shared state of a group of multiplexed connections. The caller embeds it in its own
  * memory. */
 struct mux_conns {
-    /* Set by the caller for mux_conn_connect (see port.h). NULL means unencrypted. */
+    /* The TLS and authentication settings that mux_conn_connect uses. The caller sets this field.
+     * NULL means unencrypted. */
     const struct trust *trust;
     /* The remaining members are private. */
     uv_loop_t *loop;
-    uv_prepare_t prepare; /* Active while work is pending for this loop iteration. */
+    /* Runs the deferred work of the connections in `due`, such as callbacks and writes, before the
+     * event loop blocks. It is active only while there is such work. */
+    uv_prepare_t prepare;
     uv_timer_t timer;
     uint64_t tick_ms; /* When the timer last fired. */
     LIST_HEAD(, mux_conn) all;
@@ -62,16 +65,18 @@ struct mux_conns {
 
 /* Callbacks of a connection. None is called after on_down or mux_conn_end. */
 struct mux_conn_handlers {
-    /* For mux_conn_connect: the peer has accepted the hello, and channels can be opened. */
+    /* Called on an outgoing connection (mux_conn_connect) when the peer has accepted the hello.
+     * Channels can then be opened. */
     void (*on_up)(struct mux_conn *conn);
-    /* For mux_conn_take: parses the bytes that precede the first frame. Returns the size of the
-     * hello, or 0 if more input is needed. To refuse the peer, returns a negated enum mux_reason.
-     * This callback is NULL if the protocol has no hello. */
+    /* Called on an incoming connection (mux_conn_take) to parse the hello, which precedes the first
+     * frame. Returns the size of the hello, or 0 if more input is needed. To refuse the peer,
+     * returns a negated enum mux_reason. This callback is NULL if the protocol has no hello. */
     int (*on_hello)(struct mux_conn *conn, struct slice bytes);
     /* The peer opens a channel. Call mux_conn_accept from this callback, or the channel is
      * refused. */
     void (*on_channel)(struct mux_conn *conn);
-    /* The peer accepts no new channels. */
+    /* Called when the peer announces with a go-away frame that it accepts no new channels. `reason`
+     * is an enum mux_reason. */
     void (*on_go_away)(struct mux_conn *conn, uint32_t reason);
     /* The connection was lost or could not be established, and its channels fail. The connection
      * frees itself. */
@@ -139,7 +144,8 @@ int mux_conn_channel_write(struct stream *stream, struct stream_write *write, co
 /* Implements stream_send, and takes ownership of `bytes` even on failure. Returns 0 or a libuv
  * error code. */
 int mux_conn_channel_send(struct stream *stream, struct buffer *bytes);
-/* Returns the number of written bytes that have not yet been passed to the connection. */
+/* Implements stream_queue_bytes. Returns the number of bytes in the channel's queued writes that
+ * have not yet been copied to the connection's output buffer. */
 size_t mux_conn_channel_queue_bytes(const struct stream *stream);
 /* Implements stream_shutdown by half-closing the channel after its queued writes. */
 void mux_conn_channel_shutdown(struct stream *stream);

@@ -21,21 +21,28 @@ enum { PORT_BACKLOG = 128, PORT_BUCKETS = 64 };
 
 /* A client address with at least one open connection. */
 struct port_client {
-    struct stream_lease lease; /* Shared by all connections from this address. */
+    /* Every stream from this address points to this lease, through which it reports that it has
+     * closed and checks that it is still authorized. */
+    struct stream_lease lease;
     LIST_ENTRY(port_client) entry;
     struct port *port;
     unsigned char address[16]; /* An IPv4 address occupies the first four bytes. */
     uint32_t count;
-    bool refused; /* Exceeding the limit has already been logged. */
+    /* A connection from this address has been refused for exceeding the per-address limit. Further
+     * refusals are not logged. */
+    bool refused;
 };
 
-/* A connection that has not sent its protocol byte yet. */
+/* A "guest" is a new connection to the server port that has not yet sent the byte that selects its
+ * protocol. */
 struct port_guest {
     TAILQ_ENTRY(port_guest) entry;
     struct port *port;
     struct stream stream;
     uint64_t since_ms;
-    bool waits;  /* The connection is in the list port->silent. */
+    /* The connection is in port->silent, the list of connections whose protocol byte is still
+     * awaited. */
+    bool waits;
     bool keyed;  /* The peer has proved that it has the gossip key. */
     size_t size; /* Number of bytes in `said`. */
     /* The connection's first byte. If that byte is PORT_BYTE_KEY, it is followed by proof that the
@@ -46,7 +53,9 @@ struct port_guest {
 struct port {
     uv_loop_t *loop;
     struct stream_listener listener;
-    uv_timer_t timer; /* Timeout for the oldest connection in `silent`. */
+    /* Closes the connections that do not send their protocol byte in time. It is set for the oldest
+     * one in `silent`. */
+    uv_timer_t timer;
     TAILQ_HEAD(, port_guest) silent;
     size_t silent_count;
     LIST_HEAD(, port_client) clients[PORT_BUCKETS];
@@ -54,11 +63,12 @@ struct port {
     const struct trust *trust;
     struct rate_bucket refusals; /* Limits the rate at which refusals are logged. */
     struct {
-        port_take take; /* NULL if the protocol is not served. */
+        /* Takes over the connections for this protocol. NULL if the protocol is not served. */
+        port_take take;
         void *context;
     } protocols[UINT8_MAX + 1]; /* Indexed by protocol byte. */
     bool freed;
-    size_t references; /* One for each libuv handle, port_guest and port_client. */
+    size_t references; /* Reference count: one for each libuv handle, port_guest and port_client. */
 };
 
 static void port_release(struct port *port)
@@ -201,7 +211,8 @@ static uv_buf_t guest_on_alloc(struct stream *stream)
 {
     struct port_guest *guest = stream->context;
 
-    /* Read no more than needed. The remaining input belongs to the protocol's handler. */
+    /* Read only the protocol byte, or the rest of a proof of the gossip key. Any input after that
+     * belongs to the protocol's handler and must stay unread. */
     return uv_buf_init(guest->said + guest->size,
                        guest->size == 0 ? 1 : (unsigned)(sizeof(guest->said) - guest->size));
 }
@@ -290,7 +301,8 @@ static void guest_hand_over(struct port_guest *guest, uint8_t protocol)
     if (port->protocols[protocol].take != NULL) {
         port->protocols[protocol].take(port->protocols[protocol].context, &guest->stream);
     }
-    /* If the protocol's handler has taken over the connection, the connection stays open. */
+    /* Release the guest. If the protocol's handler has moved the connection to its own stream, the
+     * connection stays open. Otherwise this closes it. */
     guest_end(guest);
 }
 
@@ -345,7 +357,7 @@ static void port_on_connection(struct stream_listener *listener, int status)
     if (status < 0) {
         log_write(LOG_WARN, LOG_MODULE, "cannot accept a connection on the server port: %s",
                   uv_strerror(status));
-        return; /* libuv keeps accepting later connections. */
+        return; /* The listener keeps running, and libuv accepts later connections. */
     }
     struct port_guest *guest = calloc(1, sizeof(*guest));
 

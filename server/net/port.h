@@ -14,14 +14,19 @@
 #include "server/net/tls.h"
 
 enum {
-    PORT_SILENT_MS = 5000, /* Timeout for the protocol byte, including any TLS handshake. */
+    /* Time allowed for a new connection to send the byte that selects its protocol, including any
+     * TLS handshake before that byte. */
+    PORT_SILENT_MS = 5000,
     /* Maximum number of connections that have not yet sent their protocol byte. When a further
      * connection arrives, the oldest of them is closed. */
     PORT_SILENT_MAX = 128,
-    PORT_PER_ADDRESS = 100, /* Default for limits.rpc_max_conns_per_client. */
+    /* Default maximum number of connections from one IP address
+     * (limits.rpc_max_conns_per_client). */
+    PORT_PER_ADDRESS = 100,
 };
 
-/* The protocol bytes. Consul uses the values 0 to 8. */
+/* The values of a connection's first byte, which selects the protocol. Consul uses the values 0 to
+ * 8. */
 enum {
     PORT_BYTE_TLS = 3,      /* Consul's TLS. Another protocol byte follows inside TLS. */
     PORT_BYTE_CALLS = 0,    /* Consul's RPC (server/rpc). */
@@ -37,20 +42,28 @@ enum {
 /* The settings with which agents authenticate each other on the server port. They may change
  * between event loop iterations. */
 struct trust {
-    struct tls_context *certified; /* NULL if no certificate and no CA is configured. */
-    bool verify_incoming;          /* Incoming connections need a certificate. */
-    bool verify_outgoing;          /* Outgoing connections use TLS with certificates. */
-    bool verify_server_hostname;   /* A server's certificate must be valid for server_name. */
-    char server_name[512];         /* For example "server.dc1.consul". */
-    struct tls_context *keyed;     /* Context for tls_keyed_new, or NULL without a gossip key. */
+    /* The TLS context for connections that authenticate with certificates. NULL if no certificate
+     * and no CA is configured. */
+    struct tls_context *certified;
+    bool verify_incoming;        /* Incoming connections need a certificate. */
+    bool verify_outgoing;        /* Outgoing connections use TLS with certificates. */
+    bool verify_server_hostname; /* A server's certificate must be valid for server_name. */
+    /* The name that servers' certificates are issued for, for example "server.dc1.consul". */
+    char server_name[512];
+    /* The TLS context for connections that authenticate with the gossip key instead of a
+     * certificate (tls_keyed_new). NULL if there is no gossip key. */
+    struct tls_context *keyed;
     struct tls_keys keys;
     /* Incoming connections must authenticate with the gossip key. This does not apply if
      * verify_incoming is set. */
     bool key_incoming;
     bool key_outgoing;        /* Outgoing connections authenticate with the gossip key. */
     struct cidr_list allowed; /* Networks that may connect. */
-    struct cidr_list keyless; /* Networks that may use Consul's protocols without the gossip key. */
-    /* Outgoing connections leave from this address (bind_addr); see stream_connect_from. */
+    /* Networks that may use Consul's own protocols without proving that they have the gossip key,
+     * which Consul agents cannot do (consul_agent_cidrs). */
+    struct cidr_list keyless;
+    /* The local address of outgoing connections (bind_addr). The kernel chooses one instead if this
+     * address is a wildcard or cannot reach the destination. */
     struct sockaddr_storage source;
 };
 

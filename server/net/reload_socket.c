@@ -9,7 +9,8 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-/* Any datagram is a request. The response is one of these bytes, followed by the error text. */
+/* The protocol on the reload socket: any datagram requests a reload. The response is one of these
+ * two status bytes, followed by the error text if there is one. */
 enum { RELOAD_DONE = '+', RELOAD_FAILED = '-' };
 enum { RELOAD_TIMEOUT_S = 60 };
 
@@ -59,9 +60,12 @@ int reload_socket_open(struct reload_socket *server, uv_loop_t *loop, const char
         return -1;
     }
     if (lstat(path, &file) == 0 && S_ISSOCK(file.st_mode)) {
-        (void)unlink(path); /* If this fails, bind reports it. */
+        /* Remove the socket file of an earlier process. If this fails, bind fails and reports the
+         * error. */
+        (void)unlink(path);
     }
-    /* Linux creates the file with the mode of the socket. */
+    /* Restrict the socket to its owner before bind, because Linux creates the socket file with the
+     * socket's mode. */
     if (fchmod(fd, S_IRUSR | S_IWUSR) != 0 ||
         bind(fd, (struct sockaddr *)&address, sizeof(address)) != 0 ||
         uv_poll_init(loop, &server->poll, fd) != 0) {

@@ -18,7 +18,7 @@
 
 enum {
     STREAM_CIPHER_BYTES = 64 * 1024, /* Size of one socket read with TLS. */
-    /* Maximum amount of plaintext that one stream_try_write encrypts. */
+    /* Maximum amount of plaintext that one call to stream_try_write encrypts on a TLS stream. */
     STREAM_PLAIN_BYTES = 64 * 1024,
 };
 
@@ -59,7 +59,7 @@ static void stream_open(struct stream *stream, uv_loop_t *loop, int family,
     assert(rc == 0); /* This cannot fail, because no socket is created yet. */
     (void)rc;
     if (family != AF_UNIX) {
-        /* This is only an optimization, so failure is ignored. */
+        /* TCP_NODELAY is only an optimization, so a failure to set it is ignored. */
         (void)uv_tcp_nodelay(&stream->uv.tcp, 1);
     }
     stream->uv.handle.data = stream;
@@ -311,7 +311,8 @@ int stream_try_write(struct stream *stream, const uv_buf_t *parts, unsigned coun
     }
     const int taken = stream_encrypt(stream, parts, count, STREAM_PLAIN_BYTES, &cipher);
 
-    rc = stream_put(stream, &cipher); /* `cipher` is empty if encryption failed. */
+    /* If encryption failed, `cipher` is empty and nothing is written. */
+    rc = stream_put(stream, &cipher);
     return taken < 0 || rc == 0 ? taken : rc;
 }
 
@@ -395,7 +396,9 @@ int stream_shutdown(struct stream *stream)
     if (stream->secure) {
         tls_end(stream->tls);
         tls_take_output(stream->tls, &cipher);
-        (void)stream_put(stream, &cipher); /* If this fails, so does the shutdown below. */
+        /* Send the TLS close_notify alert. An error can be ignored, because the shutdown below then
+         * fails too. */
+        (void)stream_put(stream, &cipher);
     }
     if (stream_queue_bytes(stream) == 0) {
         return shutdown(stream_descriptor(stream), SHUT_WR) == 0 ? 0 : -errno;
@@ -440,7 +443,9 @@ static void stream_pump(struct stream *stream)
     }
     if (stream->open) {
         tls_take_output(stream->tls, &cipher);
-        (void)stream_put(stream, &cipher); /* The next read reports a failed write. */
+        /* Send any output that TLS produced while reading. A write error is ignored, because the
+         * next read reports the broken connection. */
+        (void)stream_put(stream, &cipher);
     }
 }
 
@@ -449,7 +454,8 @@ static void stream_shake_hands(struct stream *stream, int status)
     struct buffer cipher = {0};
     int rc = status == 0 ? tls_shake_hands(stream->tls) : status;
 
-    /* After a failure, the output is the TLS alert for the peer. */
+    /* Send the pending TLS output even if the handshake has failed, because it then holds the alert
+     * that tells the peer why. */
     tls_take_output(stream->tls, &cipher);
     status = stream_put(stream, &cipher);
     rc = rc == 0 || rc == UV_EAGAIN ? (status == 0 ? rc : status) : rc;
@@ -668,7 +674,8 @@ int stream_take(struct stream *stream, struct stream *from, const struct stream_
     assert(fd >= 0);
     assert(!from->reading);
     stream_open(stream, from->uv.handle.loop, AF_UNSPEC, handlers, context);
-    /* libuv handles cannot be moved, so duplicate the descriptor instead. */
+    /* A libuv handle cannot be moved to other memory, so give the new stream its own handle with a
+     * duplicate of the descriptor. */
     const int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     int rc = copy < 0 ? -errno : uv_tcp_open(&stream->uv.tcp, copy);
 
@@ -691,7 +698,9 @@ void stream_refuse(struct stream_listener *listener)
 {
     listener->spare_again = listener->spare_closing;
     if (listener->spare_closing) {
-        return; /* listener_on_spare_closed calls this function again. */
+        /* The spare handle is still closing the previous refused connection.
+         * listener_on_spare_closed calls this function again when it is free. */
+        return;
     }
     const int rc = uv_tcp_init(listener->uv.loop, &listener->spare);
 
@@ -718,6 +727,7 @@ uint16_t stream_listener_port(const struct stream_listener *listener)
     if (uv_tcp_getsockname(&listener->uv, (struct sockaddr *)&address, &size) != 0) {
         return 0;
     }
-    /* The port is at the same offset in both IP families. */
+    /* The cast also works for IPv6, because the port is at the same offset in both address
+     * families. */
     return ntohs(((struct sockaddr_in *)&address)->sin_port);
 }

@@ -60,23 +60,31 @@ struct stream_write {
     void *context; /* For the caller's use. */
 };
 
-/* The state that a channel has in place of a socket. Private to mux_conn.c. */
+/* The state of a stream that is a channel of a multiplexed connection instead of a socket. Private
+ * to mux_conn.c. */
 struct stream_channel {
     struct mux_channel mux;
-    TAILQ_ENTRY(stream) turn; /* Entry in the connection's `turns` or `blocked` list. */
+    /* Entry in one of the multiplexed connection's lists of channels: `turns` if `due` is set, or
+     * `blocked` if `blocked` is set. */
+    TAILQ_ENTRY(stream) turn;
     /* `written` holds the finished writes that await on_written. `writing` holds the writes in
      * progress. */
     STAILQ_HEAD(, stream_write) written, writing;
     struct buffer *held; /* Input that arrived while reading was stopped, or NULL. */
     short error;         /* The libuv error that broke the channel, or 0. */
-    bool due;            /* The channel is in the `turns` list, with pending callbacks. */
-    bool blocked;        /* The channel is in the `blocked` list, waiting for buffer space. */
-    bool ended;          /* The peer has finished sending. */
-    bool told;           /* UV_EOF or the error has been passed to on_read. */
-    bool shut;           /* stream_shutdown has been called. */
+    /* The channel has callbacks to run, and is queued for that in its connection's `turns` list. */
+    bool due;
+    /* The channel waits for space in its connection's output buffer, in the connection's `blocked`
+     * list. */
+    bool blocked;
+    bool ended; /* The peer has finished sending. */
+    bool told;  /* UV_EOF or the error has been passed to on_read. */
+    bool shut;  /* stream_shutdown has been called. */
 };
 
-/* Lets the server port track a connection until it closes, even after stream_take has moved it. */
+/* A "lease" lets the server port (port.c) track a connection until it closes, even after
+ * stream_take has moved it to a protocol's handler. The port uses it to count connections per
+ * address, and to end those that are no longer authorized. */
 struct stream_lease {
     void (*on_end)(struct stream_lease *lease);
     /* Returns true if the connection is still authorized. If not, on_read receives UV_EACCES. */
@@ -88,14 +96,18 @@ struct stream {
     const struct stream_handlers *handlers;
     void *context; /* For the owner's use. */
     struct tls *tls;
-    struct stream_lease *lease; /* NULL if the connection is not tracked. */
+    /* The server port's record of this connection, or NULL if it did not arrive on the server
+     * port. */
+    struct stream_lease *lease;
     struct mux_conn *mux_conn; /* The connection that carries this channel, or NULL for a socket. */
     bool open;                 /* The stream has a socket or channel and is not being closed. */
     bool closing;              /* on_close is pending. */
     bool secure;               /* The TLS handshake has completed. */
-    uint8_t announcement;      /* The byte from stream_announce, or 0. */
-    /* The server port has accepted the connection, so each read checks with lease->holds that it is
-     * still authorized. */
+    /* The protocol byte that an outgoing connection sends before it starts TLS (stream_announce),
+     * or 0. */
+    uint8_t announcement;
+    /* The server port has authorized the connection. Each read then calls lease->holds to check
+     * that it is still authorized, which a configuration reload can change. */
     bool admitted;
     bool reading; /* True between stream_read_start and stream_read_stop. */
     /* Must be the last member, because for a channel only the first STREAM_CHANNEL_BYTES of the
@@ -215,8 +227,10 @@ struct stream_listener {
      * pending. */
     uv_tcp_t spare;
     bool spare_closing;
-    bool spare_again; /* Another refused connection is waiting for `spare`. */
-    bool closed;      /* The listening handle has been closed. */
+    /* Another connection was refused while `spare` was still closing. It is handled when `spare` is
+     * free again. */
+    bool spare_again;
+    bool closed; /* The listening handle has been closed. */
 };
 
 /* Starts listening on an IP address. Set the callbacks and `context` first. Returns 0 or an error;

@@ -26,10 +26,13 @@ struct tls {
     bool begun; /* Some input has arrived. */
     /* The client sent plain HTTP, and the error response has not been sent yet. */
     bool spoken_to_in_http;
-    /* The byte to send before the proof of the key (see tls_prove), or 0 if no proof is sent. */
+    /* If this side must prove after the handshake that it has the pre-shared key (tls_prove), the
+     * byte that it sends before that proof. Otherwise 0. */
     uint8_t mark;
     const struct tls_keys *keys;
-    unsigned char identity[TLS_PROOF_BYTES]; /* PSK identity of the offered key. */
+    /* The identity under which a client offers its pre-shared key in the handshake. It is derived
+     * from the key. */
+    unsigned char identity[TLS_PROOF_BYTES];
     struct errmsg problem;
 };
 
@@ -75,7 +78,8 @@ static int tls_context_limit(SSL_CTX *ssl, const struct tls_options *options, st
     while (rc == 0 && at != NULL && *(at += strspn(at, ", ")) != '\0') {
         const int size = (int)strcspn(at, ", ");
 
-        /* Go's names for the POLY1305 suites omit the hash. */
+        /* Go's names for the cipher suites that end in POLY1305 lack the "_SHA256" that OpenSSL
+         * expects, so append it. */
         (void)snprintf(name, sizeof(name), "%.*s%s", size, at,
                        at[size - 1] == '5' ? "_SHA256" : "");
         if (strcmp(OPENSSL_cipher_name(name), "(NONE)") == 0) {
@@ -128,7 +132,8 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
         return -1;
     }
     if (options->ca_file == NULL && options->ca_folder == NULL && !options->own_authorities) {
-        /* If the system has no CAs, each handshake reports a verification error later. */
+        /* No CA is configured, so trust the system's CAs. A failure is ignored here, and shows up
+         * later as a verification error in each handshake. */
         (void)SSL_CTX_set_default_verify_paths(ssl);
         ERR_clear_error();
     }
@@ -168,7 +173,8 @@ int tls_context_new(const struct tls_options *options, struct tls_context **out,
 
 void tls_context_replace(struct tls_context *context, struct tls_context *from)
 {
-    SSL_CTX_free(context->ssl); /* Existing sessions hold their own references. */
+    /* This only drops a reference. Existing TLS sessions keep the old SSL_CTX alive. */
+    SSL_CTX_free(context->ssl);
     context->ssl = from->ssl;
     free(from);
 }
@@ -279,8 +285,8 @@ struct tls *tls_client_new(struct tls_context *context, const char *server_name,
     return tls;
 }
 
-/* Lets the handshake continue despite an invalid certificate. tls_peer_is still returns false for
- * such a certificate. */
+/* A certificate verification callback that accepts everything, so that the handshake continues
+ * despite an invalid certificate. tls_peer_is still returns false for such a certificate. */
 static int tls_overlook(int verified, X509_STORE_CTX *store)
 {
     (void)verified;
@@ -352,7 +358,9 @@ static int key_on_offer(SSL *ssl, const EVP_MD *digest, const unsigned char **id
     struct tls *tls = SSL_get_app_data(ssl);
     const struct slice key = tls->keys->at(tls->keys->context, 0);
 
-    (void)digest; /* Only one suite is offered. */
+    /* Only one cipher suite is offered, so there is no need to check which digest OpenSSL asks
+     * for. */
+    (void)digest;
     *identity = tls->identity;
     *size = sizeof(tls->identity);
     *session = key_derive(key, TLS_USE_IDENTITY, tls->identity) ? key_session(ssl, key) : NULL;
@@ -370,8 +378,8 @@ static int key_on_offered(SSL *ssl, const unsigned char *identity, size_t size,
     return *session != NULL;
 }
 
-/* The handshake cannot succeed without a key, because the context has no certificate and trusts no
- * CA. */
+/* A peer without the pre-shared key cannot fall back to certificates, because `context` has no
+ * certificate and trusts no CA. */
 struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *keys, bool connects)
 {
     struct tls *tls =

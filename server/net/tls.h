@@ -81,9 +81,10 @@ struct tls_keys {
 struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *keys, bool connects);
 
 enum { TLS_PROOF_BYTES = 32 };
-/* Makes a certificate-based session also prove that this side has the first of `keys`. Directly
- * after the handshake, the session sends the byte `mark`, followed by the proof. The proof cannot
- * be reused in another session (RFC 5705). `keys` is borrowed until the handshake ends. */
+/* Makes a session that authenticates with certificates also prove that this side has the first of
+ * the pre-shared `keys`. Directly after the handshake, the session sends the byte `mark`, followed
+ * by the proof. The proof is derived from a secret of this session (RFC 5705), so it cannot be
+ * replayed in another one. `keys` is borrowed until the handshake ends. */
 void tls_prove(struct tls *tls, uint8_t mark, const struct tls_keys *keys);
 /* Returns true if `proof` was made by tls_prove for this session with one of `keys`. */
 bool tls_proof_valid(const struct tls *tls, const struct tls_keys *keys,

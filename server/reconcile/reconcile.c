@@ -15,8 +15,8 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
-/* A proposed command that is awaiting its result. If the result arrives after reconcile_stop(),
- * `reconcile` is NULL. */
+/* A Raft command that has been proposed and awaits its result. reconcile_stop() sets `reconcile` to
+ * NULL, so that a result that arrives later is ignored. */
 struct reconcile_proposal {
     struct reconcile *reconcile;
     struct reconcile_proposal *next;
@@ -56,7 +56,8 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
     struct reconcile_proposal *proposal = calloc(1, sizeof(*proposal));
 
     if (proposal == NULL || command->failed) {
-        free(proposal); /* Out of memory. The next comparison tries again. */
+        /* Memory ran out. The next comparison with the catalog proposes the command again. */
+        free(proposal);
         return;
     }
     proposal->reconcile = reconcile;
@@ -71,8 +72,9 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
                    proposal);
 }
 
-/* Builds the journal entry that records a decision about a member. The entry points into `name` and
- * `reporters`. */
+/* Builds the journal entry that records a member's new status. For a failed member, the entry also
+ * lists the voters that reported it unreachable; `reporters` is the buffer for that list. The entry
+ * points into `name` and `reporters`. */
 static struct journal_entry reconcile_testify(const struct reconcile *reconcile,
                                               enum catalog_member_status status, struct slice name,
                                               struct buffer *reporters)
@@ -125,7 +127,9 @@ static void reconcile_on_difference(void *context, enum catalog_member_status st
 static void reconcile_on_sought(void *context, const char *failure)
 {
     (void)context;
-    (void)failure; /* If the join succeeded, the node is now a member. Nothing else needs doing. */
+    /* The result of the gossip join needs no handling. If it succeeded, the node is now a known
+     * member. */
+    (void)failure;
 }
 
 /* Tries to join the address of a catalog node that gossip does not know. Such nodes exist when all
@@ -143,7 +147,8 @@ static void reconcile_seek(void *context, struct slice address)
     }
 }
 
-/* Makes the next comparison try the next few addresses. */
+/* Ends a round of join attempts. The next comparison continues with the next RECONCILE_SEEK_MAX
+ * unknown nodes, or starts over after the last one. */
 static void reconcile_seek_end(struct reconcile *reconcile)
 {
     reconcile->sought += RECONCILE_SEEK_MAX;
@@ -160,7 +165,8 @@ static int reconcile_compare_ids(const void *left, const void *right)
     return memcmp(left, right, UUID_BYTES);
 }
 
-/* Sorts the ids and removes duplicates, as a failure report requires. */
+/* Sorts the 16-byte member ids in `ids` and removes duplicates, as replica_report_failures
+ * requires. */
 static void reconcile_sort_ids(struct buffer *ids)
 {
     size_t size = UUID_BYTES;
@@ -185,9 +191,10 @@ static bool reconcile_knows(void *context, const struct uuid *id)
     return membership_find(reconcile->options.membership, id) != NULL;
 }
 
-/* Returns whether gossip sees the leader as alive. This server then learns of all live members that
- * the leader knows. Otherwise an unknown member proves nothing: this server may have been restarted
- * with a wrong gossip key, for example. */
+/* Returns whether this server's gossip sees the Raft leader as alive. If so, this server learns of
+ * every live member that the leader knows, and a node that stays unknown is presumably dead. If
+ * not, an unknown node proves nothing: this server may have been restarted with a wrong gossip key,
+ * for example. */
 static bool reconcile_hears_leader(const struct reconcile *reconcile)
 {
     struct replica_peer peers[REPLICA_HEALTH_MAX];
@@ -205,10 +212,12 @@ static bool reconcile_hears_leader(const struct reconcile *reconcile)
     return false;
 }
 
-/* Adds the catalog nodes that gossip has not known for a long time to `ids`. */
+/* Adds to `ids`, this server's report of failed members, the catalog nodes that its gossip has not
+ * known for RECONCILE_UNSEEN_MS. */
 static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, struct buffer *ids)
 {
-    /* The leader looks for orphans in its comparison. */
+    /* Only followers try to join the unknown nodes here. The leader already does that when it
+     * compares the members with the catalog. */
     const bool seeks = !replica_is_leader(reconcile->options.replica);
     const struct reconcile_survey survey = {.now_ms = now_ms,
                                             .orphans = &reconcile->surveyed,
@@ -222,7 +231,7 @@ static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, 
         return;
     }
     if (store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
-        return; /* The timer tries again. */
+        return; /* The next periodic run tries again. */
     }
     const uint64_t due_ms = reconcile_survey(&txn, &survey, ids);
 
@@ -269,8 +278,9 @@ static enum reconcile_gossip_status reconcile_gossip_status(const struct member 
     return RECONCILE_LEFT;
 }
 
-/* Returns when the member's current status began. The result is never earlier than this leader's
- * election, because this leader does not know the times that the previous leader recorded. */
+/* Returns when the member's current gossip status began, or when this server became the leader if
+ * that is later. A new leader does not know when the previous leader started a grace period, so it
+ * starts the period again. */
 static uint64_t reconcile_since_ms(const struct reconcile *reconcile, const struct member *member)
 {
     return member->changed_ms > reconcile->leader_since_ms ? member->changed_ms
@@ -320,7 +330,8 @@ static bool reconcile_compare_view(struct reconcile *reconcile, struct store_txn
     return whole;
 }
 
-/* Compares the members with the catalog. Returns false if more differences remain. */
+/* Compares the gossip members with the catalog and proposes corrections. Returns false if it
+ * stopped at the limit of RECONCILE_SAID_MAX corrections, so that another comparison is needed. */
 static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, uint64_t now_ms)
 {
     const struct membership *membership = reconcile->options.membership;
@@ -352,7 +363,8 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
         };
         reconcile_judge_member(reconcile, member, now_ms, out);
     }
-    /* The count is 0 only if memory ran out. The next comparison tries again. */
+    /* This server is always a member, so the count is 0 only if memory ran out. The next comparison
+     * then tries again. */
     if (view.member_count > 0) {
         whole = reconcile_compare_view(reconcile, txn, &view);
     }
@@ -375,7 +387,8 @@ static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
     if (reconcile->leader_since_ms == 0) {
         reconcile->leader_since_ms = now_ms == 0 ? 1 : now_ms;
     }
-    /* Commands in flight will change the catalog, so wait for them. */
+    /* Commands that were proposed but not yet applied will change the catalog, so postpone the
+     * comparison until they have completed. */
     reconcile->again = reconcile->in_flight > 0;
     return !reconcile->again;
 }
@@ -391,7 +404,7 @@ static void reconcile_all(struct reconcile *reconcile)
     reconcile->rest_ms = now_ms + RECONCILE_SHARE * (uv_hrtime() - start_ns) / 1000000;
     if (!reconcile_may_compare(reconcile, now_ms) ||
         store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
-        return; /* The timer tries again. */
+        return; /* The timer or the last pending command's result triggers the next run. */
     }
     reconcile->again = !reconcile_with(reconcile, &txn, now_ms);
     store_read_end(&txn);
@@ -454,7 +467,8 @@ void reconcile_stop(struct reconcile *reconcile)
         return;
     }
     for (struct reconcile_proposal *it = reconcile->proposals; it != NULL; it = it->next) {
-        /* The result may still arrive, and its callback frees the proposal. */
+        /* Detach the proposal instead of freeing it. Its result may still arrive, and
+         * reconcile_on_done frees it then. */
         it->reconcile = NULL;
     }
     reconcile->proposals = NULL;

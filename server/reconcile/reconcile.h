@@ -18,15 +18,19 @@ struct metrics;
 struct replica;
 
 enum {
-    RECONCILE_MS = 10 * 1000, /* interval between comparisons when nothing changes */
-    RECONCILE_SHARE = 10, /* Comparisons use at most 1/RECONCILE_SHARE of the event loop's time. */
-    /* Maximum number of addresses of unknown members that the leader tries to join per
-     * comparison. */
+    /* Interval at which the gossip members are compared with the catalog if no event triggers a
+     * comparison sooner. */
+    RECONCILE_MS = 10 * 1000,
+    /* Comparing the members with the catalog may take at most 1/RECONCILE_SHARE of the event loop's
+     * time. */
+    RECONCILE_SHARE = 10,
+    /* Maximum number of gossip joins that a server attempts, in one comparison of the members with
+     * the catalog, to reach catalog nodes that its gossip does not know. */
     RECONCILE_SEEK_MAX = 8,
 };
 
-/* The settings that can change at run time. They correspond to the configuration keys with these
- * names. */
+/* The settings that can change at run time. They hold the configuration keys session_check_grace
+ * and leave_ends_sessions. */
 struct reconcile_limits {
     uint32_t session_check_grace_ms;
     bool leave_ends_sessions;
@@ -49,24 +53,31 @@ struct reconcile {
     uv_timer_t timer;
     bool running;
     struct reconcile_proposal *proposals;
-    unsigned in_flight;       /* number of commands awaiting their result */
-    bool again;               /* Compare again when in_flight reaches 0. */
-    uint64_t leader_since_ms; /* 0 if this server is not the leader */
-    uint64_t rest_ms;         /* earliest time of the next comparison */
+    unsigned in_flight; /* Number of proposed Raft commands that await their result. */
+    bool again; /* True if another comparison with the catalog must run once in_flight reaches 0. */
+    /* When reconciliation noticed that this server is the leader, or 0 if it is not. */
+    uint64_t leader_since_ms;
+    uint64_t rest_ms; /* Earliest time of the next comparison, which enforces RECONCILE_SHARE. */
     uint64_t wake_ms; /* when the next comparison is due, for example because a grace period ends */
-    struct reconcile_orphans orphans;  /* counted from this leader's election */
-    struct reconcile_orphans surveyed; /* for the failure report, on every server */
-    /* Number of orphans (catalog nodes without a gossip member) whose addresses earlier comparisons
-     * have tried to join. The next comparison skips that many. */
+    /* The catalog nodes that gossip does not know, as tracked by the leader since its election in
+     * order to update the catalog. */
+    struct reconcile_orphans orphans;
+    /* The catalog nodes that gossip does not know, as tracked by every server in order to report
+     * them to the others as failed. */
+    struct reconcile_orphans surveyed;
+    /* Each comparison attempts a gossip join to only a few of the catalog nodes that gossip does
+     * not know. This is the number of such nodes that earlier comparisons have tried, and that the
+     * next one skips. */
     size_t sought;
-    size_t seen; /* number of orphans that the current comparison has considered for a join */
+    size_t seen; /* Number of such unknown nodes that the current comparison has passed so far. */
 };
 
 /* Starts reconciliation with a copy of `options`. The first comparison runs in the next event loop
  * iteration. `reconcile` must be stopped. Cannot fail. */
 void reconcile_start(struct reconcile *reconcile, const struct reconcile_options *options);
-/* Schedules a comparison as soon as RECONCILE_SHARE allows. Call it when a member joins, fails,
- * returns or leaves, and when leadership changes. Has no effect if reconciliation is stopped. */
+/* Schedules a comparison of the gossip members with the catalog, as soon as the limit on its share
+ * of CPU time (RECONCILE_SHARE) allows. Call it when a member joins, fails, returns or leaves, and
+ * when leadership changes. Has no effect if reconciliation is stopped. */
 void reconcile_soon(struct reconcile *reconcile);
 /* Applies a copy of `limits` and schedules a comparison. Cannot fail. */
 void reconcile_set_limits(struct reconcile *reconcile, const struct reconcile_limits *limits);

@@ -34,8 +34,9 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
         verdict.status =
             evidence->leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
     } else if (evidence->reporters > evidence->voters / 2) {
-        /* A majority may report the failure before this server's gossip detects it. In that case
-         * session_check_grace has not started to run. */
+        /* A majority of the voters reports the member as failed. session_check_grace runs from the
+         * moment that this server's own gossip detects the failure. If that has not happened yet,
+         * none of the grace period has elapsed. */
         verdict = reconcile_judge_failed(
             evidence, evidence->gossip_status == RECONCILE_FAILED ? evidence->since_ms : 0);
     } else if (evidence->gossip_status == RECONCILE_ALIVE) {
@@ -47,8 +48,8 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
 
 /* --- lookup of members by id or name --- */
 
-/* A hash table with open addressing. Each slot holds an index into view->members plus 1, or 0 if it
- * is free. */
+/* A hash table with open addressing that finds a member by its id or its name. Each slot holds the
+ * member's index in view->members plus 1, or 0 if the slot is free. */
 struct reconcile_index {
     uint32_t *slots;
     size_t mask;
@@ -167,8 +168,8 @@ static struct catalog_service reconcile_service(const struct reconcile_member *m
     };
 }
 
-/* Passes the caller a command that gives the member this status, unless the catalog already shows
- * the status. */
+/* Checks whether the catalog already shows `status` for the member. If not, builds the Raft command
+ * that sets it and passes that command to the `say` callback. */
 static void reconcile_member_is(struct reconcile_comparison *comparison,
                                 const struct reconcile_member *member,
                                 enum catalog_member_status status)
@@ -213,9 +214,9 @@ static void reconcile_member_is(struct reconcile_comparison *comparison,
     buffer_deinit(&meta);
 }
 
-/* Returns whether the serfHealth check of the member's own node is critical. Such a node must stay
- * critical until its agent has synced its services, because outdated service records may still
- * advertise the node as the primary. */
+/* Returns whether the member's catalog node, matched by name and id, has a critical serfHealth
+ * check. The caller keeps that check critical until the member's agent has synced its services,
+ * because outdated service records may still advertise the node as the Patroni primary. */
 static bool reconcile_is_critical(const struct reconcile_comparison *comparison,
                                   const struct reconcile_member *member)
 {
@@ -263,8 +264,8 @@ static uint64_t reconcile_missed_ms(struct reconcile_orphans *orphans, struct sl
     return now_ms - orphan.since_ms;
 }
 
-/* Ends a comparison. Nodes that this comparison did not record as orphans are removed from the list
- * of orphans. */
+/* Ends a scan of the catalog. The nodes without a gossip member that this scan recorded in `next`
+ * become the `known` list, so nodes that have regained a member are forgotten. */
 static void reconcile_orphans_turn(struct reconcile_orphans *orphans)
 {
     const struct buffer known = orphans->known;
@@ -339,7 +340,9 @@ static void reconcile_orphan(struct reconcile_comparison *comparison,
         status = catalog_node_is_retired(comparison->txn, node) ? CATALOG_MEMBER_GONE : 0;
     } else {
         status = *reconcile_slot(comparison, &comparison->by_id, node->id) != 0
-                     ? CATALOG_MEMBER_GONE /* The member has been renamed. */
+                     /* A member has this node's id but another name, so the node was renamed and
+                      * this record is obsolete. */
+                     ? CATALOG_MEMBER_GONE
                      : reconcile_missed(comparison, node);
     }
     if (status != 0) {
@@ -357,8 +360,9 @@ static void reconcile_compare_members(struct reconcile_comparison *comparison)
         const struct reconcile_member *member = &view->members[i];
         const uint32_t heir = *reconcile_slot(comparison, &comparison->living, member->name);
 
-        /* If a live member has this name, the node belongs to that member. The status of earlier
-         * members with the same name is irrelevant. */
+        /* Skip a member whose status is undecided. Skip a failed or departed member if a live
+         * member (`heir`) has the same name, because the node now belongs to that one. Also leave
+         * serfHealth critical while the member's agent has not synced its services. */
         if (member->status != 0 && (member->status == CATALOG_MEMBER_ALIVE || heir == 0) &&
             !(member->unsynced && reconcile_is_critical(comparison, member))) {
             reconcile_member_is(comparison, member, member->status);
@@ -367,8 +371,8 @@ static void reconcile_compare_members(struct reconcile_comparison *comparison)
 }
 
 /* Looks for orphans, which are catalog nodes without a gossip member. The scan continues even after
- * RECONCILE_SAID_MAX is reached. Otherwise the remaining orphans would lose the time at which they
- * were first found. */
+ * the limit on proposed changes (RECONCILE_SAID_MAX) is reached. Each scan rebuilds the list of
+ * orphans, so stopping early would reset the timers of the remaining ones. */
 static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
 {
     struct catalog_scan scan;

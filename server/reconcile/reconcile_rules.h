@@ -17,16 +17,20 @@
 #include "server/state/catalog_write.h"
 
 enum {
-    /* A node that gossip does not know counts as failed after this time. */
+    /* A catalog node counts as failed once gossip has had no member for it for this long. */
     RECONCILE_UNSEEN_MS = 30 * 1000,
-    /* A follower tries to join a node that its gossip has not known for this long. A new member
-     * normally becomes known sooner. */
+    /* A follower attempts a gossip join to a catalog node once its gossip has had no member for
+     * that node for this long. The delay avoids needless joins, because a new member normally
+     * becomes known sooner. */
     RECONCILE_SEEK_AFTER_MS = 5 * 1000,
-    /* Maximum number of nodes unknown to gossip in one server's failure report. */
+    /* Maximum number of catalog nodes that a server reports as failed because its gossip does not
+     * know them. */
     RECONCILE_REPORTED_MAX = 16384,
-    /* A node that gossip does not know counts as gone after this time. */
+    /* Once gossip has had no member for a catalog node for this long, the node counts as gone and
+     * its services and checks are removed. */
     RECONCILE_FORGET_MS = 3600 * 1000,
-    /* Maximum number of catalog changes that the leader proposes per comparison. */
+    /* Maximum number of catalog changes that the leader proposes in one comparison of the gossip
+     * members with the catalog. */
     RECONCILE_SAID_MAX = 512,
 };
 
@@ -37,19 +41,26 @@ enum reconcile_gossip_status { RECONCILE_ALIVE = 1, RECONCILE_FAILED, RECONCILE_
 
 struct reconcile_evidence {
     enum reconcile_gossip_status gossip_status;
-    /* How long gossip_status has lasted. A new leader counts from its election. */
+    /* How long the member has had this gossip_status, but no longer than this server has been the
+     * leader. */
     uint64_t since_ms;
-    size_t reporters; /* number of voters that have observed the member's failure themselves */
+    size_t reporters; /* Number of voters that report that they cannot reach the member. */
     size_t voters;    /* total number of voters */
-    bool unsynced;    /* The member's agent has not yet synced its services and checks. */
+    /* True if the member's gossip tags say that its agent has not yet synced its local services and
+     * checks to the catalog. */
+    bool unsynced;
     uint64_t session_check_grace_ms;
     bool leave_ends_sessions;
 };
 
 struct reconcile_verdict {
-    enum catalog_member_status status; /* 0 if undecided, which leaves the catalog unchanged */
-    bool unsynced; /* The member is alive, but a critical serfHealth must stay critical for now. */
-    /* Time from now until the decision changes by itself, or UINT64_MAX if it never does. */
+    /* The status that the catalog should show, or 0 to leave the catalog unchanged. */
+    enum catalog_member_status status;
+    /* True if the member is alive but its agent has not yet synced its services to the catalog. A
+     * critical serfHealth check then stays critical, because those services may be outdated. */
+    bool unsynced;
+    /* Time from now until `status` changes because session_check_grace ends, or UINT64_MAX if no
+     * such change is pending. */
     uint64_t until_ms;
 };
 
@@ -60,19 +71,19 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
 
 /* --- all members --- */
 
-/* A member and the decision about it. The slices are borrowed. */
+/* A gossip member and the status that the leader has decided for it. The slices are borrowed. */
 struct reconcile_member {
     struct slice id; /* node id as text */
     struct slice name;
     struct slice address;
-    uint16_t server_port;              /* 0 for a client agent */
-    enum catalog_member_status status; /* see struct reconcile_verdict */
+    uint16_t server_port; /* The member's server port, or 0 for a client agent. */
+    /* `status` and `unsynced` are copied from the result of reconcile_judge. */
+    enum catalog_member_status status;
     bool unsynced;
 };
 
-/* Records the time at which each orphan node was first found. An orphan is a catalog node whose
- * member gossip no longer knows. Zero the struct before the first use and whenever leadership
- * changes. */
+/* Records when each "orphan" was first noticed. An orphan is a catalog node for which gossip has no
+ * member. Zero the struct before the first use and whenever leadership changes. */
 struct reconcile_orphans {
     struct buffer known;
     struct buffer next;
@@ -91,15 +102,16 @@ struct reconcile_view {
     uint64_t session_check_grace_ms;
 };
 
-/* The callbacks that receive the results of a comparison. Their arguments are borrowed for the
- * call. */
+/* The callbacks through which reconcile_compare reports its results. Their arguments are borrowed
+ * for the call. */
 struct reconcile_findings {
     void *context;
-    /* Reports a difference between a member and the catalog. Applying `command` corrects it. */
+    /* Reports that the catalog does not show `status` for the member `name`. `command` is the Raft
+     * command that corrects this. */
     void (*say)(void *context, enum catalog_member_status status, struct slice name,
                 const struct buffer *command);
     /* Reports the address of a catalog node that has no gossip member. The node's agent may still
-     * be running at that address. May be NULL. */
+     * be running there, so the caller can attempt a gossip join. May be NULL. */
     void (*seek)(void *context, struct slice address);
 };
 
@@ -115,20 +127,24 @@ bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
 /* The input of reconcile_survey(). The arguments of the callbacks are borrowed for the call. */
 struct reconcile_survey {
     uint64_t now_ms;
-    struct reconcile_orphans *orphans; /* must not be shared with a reconcile_view */
+    /* State that is kept between calls. It must not be shared with a reconcile_view. */
+    struct reconcile_orphans *orphans;
     void *context;
     /* Returns whether this server's gossip has a member with this id, in any status. */
     bool (*knows)(void *context, const struct uuid *id);
-    void (*seek)(void *context, struct slice address); /* as in reconcile_findings; may be NULL */
+    /* Reports the address of a catalog node that gossip does not know, so that the caller can
+     * attempt a join. May be NULL. */
+    void (*seek)(void *context, struct slice address);
 };
 
-/* Appends to `ids` the 16-byte id of each catalog node that this server's gossip has not known for
- * RECONCILE_UNSEEN_MS, in no particular order. The server must report these nodes as failed. A
- * restarted server never hears of a member that is already dead, so a majority of such servers
- * would otherwise never confirm the failure.
+/* Finds the catalog nodes for which this server's gossip has had no member for RECONCILE_UNSEEN_MS,
+ * and appends their 16-byte ids to `ids` in no particular order. The server must report these nodes
+ * as failed. The reason is that a restarted server never hears of a member that was already dead.
+ * If most servers restarted, that member's failure would otherwise never get the majority of
+ * reports that it needs.
  *
- * Returns the time at which the next orphan is due to be joined or reported, or UINT64_MAX. Read
- * errors shorten the list, and lack of memory sets ids->failed. */
+ * Returns the time at which the next unknown node is due for a join attempt or a report, or
+ * UINT64_MAX. Read errors shorten the list, and lack of memory sets ids->failed. */
 uint64_t reconcile_survey(struct store_txn *txn, const struct reconcile_survey *survey,
                           struct buffer *ids);
 

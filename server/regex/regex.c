@@ -13,9 +13,9 @@ struct regex {
     size_t count; /* Number of steps. Reaching position `count` means a match. */
     struct regex_step *steps;
     struct regex_range *ranges;
-    /* The active positions in the program: one list for the current character, and one for the
-     * next. A position is already in the list under construction if marks[position] equals
-     * `mark`. */
+    /* The program positions that the matcher has reached: one list for the current character, and
+     * one for the next. To avoid duplicates, a position is marked when it is visited for the next
+     * list, by setting marks[position] to `mark`. */
     uint16_t *lists[2];
     uint16_t *stack;
     uint64_t *marks;
@@ -71,7 +71,8 @@ size_t regex_steps(const struct regex *regex)
 
 /* --- matching --- */
 
-#define RUNE_NONE UINT32_MAX /* before the first and after the last character */
+/* stands for the missing character before the start and after the end of the text */
+#define RUNE_NONE UINT32_MAX
 
 /* Returns the mask of regex_condition values that hold between two characters. */
 static unsigned match_conditions(uint32_t before, uint32_t after)
@@ -94,7 +95,7 @@ static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t
     while (depth > 0) {
         size_t at = regex->stack[--depth];
 
-        /* Follow one branch of a split immediately, so that only the other branch needs the
+        /* A split step has two successors. Follow one immediately, and push only the other on the
          * stack. */
         while (regex->marks[at] != regex->mark) {
             regex->marks[at] = regex->mark;
@@ -154,7 +155,7 @@ static bool step_takes(const struct regex *regex, const struct regex_step *step,
     case STEP_SPLIT:
     case STEP_JUMP:
     case STEP_IF:
-        break; /* These steps are never put into a list. */
+        break; /* These steps consume no character, so match_add() never puts them into a list. */
     }
     return false;
 }
@@ -181,7 +182,7 @@ bool regex_matches(struct regex *regex, struct slice text)
                 match_add(regex, regex->lists[1 - now], &counts[1 - now], position + 1, conditions);
             }
         }
-        /* A match may also begin here. */
+        /* The search is not anchored, so also start a new match attempt at the next character. */
         match_add(regex, regex->lists[1 - now], &counts[1 - now], 0, conditions);
         rune = next;
     }

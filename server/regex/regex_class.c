@@ -13,7 +13,9 @@ static void class_put(struct regex_class *class, uint32_t low, uint32_t high)
     class->ranges[class->count++] = (struct regex_range){low, high};
 }
 
-/* Adds the part of low..high that lies within from..to, shifted so that `from` maps to `other`. */
+/* Adds the other-case counterparts of the characters in low..high. It takes the part of that range
+ * that lies within from..to, and shifts it so that `from` maps to `other`. For example, 'a', 'z'
+ * and 'A' map lowercase letters to uppercase. */
 static void class_put_moved(struct regex_class *class, uint32_t low, uint32_t high, uint32_t from,
                             uint32_t to, uint32_t other)
 {
@@ -73,7 +75,8 @@ bool regex_class_add_named(struct regex_class *class, struct slice name, bool ne
     return false;
 }
 
-/* Insertion sort is sufficient, because the ranges are few and usually sorted already. */
+/* Sorts ranges by their first character. Insertion sort is sufficient, because the ranges are few
+ * and usually sorted already. */
 static void class_sort(struct regex_range *ranges, size_t count)
 {
     for (size_t i = 1; i < count; i++) {
@@ -108,7 +111,8 @@ void regex_class_settle(struct regex_class *class, size_t from, bool negated)
         class->count = from + kept;
         return;
     }
-    /* Writing in place is safe, because each range read yields at most one gap. */
+    /* Build the complement by replacing the ranges with the gaps between them. Writing in place is
+     * safe, because each range read yields at most one gap. */
     for (size_t i = 0; i < count; i++) {
         const struct regex_range range = ranges[i];
 

@@ -13,8 +13,9 @@
 enum regex_flag { FLAG_FOLD = 1, FLAG_LINES = 2, FLAG_DOT_ALL = 4, FLAG_LAZY = 8 };
 
 struct regex_group {
-    size_t from;    /* index of the group's first step */
-    size_t jump;    /* the unresolved jump at the end of the previous alternative, or NOWHERE */
+    size_t from; /* index of the group's first step */
+    /* index of the jump that ends the previous alternative and has no target yet, or NOWHERE */
+    size_t jump;
     unsigned flags; /* flags to restore when the group closes */
 };
 
@@ -109,7 +110,8 @@ static bool compile_branch(struct compiler *compiler, size_t at, enum regex_kind
     return true;
 }
 
-/* Appends an item that consists of one step. */
+/* Appends a single step to the program, and makes it the item to which a following repetition
+ * operator applies. */
 static void compile_put(struct compiler *compiler, enum regex_kind kind, uint32_t rune,
                         size_t count)
 {
@@ -408,7 +410,8 @@ static void compile_repeat(struct compiler *compiler, size_t from, unsigned low,
     const bool endless = high == UINT32_MAX;
     const unsigned optional = !endless ? high - low : low == 0 ? 1 : 0;
 
-    if (low + optional == 0) { /* {0} */
+    /* A repetition of {0} matches only the empty string, so drop the item's steps. */
+    if (low + optional == 0) {
         program->count = from;
         return;
     }
@@ -420,13 +423,15 @@ static void compile_repeat(struct compiler *compiler, size_t from, unsigned low,
         }
         memcpy(&program->steps[at], &program->steps[from], size * sizeof(program->steps[0]));
     }
-    if (endless && low > 0) { /* The last copy may repeat any number of times. */
+    /* The item has been copied `low` times. With no upper bound, the last copy may repeat any
+     * number of times. */
+    if (endless && low > 0) {
         const size_t end = program->count;
 
         (void)compile_branch(compiler, end, STEP_SPLIT, end - size);
     }
-    /* Make the remaining copies optional from the last to the first, so that they nest:
-     * (x(x(x)?)?)? */
+    /* The copies of the item beyond the minimum count are optional. Convert them from the last to
+     * the first, so that they nest: (x(x(x)?)?)? */
     for (unsigned i = 0; i < optional && compiler->fault == NULL; i++) {
         compile_optional(compiler, from + size * (low + optional - 1 - i), endless);
     }
@@ -504,7 +509,8 @@ static void compile_open_flags(struct compiler *compiler, size_t from)
     static const char letters[] = "imsU";
     unsigned flags = compiler->flags;
     bool clear = false;
-    bool empty = false; /* No flag has followed the "-" yet. */
+    /* True after a "-" until a flag follows it. A "-" without a flag is an error. */
+    bool empty = false;
 
     while (compile_peek(compiler, 0) >= 0) {
         const uint32_t c = compile_next(compiler);
@@ -544,8 +550,8 @@ static void compile_alternative(struct compiler *compiler)
 {
     struct regex_group *group = &compiler->groups[compiler->depth];
 
-    /* Insert a split before the alternatives so far, and append a jump that skips the next
-     * alternative. */
+    /* Compile a "|". Insert a split before the group's steps so far, which leads either to them or
+     * to the next alternative. Append a jump after them, which will skip the next alternative. */
     compile_end_alternative(compiler, group);
     const size_t jump = compiler->program->count + 1;
 

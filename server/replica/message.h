@@ -22,9 +22,10 @@
 
 enum message_type {
     MESSAGE_RAFT = LINK_TYPE_FIRST,
-    MESSAGE_PROPOSE,  /* commands to append to the leader's log */
-    MESSAGE_PROPOSED, /* the term and index of those commands, or an error */
-    MESSAGE_READ,     /* request for the leader's commit index */
+    MESSAGE_PROPOSE, /* commands to append to the leader's log */
+    /* response to MESSAGE_PROPOSE: the term and index of the new entries, or an error */
+    MESSAGE_PROPOSED,
+    MESSAGE_READ, /* request for the leader's commit index */
     MESSAGE_READ_AT,
     MESSAGE_RENEW, /* request to restart a session's TTL timer */
     MESSAGE_RENEWED,
@@ -37,9 +38,11 @@ enum message_type {
     MESSAGE_SPACE,
     MESSAGE_PEER_STATUS,    /* the sender's message_peer_status; has no response */
     MESSAGE_FAILURE_REPORT, /* the members that the sender cannot reach; has no response */
-    MESSAGE_VITALS, /* the sender's replica_condition, sent after each MESSAGE_PEER_STATUS */
-    /* One byte that says whether primary_follows_lock is set. It is sent to the leader after each
-     * MESSAGE_PEER_STATUS, and shows that the sender supports the commands for that rule. */
+    /* the sender's health data (replica_condition); follows each MESSAGE_PEER_STATUS */
+    MESSAGE_VITALS,
+    /* One byte that says whether the sender has the option primary_follows_lock set. It is sent to
+     * the leader after each MESSAGE_PEER_STATUS. Its arrival also tells the leader that the
+     * sender's version can apply the log commands of that feature. */
     MESSAGE_PRIMARY,
 };
 
@@ -70,18 +73,21 @@ bool message_get_propose(struct slice payload, uint64_t *request, uint32_t *coun
 
 enum message_status {
     MESSAGE_OK = 0,
-    MESSAGE_NOT_LEADER = 1, /* the request had no effect and can be sent to the new leader */
-    MESSAGE_FAILED = 2,     /* the response carries an error text */
+    /* the server was not the leader and did nothing; resend the request to the leader */
+    MESSAGE_NOT_LEADER = 1,
+    MESSAGE_FAILED = 2, /* the request failed, and the response carries the error text */
 };
 
-/* The payload of MESSAGE_PROPOSED, MESSAGE_READ_AT and MESSAGE_RENEWED. */
+/* The leader's response to a forwarded write (MESSAGE_PROPOSED), read (MESSAGE_READ_AT) or session
+ * renewal (MESSAGE_RENEWED). */
 struct message_answer {
     uint64_t request;
     enum message_status status;
     struct slice error;
     uint64_t term; /* MESSAGE_PROPOSED: the term of the new entries */
-    /* In MESSAGE_PROPOSED, the log index of the first command. In MESSAGE_READ_AT and
-     * MESSAGE_RENEWED, the index that the receiver must apply before it reads. */
+    /* A log index. In MESSAGE_PROPOSED, it is the index that the first forwarded command received.
+     * In MESSAGE_READ_AT and MESSAGE_RENEWED, the follower must apply the log up to this index
+     * before it responds to its client from its own store. */
     uint64_t index;
     bool found; /* MESSAGE_RENEWED: whether the session exists */
 };
@@ -151,8 +157,10 @@ void message_put_read(struct buffer *out, uint64_t request, bool quorum);
 /* Decodes a read request. Returns false if the message is malformed. */
 bool message_get_read(struct slice payload, uint64_t *request, bool *quorum);
 
-/* Appends a request to renew `session`. `sender` is an encoded journal_entry that describes the
- * client. `sender` must be empty if the receiver might run a version without journal support. */
+/* Appends a request to renew `session`. `sender` is an encoded journal_entry that identifies the
+ * renewing client for the journal (the cluster's event history). `sender` must be empty if the
+ * receiving server might run a version without journal support, which would reject the extra
+ * bytes. */
 void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *session,
                        struct slice sender);
 /* Decodes a renewal request. `*sender` points into `payload` and is either empty or a valid encoded

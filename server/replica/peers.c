@@ -16,13 +16,14 @@
 
 #define LOG_MODULE "agent.server.peers"
 
-enum { PEERS_REPEAT_MS = 60 * 1000 }; /* shortest interval between logged refusals */
+/* shortest interval between log lines about refused connections */
+enum { PEERS_REPEAT_MS = 60 * 1000 };
 
 struct peer {
     raft_id id; /* 0 if the slot is free */
     struct link *link;
     char address[96];
-    bool mistaken; /* we have logged that a different server responds at this address */
+    bool mistaken; /* a server with the wrong node ID responded at `address`, and this was logged */
 
     uint64_t due_ns; /* when the queued frames must be written; 0 if none are queued */
 };
@@ -37,7 +38,7 @@ struct peers {
     struct link_listener *listener;
     struct peer peers[PEERS_MAX];
     size_t count;
-    uint64_t refused_ms; /* when a refusal was last logged; 0 if never */
+    uint64_t refused_ms; /* when a refused connection was last logged; 0 if never */
 };
 
 raft_id peers_id(const struct uuid *node_id)
@@ -130,7 +131,9 @@ static void peers_on_frame(void *context, struct link *link, uint8_t type, struc
 
     if (!peers_hears(peers, link_peer(link))) {
         if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY) {
-            return; /* The sender is probably a new server that gossip will announce soon. */
+            /* Drop these status messages without an error. The sender is probably a new server that
+             * this one will soon learn about through gossip. */
+            return;
         }
         peers_on_refused(peers, link,
                          "the peer is neither a server of this cluster nor a gossip member");
@@ -175,7 +178,9 @@ static void peers_on_incoming_down(void *context, struct link *link, const char 
     struct peers *peers = context;
 
     if (link_context(link) != NULL) {
-        return; /* We refused this link, so the real server with that node ID is unaffected. */
+        /* This link was refused for using another server's node ID. Do not report that other server
+         * as down. */
+        return;
     }
     log_write(LOG_DEBUG, LOG_MODULE, "incoming connection ended: address=%s reason=\"%s\"",
               link_address(link), reason);
@@ -331,7 +336,8 @@ bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payl
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload)
 {
     for (size_t i = 0; i < peers->count; i++) {
-        (void)peers_send(peers, peers->peers[i].id, type, payload); /* Fails if not connected. */
+        /* A server that is not connected is skipped. */
+        (void)peers_send(peers, peers->peers[i].id, type, payload);
     }
 }
 

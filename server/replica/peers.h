@@ -68,7 +68,7 @@ void peers_cluster_id(struct peers *peers, const struct uuid *id);
 bool peers_knows_cluster_ids(const struct peers *peers, raft_id id);
 /* Calls peers_send for every connected server. */
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload);
-/* A `due_ns` value that makes a frame due immediately. */
+/* Pass this as `due_ns` to peers_send_paced to send a frame without delay. */
 enum { PEERS_AT_ONCE = 1 };
 /* Like peers_send, but the frame may be delayed until `due_ns` (uv_hrtime), so that it can be
  * written together with later frames. Frames are never reordered. */

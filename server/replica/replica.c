@@ -42,14 +42,12 @@ static int64_t replica_clock_ns(clockid_t clock)
     return (int64_t)now.tv_sec * 1000000000 + now.tv_nsec;
 }
 
-/* Measures how long the machine has been suspended. libuv's clock (CLOCK_MONOTONIC) does not
- * advance during a suspend. Without this correction, a resumed leader would assume that its lease
- * is still valid.
- *
- * The suspended time is the difference between CLOCK_BOOTTIME and CLOCK_MONOTONIC. The two clocks
- * cannot be read atomically, so we read them in an order that can only underestimate the
- * difference. An overestimate could make a voter wrongly assume that the leader's lease has
- * expired. */
+/* Updates loop.suspended_ms, the time that the machine has spent suspended. libuv's clock
+ * (CLOCK_MONOTONIC) does not advance during a suspend, so a resumed leader would otherwise assume
+ * that its lease is still valid. CLOCK_BOOTTIME does advance, so the suspended time is the
+ * difference between the two clocks. They cannot be read atomically, so we read them in an order
+ * that can only underestimate the difference. An overestimate could make a voter wrongly assume
+ * that the leader's lease has expired. */
 static void replica_note_suspend(struct replica *replica)
 {
     const int64_t boottime_ns = replica_clock_ns(CLOCK_BOOTTIME);
@@ -99,7 +97,9 @@ uint64_t replica_next_request(struct replica *replica)
 
 static void replica_on_idle(uv_idle_t *idle)
 {
-    (void)idle; /* An active idle handle makes the event loop poll without blocking. */
+    /* There is nothing to do here. The idle handle exists only because, while it is active, the
+     * event loop polls without blocking. */
+    (void)idle;
 }
 
 /* Makes replica_turn run in this event loop iteration or the next. */
@@ -203,8 +203,8 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
         const raft_index index = sent.prev_index + 1 + i;
 
         if (!replica_log_entry(replica, index, &entry)) {
-            /* Treat the message as lost. The next heartbeat shows which entries the follower
-             * lacks. */
+            /* The entry cannot be read now, so drop the message as if the network had lost it. The
+             * follower's response to the next heartbeat makes the leader send the entries again. */
             return;
         }
         message_put_entry(out, &entry);
@@ -230,7 +230,8 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
             return out;
         }
     }
-    /* Fall back on gossip, because a server that has just joined has no configuration yet. */
+    /* The server is not in our Raft configuration, which is still empty if we have just joined.
+     * Look up its name in gossip instead. */
     const struct member *member = replica_member(replica, id);
 
     if (member == NULL) {
@@ -240,8 +241,8 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
     return out;
 }
 
-/* Records a change of leader. The waiting requests are notified later, in replica_turn, because
- * this function may be called while one of them is being proposed. */
+/* Records a change of leader. The waiting writes, reads and renewals are notified later, in
+ * replica_turn, because this function may be called in the middle of processing one of them. */
 static void replica_note_leader_changed(struct replica *replica)
 {
     replica->leader_changed = true;
@@ -316,7 +317,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
                                         .truncate_from = update->truncate_from,
                                         .entries = update->entries,
                                         .entry_count = update->entry_count,
-                                        .corked = true /* replica_turn wakes the log writer */};
+                                        .corked = true /* do not wake the log writer thread yet; replica_turn does, once per batch */};
         const int rc = wal_write(replica->wal, &write);
 
         if (rc != WAL_OK) {
@@ -412,7 +413,8 @@ static void replica_turn(struct replica *replica)
     if (!uv_is_active((uv_handle_t *)replica->loop.idle) || replica->stopping) {
         return; /* There is no pending work. */
     }
-    /* replica_wake restarts the handle if new work arrives. */
+    /* The idle handle is active while there is work. Stop it now; replica_wake starts it again if
+     * more work arrives. */
     (void)uv_idle_stop(replica->loop.idle);
     replica->loop.in_turn = true;
     now_ms = replica_clock_ms(replica);
@@ -421,7 +423,8 @@ static void replica_turn(struct replica *replica)
     replica_write_turn(replica);
     replica_read_turn(replica);
     replica_session_turn(replica);
-    /* Send before applying, so that the other servers do not wait for the local apply. */
+    /* Send the queued messages and start the log write before applying entries, so that replication
+     * does not wait for the local apply. */
     replica_pace_send(replica);
     wal_uncork(replica->wal);
     replica_apply(replica);
@@ -564,8 +567,9 @@ static void replica_on_peer_up(void *context, raft_id id)
     struct replica *replica = context;
 
     replica_space_peer_up(replica, id);
-    /* Send the failure report first. Once the receiver has our status, it counts our report, so the
-     * report must be current by then. */
+    /* Send our failure report (the members that we cannot reach) before our status. The peer counts
+     * our report only while it has a recent status from us. If the status came first, the peer
+     * would briefly count an outdated report. */
     replica_failure_report_announce_to(replica, id);
     replica_peer_status_announce_to(replica, id);
     if (id == replica->leader) {
@@ -588,17 +592,20 @@ static void replica_on_peer_down(void *context, raft_id id)
     replica_operator_peer_lost(replica, id);
     replica_membership_unban(replica, id);
     if (id == replica->leader) {
-        /* Requests to the leader or responses from the leader may have been lost. */
+        /* Requests to the leader or its responses may have been lost with the connection. Handle
+         * this like a change of leader, which resends waiting reads and renewals. */
         replica_note_leader_changed(replica);
     }
     if (!peers_is_up(replica->peers, id)) {
         replica_space_forget(replica, id);
-        /* Record the loss only once, although both the incoming and the outgoing link close. */
+        /* This callback runs twice for a lost server, for the incoming and for the outgoing link.
+         * replica_vitals_forget returns true only the first time, so the journal gets one entry. */
         if (replica_vitals_forget(replica, id)) {
             replica_journal_peer_lost(replica, id);
         }
-        /* Notify the Raft core only if our outgoing link is down. If the peer had died, the
-         * outgoing link would close too, so the loss of only the incoming link proves nothing. */
+        /* Tell the Raft core that the peer is lost, which can trigger an early election. This is
+         * done only if our outgoing link is down. A dead peer would close both links, so the loss
+         * of only the incoming link proves nothing. */
         replica_step(replica, &event, &rc);
     }
 }
@@ -756,14 +763,17 @@ void replica_stop(struct replica *replica)
         return;
     }
     replica->stopping = true;
-    do { /* The callbacks may submit new requests. */
+    /* Failing a request runs its callback, which may submit a new request. Repeat until none is
+     * left. */
+    do {
         replica_write_stop(replica);
         replica_read_stop(replica);
         replica_session_stop(replica);
         replica_operator_stop(replica);
     } while (replica_write_pending(replica) || replica_read_pending(replica) ||
              replica_session_pending(replica) || !TAILQ_EMPTY(&replica->operators.requests));
-    /* If this fails, the next start applies the entries again. */
+    /* Commit the store's open transaction. If that fails, the next start applies its entries again
+     * from the Raft log. */
     (void)replica_apply_flush(replica);
     replica_snapshot_stop(replica);
     peers_free(replica->peers);

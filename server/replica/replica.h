@@ -27,7 +27,8 @@ struct watch_table;
 
 /* Settings that can change while the replica runs. */
 struct replica_limits {
-    uint64_t snapshot_threshold;   /* entries that must be applied between two snapshots */
+    /* take a snapshot only after this many entries were applied since the last one */
+    uint64_t snapshot_threshold;
     uint32_t snapshot_interval_ms; /* how often to check whether a snapshot is due */
     uint64_t trailing_logs; /* entries to keep in the log although a snapshot contains them */
 };
@@ -43,21 +44,26 @@ struct replica_options {
     uint32_t bootstrap_expect;    /* servers needed to form a new cluster; 0 to only join one */
     uint32_t raft_multiplier;     /* scales all Raft timeouts; at least 1 */
     uint32_t rpc_hold_timeout_ms; /* how long requests wait for a leader */
-    /* A leader transfers leadership if its disk does not respond for this long. 0 disables the
-     * check. */
+    /* If a write to the leader's Raft log is still not on disk after this long, the leader
+     * transfers leadership to another server. 0 disables the check. */
     uint32_t disk_stall_timeout_ms;
     uint64_t state_bytes_max;          /* size limit of the store */
     struct autopilot_config autopilot; /* initial settings for a new cluster */
     struct replica_limits limits;
-    bool journal;              /* whether this server writes to the journal */
-    bool primary_follows_lock; /* whether this server wants the rule of state/primary_write.h */
+    /* whether this server records events in the journal, the cluster's event history */
+    bool journal;
+    /* Whether this server is configured to make the DNS name of a database's primary follow the
+     * holder of its leader lock (state/primary_write.h). The leader turns the feature on only if
+     * all servers set this. */
+    bool primary_follows_lock;
     /* Determines who may use the server port (net/port.h). NULL allows everyone. */
     const struct trust *trust;
     struct watch_table *watches;
     struct metrics *metrics; /* NULL disables metrics */
     /* Called when the leader, the term or this server's role changes. May be NULL. */
     void (*on_leader_changed)(void *context);
-    /* Called when another server changes the list of members that it cannot reach. May be NULL. */
+    /* Called when another server reports that the set of gossip members that it cannot reach has
+     * changed. May be NULL. */
     void (*on_failure_report)(void *context);
     void *context;
 };
@@ -120,10 +126,11 @@ enum replica_error {
     REPLICA_EMALFORMED = -606,
     REPLICA_EUNKNOWN = -607, /* the leader's version does not support this kind of command */
     REPLICA_ETOOLARGE = -608,
-    REPLICA_ELOGFULL = -609,  /* there is no space for the Raft log */
-    REPLICA_EDISK = -610,     /* the disk of the Raft log is not responding */
-    REPLICA_EFULL = -611,     /* there is no space for the state */
-    REPLICA_EFULLHERE = -612, /* this server's state is out of date because it ran out of space */
+    REPLICA_ELOGFULL = -609, /* there is no space for the Raft log */
+    REPLICA_EDISK = -610,    /* the disk of the Raft log is not responding */
+    REPLICA_EFULL = -611,    /* there is no space for the state */
+    /* this server's store is out of date, because there is no space to apply new entries */
+    REPLICA_EFULLHERE = -612,
     REPLICA_ESTOPPED = -613,
     REPLICA_EREFUSED = -614, /* the leader sent an error that this version does not recognize */
 };
@@ -145,9 +152,10 @@ typedef void (*replica_propose_done)(void *context, enum replica_error error,
 void replica_propose(struct replica *replica, struct slice command, replica_propose_done done,
                      void *context);
 
-/* Like replica_propose, but also records the command's effects in the journal. `evidence` describes
- * the circumstances of the command, such as who sent it, and is copied into the journal entries. If
- * `evidence` names no server, this server's name is added. */
+/* Like replica_propose, but also records the command's effects in the journal, the cluster's event
+ * history. `evidence` describes the circumstances of the command, such as which client sent it, and
+ * is copied into the journal entries. If the server field of `evidence` is empty, it is set to this
+ * server's name. */
 void replica_attest(struct replica *replica, struct slice command,
                     const struct journal_entry *evidence, replica_propose_done done, void *context);
 /* Queues a copy of the journal entry `note`. The entry is written to the journal as soon as there
@@ -162,8 +170,9 @@ enum replica_consistency { REPLICA_DEFAULT, REPLICA_CONSISTENT, REPLICA_STALE };
 /* How up to date the local store is. */
 struct replica_freshness {
     bool known_leader;
-    /* Milliseconds since the last contact with the leader. If this server has been unable to apply
-     * entries for lack of space for a longer time, that time is reported instead. */
+    /* Milliseconds since the last contact with the leader. A server that has no space to apply
+     * entries falls behind although it is in contact. Such a server reports how long it has been
+     * unable to apply entries, if that time is longer. */
     uint64_t last_contact_ms;
 };
 
@@ -199,11 +208,12 @@ void replica_read_cancel(struct replica *replica, struct replica_read *read);
 /* Fills `*out` with the current freshness of the store. Blocking queries use this when they wake
  * up. */
 void replica_freshness(const struct replica *replica, struct replica_freshness *out);
-/* Returns false while the store is empty because there is no space to rebuild the state. In that
- * case, a record that is missing from the store may still exist in the cluster. */
+/* Returns whether the local store holds usable data. Returns false if the store is empty because
+ * this server has no disk space to rebuild it from a snapshot or the log. In that case, a record
+ * that is missing from the store may still exist in the cluster. */
 bool replica_has_state(const struct replica *replica);
-/* Returns true if the log or the store has no space, or if a write to the log has been waiting for
- * at least `wait_ms` milliseconds. */
+/* Returns whether this server has a disk problem: the Raft log or the store is out of space, or a
+ * write to the log has been waiting for the disk for at least `wait_ms` milliseconds. */
 bool replica_disk_fails(const struct replica *replica, uint64_t wait_ms);
 
 /* --- sessions --- */
@@ -224,10 +234,15 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
 /* --- operator requests to the leader --- */
 
 enum replica_operation {
-    REPLICA_HEALTH = 1,     /* decode the result with replica_health_decode */
-    REPLICA_REMOVE_ID,      /* the argument is a node ID */
-    REPLICA_REMOVE_ADDRESS, /* the argument is "ip:port" */
-    REPLICA_TRANSFER,       /* the argument is a node ID, or empty for the best follower */
+    /* gets autopilot's health report; decode the result with replica_health_decode */
+    REPLICA_HEALTH = 1,
+    /* removes a server from the Raft configuration; the argument is its node ID */
+    REPLICA_REMOVE_ID,
+    /* removes a server from the Raft configuration; the argument is its "ip:port" */
+    REPLICA_REMOVE_ADDRESS,
+    /* transfers leadership; the argument is the target's node ID, or empty to let the leader
+     * choose */
+    REPLICA_TRANSFER,
     REPLICA_OPERATION_LAST = REPLICA_TRANSFER,
 };
 /* Reports the outcome of an operation. It is called exactly once, and never from inside
@@ -245,7 +260,7 @@ void replica_operate(struct replica *replica, enum replica_operation operation,
 void replica_leave(struct replica *replica, void (*done)(void *context), void *context);
 
 enum { REPLICA_ADDRESS_BYTES = 96 }; /* buffer size for a server's address and port */
-/* The leader's view of one server. */
+/* One server's entry in the autopilot health report, as seen by the leader. */
 struct replica_server_health {
     char id[UUID_TEXT_BYTES + 1];
     char name[128];
@@ -269,9 +284,9 @@ bool replica_health_decode(struct slice bytes, struct replica_health *out);
 
 /* --- support for worker threads of other modules --- */
 
-/* Makes replica_stop wait until the matching replica_store_release. Call it on the event loop
- * before starting a worker thread that reads the store. Also call it if the worker's completion
- * callback uses the replica. */
+/* Keeps the store open for a worker thread: replica_stop will wait until the matching
+ * replica_store_release. Call it on the event loop before starting a worker thread that reads the
+ * store. Also call it if the worker's completion callback uses the replica. */
 void replica_store_hold(struct replica *replica);
 /* Releases one hold that replica_store_hold took. */
 void replica_store_release(struct replica *replica);
@@ -319,8 +334,8 @@ struct replica_stats {
     uint64_t log_bytes;         /* size of the Raft log on disk */
     uint64_t log_pending_bytes; /* bytes queued for the log that are not durable yet */
     uint64_t log_sync_us_max;   /* longest sync of the log since startup */
-    bool log_full;              /* the log cannot grow */
-    const char *state;          /* "Leader", "Follower" or "Candidate" */
+    bool log_full;     /* the log cannot be written, for lack of disk space or file descriptors */
+    const char *state; /* "Leader", "Follower" or "Candidate" */
 };
 /* Fills `*out` with the current Raft statistics. Must not be called after replica_stop. */
 void replica_stats(const struct replica *replica, struct replica_stats *out);

@@ -14,7 +14,8 @@
 #include "server/replica/replica_internal.h"
 
 enum {
-    /* After a failed attempt to replace the state, wait this many times the attempt's duration. */
+    /* If loading a snapshot or a restore into the store fails, the retry is delayed by this many
+     * times the duration of the failed attempt. */
     REPLACE_REST_FACTOR = 4,
     APPLY_OPEN_MS_MAX = 10, /* longest time that the store's write transaction stays open */
     /* The store's open transaction is committed once it holds this many bytes of commands. */
@@ -22,8 +23,9 @@ enum {
     /* The store's open transaction is committed once it has changed this many KV pages. LMDB never
      * frees the memory that it allocates for changed pages. */
     APPLY_OPEN_PAGES_MAX = 56,
-    /* Changes to these tables may stay uncommitted. Other threads read these tables only after a
-     * replica_read, and replica_read commits the transaction. */
+    /* The tables whose changes may stay in the store's open transaction for a while. Uncommitted
+     * changes are invisible to other threads. That is safe for these tables, because other threads
+     * read them only after a replica_read, which commits the transaction. */
     APPLY_LOOP_TABLES = 1 << STORE_INDEX | 1 << STORE_KV | 1 << STORE_TOMBSTONE |
                         1 << STORE_LOCK_DELAY | 1 << STORE_SESSION | 1 << STORE_SESSION_NODE |
                         1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL,
@@ -174,7 +176,9 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
     struct replica_applying *applying = &replica->apply.batch;
 
     if (applying->open) {
-        applying->open = false; /* Prevent a flush from committing a partly applied command. */
+        /* Reuse the open transaction, but mark it as not open while commands are applied. Otherwise
+         * replica_apply_flush could commit a partly applied command. */
+        applying->open = false;
         return STORE_OK;
     }
     *applying = (struct replica_applying){.index = replica->apply.index,
@@ -183,9 +187,10 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
     return store_write_begin(replica->store, &applying->txn);
 }
 
-/* Returns whether the commit of the store's transaction can be deferred. A commit that might fail
- * for lack of space must happen before clients get their responses. With -dev, commits are never
- * deferred, because the log does not keep the entries for a retry. */
+/* Returns whether the store's transaction may stay open after a batch, so that clients get their
+ * responses before it is committed. If space is low, the commit might fail, so it must happen
+ * before the responses are sent. With -dev, the transaction never stays open, because the log does
+ * not keep the entries that a retry would need. */
 static bool replica_apply_may_stay_open(const struct replica *replica)
 {
     return !replica->space.low && !replica->apply.failed && replica->options.data_dir != NULL &&
@@ -242,8 +247,8 @@ void replica_apply(struct replica *replica)
         metrics_gauge(replica->options.metrics, METRIC_RAFT_COMMIT_NUM_LOGS,
                       (double)(reached - before));
     }
-    /* Wake the watches before responding, so that a client's next request is not authorized with
-     * outdated permissions. */
+    /* Wake the watches before responding to the writers. A watch may refresh cached ACL
+     * permissions, and a client's next request must not be authorized with outdated ones. */
     watch_table_wake(replica->options.watches, &noted);
     replica_apply_answer(replica, before + 1, reached);
     buffer_deinit(&answers);

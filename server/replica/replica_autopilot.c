@@ -101,7 +101,8 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
         watched->dead_ms = now_ms;
     }
     if (peer_status == NULL || !peer_status->said.fresh) {
-        /* Set `settled` only if the server has actually reported that it is caught up. */
+        /* The server is not known to be catching up from an empty log. It counts as `settled` only
+         * if it has reported so itself, not if it has sent no status yet. */
         watched->settled = watched->settled || peer_status != NULL;
         watched->fresh_ms = 0;
     } else if (watched->fresh_ms == 0) {
@@ -132,7 +133,8 @@ void replica_autopilot_turn(struct replica *replica, uint64_t now_ms)
         return;
     }
     if (replica->autopilot.term != replica->term) {
-        /* Discard the observations from earlier terms. */
+        /* This server has become leader in a new term. Discard the health data that it collected in
+         * earlier terms. */
         memset(&replica->autopilot, 0, sizeof(replica->autopilot));
         replica->autopilot.term = replica->term;
         replica->autopilot.since_ms = now_ms;

@@ -92,7 +92,8 @@ static void bootstrap_write(struct replica *replica, const struct raft_configura
     }
     log_write(LOG_INFO, REPLICA_LOG, "bootstrapping the cluster: servers=%zu",
               configuration->count);
-    /* In a new cluster, this server cannot have forgotten any votes, so it may vote. */
+    /* A server that started with an empty log normally may not vote, in case it has forgotten
+     * earlier votes. In a new cluster there are no earlier votes, so lift that restriction. */
     replica_fresh_end(replica);
     replica_take(replica, &update);
     membership_bootstrapped(replica->membership);
@@ -176,8 +177,8 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
     }
     const raft_id first = peers_id(&candidates[0]->id);
 
-    /* Save the ID of the chosen server to disk before announcing it, because the other servers rely
-     * on this choice. */
+    /* Choose the server with the lowest node ID to bootstrap the cluster. Save the choice to disk
+     * before announcing it, because that server will count on our vote even if we restart. */
     replica_fresh_chose(replica, first);
     replica_choose(replica, first);
     if (!candidates[0]->self || expect > RAFT_SERVERS_MAX) {
@@ -189,7 +190,9 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
         char endpoint[96];
 
         if (!bootstrap_is_chosen_by(replica, member)) {
-            return; /* The member has not seen all servers yet, or has chosen another server. */
+            /* This member has not chosen us to bootstrap the cluster. It has not seen all servers
+             * yet, or has chosen another server. */
+            return;
         }
         link_endpoint(endpoint, sizeof(endpoint), member->address, member->server_port);
         (void)replica_configuration_add(&configuration, &member->id, member->name, endpoint);
@@ -264,7 +267,8 @@ void replica_bootstrap_dial(struct replica *replica)
 
         if (server->id == replica->id || !replica_server_info(server, &info) ||
             membership_find(membership, &info.node_id) != NULL) {
-            /* The loop below dials this server at its gossip address, which is more recent. */
+            /* Skip this server itself and unreadable entries. Also skip servers that gossip knows:
+             * the loop below dials them at their gossip address, which is more recent. */
             continue;
         }
         if (peers_set(replica->peers, server->id, info.address, &err) != 0) {

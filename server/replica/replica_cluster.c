@@ -142,9 +142,12 @@ static void cluster_on_proposed(void *context, enum replica_error error,
 {
     struct replica *replica = context;
 
-    (void)result; /* If two IDs were proposed, the first one wins. */
+    /* The result does not matter: if two cluster IDs were proposed, the first one to be applied
+     * wins. */
+    (void)result;
     if (error != REPLICA_OK) {
-        replica->cluster.term = 0; /* Allow the leader to propose an ID again. */
+        /* The proposal failed, so let the leader propose an ID again in this term. */
+        replica->cluster.term = 0;
     }
 }
 

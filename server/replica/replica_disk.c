@@ -13,7 +13,8 @@
 
 static_assert(REPLICA_SLOW_SYNC_MS >= 10, "what is said to be slow is slow on any disk");
 
-/* Runs on the log writer thread, which is the only user of disk.slow. */
+/* Records the duration of one sync of the Raft log, and logs a warning if recent syncs were slow on
+ * average. Runs on the log writer thread, which is the only user of disk.slow. */
 void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes)
 {
     struct replica *replica = context;
@@ -71,8 +72,9 @@ static void disk_hand_over(struct replica *replica, uint64_t now_ms)
             : "no other server can take over leadership now; writes are waiting for the disk");
 }
 
-/* Checks for a stalled disk. A stall counts only if two consecutive calls detect it, because every
- * queued write looks overdue right after the whole process was paused. */
+/* Checks whether a write to the Raft log has been waiting for longer than disk_stall_timeout_ms.
+ * The disk counts as stalled only if two consecutive calls find such a write. One call is not
+ * enough, because after a pause of the whole process every queued write looks overdue. */
 void replica_disk_turn(struct replica *replica, uint64_t now_ms)
 {
     struct replica_disk *disk = &replica->disk;
@@ -83,7 +85,8 @@ void replica_disk_turn(struct replica *replica, uint64_t now_ms)
         if (disk->stalled) {
             log_write(LOG_INFO, REPLICA_LOG, "the disk of the Raft log is responding again");
         }
-        /* Reset only the stall state. The log writer thread updates the other fields. */
+        /* The disk is not stalled. Reset the stall fields one by one rather than the whole struct,
+         * because the log writer thread uses the other fields. */
         disk->suspected = false;
         disk->stalled = false;
         disk->helpless = false;

@@ -29,18 +29,20 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
-/* Longest path of the catching-up file. */
+/* Longest path of the file data_dir/catching-up, which marks a server that may not vote yet. */
 enum { FRESH_PATH_BYTES_MAX = 4096 };
 
 static const char fresh_text[] =
     "This server has not caught up with its cluster yet, and does not vote. Do not remove.\n";
 
-/* This line in the file records that this server has voted in the first election of a new cluster.
- * The catch-up phase then ends with the first log entry. */
+/* The line that a server adds to data_dir/catching-up when it votes in the first election of a new
+ * cluster. If the file has this line, the server counts as caught up as soon as it has a log
+ * entry. */
 static const char fresh_voted_text[] = "voted\n";
 
 enum {
-    /* Largest size of the catching-up file. */
+    /* Largest size of the file data_dir/catching-up: its explanatory text, one line per chosen
+     * bootstrap server, and the "voted" line. */
     FRESH_FILE_BYTES_MAX = sizeof(fresh_text) + FRESH_CHOSEN_MAX * 17 + sizeof(fresh_voted_text)
 };
 
@@ -99,7 +101,8 @@ static void fresh_remove(const struct replica *replica)
     }
     fresh_path(replica, path);
     if (unlink(path) != 0 && errno != ENOENT) {
-        /* This is harmless: the server just catches up again after its next start. */
+        /* A leftover file is harmless. After its next start, the server merely does not vote until
+         * it has caught up again. */
         log_write(LOG_WARN, REPLICA_LOG, "cannot remove %s: %s", path, strerror(errno));
     }
 }
@@ -109,7 +112,9 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
     char path[FRESH_PATH_BYTES_MAX];
 
     if (replica->options.data_dir == NULL) {
-        return 0; /* An in-memory server always forms its own cluster. */
+        /* A server without a data_dir always forms its own cluster, so it has nothing to catch up
+         * with. */
+        return 0;
     }
     fresh_path(replica, path);
     if (access(path, F_OK) == 0) {
@@ -123,7 +128,8 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
         if (!replica->fresh.voted) {
             return 0;
         }
-        /* This server restarted before it received an entry. The server that bootstraps the cluster
+        /* This server voted in a new cluster's first election, but restarted before it received a
+         * log entry. Go back to the state before the vote. The server that bootstraps the cluster
          * will request the vote again. */
         replica->fresh.voted = false;
         return fresh_write(replica, path, err);
@@ -177,8 +183,9 @@ void replica_fresh_chose(struct replica *replica, raft_id id)
         return;
     }
     if (replica->fresh.chosen_count == FRESH_CHOSEN_MAX) {
-        /* The list is full, so replace the most recently chosen server. That server did not form a
-         * cluster either. */
+        /* The list of servers chosen to bootstrap the cluster is full, so overwrite its last
+         * element. That server evidently did not form a cluster, or we would not be choosing
+         * again. */
         replica->fresh.chosen_count--;
     }
     replica->fresh.chosen[replica->fresh.chosen_count++] = id;
@@ -196,9 +203,10 @@ static bool fresh_is_beginning(const struct replica *replica, const struct raft_
            fresh_has_chosen(replica, message->from);
 }
 
-/* Records this server's vote in the first election. The catching-up file is kept until the log has
- * an entry. Without the file, servers that restart before the first entry would forget which
- * candidate they chose, and could not vote. If that happened to a majority, no leader could ever be
+/* Lets this server vote in a new cluster's first election, and records that in
+ * data_dir/catching-up. The file is kept until the log has an entry, because it lists the servers
+ * that this one chose to bootstrap the cluster. A server with an empty log may vote only for those.
+ * If a majority restarted without that list before the first entry arrived, no leader could ever be
  * elected. */
 static void fresh_vote(struct replica *replica)
 {

@@ -55,7 +55,9 @@ void replica_hand_over(struct replica *replica, void (*done)(void *context), voi
     if (replica->role == RAFT_LEADER && replica_transfer(replica, true) == RAFT_OK) {
         replica->hand_over.started = true;
         replica->hand_over.deadline_ms += REPLICA_HAND_OVER_MS;
-    } /* Otherwise there is no transfer to wait for. */
+        /* If no transfer was started, the deadline has already passed, and the next replica_turn
+         * calls `done`. */
+    }
     replica_wake(replica);
 }
 
@@ -67,8 +69,8 @@ void replica_hand_over_check(struct replica *replica, uint64_t now_ms)
         return;
     }
     if (replica->hand_over.started && replica->role != RAFT_LEADER && replica->leader != 0) {
-        /* The other servers keep sending requests here until they learn of the new leader. Stay up
-         * briefly to redirect them. */
+        /* The leadership transfer has succeeded. The other servers keep sending requests here until
+         * they learn of the new leader, so stay up briefly to tell them to retry. */
         replica->hand_over.started = false;
         replica->hand_over.deadline_ms = now_ms + REPLICA_LINGER_MS;
     }

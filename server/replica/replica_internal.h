@@ -29,15 +29,20 @@
 
 enum {
     REPLICA_ELECTION_MS = 1000, /* election timeout; multiplied by raft_multiplier, as in Consul */
-    /* The heartbeat interval and the lease are short, because a voter that has lost its leader must
-     * wait for the lease to expire before it votes for a new one (raft_options.lease_guard_ms). */
+    /* The interval between the leader's heartbeats, and the duration of the lease during which the
+     * leader serves reads without contacting a quorum. Both are short to make failover fast: a
+     * voter that has lost its leader must wait for the lease to expire before it votes for a new
+     * one (raft_options.lease_guard_ms). */
     REPLICA_HEARTBEAT_MS = 50,
     REPLICA_LEASE_MS = 100,
-    /* Followers that lose the leader start their elections at random within this time. */
+    /* A follower whose connection to the leader breaks waits a random time of up to this long
+     * before it starts an election, so that the followers do not split the vote. */
     REPLICA_LOST_SPREAD_MS = 25,
-    /* After a leadership transfer, the old leader keeps redirecting requests for this long. */
+    /* A leader that is shutting down stays up for this long after it has transferred leadership, to
+     * tell servers that still send it requests that it is no longer the leader. */
     REPLICA_LINGER_MS = 200,
-    REPLICA_HAND_OVER_MS = 1000, /* how long a stopping leader waits for its successor */
+    /* how long a leader that is shutting down waits for another server to take over */
+    REPLICA_HAND_OVER_MS = 1000,
     REPLICA_LOG_CACHE_BYTES = 2 * 1024 * 1024, /* recent entries kept in memory for followers */
     /* Target size of the entries in one append request. */
     REPLICA_APPEND_BYTES_MAX = 128 * 1024,
@@ -59,34 +64,49 @@ enum {
     REPLICA_QUEUE_BYTES_MAX = 64 * 1024 * 1024,
     /* Total size of the forwarded commands that may wait on the leader. */
     REPLICA_REMOTE_BYTES_MAX = 48 * 1024 * 1024,
-    /* The leader stops proposing while more than this many bytes wait to be written to disk. */
+    /* The leader appends no new commands while more than this many bytes of its Raft log wait to be
+     * written to disk. */
     REPLICA_PENDING_BYTES_MAX = 128 * 1024 * 1024,
-    /* Most entries in one proposal: the three commands that a leader appends at the start of its
-     * term, plus one forwarded batch. */
+    /* Most entries that the leader appends to its log at once: one message of commands forwarded by
+     * a follower, plus the three commands with which a new leader starts its term. */
     REPLICA_BATCH_MAX = 3 + MESSAGE_COMMANDS_MAX,
     REPLICA_COMMIT_MS = 30 * 1000, /* how long a write may wait to be committed */
     /* how long to wait for the leader before resending a read or renewal */
     REPLICA_RESEND_MS = 1000,
-    REPLICA_SWEEP_MS = 100,        /* how often timeouts are checked and periodic work runs */
-    REPLICA_STALL_RETRY_MS = 1000, /* delay before retrying when applying fails */
-    REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000, /* interval between peer status broadcasts */
-    REPLICA_PEER_STATUS_MS = 5 * 1000,      /* how long a received peer status stays valid */
-    REPLICA_FAILURE_REPORT_MS = 10 * 1000,  /* interval between failure report broadcasts */
-    /* After withdrawing its choice of the server that bootstraps the cluster, a server waits this
-     * long before it chooses again. */
+    REPLICA_SWEEP_MS = 100, /* how often timeouts are checked and periodic work runs */
+    /* delay before retrying when a committed entry cannot be read or applied */
+    REPLICA_STALL_RETRY_MS = 1000,
+    /* how often a server sends its status to the other servers */
+    REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000,
+    /* how long a status received from another server stays valid */
+    REPLICA_PEER_STATUS_MS = 5 * 1000,
+    /* how often a server resends its list of unreachable members */
+    REPLICA_FAILURE_REPORT_MS = 10 * 1000,
+    /* In a new cluster, each server chooses one server to write the first Raft configuration. A
+     * server that changes its mind withdraws its choice and waits this long before it announces
+     * another, so that the old choice has expired everywhere. */
     REPLICA_CHOICE_MS = 10 * 1000,
-    REPLICA_SPACE_ANNOUNCE_MS = 1000, /* interval between disk space broadcasts */
-    REPLICA_WAKE_MS = 500,            /* longest time between two readings of the clock */
-    REPLICA_PAUSE_MS = 1000, /* a longer gap between clock readings means the process was paused */
-    /* Tombstones are reaped at this interval and live for REPLICA_TOMBSTONE_MS, as in Consul. */
+    /* how often a server tells the others whether it is short of disk space */
+    REPLICA_SPACE_ANNOUNCE_MS = 1000,
+    /* The event loop wakes up and reads the clock at least this often, so that a longer gap reveals
+     * a pause of the process. */
+    REPLICA_WAKE_MS = 500,
+    /* If two successive readings of the clock are further apart than this, the process is assumed
+     * to have been paused, and session TTLs are extended by the gap. */
+    REPLICA_PAUSE_MS = 1000,
+    /* The leader removes old tombstones (markers of deleted keys) every REPLICA_REAP_MS. A
+     * tombstone is kept for REPLICA_TOMBSTONE_MS. Both values are Consul's. */
     REPLICA_REAP_MS = 30 * 1000,
     REPLICA_TOMBSTONE_MS = 15 * 60 * 1000,
     REPLICA_REAP_MARKS = REPLICA_TOMBSTONE_MS / REPLICA_REAP_MS + 1,
-    /* Space reserved in the store for writes that free space, such as deletes. */
+    /* Once the store is within this many bytes of its size limit, the leader refuses writes that
+     * add data. The remainder is reserved for writes that free space, such as deletes. */
     REPLICA_STATE_RESERVE_BYTES = 32 * 1024 * 1024,
-    /* Space reserved on the store's disk for writes that free space. */
+    /* Once the store's disk has less free space than this, the leader refuses writes that add data.
+     * The remainder is reserved for writes that free space, such as deletes. */
     REPLICA_DISK_RESERVE_BYTES = 64 * 1024 * 1024,
-    /* The free space is measured again after this many bytes have been written. */
+    /* The free space for the store is measured again as soon as this many bytes of writes have been
+     * accepted since the last measurement. */
     REPLICA_UNCHECKED_BYTES = 4 * 1024 * 1024,
     REPLICA_BUCKETS = 1024,
     /* A snapshot is transferred in chunks of this size, one at a time. */
@@ -94,30 +114,37 @@ enum {
     REPLICA_SNAPSHOT_ASK_MS = 2000,   /* how long to wait for a chunk before requesting it again */
     REPLICA_SNAPSHOT_RETRY_MS = 5000, /* delay before retrying a failed snapshot fetch */
     REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* shortest interval between logged fetch failures */
-    /* A new snapshot is taken only if the previous snapshot's size is at most this many times the
-     * size of the log. */
+    /* A new snapshot is postponed while the previous snapshot is more than this many times as large
+     * as the Raft log. This avoids rewriting a large state to trim a small log. */
     REPLICA_SNAPSHOT_PER_LOG = 4,
     /* Most session expirations that may be in progress at once. The limit exists because other
      * writes have to queue behind the expirations. */
     REPLICA_EXPIRIES_MAX = 256,
-    /* Most read requests that may wait for the Raft core at once. */
+    /* Most read requests that may wait at once for the Raft core to confirm this server's
+     * leadership. */
     REPLICA_TOKENS_MAX = 4096,
     REPLICA_OPERATE_BYTES_MAX = 1024, /* longest argument of an operator request */
     /* The leader refuses forwarded operator requests while this many are in progress. */
     REPLICA_REQUESTS_MAX = 256,
     REPLICA_AUTOPILOT_MS = 500, /* interval between autopilot's health checks */
-    /* A server may be considered dead after it has been silent for this long. */
+    /* Autopilot considers a server dead if it has not responded to the leader for this long and
+     * gossip does not report it as alive. */
     REPLICA_DEAD_MS = 5 * 1000,
-    /* A voter that is still catching up after this long is assumed to have lost its log. */
+    /* A server in the Raft configuration that reports for this long that it is catching up from an
+     * empty log is assumed to have lost its log. Autopilot then removes it, so that it rejoins as a
+     * new server. A non-voter that has never caught up is exempt. */
     REPLICA_WIPED_MS = 10 * 1000,
     REPLICA_SLOW_SYNCS = 64,   /* number of log syncs averaged to detect a slow disk */
     REPLICA_SLOW_SYNC_MS = 50, /* average sync time at which a warning is logged */
-    FRESH_CHOSEN_MAX = 8,      /* most chosen bootstrap servers that a server remembers */
+    /* In a new cluster, a server chooses which server should bootstrap it, and may change that
+     * choice. This is the most choices that a server remembers. */
+    FRESH_CHOSEN_MAX = 8,
     /* A server that an operator removed is not added again for this long. */
     REPLICA_BAN_MS = 60 * 1000,
     /* Being without a leader for this long counts as an outage rather than an ordinary election. */
     REPLICA_OUTAGE_MS = 3000,
-    /* Maximum total size of this server's own journal entries that wait for a leader. */
+    /* Maximum total size of the journal entries (event history) that this server queues while it
+     * waits for a leader to write them. */
     REPLICA_NOTES_BYTES_MAX = 32 * 1024,
     /* Most lock writes that one client may make in 10 seconds. Above this rate, the journal stops
      * recording that client's lock writes. */
@@ -140,7 +167,8 @@ static_assert(REPLICA_TURN_COMMAND_BYTES_MAX + REPLICA_COMMAND_BYTES_MAX + 64 * 
 
 enum replica_proposal_state { PROPOSAL_QUEUED, PROPOSAL_SENT, PROPOSAL_LOGGED };
 
-/* A write from a local client. It exists from replica_propose until its callback is called. */
+/* A write that a client sent to this server. The struct exists from replica_propose until the
+ * `done` callback has been called. */
 struct replica_proposal {
     TAILQ_ENTRY(replica_proposal) entry;
     enum replica_proposal_state state;
@@ -149,8 +177,8 @@ struct replica_proposal {
     uint64_t start_ms;
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     bool malformed;    /* command_valid rejected the command */
-    bool batched;      /* the command was forwarded in one message with others */
-    bool alone;        /* the leader refused the batch, so resend this command separately */
+    bool batched; /* the command was forwarded to the leader in one message with other commands */
+    bool alone; /* the leader refused a message with several commands; resend this one on its own */
     raft_id sent_to;   /* PROPOSAL_SENT: the server that received the command */
     uint64_t request;  /* PROPOSAL_SENT: the request number of the message */
     uint32_t position; /* PROPOSAL_SENT: the command's position in the message */
@@ -179,13 +207,14 @@ struct replica_renewal {
     uint64_t index;
     bool found;
     struct uuid id;
-    struct buffer sender; /* an encoded journal_entry, or empty */
+    struct buffer sender; /* identifies the renewing client: an encoded journal_entry, or empty */
     replica_renew_done done;
     void *context;
 };
 
-/* A session renewal on the leader that waits until the store is up to date, as a read does. The
- * renewal comes from another server, or from a local client if `from` is 0. */
+/* A session renewal that the leader is processing. Like a read, the renewal waits until the leader
+ * has confirmed its leadership and applied all committed entries. `from` is the server that
+ * forwarded the renewal, or 0 if it comes from one of the leader's own clients. */
 struct replica_remote_renewal {
     TAILQ_ENTRY(replica_remote_renewal) entry;
     struct replica *replica;
@@ -194,11 +223,12 @@ struct replica_remote_renewal {
     uint64_t request;
     struct uuid id;
     size_t sender_size;
-    char sender[]; /* an encoded journal_entry, or empty */
+    char sender[]; /* identifies the renewing client: an encoded journal_entry, or empty */
 };
 
-/* A read request that waits for the Raft core, on behalf of another server or a batch of local
- * reads. */
+/* A request for a read index that the leader has passed to the Raft core, and whose result is
+ * outstanding. The core returns `token` with the result. The request was made for a follower, or
+ * for a batch of the leader's own reads. */
 struct replica_token {
     uint64_t token;
     /* The server that requested the read, or 0 for local reads. For local reads, `request` equals
@@ -210,8 +240,8 @@ struct replica_token {
 enum replica_request_state {
     REQUEST_QUEUED,
     REQUEST_SENT,         /* forwarded to the leader */
-    REQUEST_CHANGING,     /* waiting for the configuration at `index` and `term` to commit */
-    REQUEST_TRANSFERRING, /* waiting for this server to give up the leadership of `term` */
+    REQUEST_CHANGING,     /* waiting for the configuration entry at `index` and `term` to commit */
+    REQUEST_TRANSFERRING, /* a leadership transfer began in `term`; waiting for the new leader */
 };
 
 /* An operator request, received from a local client or forwarded by another server. */
@@ -237,11 +267,13 @@ struct replica_request {
 struct replica_watched {
     raft_id id;
     bool healthy;
-    bool settled;       /* the server has reported at least once that it is caught up */
+    /* the server has reported at least once that it is not catching up from an empty log */
+    bool settled;
     uint64_t stable_ms; /* when `healthy` last changed; stable_s is the same in Unix time */
     int64_t stable_s;
-    uint64_t dead_ms;  /* when the server was first found dead; 0 if it is alive */
-    uint64_t fresh_ms; /* when the server was first seen catching up; 0 if it is caught up */
+    uint64_t dead_ms; /* when the server was first found dead; 0 if it is alive */
+    /* since when the server has been catching up from an empty log; 0 if it is not */
+    uint64_t fresh_ms;
 };
 
 struct replica;
@@ -260,8 +292,8 @@ void replica_metrics_role(struct replica *replica, enum raft_role role);
 /* Records how long the Raft core took to handle `message`, starting at `start_ns` (uv_hrtime). */
 void replica_metrics_message(struct replica *replica, const struct raft_message *message,
                              uint64_t start_ns);
-/* A sequence of consecutive commands of the same kind. The commands are timed together, so that the
- * clock is read less often. */
+/* Timing state for applying a run of consecutive commands of the same kind. The whole run is timed
+ * at once and the average is recorded, so that the clock need not be read for each command. */
 struct replica_run {
     int metric;
     uint64_t since_ns, count;
@@ -273,7 +305,8 @@ void replica_metrics_applying(struct replica *replica, struct replica_run *run,
                               struct slice command);
 void replica_metrics_write(struct replica *replica, const struct replica_proposal *proposal);
 
-/* The log syncs since the average was last computed. */
+/* The number and total duration of recent syncs of the Raft log. Their average is checked every
+ * REPLICA_SLOW_SYNCS syncs to detect a slow disk, and the counts are then reset. */
 struct replica_slow_disk {
     uint64_t count;
     uint64_t sum_us;
@@ -284,33 +317,38 @@ struct replica_slow_disk {
 struct replica_disk {
     atomic_uint_least64_t sync_us; /* average sync time; the log writer thread updates it */
     struct replica_slow_disk slow; /* used only by the log writer thread */
-    bool suspected;                /* the last check found that the oldest log write is overdue */
-    bool stalled; /* two consecutive checks found that the oldest log write is overdue */
-    /* No other server has taken over and nothing is being committed, so this leader refuses
-     * writes. */
+    bool suspected; /* a log write was older than disk_stall_timeout_ms at the last check */
+    bool stalled;   /* a log write was older than disk_stall_timeout_ms at two checks in a row */
+    /* This server is the leader and its disk has stalled, but no other server has taken over and no
+     * entry has been committed since the stall began. New writes are refused while this is set. */
     bool helpless;
     raft_index commit_index; /* the commit index when the stall was first suspected */
     uint64_t retry_ms;       /* when to try another leadership transfer */
 };
 
-/* The status that another server has reported (see replica_peer_status.c). */
+/* What another server last reported about itself: whether it is catching up, whether it has a
+ * leader, and its health data. replica_peer_status.c exchanges these reports. */
 struct replica_peer_status {
     raft_id id;
     uint64_t heard_ms; /* when its last report arrived */
     struct message_peer_status said;
     uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
-    bool has_vitals;         /* the server has sent `condition` since it last connected */
+    bool has_vitals; /* `condition` is current: the server has sent it since it last connected */
     struct replica_condition condition;
-    bool knows_primary; /* the server has sent `wants_primary` since it last connected */
+    /* `wants_primary`, the server's primary_follows_lock setting, is current: the server has sent
+     * it since it last connected. */
+    bool knows_primary;
     bool wants_primary;
 };
 
-/* Maximum number of omitted instances that get a gauge of their own. */
+/* With primary_follows_lock, a service instance is omitted from the primary's DNS name while
+ * another member holds the leader lock. This is the most omitted instances that get a gauge of
+ * their own. */
 enum { REPLICA_OMITTED_SERIES_MAX = 64 };
 
 struct replica_primary {
-    uint64_t next_ms; /* when the leader next looks for work */
-    size_t proposals; /* commands that are not complete yet */
+    uint64_t next_ms; /* when the leader next checks whether primary_follows_lock needs a command */
+    size_t proposals; /* commands proposed for primary_follows_lock that have not completed yet */
     struct {
         char label[METRICS_NAME_BYTES_MAX];
         int metric;
@@ -318,77 +356,93 @@ struct replica_primary {
     size_t series_count;
 };
 
-/* The members that another server cannot reach (see replica_failure_report.c). */
+/* The latest failure report from another server, which lists the gossip members that this other
+ * server cannot reach. */
 struct replica_reporter {
-    raft_id id;               /* 0 if the slot is free */
-    struct buffer failed_ids; /* node IDs in ascending order */
+    raft_id id;               /* the reporting server; 0 if the slot is free */
+    struct buffer failed_ids; /* node IDs of the unreachable members, in ascending order */
 };
 
 struct replica_space {
     uint64_t checked_ms;
-    size_t unchecked_bytes;   /* bytes written since the last measurement, at checked_ms */
+    /* bytes of writes accepted since the free space was measured at checked_ms */
+    size_t unchecked_bytes;
     struct store_usage usage; /* the store's usage at checked_ms */
     bool store_full;
-    bool low;              /* free space is below twice the space reserved for deletions */
-    bool announced;        /* this server has told the others that it is short of space */
-    uint64_t announced_ms; /* when the space status was last sent */
+    bool low;       /* free space is below twice the space reserved for deletions */
+    bool announced; /* this server has told the other servers that it is short of disk space */
+    uint64_t announced_ms;               /* when the space status was last sent */
     raft_id short_ids[RAFT_SERVERS_MAX]; /* connected servers that are short of space */
     size_t short_count;
-    uint64_t retry_ms; /* when to try another leadership transfer */
+    uint64_t retry_ms; /* when a leader that is out of space may try another leadership transfer */
     unsigned tries;
-    bool alone_logged; /* the warning that no server can take over was logged */
+    /* the warning that no other server has space to take over as leader was logged */
+    bool alone_logged;
 };
 
-/* Counts the commands of one client, so that the journal can stop recording a client that sends too
- * many. */
+/* Counts one client's routine lock commands per time window. If a client sends too many, the
+ * journal (the event history) stops recording them, so that they do not push out all other
+ * history. */
 struct replica_sender {
     uint64_t hash;   /* hash of the client's address and agent */
-    uint64_t window; /* the time window to which `count` refers */
+    uint64_t window; /* number of the REPLICA_SENDER_WINDOW_MS period to which `count` refers */
     uint32_t count;
     bool muted;
 };
 struct replica_journal {
     bool on;
-    struct buffer notes; /* queued commands that add journal entries; see buffer_put_string */
-    bool noting;         /* the first command in `notes` has been proposed */
+    /* Queue of encoded commands, each of which adds one entry to the journal. Each command is
+     * stored with buffer_put_string. */
+    struct buffer notes;
+    bool noting; /* the first command in `notes` has been proposed and has not completed yet */
     struct replica_sender senders[REPLICA_SENDERS];
     /* The following fields describe the most recent leader with which this server lost contact. */
     raft_id former;
     enum journal_cause cause;
-    uint64_t lost_ms;    /* time of the last contact with that leader; 0 if none was lost */
-    struct buffer heard; /* reachable voters during an outage, such as "1 of 3"; otherwise empty */
-    uint64_t refused;    /* requests that have failed for lack of a leader since lost_ms */
+    /* time of the last contact with the `former` leader; 0 if no leader was lost */
+    uint64_t lost_ms;
+    /* If there has been no leader for REPLICA_OUTAGE_MS and no majority is reachable, this text
+     * says how many voters were reachable, such as "1 of 3". Otherwise it is empty. */
+    struct buffer heard;
+    uint64_t refused; /* requests that have failed for lack of a leader since lost_ms */
 };
 
-/* The per-follower data that replica_pace.c uses to decide when to send messages. These values
- * affect speed but not correctness. */
+/* What the leader remembers about one follower to decide whether messages to it can be delayed and
+ * batched (replica_pace.c). These values affect speed but not correctness. */
 struct replica_paced {
     raft_index match_index; /* match index in the follower's last response */
     uint64_t round;
-    uint64_t order;           /* position of that response among the responses of all followers */
-    raft_index told_index;    /* the last commit index sent to the follower */
-    raft_index awaited_index; /* the last entry that the follower's own clients wait for */
-    uint64_t sent_ns;         /* when the last append request for the follower was queued */
+    uint64_t order; /* arrival order of the follower's last response among those of all followers */
+    raft_index told_index; /* the last commit index sent to the follower */
+    /* index of the last write that the follower forwarded for its own clients */
+    raft_index awaited_index;
+    uint64_t sent_ns; /* when the last append request for the follower was queued */
 };
 struct replica_pace {
-    int fd;              /* a timerfd */
-    uv_poll_t *poll;     /* NULL if the timer is not open */
-    uint64_t armed_ns;   /* when the timer fires; 0 if it is not armed */
-    size_t flying;       /* number of proposed writes; reset to 0 once all are applied */
-    size_t waiting;      /* writes that were held back in the last iteration */
-    size_t expected;     /* size of the next batch if all clients that got a response write again */
+    int fd; /* a timerfd that wakes the event loop when delayed writes, reads or messages are due */
+    uv_poll_t *poll;   /* NULL if the timer is not open */
+    uint64_t armed_ns; /* when the timer fires; 0 if it is not armed */
+    size_t flying;  /* writes in flight: proposed since the leader last had its whole log applied */
+    size_t waiting; /* writes that the leader is holding back to build a larger batch */
+    /* Predicted size of the next batch of writes, assuming that every client of the completed batch
+     * writes again. */
+    size_t expected;
     uint64_t since_ns;   /* when the oldest waiting write arrived */
     uint64_t stirred_ns; /* when a write last arrived or a batch last completed */
-    bool busy;           /* the last batch followed closely on the previous batch */
+    /* The leader is under load: the latest batch of writes began while the previous one was in
+     * flight, or within PACE_BUSY_US after it. */
+    bool busy;
     uint64_t answers;
-    struct replica_paced servers[RAFT_SERVERS_MAX]; /* in the order of the Raft configuration */
+    /* one element per server, in the order of the Raft configuration */
+    struct replica_paced servers[RAFT_SERVERS_MAX];
 };
 
-/* The store's write transaction, which replica_apply.c may keep open for several batches. */
+/* The store transaction in which committed log entries are applied. Committing it is expensive, so
+ * replica_apply.c may keep it open across several batches of entries. */
 struct replica_applying {
     struct store_txn txn;
     bool open;        /* the transaction is open between two batches */
-    raft_index index; /* the last applied entry when the transaction began */
+    raft_index index; /* index of the last entry that was applied before the transaction began */
     raft_term term;
     uint64_t due_ms; /* deadline for committing the transaction */
     size_t bytes;    /* total size of the commands in the transaction */
@@ -399,11 +453,12 @@ struct replica_remote_batch {
     raft_id from;
     uint64_t request;
     uint32_t count;
-    size_t offset; /* position of the commands in remote_bytes */
+    size_t offset; /* offset of the batch's commands in replica_writes.remote_bytes */
     size_t size;
 };
 
-/* The event loop's handles, and the clock. replica.c owns this. */
+/* The libuv handles that drive the replica, and the state for detecting pauses and suspends. Only
+ * replica.c changes these fields. */
 struct replica_loop {
     uv_check_t *check;
     uv_idle_t *idle; /* active while replica_turn has work, so that the loop does not sleep */
@@ -415,21 +470,25 @@ struct replica_loop {
     uint64_t suspended_ms;     /* how long the machine has been suspended since startup */
 };
 
-/* What the log writer thread reports to the event loop. replica.c owns this. */
+/* State that the thread writing the Raft log reports to the event loop. Only replica.c changes
+ * these fields. */
 struct replica_log {
     uv_async_t *durable_async;
-    atomic_uint_least64_t durable_sequence; /* the last write that is on disk */
-    atomic_bool full;                       /* the log cannot grow */
-    uint64_t next_read_error_ms;            /* earliest time to log another failed read */
+    /* sequence number of the last log write that is on disk */
+    atomic_uint_least64_t durable_sequence;
+    atomic_bool full; /* the log cannot be written, for lack of disk space or file descriptors */
+    uint64_t next_read_error_ms; /* earliest time to report another failure to read a log entry */
 };
 
 /* Progress of applying committed entries to the store. */
 struct replica_apply {
     raft_index index; /* the last applied entry */
     raft_term term;
-    bool held;          /* a worker thread writes the store, so the loop applies nothing */
-    bool stalled;       /* nothing is applied before retry_ms */
-    bool failed;        /* the last attempt ran out of space */
+    /* Applying is suspended, because a worker thread is writing to the store or a snapshot is
+     * waiting to be loaded. */
+    bool held;
+    bool stalled;       /* applying failed and is suspended until retry_ms */
+    bool failed;        /* the last attempt to apply entries ran out of disk space or memory */
     uint64_t failed_ms; /* when the current series of failures began */
     uint64_t retry_ms;
     struct replica_applying batch;
@@ -452,17 +511,23 @@ struct replica_writes {
     size_t remote_count;
     size_t remote_capacity;
     struct buffer remote_bytes;
-    bool local_first; /* alternates, so that neither local nor forwarded commands starve */
+    /* Whether the leader's next batch takes its own clients' commands before forwarded ones. The
+     * value alternates, so that neither kind starves. */
+    bool local_first;
 
-    bool start_pending;       /* this new leader has not proposed its LEADER_START yet */
-    struct raft_entry *batch; /* REPLICA_BATCH_MAX entries, proposed together */
+    /* this server won an election and has yet to propose its LEADER_START command */
+    bool start_pending;
+    /* space for the entries that the leader proposes together (REPLICA_BATCH_MAX) */
+    struct raft_entry *batch;
 };
 
 /* Reads that wait until the local store is recent enough. */
 struct replica_reads {
     TAILQ_HEAD(, replica_read) waiting;
-    bool dirty;               /* a waiting read may be able to make progress */
-    uint64_t gather_until_ns; /* new reads wait until then to share one request; 0 if they do not */
+    bool dirty; /* something changed, so replica_read_turn must examine the waiting reads again */
+    /* Under load, new reads are held back until this time (uv_hrtime), so that they can share one
+     * request for the leader's commit index. 0 if reads are not held back. */
+    uint64_t gather_until_ns;
     struct replica_token tokens[REPLICA_TOKENS_MAX];
     size_t token_count;
 };
@@ -472,9 +537,13 @@ struct replica_sessions {
     TAILQ_HEAD(, replica_renewal) renewals;
     TAILQ_HEAD(, replica_remote_renewal) remote_renewals;
     struct session_timers *timers;
-    uint64_t timers_term; /* the term in which the timers were started; 0 if none run */
-    size_t expiries;      /* expirations that were proposed and are not applied yet */
-    uint64_t held_ms;     /* since when expirations are suspended; 0 if they are not */
+    /* the term in which this leader started the TTL timers; 0 if no timers are running */
+    uint64_t timers_term;
+    /* commands to destroy expired sessions that were proposed and are not applied yet */
+    size_t expiries;
+    /* When session expiry was suspended because this server could not apply entries, or 0 if expiry
+     * is not suspended. */
+    uint64_t held_ms;
     struct {
         uint64_t at_ms;
         raft_index index;
@@ -485,47 +554,55 @@ struct replica_sessions {
 
 /* Taking, receiving and installing snapshots. */
 struct replica_snapshots {
-    struct snapshot_dir *dir;           /* NULL with -dev */
-    struct snapshot_meta newest;        /* its index is 0 if there is no snapshot */
-    uint64_t next_ms;                   /* when to check whether a snapshot is due */
-    struct replica_snapshot_work *work; /* the worker's current job, or NULL */
-    /* A snapshot that is waiting for disk space. It replaces the state as soon as there is space,
-     * and no entry is applied until then. Its index is 0 if no snapshot is waiting. */
+    struct snapshot_dir *dir; /* the snapshot directory; NULL with -dev, which takes no snapshots */
+    struct snapshot_meta newest; /* the newest snapshot on disk; its index is 0 if there is none */
+    uint64_t next_ms;            /* when to check whether a snapshot is due */
+    /* the snapshot job that a worker thread is running, or NULL */
+    struct replica_snapshot_work *work;
+    /* A snapshot that could not be loaded into the store for lack of space. The load is retried
+     * until it succeeds, and no log entry is applied until then. The index is 0 if no snapshot is
+     * waiting. */
     struct snapshot_meta load_waits;
-    unsigned store_holds; /* see replica_store_hold */
+    unsigned store_holds; /* number of other modules' worker jobs that replica_stop must wait for */
     struct {
-        raft_id from; /* 0 if no snapshot is being fetched */
+        raft_id from; /* the server from which a snapshot is being fetched, or 0 */
         raft_index index;
-        struct snapshot_meta meta; /* its index is 0 until the leader has offered a snapshot */
+        /* the snapshot being fetched; its index is 0 until the first chunk arrives */
+        struct snapshot_meta meta;
         struct snapshot_receive *receive;
         uint64_t asked_ms;
     } fetch;
-    uint64_t fetch_retry_ms; /* earliest time to fetch again */
+    uint64_t fetch_retry_ms; /* earliest time to fetch a snapshot again after a failure */
     uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
 };
 
-/* A server that started with an empty log does not vote until it has caught up. */
+/* State of the catch-up phase of a server that started with an empty log (a "fresh" server). While
+ * `active` is set, the server does not vote, because it may have lost a log and forgotten earlier
+ * votes. */
 struct replica_fresh {
     bool active;
-    raft_term term;                   /* the term of the leader that this server follows */
-    raft_index index;                 /* that leader's commit index at the first contact */
+    raft_term term;   /* the term of the leader that this server follows */
+    raft_index index; /* the leader's commit index at first contact, which this server must reach */
     raft_id chosen[FRESH_CHOSEN_MAX]; /* the servers that this one chose to bootstrap the cluster */
     size_t chosen_count;
-    /* This server has voted in a new cluster's first election but has no log entry yet, so the
-     * catching-up file is kept. */
+    /* This server has voted in a new cluster's first election but has no log entry yet. Until it
+     * has one, it keeps the file data_dir/catching-up, which lets it vote for the same candidate
+     * again after a restart. */
     bool voted;
 };
 
-/* Recovery from peers.json. */
+/* State of a recovery from lost quorum, in which an operator supplies a new Raft configuration in
+ * raft/peers.json. */
 struct replica_recovery {
-    bool done; /* the operator's configuration was appended to the log */
-    /* the configuration to use if a leader overwrites the appended one */
+    bool done; /* the configuration from peers.json was appended to the log */
+    /* the configuration to fall back to if a leader overwrites the entry from peers.json */
     struct raft_configuration before;
 };
 
 /* The leadership transfer that precedes a graceful stop. */
 struct replica_hand_over {
-    void (*done)(void *context); /* NULL if no transfer was requested */
+    /* called when the server may stop; NULL if no transfer was requested */
+    void (*done)(void *context);
     void *context;
     bool started;
     uint64_t deadline_ms;
@@ -535,15 +612,18 @@ struct replica_hand_over {
 struct replica_peer_statuses {
     struct replica_peer_status list[PEERS_MAX];
     size_t count;
-    struct message_peer_status announced; /* what this server last sent */
+    struct message_peer_status announced; /* the status that this server last sent to its peers */
     uint64_t announced_ms;
-    raft_id choice;          /* the server that this one chose to bootstrap the cluster, or 0 */
-    uint64_t choose_from_ms; /* earliest time to choose another server */
+    raft_id choice; /* the server that this one chose to bootstrap the cluster, or 0 */
+    /* earliest time at which `choice` may be set again after it was withdrawn */
+    uint64_t choose_from_ms;
 };
 
-/* The members that each server cannot reach. */
+/* The failure reports of this server and of the other servers. A failure report lists the gossip
+ * members that one server cannot reach. */
 struct replica_failure_reports {
-    struct buffer failed_ids; /* this server's report: node IDs in ascending order */
+    /* node IDs of the members that this server cannot reach, in ascending order */
+    struct buffer failed_ids;
     uint64_t sent_ms;
     struct replica_reporter reporters[RAFT_SERVERS_MAX];
 };
@@ -557,7 +637,8 @@ struct replica_operators {
 
 /* The leader's view of the servers' health. */
 struct replica_autopilot {
-    uint64_t term; /* the term in which this view was built; 0 if there is none */
+    /* the leader's term in which the data below was collected; 0 if there is no data */
+    uint64_t term;
     uint64_t since_ms;
     uint64_t next_ms;
     struct autopilot_config config;
@@ -572,19 +653,22 @@ struct replica_admission {
         raft_id id;
         uint64_t until_ms;
     } removed[RAFT_SERVERS_MAX];
-    bool too_many_logged;       /* the warning about too many servers was logged */
-    uint64_t foreign_logged_ms; /* when a server of another cluster was last logged */
+    bool too_many_logged; /* the warning about too many servers was logged */
+    /* when the refusal to add a server of another cluster was last logged */
+    uint64_t foreign_logged_ms;
 };
 
-/* The cluster ID. */
+/* This server's knowledge of the cluster ID, a random UUID that tells this cluster apart from
+ * others. */
 struct replica_cluster {
     struct uuid id; /* all zeros while it is unknown */
-    uint64_t term;  /* the last term in which this server proposed an ID */
+    uint64_t term;  /* the last term in which this server, as leader, proposed a cluster ID */
 };
 
 /* Per-follower metrics. */
 struct replica_metrics {
-    atomic_bool leads; /* a copy of the role that the log writer thread may read */
+    /* whether this server is the leader; atomic, because the log writer thread reads it */
+    atomic_bool leads;
     struct replica_follower followers[RAFT_SERVERS_MAX];
 };
 
@@ -634,7 +718,8 @@ struct replica {
     struct replica_metrics metrics;                 /* replica_metrics.c */
     bool expect_logged;                             /* replica_bootstrap.c */
 
-    /* All files share these working buffers, and the counter behind replica_next_request. */
+    /* Any of the replica's source files may change the remaining fields: reusable working buffers,
+     * and the last number that replica_next_request returned. */
     struct buffer scratch;      /* the message that is being encoded */
     struct buffer command;      /* the command that is being encoded */
     struct raft_entry *entries; /* MESSAGE_ENTRIES_MAX entries, for decoding */
@@ -682,9 +767,9 @@ int replica_transfer(struct replica *replica, bool short_too);
 void replica_hand_over_check(struct replica *replica, uint64_t now_ms);
 
 /* replica_space.c */
-/* Measures the free space if a second has passed since the last measurement, or if recent writes
- * could have used up the reserved space. `bytes` is the size of the write that is about to be
- * accepted. */
+/* Updates replica->space by measuring the free space for the store and the log. The measurement is
+ * skipped unless a second has passed or REPLICA_UNCHECKED_BYTES of writes were accepted since the
+ * last one. `bytes` is the size of the write that is about to be accepted. */
 void replica_space_check(struct replica *replica, size_t bytes);
 /* Returns whether server `id` has reported that it is short of space. */
 bool replica_space_is_short(const struct replica *replica, raft_id id);
@@ -701,15 +786,16 @@ const struct replica_peer_status *replica_peer_status_of(const struct replica *r
  * NULL. */
 bool replica_peer_status_is_recent(const struct replica *replica,
                                    const struct replica_peer_status *peer_status);
-/* Chooses server `id` to bootstrap the cluster. If a different server was chosen before, the call
- * only withdraws the earlier choice. A new choice is then possible after REPLICA_CHOICE_MS. */
+/* Announces to the other servers that this server chooses server `id` to bootstrap a new cluster.
+ * If a different server is currently chosen, the call only withdraws that choice. A later call can
+ * make the new choice once REPLICA_CHOICE_MS has passed. */
 void replica_choose(struct replica *replica, raft_id id);
 void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);
 /* Marks the health data of a disconnected server as outdated, because the server may restart with a
  * different version. Returns false if the data was missing or already outdated. */
 bool replica_vitals_forget(struct replica *replica, raft_id id);
-/* Handles a MESSAGE_PRIMARY. */
+/* Handles a MESSAGE_PRIMARY by recording whether server `from` has primary_follows_lock set. */
 void replica_on_primary(struct replica *replica, raft_id from, struct slice payload);
 /* Sends this server's status to a server that has just connected. */
 void replica_peer_status_announce_to(struct replica *replica, raft_id id);
@@ -722,14 +808,16 @@ void replica_failure_report_turn(struct replica *replica, uint64_t now_ms);
 void replica_failure_report_deinit(struct replica *replica);
 
 /* replica_journal.c */
-/* Records that the leader is transferring leadership to this server. */
+/* Remembers that the leader is transferring leadership to this server, so that the journal gives
+ * the transfer as the cause of the leader change. */
 void replica_journal_handed_over(struct replica *replica);
-/* Counts a request that failed while it waited for a leader. */
+/* Counts a request that timed out while it waited for a leader. The journal reports the count when
+ * the outage ends. */
 void replica_journal_refused(struct replica *replica);
 void replica_journal_deinit(struct replica *replica);
 bool replica_journal_is_on(struct replica *replica);
-/* Appends the encoded `sender`, the client that renews a session, to `out`. Does nothing if the
- * journal is off or `sender` is NULL. */
+/* Encodes `sender`, which identifies a client that renews a session, and appends it to `out`. Does
+ * nothing if the journal is off or `sender` is NULL. */
 void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,
                              struct buffer *out);
 /* Converts a time from replica_now_ms to Unix time in milliseconds. */
@@ -749,19 +837,21 @@ int replica_pace_open(struct replica *replica, struct errmsg *err);
 /* Writes the frames that are due to the peers, and arms the timer for the next deadline. Called at
  * the end of replica_turn. */
 void replica_pace_flush(struct replica *replica);
-/* Writes the queued frames that are due now, and those that would become due while the committed
- * entries are being applied. Called before the entries are applied. */
+/* Writes queued frames to the other servers just before committed entries are applied. Applying
+ * keeps the event loop busy, so this also writes the delayed frames that would become due in the
+ * meantime. */
 void replica_pace_send(struct replica *replica);
-/* Called after one request for `reads` reads was sent to another server. Returns the time
- * (uv_hrtime) until which new reads should wait, so that they can share the next request. Returns 0
- * if new reads should not wait. */
+/* Decides whether to batch the next reads. Call it after sending a request for a read index that
+ * covers `reads` reads. Returns the time (uv_hrtime) until which new reads should wait, so that
+ * they can share the next request. Returns 0 if new reads should not wait. */
 uint64_t replica_pace_gather_reads_ns(size_t reads);
 /* Returns true if the leader should hold back its queued writes to build a larger batch. `waiting`
  * is the number of those writes. If the result is false, the caller proposes the writes. A leader
  * calls this function in every replica_turn. */
 bool replica_pace_gathers(struct replica *replica, size_t waiting);
 void replica_pace_answered(struct replica *replica, const struct raft_message *answer);
-/* Records that clients of follower `from` are waiting for the entries up to `last`. */
+/* Records that follower `from` forwarded writes whose entries end at index `last`. Its clients are
+ * waiting, so messages to it are not delayed until it knows that these entries are committed. */
 void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index last);
 /* Returns the time until which `message` may be delayed, for passing to peers_send_paced. Call it
  * only once per message, because it updates the follower's struct replica_paced. */
@@ -776,9 +866,9 @@ void replica_snapshot_deinit(struct replica *replica);
 int replica_snapshot_open(struct replica *replica, struct errmsg *err);
 void replica_snapshot_turn(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
-/* Handles a snapshot_load that failed for lack of space. `start_ms` is when the load began, and
- * `rc` and `why` are its error code and message. The old state stays in place, and the load is
- * retried until it succeeds. */
+/* Handles a snapshot that could not be loaded into the store for lack of space. `start_ms` is when
+ * snapshot_load began, and `rc` and `why` are its error code and message. The old state stays in
+ * place, and the load is retried until it succeeds. */
 void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *meta, int rc,
                            const char *why, uint64_t start_ms);
 void replica_snapshot_want(struct replica *replica, raft_id from, raft_index index);
@@ -798,7 +888,8 @@ void replica_apply_postpone(struct replica *replica);
 /* Suspends or resumes the applying of entries. Applying is suspended while a worker thread writes
  * to the store. */
 void replica_apply_hold(struct replica *replica, bool held);
-/* Records that a snapshot or a worker thread has brought the store up to this entry. */
+/* Sets the last applied entry to `index` and `term`. Call it after the store was updated outside
+ * replica_apply, by loading a snapshot or by a worker thread. */
 void replica_apply_advance(struct replica *replica, raft_index index, raft_term term);
 /* Ends the process because the entry at `index` was written by a newer version. Skipping the entry
  * would make this server's state differ from that of the others. */
@@ -908,24 +999,29 @@ void replica_membership_unban(struct replica *replica, raft_id id);
 const struct member *replica_member(const struct replica *replica, raft_id id);
 
 /* replica_cluster.c */
-/* Loads replica->cluster.id, which stays zero if this server does not know the ID yet. Call it
- * after opening the store and before opening the peers. */
+/* Loads replica->cluster.id, which stays zero if this server does not know the cluster ID yet. Call
+ * it after opening the store and before connecting to other servers. */
 int replica_cluster_open(struct replica *replica, struct errmsg *err);
 /* Appends to `out` the command that assigns a cluster ID, if the cluster has none and all servers
  * support it. */
 void replica_cluster_start(struct replica *replica, struct buffer *out);
-/* Reads the cluster ID from the store if it is not known yet. A leader proposes an ID if there is
- * none. */
+/* Runs periodically until the cluster ID is known. Checks whether an ID has appeared in the store,
+ * and if not, the leader proposes one. */
 void replica_cluster_turn(struct replica *replica);
 
 /* replica_primary.c */
 /* Tells the leader whether this server has primary_follows_lock set. */
 void replica_primary_announce(struct replica *replica);
-/* On the leader, proposes the commands that turn the rule on or off and that keep a holder. */
+/* Does the leader's periodic work for primary_follows_lock. Turns the feature on or off according
+ * to the servers' settings. Also decides whether a lock holder whose node has failed stays in DNS,
+ * which it does while it still renews its session. */
 void replica_primary_turn(struct replica *replica, uint64_t now_ms);
-/* Logs a change to a tie. May be called from any thread. */
+/* Logs that primary_follows_lock has omitted a service instance from the primary's DNS name,
+ * readmitted it, or kept it although its node has failed. `kind` says which, and `tie` names the
+ * instance and its lock. May be called from any thread. */
 void replica_primary_report(enum journal_kind kind, const struct primary_tie *tie);
-/* Updates the gauges of omitted and kept instances. */
+/* Updates the gauges of primary_follows_lock: the service instances that are omitted from the
+ * primary's DNS name, and the lock holders that are kept in DNS although their node has failed. */
 void replica_primary_metrics(struct replica *replica);
 
 /* replica_autopilot.c */
@@ -942,23 +1038,27 @@ void replica_health_encode(struct replica *replica, struct buffer *out);
 
 /* replica_fresh.c */
 int replica_fresh_open(struct replica *replica, const struct raft_state *state, struct errmsg *err);
-/* The first function returns whether a received message may be passed to the Raft core. The second
- * returns whether a message may be sent to another server. Both block election messages while this
- * server is catching up. */
+/* These functions keep a server out of elections while it is catching up from an empty log.
+ * replica_fresh_takes returns whether a received message may be passed to the Raft core.
+ * replica_fresh_sends returns whether a message from the core may be sent to another server. */
 bool replica_fresh_takes(struct replica *replica, const struct raft_message *message);
 bool replica_fresh_sends(const struct replica *replica, const struct raft_message *message);
 /* Records on disk that this server chose server `id` to bootstrap the cluster. */
 void replica_fresh_chose(struct replica *replica, raft_id id);
-/* Checks whether this server has caught up. Call it after the Raft core has accepted `message`. */
+/* Checks whether this server, if it started with an empty log, has now caught up with the leader
+ * and may vote. Call it after the Raft core has accepted `message`. */
 void replica_fresh_heard(struct replica *replica, const struct raft_message *message);
-/* Ends the catch-up phase, so that this server may vote. */
+/* Ends the catch-up phase of a server that started with an empty log, so that the server may
+ * vote. */
 void replica_fresh_end(struct replica *replica);
-/* Removes the catching-up file because an operator has decided that this server may vote. Call it
- * before replica_fresh_open, and only if the log is not empty. */
+/* Removes the file data_dir/catching-up, which keeps this server from voting, because an operator
+ * has decided through peers.json that it may vote. Call it before replica_fresh_open, and only if
+ * the log is not empty. */
 int replica_fresh_forget(const struct replica *replica, struct errmsg *err);
 
 /* replica_recover.c */
-/* Adjusts the state that the Raft core starts from, if this start recovered from peers.json. */
+/* If this start applied peers.json, adjusts `state` so that the Raft core keeps the configuration
+ * from that file even if a leader later overwrites its log entry. */
 void replica_recover_complete(struct replica *replica, struct raft_state *state);
 /* Writes the path of raft/peers.json to `out` and returns whether the file exists. */
 bool replica_recover_path(const struct replica *replica, char *out, size_t out_bytes);

@@ -11,9 +11,10 @@
 
 /* --- deciding what to record --- */
 
-/* Returns whether it is safe to write to the journal. A server of an older version would exit on a
- * COMMAND_ATTESTED. Such servers do not send MESSAGE_VITALS, so the journal starts once all servers
- * have sent that message. A journal that already has entries stays on. */
+/* Returns whether it is safe to write journal entries. They are carried by COMMAND_ATTESTED, and a
+ * server of an older version would exit on that command. Older servers can be recognized because
+ * they never send MESSAGE_VITALS, so the result is true once all servers have sent that message. It
+ * is also true if the journal already has entries. */
 static bool journal_may_begin(struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -28,7 +29,7 @@ static bool journal_may_begin(struct replica *replica)
         all = all && (id == replica->id || (peer_status != NULL && peer_status->has_vitals));
     }
     if (!all && store_read_begin(replica->store, &txn) == STORE_OK) {
-        /* After a failure, the next call checks again. */
+        /* If counting fails, `entries` stays 0 and the next call checks again. */
         (void)store_table_count(&txn, STORE_JOURNAL, &entries);
         store_read_end(&txn);
     }
@@ -196,7 +197,8 @@ void replica_journal_peer_lost(struct replica *replica, raft_id id)
     if (id == replica->leader && replica->journal.cause == JOURNAL_SILENCE) {
         replica->journal.cause = JOURNAL_CONNECTION_LOST;
     }
-    /* A follower that has a leader records nothing, because the leader records the event. */
+    /* Record the unreachable server only if we are the leader or there is no leader. Otherwise the
+     * leader records it, and our entry would be a duplicate. */
     if (replica->role == RAFT_LEADER || replica->leader == 0) {
         replica_note(replica, &(struct journal_entry){
                                   .kind = JOURNAL_SERVER_UNREACHABLE,
@@ -288,8 +290,8 @@ void replica_journal_leader(struct replica *replica, raft_id leader)
         }
         replica_note(replica, &note);
     }
-    /* If the new leader is lost later, record silence as the cause, unless a more specific cause is
-     * observed first. */
+    /* Reset the cause that the journal will give for the next change of leader. It stays "the
+     * leader went silent" unless a broken connection or a leadership transfer is observed first. */
     journal->cause = JOURNAL_SILENCE;
 }
 

@@ -19,19 +19,22 @@ struct replica_long_work {
     struct replica *replica;
     raft_index index;
     raft_term term;
-    bool replaces; /* the command replaces the whole state */
+    /* the command is the last step of a snapshot restore and replaces the whole state */
+    bool replaces;
     struct buffer command;
     struct command_result result;
     struct buffer answers; /* memory that `result` points into */
     struct buffer ended;   /* the sessions that ended, in the format of catalog_ended_next */
-    struct store_txn txn;  /* holds the list of changes after the commit */
+    /* after the commit, still holds the list of changes, for waking the watches */
+    struct store_txn txn;
     uint64_t start_ms;
     uint64_t start_ns;
     int rc;
 };
 
-/* Records an ended session without removing its timer. This callback runs on the worker thread, and
- * only the event loop may use the timers. */
+/* Called when the command ends a session. It only appends the session to work->ended, because it
+ * runs on the worker thread and only the event loop may touch the TTL timers. long_applied removes
+ * the session's timer later. */
 static void long_on_ended(void *context, const struct uuid *id, struct slice cause)
 {
     struct replica_long_work *work = context;
@@ -169,8 +172,9 @@ void replica_long_start(struct replica *replica)
     struct raft_entry entry;
 
     assert(!replica->apply.held);
-    /* Only commands are applied on a worker. This function is called for another kind of entry only
-     * if the event loop has just failed to read that entry. Let the event loop try again. */
+    /* The caller gets here if the next entry is too large for the event loop, or if the event loop
+     * failed to read it. If the entry is still unreadable, or is not a command and so needs no
+     * worker, let the event loop try again later. */
     if (!replica_log_entry(replica, replica->apply.index + 1, &entry) ||
         entry.type != RAFT_ENTRY_COMMAND) {
         replica_apply_postpone(replica);

@@ -14,7 +14,8 @@
 
 enum {
     MEMBERSHIP_ELECTIONS = 3,
-    MEMBERSHIP_REPEAT_MS = 60 * 1000, /* shortest interval between repeated log lines */
+    /* shortest interval between log lines about servers of another cluster */
+    MEMBERSHIP_REPEAT_MS = 60 * 1000,
 };
 
 const struct member *replica_member(const struct replica *replica, raft_id id)
@@ -150,7 +151,8 @@ static void membership_log(const struct raft_server *server, const char *what)
 static bool membership_take_out(struct replica *replica, const struct raft_server *server,
                                 const char *why)
 {
-    const struct raft_server copy = *server; /* The removal invalidates `server`. */
+    /* Copy the server for the log line, because the removal invalidates `server`. */
+    const struct raft_server copy = *server;
     raft_index index;
     const int rc = replica_membership_remove(replica, server->id, &index);
 
@@ -242,7 +244,9 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
         replica_peer_status_of(replica, peers_id(&member->id));
 
     if (!replica_peer_status_is_recent(replica, peer_status)) {
-        return true; /* The server has not reported yet whether it has a leader. */
+        /* The server has sent no recent status, so assume for now that it may belong to another
+         * cluster. */
+        return true;
     }
     if (!peer_status->said.led) {
         return !peer_status->said.fresh &&
@@ -256,8 +260,9 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
                   "cluster; to move it to this cluster, stop it, empty its data_dir and restart it "
                   "without bootstrap mode: name=%s address=%s",
                   member->name, member->address);
-        /* The test for now_ms above ensures that all such servers found in this pass are logged,
-         * not only the first. */
+        /* This rate-limits the log line. The condition above also accepts foreign_logged_ms ==
+         * now_ms, so that one pass over the members logs every server of another cluster, not only
+         * the first. */
         replica->admission.foreign_logged_ms = now_ms;
     }
     return true;
@@ -297,8 +302,8 @@ static bool membership_alive(struct replica *replica, const struct member *membe
     if (membership_find_server(&configuration, id) != NULL) {
         return membership_update(replica, member, endpoint);
     }
-    /* Wait for our outgoing link, because only that link verifies that the member has a server
-     * certificate. */
+    /* Add a server only once our outgoing link to it is up, because only that link verifies that
+     * the member has a server certificate. */
     if (member->self || !peers_is_up(replica->peers, id) ||
         membership_is_banned(replica, id, now_ms) ||
         membership_is_foreign(replica, member, now_ms)) {
@@ -354,8 +359,9 @@ static bool membership_prune(struct replica *replica, uint64_t now_ms)
         return false;
     }
     if (member != NULL && member->status == MEMBER_FAILED) {
-        /* As in Consul, mark the member as left on all servers. membership_remove_left then removes
-         * it later. */
+        /* As in Consul, do not remove the failed server directly, but force it to leave the gossip
+         * pool. membership_remove_left later sees that it has left, and removes it from the Raft
+         * configuration. */
         membership_log(server, "attempting removal of a failed server");
         (void)membership_force_leave(replica->membership, slice_from_text(member->name), false);
         return true;
@@ -380,7 +386,8 @@ void replica_membership_turn(struct replica *replica, uint64_t now_ms)
     if (!membership_is_ready(replica)) {
         return;
     }
-    /* Make at most one change. Changes that shrink or strengthen the quorum come first. */
+    /* Propose at most one configuration change per call. In order of priority: remove a server that
+     * left, add or update a server, promote a non-voter, remove a dead server. */
     if (membership_remove_left(replica) || membership_members(replica, now_ms) ||
         membership_promote(replica, now_ms)) {
         return;

@@ -155,7 +155,8 @@ static struct replica_follower *follower_of(struct replica *replica, raft_id id)
 
 void replica_metrics_sent(struct replica *replica, const struct raft_message *message)
 {
-    const uint64_t lost_ns = 1000000000; /* a response later than this counts as lost */
+    /* stop timing a request if the follower has not responded after this long */
+    const uint64_t lost_ns = 1000000000;
     struct replica_follower *follower =
         message->type == RAFT_APPEND_REQUEST ? follower_of(replica, message->to) : NULL;
 

@@ -138,12 +138,13 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
     if (rc != 0) {
         return rc;
     }
-    wal_close(replica->wal); /* Closing waits until the new entry is durable. */
+    /* wal_close waits until the configuration entry from peers.json is durable. */
+    wal_close(replica->wal);
     replica->wal = NULL;
     memset(state, 0, sizeof(*state));
     rc = open_log(replica, state, err);
-    /* The Raft core numbers its writes from 1, so forget the sequence number of the recovery
-     * write. */
+    /* The recovery entry was written with sequence number 1. The Raft core also numbers its writes
+     * from 1, so reset the counter, or the core's first write would look durable already. */
     atomic_store(&replica->log.durable_sequence, 0);
     if (rc == 0) {
         rc = open_fit_log(replica, state, err);
@@ -218,8 +219,9 @@ static int open_check_log(const struct replica *replica, const struct raft_state
         (unsigned long long)state->last_index, (unsigned long long)replica->apply.index, dir, dir);
 }
 
-/* Sets the initial commit index. If a Raft configuration is no longer in the log, takes it from the
- * newest snapshot. */
+/* Fills in the parts of the Raft core's initial `state` that the log cannot supply. The commit
+ * index comes from the store, or from a snapshot that is waiting to be loaded. A Raft configuration
+ * that is no longer in the log comes from the newest snapshot. */
 static void open_complete_state(const struct replica *replica, struct raft_state *state)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
@@ -245,9 +247,9 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
                                    .election_ms = REPLICA_ELECTION_MS * multiplier,
                                    .heartbeat_ms = REPLICA_HEARTBEAT_MS * multiplier,
                                    .lease_ms = REPLICA_LEASE_MS * multiplier,
-                                   /* Delay the first election until the other servers'
-                                    * lease_guard_ms has passed, because they refuse votes until
-                                    * then. */
+                                   /* After bootstrapping a cluster, wait this long before the first
+                                    * election. Servers that have just started refuse to vote for
+                                    * lease_guard_ms, so an earlier election would fail. */
                                    .bootstrap_ms =
                                        (REPLICA_LEASE_MS + REPLICA_LOST_SPREAD_MS) * multiplier,
                                    .lost_spread_ms = REPLICA_LOST_SPREAD_MS * multiplier,
@@ -285,7 +287,8 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         rc = open_make_dir(replica->options.data_dir, err);
     }
     if (rc == 0) {
-        rc = open_log(replica, &state, err); /* This locks the directory, so it must come first. */
+        /* Opening the log locks the directory against other processes, so it comes first. */
+        rc = open_log(replica, &state, err);
     }
     if (rc == 0) {
         rc = open_store(replica, &wiped, err);

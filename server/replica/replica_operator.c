@@ -40,7 +40,9 @@ void replica_operate(struct replica *replica, enum replica_operation operation,
     struct replica_request *request;
 
     if (argument.size > REPLICA_OPERATE_BYTES_MAX) {
-        argument.size = REPLICA_OPERATE_BYTES_MAX; /* No server's ID or address is this long. */
+        /* Truncating is harmless: no server's ID or address is this long, so the request fails
+         * either way. */
+        argument.size = REPLICA_OPERATE_BYTES_MAX;
     }
     request = operator_new(replica, operation, argument);
     request->done = done;
@@ -130,7 +132,9 @@ static void operator_remove(struct replica *replica, struct replica_request *req
         request->state = REQUEST_CHANGING;
         request->term = replica->term;
         request->index = index;
-    } /* Otherwise another change is in progress, and the next iteration retries. */
+        /* Any other error means that another configuration change or a transfer is in progress. The
+         * request stays queued and is retried in the next event loop iteration. */
+    }
 }
 
 static void operator_transfer(struct replica *replica, struct replica_request *request)
@@ -170,7 +174,9 @@ static void operator_health(struct replica *replica, struct replica_request *req
     struct buffer answer = {0};
 
     if (replica->autopilot.term != replica->term) {
-        return; /* Autopilot has not checked the servers in this term yet. */
+        /* Autopilot has no health data for this term yet. The request stays queued and is
+         * retried. */
+        return;
     }
     replica_health_encode(replica, &answer);
     operator_finish(replica, request, answer.failed ? "out of memory" : NULL,
@@ -315,7 +321,7 @@ static void operator_transferring(struct replica *replica, struct replica_reques
     if (replica->role != RAFT_LEADER || replica->term != request->term) {
         if (replica->leader != 0) {
             operator_finish(replica, request, NULL, SLICE_EMPTY);
-        } /* Otherwise the new leader has not been elected yet. */
+        } /* This server has stepped down. If no new leader is known yet, keep waiting. */
     } else if (raft_transfer_target(replica->raft) == 0) {
         operator_finish(replica, request, "leadership transfer timeout", SLICE_EMPTY);
     }

@@ -15,17 +15,19 @@ enum {
     PACE_BATCH_US_MAX = 3000, /* longest time that a busy leader delays a write to batch it */
     PACE_BATCH_WRITES = 256,  /* a batch with this many writes is proposed immediately */
     PACE_LULL_US = 200,       /* stop waiting for more writes if none arrives for this long */
-    /* Longest time that a busy leader waits before it tells a follower a new commit index. */
+    /* Longest time that a busy leader delays telling a follower about a new commit index. */
     PACE_NOTICE_US_MAX = 200,
-    PACE_ENTRIES_US = 1000, /* delay of entries for followers that the quorum does not need */
-    /* Delay of the heartbeats that confirm consistent reads, for followers that the quorum does not
-     * need. */
+    /* how long a busy leader delays entries for a follower that is not needed for a quorum */
+    PACE_ENTRIES_US = 1000,
+    /* A consistent read makes the leader send heartbeats to confirm its leadership. A follower that
+     * is not needed for a quorum gets such heartbeats no more often than once in this time. */
     PACE_ROUNDS_US = 5000,
     PACE_ENTRIES_MANY = 32, /* a message with this many entries is never delayed */
     PACE_BUSY_US = 400,  /* the leader is busy if a write follows the last batch within this time */
     PACE_ANSWER_US = 12, /* estimated time to apply a write and respond to its client */
-    /* If one request to the leader covers at least this many reads, new reads wait until the
-     * response arrives. */
+    /* A server counts as busy with reads if one request for the leader's commit index covers at
+     * least this many reads. It then holds back new reads until the response arrives, so that they
+     * share the next request. */
     PACE_READS_MANY = 8,
     PACE_READS_US_MAX = 500, /* longest time that a busy server delays a read to batch it */
 };
@@ -73,9 +75,9 @@ static uint64_t pace_after(uint64_t ns, uint64_t us)
 
 /* --- batches --- */
 
-/* Returns when the waiting writes should be proposed. The writes wait while a batch is in flight.
- * After that batch completes, its clients are likely to write again, so the wait continues as long
- * as new writes keep arriving. */
+/* Returns when the leader should propose the writes that it is holding back. They wait while the
+ * previous batch is in flight. After that batch completes, its clients are likely to write again,
+ * so the wait continues as long as new writes keep arriving. It never exceeds PACE_BATCH_US_MAX. */
 static uint64_t pace_batch_due_ns(const struct replica_pace *pace)
 {
     const uint64_t latest_ns = pace_after(pace->since_ns, PACE_BATCH_US_MAX);
@@ -100,8 +102,9 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
     }
     pace->stirred_ns = waiting > pace->waiting ? now_ns : pace->stirred_ns;
     pace->waiting = waiting;
-    /* A single server need not wait, because it sends no messages and its log writer does its own
-     * batching. */
+    /* Hold the writes back until their batch is due, but only in a cluster of several servers. A
+     * single server gains nothing from waiting, because it sends no messages and its log writer
+     * does its own batching. */
     if (waiting == 0 ||
         (raft_configuration(replica->raft)->count > 1 && now_ns < pace_batch_due_ns(pace))) {
         return true;
@@ -201,8 +204,9 @@ static bool pace_is_ahead(const struct replica_paced *a, const struct replica_pa
     return a->round != b->round ? a->round > b->round : a->order < b->order;
 }
 
-/* Returns whether the leader needs this follower for a quorum, which is true for the fastest
- * voters. A follower drops out of that group as soon as another follower overtakes it. */
+/* Returns whether this follower is among the fastest voters, which together with the leader form a
+ * quorum. The leader does not delay entries for those. Followers are ranked by their last
+ * responses, so the group changes whenever one follower overtakes another. */
 static bool pace_is_needed(const struct replica *replica, const struct replica_paced *follower)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);

@@ -150,8 +150,8 @@ void replica_on_peer_status(struct replica *replica, raft_id from, struct slice 
         return;
     }
     if (replica_peer_status_of(replica, from) == NULL) {
-        /* The peer may have ignored our earlier status, because it did not know us yet. Send the
-         * status again. */
+        /* This is the first status from this peer. The peer may only just have learned about us and
+         * have dropped the status that we sent earlier, so send ours again. */
         replica_peer_status_announce_to(replica, from);
     }
     peer_status = peer_status_slot(replica, from);

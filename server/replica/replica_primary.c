@@ -1,7 +1,9 @@
-/* The parts of "the primary's name follows the lock" (docs/reference/primary-name.md) that are not
- * deterministic. The leader turns the rule on once every server wants it, and reports whether a
- * holder whose node has failed still renews its session. Every server logs and counts the results.
- */
+/* The option primary_follows_lock makes the DNS name of a database's primary follow the holder of
+ * its leader lock (docs/reference/primary-name.md). This file has the parts of that feature that
+ * cannot be computed from the replicated state alone. The leader turns the feature on once every
+ * server has the option set. It also decides whether a lock holder whose node has failed stays in
+ * DNS, which it does while it still renews its session. Every server logs the outcomes and exports
+ * them as metrics. */
 
 #include <stdio.h>
 
@@ -11,7 +13,8 @@
 
 #define PRIMARY_LOG "agent.server.primary"
 
-/* Interval at which the leader compares the holders' renewals with the failures of their nodes. */
+/* How often the leader checks whether lock holders whose nodes have failed still renew their
+ * sessions, and whether primary_follows_lock must be turned on or off. */
 enum { PRIMARY_TURN_MS = 200 };
 
 /* --- agreeing on the rule --- */
@@ -20,15 +23,19 @@ void replica_primary_announce(struct replica *replica)
 {
     const char wanted = replica->options.primary_follows_lock ? 1 : 0;
 
-    /* Only the leader needs this. An older server that does not know the sender yet would close the
-     * link on an unknown frame. A lost frame is repeated with the next peer status. */
+    /* Send our primary_follows_lock setting only to the leader, because no other server needs it.
+     * Broadcasting would be risky: a server of an older version that does not know us yet would
+     * close the link on this unknown frame type. A lost frame is harmless, because it is sent again
+     * with every peer status. */
     if (replica->leader != 0 && replica->leader != replica->id) {
         (void)peers_send(replica->peers, replica->leader, MESSAGE_PRIMARY, slice_from(&wanted, 1));
     }
 }
 
-/* Returns whether the rule should be on. A server that has not stated its wish may be too old for
- * the command, so it prevents turning the rule on. It does not turn the rule off. */
+/* Returns whether primary_follows_lock should be on for the cluster, which requires all servers to
+ * have the option set. `on` is the current state. A server that has not reported its setting may be
+ * too old to support the feature. Such a server prevents turning the feature on, but does not cause
+ * it to be turned off. */
 static bool primary_is_wanted(const struct replica *replica, bool on)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -47,9 +54,10 @@ static bool primary_is_wanted(const struct replica *replica, bool on)
 
 /* --- keeping a holder whose node has failed --- */
 
-/* Returns whether the holder has renewed its session within the TTL, and after the failure that has
- * the state index `failed_index`. A new leader has seen no renewals, so it keeps nobody at first.
- */
+/* Returns whether a lock holder whose node gossip reports as failed is evidently still alive. It
+ * must have renewed its session within the TTL, and after its node's health check turned critical
+ * at state index `failed_index`. A new leader has seen no renewals yet, so at first the result is
+ * false for every holder. */
 static bool primary_holder_lives(struct replica *replica, struct store_txn *txn,
                                  const struct primary_tie *tie, uint64_t failed_index,
                                  uint64_t now_ms)
@@ -63,12 +71,16 @@ static bool primary_holder_lives(struct replica *replica, struct store_txn *txn,
         restore_index_offset(txn, &offset) != STORE_OK) {
         return false;
     }
-    /* The check of a kept holder may be rewritten, but it has been critical ever since. */
+    /* A holder that is already marked PRIMARY_KEPT need not have renewed after `failed_index`. That
+     * index advances whenever the node's check is rewritten, but the check has been critical all
+     * along, so the earlier renewal still counts. */
     return duration_since_ms(last->at_ms, now_ms) <= session.ttl_ms &&
            ((tie->flags & PRIMARY_KEPT) != 0 || last->index + offset >= failed_index);
 }
 
-/* Adds a command to `commands` for each holder whose PRIMARY_KEPT flag is out of date. */
+/* Finds the lock holders whose nodes have failed. Such a holder should have the flag PRIMARY_KEPT,
+ * which keeps it in DNS, exactly while it still renews its session. Appends a command to `commands`
+ * for each holder whose flag must change. */
 static void primary_find_keeps(struct replica *replica, struct store_txn *txn, uint64_t now_ms,
                                struct buffer *commands)
 {
@@ -108,7 +120,8 @@ static void primary_on_proposed(void *context, enum replica_error error,
 {
     struct replica *replica = context;
 
-    (void)error; /* After a failure, the next turn finds the same work again. */
+    /* Errors are ignored, because the next replica_primary_turn proposes the command again. */
+    (void)error;
     (void)result;
     replica->primary.proposals--;
 }
@@ -165,8 +178,9 @@ void replica_primary_report(enum journal_kind kind, const struct primary_tie *ti
               tie->holder.data);
 }
 
-/* Sets the gauge of an omitted instance. The registry cannot remove a metric, so only the first
- * REPLICA_OMITTED_SERIES_MAX instances get one. */
+/* Sets a gauge for a service instance that is omitted from the primary's DNS name because another
+ * member holds the lock. Metrics can never be unregistered, so only the first
+ * REPLICA_OMITTED_SERIES_MAX such instances get a gauge. */
 static void primary_gauge_instance(struct replica *replica, const struct primary_tie *tie)
 {
     struct replica_primary *primary = &replica->primary;
@@ -174,10 +188,11 @@ static void primary_gauge_instance(struct replica *replica, const struct primary
     size_t at = 0;
 
     (void)snprintf(label, sizeof(label), "member=%.*s/%.*s", (int)tie->node.size, tie->node.data,
-                   (int)tie->service_id.size, tie->service_id.data); /* May be truncated. */
+                   /* Truncating a long label is acceptable. */
+                   (int)tie->service_id.size, tie->service_id.data);
     for (char *c = strchr(label, '=') + 1; *c != '\0'; c++) {
         if (*c <= ' ' || *c > '~' || strchr(":|,#@", *c) != NULL) {
-            *c = '_'; /* statsd cannot escape these. */
+            *c = '_'; /* The statsd protocol has no way to escape these characters. */
         }
     }
     while (at < primary->series_count && strcmp(primary->series[at].label, label) != 0) {

@@ -24,7 +24,8 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
     out->known_leader = replica->leader != 0;
     out->last_contact_ms = contact_ms == UINT64_MAX ? 0 : contact_ms;
     if (replica->apply.failed) {
-        /* Entries committed since applying began to fail are missing from the store. */
+        /* This server cannot apply entries for lack of space, so its store is stale even if it
+         * hears from the leader. Report at least the time since applying first failed. */
         const uint64_t failed_ms = replica_now_ms(replica) - replica->apply.failed_ms;
 
         out->last_contact_ms = failed_ms > out->last_contact_ms ? failed_ms : out->last_contact_ms;
@@ -43,8 +44,9 @@ static void read_finish(struct replica *replica, struct replica_read *read,
     struct replica_freshness freshness;
 
     read->state = READ_DONE;
-    /* Commit the store's open transaction now. The caller may read later or on a worker thread, and
-     * would then not notice a failed commit. */
+    /* Recently applied entries may still be in the store's open write transaction. Commit it now,
+     * while a failure can be reported. The caller may read the store later or on a worker thread,
+     * and would then see stale data without an error. */
     if (replica_apply_flush(replica) != STORE_OK && read->consistency != REPLICA_STALE) {
         error = REPLICA_EFULLHERE;
     }
@@ -166,8 +168,9 @@ static void read_ask(struct replica *replica, bool quorum)
          read = TAILQ_NEXT(read, entry)) {
         if (read->state == READ_QUEUED && (read->consistency == REPLICA_CONSISTENT) == quorum) {
             if (request == 0) {
-                /* Assign the upcoming request number first, because the Raft core may respond
-                 * during the call. */
+                /* Predict the number that replica_next_request will give the request, and mark the
+                 * reads with it before asking. On the leader, the Raft core may deliver the result
+                 * before the call returns. */
                 request = replica->last_request + 1;
             }
             read->state = READ_SENT;
@@ -189,7 +192,8 @@ static void read_ask(struct replica *replica, bool quorum)
     }
     if (!asked) {
         read_answer_local(replica, request, false, 0);
-        replica->reads.dirty = false; /* Sending failed. The periodic timeout check retries. */
+        /* Sending failed. Do not retry at once; replica_read_sweep triggers the retry. */
+        replica->reads.dirty = false;
     } else if (replica->role != RAFT_LEADER || (quorum && replica->reads.token_count > 0)) {
         const uint64_t until_ns = replica_pace_gather_reads_ns(count);
 
@@ -232,9 +236,10 @@ void replica_read_turn(struct replica *replica)
         return;
     }
     if (replica->reads.gather_until_ns > uv_hrtime()) {
-        /* If reads were just served, delay the next request until the next event loop iteration. By
-         * then the clients that were served may have sent new reads, which can share that
-         * request. */
+        /* New reads are being held back, so that they can share one request for a read index.
+         * Meanwhile, serve the reads that are ready. If there were any, send the request in the
+         * next event loop iteration. By then the clients just served may have sent new reads, which
+         * can share it too. */
         if (read_serve(replica)) {
             replica->reads.gather_until_ns = 0;
             replica_wake(replica);
@@ -312,7 +317,8 @@ void replica_on_read_at(struct replica *replica, struct slice payload)
     }
     read_answer_local(replica, answer.request, answer.status == MESSAGE_OK, answer.index);
     if (answer.status != MESSAGE_OK) {
-        /* Do not retry immediately. Wait for a new leader or for the periodic timeout check. */
+        /* The server refused the read request, usually because it is no longer the leader. Do not
+         * resend at once, but wait for a new leader or for the next replica_read_sweep. */
         replica->reads.dirty = false;
     }
 }

@@ -178,8 +178,8 @@ static bool recover_is_written(const struct raft_state *state,
     if (last->first != state->last_index ||
         last->term !=
             RECOVER_TERM_STEP + (state->run_count > 1 ? last[-1].term : state->prev_term)) {
-        /* This entry does not come from peers.json. Such an entry's term exceeds the previous
-         * entry's term by RECOVER_TERM_STEP. */
+        /* The last entry is an ordinary configuration change. An entry written from peers.json has
+         * a term that is exactly RECOVER_TERM_STEP higher than that of the previous entry. */
         return false;
     }
     size = raft_configuration_encode(wanted, wanted_bytes);
@@ -261,15 +261,16 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
     if (!replica->recovery.done || !replica_recover_path(replica, path, sizeof(path))) {
         return 0;
     }
-    /* Allow this server to vote even if it was catching up. The operator has chosen the voters, and
-     * there may be no leader left to catch up with. If this server has forgotten any votes, they
-     * belong to earlier terms and no longer matter. */
+    /* A server that is catching up from an empty log normally may not vote. Lift that restriction:
+     * the operator has chosen the voters in peers.json, and there may be no leader left to catch up
+     * with. If this server has forgotten any votes, they belong to earlier terms and no longer
+     * matter. */
     rc = replica_fresh_forget(replica, err);
     if (rc != 0) {
         return rc;
     }
-    /* Sync the directory. If the file reappeared after a power failure, it would undo later
-     * configuration changes. */
+    /* Remove peers.json and sync its directory. If the file reappeared after a power failure, the
+     * next start would apply it again and undo later configuration changes. */
     if (unlink(path) != 0 || recover_sync_dir(replica) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "failed to delete %.300s, please delete it by hand",
                                 path);
@@ -278,9 +279,11 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
     return 0;
 }
 
-/* Makes the configuration from peers.json the one that the Raft core falls back to after a
- * truncation. A leader with a more recent log may overwrite any of this server's unapplied entries.
- * Those include the entry from peers.json and any uncommitted configuration before it. */
+/* After a recovery from peers.json, the elected leader may have a more recent log and overwrite any
+ * of this server's unapplied entries, including the entry from peers.json. The Raft core would then
+ * revert to the previous configuration, whose own entry may be overwritten too. If that previous
+ * configuration is not applied yet, this function replaces it with a copy of the one from
+ * peers.json. */
 void replica_recover_complete(struct replica *replica, struct raft_state *state)
 {
     const raft_index certain = replica->apply.index > 0 ? replica->apply.index : 1;

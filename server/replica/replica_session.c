@@ -81,7 +81,8 @@ void replica_session_start_timers(struct replica *replica)
     store_read_end(&txn);
     if (rc == STORE_ENOTFOUND) {
         replica->sessions.timers_term = replica->term;
-        /* New timers need no extension for an earlier suspension of expiry. */
+        /* The timers have just started with their full TTL, so forget any earlier suspension of
+         * expiry, which would otherwise extend them. */
         replica->sessions.held_ms = 0;
         log_write(LOG_DEBUG, SESSION_LOG, "timers started: count=%zu",
                   session_timers_count(replica->sessions.timers));
@@ -103,7 +104,8 @@ static void session_on_expiry_done(void *context, enum replica_error error,
     struct replica *replica = expiry->replica;
 
     (void)result;
-    if (error == REPLICA_OK) { /* Applying the command has removed the timer. */
+    /* The session is destroyed, and applying that command has already removed its timer. */
+    if (error == REPLICA_OK) {
         metrics_time_ns(replica->options.metrics, METRIC_SESSION_TTL_INVALIDATE,
                         uv_hrtime() - expiry->start_ns);
     } else if (replica->role == RAFT_LEADER && !replica->stopping) {
@@ -146,7 +148,8 @@ static struct journal_entry session_evidence(const struct replica *replica,
     struct journal_entry evidence = {0};
 
     if (last != NULL) {
-        /* Decoding fails harmlessly if no sender was recorded. */
+        /* `sender` identifies the client that last renewed the session. If it is empty, decoding
+         * fails and the journal entry simply names no client. */
         (void)journal_decode(slice_from(last->sender, last->size), &evidence);
         evidence.since_ms = replica_wall_ms(replica, last->at_ms);
     }
@@ -155,8 +158,9 @@ static struct journal_entry session_evidence(const struct replica *replica,
 }
 
 /* Proposes the destruction of the sessions that have expired. `now_ms` is the time at the start of
- * replica_turn. The clock is deliberately not read again. If the process is paused during
- * replica_turn, sessions must not expire before the pause has been detected. */
+ * replica_turn, and the clock is deliberately not read again. If the process was paused since then,
+ * a new reading would expire sessions whose renewals are still waiting in the sockets. The next
+ * replica_turn detects the pause and extends the timers first. */
 void replica_session_expire(struct replica *replica, uint64_t now_ms)
 {
     struct uuid id;
@@ -340,7 +344,8 @@ static void session_on_remote_read(void *context, enum replica_error error,
     if (error != REPLICA_OK || replica->role != RAFT_LEADER ||
         session_touch(replica, &remote->id, slice_from(remote->sender, remote->sender_size),
                       &found) != STORE_OK) {
-        /* This status makes the follower resend the renewal. */
+        /* Respond with MESSAGE_NOT_LEADER whatever the failure was, because that status makes the
+         * follower resend the renewal. */
         session_answer_remote(replica, remote, MESSAGE_NOT_LEADER, false);
     } else {
         session_answer_remote(replica, remote, MESSAGE_OK, found);
@@ -445,13 +450,15 @@ void replica_on_renewed(struct replica *replica, struct slice payload)
             if (answer.status == MESSAGE_OK) {
                 renewal->state = READ_WAITING;
                 renewal->found = answer.found;
-                /* The client's response needs only the session's record, which never changes. If
-                 * the record is already in the local store, there is no need to wait until the
-                 * leader's index is applied. A server with a full disk might not reach that index
-                 * for hours. */
+                /* A follower normally waits until it has applied the index that the leader
+                 * returned. But the response to the client needs only the session's record, which
+                 * never changes. If the local store already has the record, skip the wait by using
+                 * index 0. A server with a full disk might not reach the leader's index for
+                 * hours. */
                 renewal->index = session_is_here(replica, &renewal->id) ? 0 : answer.index;
             } else {
-                /* The periodic timeout check resends the renewal later. */
+                /* The leader did not renew the session. replica_session_sweep resends the renewal
+                 * after REPLICA_RESEND_MS. */
                 renewal->sent_ms = replica_now_ms(replica);
             }
             return;
@@ -606,7 +613,9 @@ void replica_session_stop(struct replica *replica)
 
         remote = TAILQ_FIRST(&replica->sessions.remote_renewals);
         TAILQ_REMOVE(&replica->sessions.remote_renewals, remote, entry);
-        free(remote); /* replica_read_stop has already ended the renewal's read. */
+        /* The read embedded in `remote` needs no cancelling, because replica_read_stop has ended
+         * it. */
+        free(remote);
     }
 }
 

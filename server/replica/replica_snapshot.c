@@ -15,7 +15,8 @@
 
 enum snapshot_step { SNAPSHOT_TAKE, SNAPSHOT_FINISH, SNAPSHOT_LOAD };
 
-/* A job for a worker thread. */
+/* A slow snapshot operation that runs on a worker thread: writing a new snapshot, verifying a
+ * received one, or loading one into the store. */
 struct replica_snapshot_work {
     uv_work_t request;
     struct replica *replica;
@@ -376,7 +377,8 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
         return;
     }
     if (replica->snapshots.work != NULL) {
-        /* A worker is busy. This server keeps requesting the last chunk until the worker has
+        /* The snapshot is complete, but another snapshot job is still running. The fetch stays
+         * open, so its timeout requests a chunk again and brings us back here until that job has
          * finished. */
         return;
     }
@@ -414,13 +416,16 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
     }
     if (!raft_snapshot_wanted(replica->raft, work->meta.index, work->meta.term) ||
         work->meta.index <= replica->apply.index) {
-        return; /* The log has caught up in the meantime. */
-    }
-    if (replica->long_work != NULL) {
-        /* A worker is writing to the store. The Raft core will request the snapshot again. */
+        /* Log replication has caught up during the fetch, so the snapshot need not be installed. */
         return;
     }
-    /* A failure is harmless, because the snapshot contains the uncommitted writes. */
+    if (replica->long_work != NULL) {
+        /* A worker thread is applying a slow command to the store, so the snapshot cannot be loaded
+         * now. The Raft core will request it again. */
+        return;
+    }
+    /* Commit the store's open transaction before the snapshot replaces the state. A failed commit
+     * is harmless, because the snapshot contains the same writes. */
     (void)replica_apply_flush(replica);
     replica_apply_hold(replica, true);
     replica_step(replica, &event, &rc);
@@ -485,7 +490,9 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
     if (replica->snapshots.fetch.from != 0 &&
         duration_since_ms(replica->snapshots.fetch.asked_ms, now_ms) >= REPLICA_SNAPSHOT_ASK_MS) {
         if (replica->role == RAFT_LEADER || replica->snapshots.fetch.from != replica->leader) {
-            snapshot_fetch_end(replica); /* The chunks received so far stay on disk. */
+            /* The server that we were fetching from is no longer the leader. The chunks received so
+             * far stay on disk. */
+            snapshot_fetch_end(replica);
         } else {
             snapshot_ask(replica, now_ms);
         }

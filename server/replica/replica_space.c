@@ -14,8 +14,8 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
-/* A leader that is out of space doubles the delay between its attempts to transfer leadership at
- * most this many times. */
+/* A leader that is out of space keeps trying to transfer leadership, and doubles the delay after
+ * each attempt. This is the most times that the delay is doubled. */
 enum { SPACE_TRIES_MAX = 6 };
 
 /* --- this server --- */
@@ -128,8 +128,9 @@ void replica_space_peer_up(struct replica *replica, raft_id id)
 
 /* --- periodic work --- */
 
-/* Starts a leadership transfer. The delay between attempts grows exponentially, because no writes
- * are accepted during an attempt. */
+/* Starts a leadership transfer from this leader, which is out of space, to a server that has space.
+ * The delay between attempts grows exponentially, because the cluster accepts no writes during an
+ * attempt. */
 static void space_hand_over(struct replica *replica, uint64_t now_ms)
 {
     struct replica_space *space = &replica->space;
@@ -168,8 +169,9 @@ void replica_space_turn(struct replica *replica, uint64_t now_ms)
 
     replica_space_check(replica, 0);
     runs_short = space->low || space_is_full(replica);
-    /* Repeat the status periodically. A message can be lost, and a peer forgets our status when its
-     * outgoing link to us closes. */
+    /* Tell the other servers whether we are short of space whenever that changes. Also repeat it
+     * periodically, because a message can be lost, and a peer forgets what we reported when its
+     * link to us closes. */
     if (runs_short != space->announced ||
         duration_since_ms(space->announced_ms, now_ms) >= REPLICA_SPACE_ANNOUNCE_MS) {
         space->announced = runs_short;

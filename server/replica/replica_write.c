@@ -110,9 +110,9 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     if (replica->disk.helpless) {
         return REPLICA_EDISK;
     }
-    /* Only the leader refuses writes in order to keep the reserved space free. A follower has to
-     * apply whatever the leader commits, so it refuses writes only once it has become unable to
-     * apply entries. */
+    /* When the store is almost full, only the leader refuses commands that add data, to keep a
+     * reserve free for deletes. A follower has to apply whatever the leader commits anyway, so it
+     * refuses such commands only once it has become unable to apply entries. */
     if (((replica->space.store_full && replica->role == RAFT_LEADER) || replica->apply.stalled) &&
         command_grows(command)) {
         return REPLICA_EFULL;
@@ -208,15 +208,17 @@ static void write_batch_add(struct replica *replica, size_t *count, char *comman
 struct write_turn {
     size_t count;
     size_t bytes;
-    size_t remote_at; /* position of the first forwarded command */
+    size_t remote_at; /* position of the first forwarded command in writes.batch */
     size_t remote_taken;
-    size_t local_at; /* position of the first local command */
+    /* position in writes.batch of the first command from this server's own clients */
+    size_t local_at;
     size_t local_taken;
 };
 
-/* Adds the commands that start a term. In a new cluster, these also set the autopilot settings and
- * the cluster ID. If the settings came later, a client could find them missing and base a
- * check-and-set on that result. */
+/* Adds the commands with which a new leader starts its term: LEADER_START and, in a new cluster,
+ * the commands that set the autopilot settings and the cluster ID. The settings must precede all
+ * client requests. Otherwise a client could read them as missing and base a check-and-set on that
+ * result. */
 static void write_collect_start(struct replica *replica, struct write_turn *turn)
 {
     size_t ends[3];
@@ -374,8 +376,8 @@ static void write_turn_leader(struct replica *replica)
     event.entry_count = turn.count;
     replica_step(replica, &event, &rc); /* The core borrows the commands during this call. */
     if (rc != RAFT_OK) {
-        /* Too many entries are uncommitted, or a leadership transfer is in progress. The commands
-         * stay queued. */
+        /* The Raft core refused the batch, because too many entries are uncommitted or a leadership
+         * transfer is in progress. The commands stay queued. */
         return;
     }
     metrics_count(replica->options.metrics, METRIC_RAFT_APPLY, turn.count);
@@ -550,8 +552,8 @@ struct replica_proposal *replica_write_at(struct replica *replica, raft_index in
     if (replica->writes.logged_count == 0) {
         return NULL;
     }
-    /* After a change of term, two proposals can wait for the same index. The right one is the
-     * proposal whose term equals the entry's term. */
+    /* Two proposals can wait for the same index if different leaders assigned it in different
+     * terms. Only the proposal whose term equals that of the log entry is actually in the log. */
     const raft_term term = raft_term_at(replica->raft, index);
 
     for (struct replica_proposal *proposal =
@@ -580,7 +582,9 @@ void replica_write_applied(struct replica *replica, raft_index index, uint64_t t
         TAILQ_REMOVE(&replica->writes.logged[write_bucket(index)], proposal, entry);
         replica->writes.logged_count--;
         if (proposal->term != term) {
-            proposal->term = 0; /* Another leader's entry replaced this proposal. */
+            /* Another leader's entry replaced this proposal. Term 0 makes replica_write_complete
+             * report it as lost. */
+            proposal->term = 0;
         }
         TAILQ_INSERT_TAIL(&replica->writes.completed, proposal, entry);
     }

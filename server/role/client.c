@@ -23,16 +23,18 @@ struct client {
     struct client_catalog catalog;
     struct client_ties ties;
     struct client_dns *dns; /* NULL if DNS is off */
-    /* the request in progress that sends a coordinate update or a journal event, or NULL */
+    /* The pending request that sends this node's coordinate or an event for the journal to a
+     * server, or NULL. Only one such request runs at a time. */
     struct upstream_call *telling;
-    /* The duration and the end time of a process pause that has not been reported to the servers
-     * yet. paused_ms is 0 if there is no such pause. */
+    /* If this process was paused and has not reported that to the servers yet: how long the pause
+     * lasted, and when it ended. paused_ms is 0 if there is nothing to report. */
     uint64_t paused_ms, woken_ms;
-    bool restart_noted; /* A server has responded to the note that this agent has restarted. */
+    bool restart_noted; /* This agent has reported its restart to a server and got a response. */
 };
 
-/* Gives the upstream module the list of all servers that may be alive. That module finds out which
- * of them respond. */
+/* Called when the gossip members change. Passes the servers that gossip considers alive or leaving
+ * to the upstream module, which manages this agent's connection to a server and finds out which of
+ * them respond. */
 static void client_on_member(void *context)
 {
     struct client *client = context;
@@ -41,7 +43,8 @@ static void client_on_member(void *context)
     size_t count = 0;
 
     if (membership == NULL) {
-        return; /* Membership is still starting. client_start calls this function afterwards. */
+        /* Gossip is still starting. client_start calls this function again once it has started. */
+        return;
     }
     for (size_t i = 0; i < membership_count(membership) && count < UPSTREAM_SERVERS_MAX; i++) {
         const struct member *member = membership_at(membership, i);
@@ -57,8 +60,9 @@ static void client_on_member(void *context)
     upstream_set_servers(client->upstream, servers, count);
 }
 
-/* Reconnects to a server immediately after a network outage. The node stays critical until the
- * agent has synced, and syncing needs a working connection. */
+/* Called when gossip regains contact after a network outage. Reconnects to a server immediately,
+ * because this node stays critical in the catalog until the agent has synced its services and
+ * checks, and syncing needs a connection. */
 static void client_on_back(void *context)
 {
     struct client *client = context;
@@ -66,7 +70,9 @@ static void client_on_back(void *context)
     upstream_reconnect(client->upstream);
 }
 
-/* Repeats the reads whose results may have changed although their indexes have not. */
+/* Fetches the DNS data and the node's ties to Patroni clusters again. Called after a reconnection
+ * or a change of the ACL token. Either can change the results without changing their indexes, so
+ * the pending blocking queries would not notice. */
 static void client_refresh(void *context)
 {
     struct client *client = context;
@@ -160,11 +166,13 @@ static void client_on_restart_noted(void *context, const struct upstream_answer 
     struct client *client = context;
 
     client->telling = NULL;
-    client->restart_noted = answer->status != 0; /* Version 0.3.0 responds with 404. */
+    /* Any HTTP status counts as done, including the 404 from a server of version 0.3.0. */
+    client->restart_noted = answer->status != 0;
 }
 
-/* Asks a server to record an event of this agent in the journal. Does nothing if no server is
- * connected, or if another such request or a coordinate update is in progress. */
+/* Sends a PUT to the path `target`, which makes a server record an event of this agent in the
+ * journal (the cluster's event history). Does nothing if no server is connected, or if another such
+ * request or a coordinate update is in progress. */
 static void client_note(struct client *client, const char *target,
                         void (*done)(void *context, const struct upstream_answer *answer))
 {
@@ -187,7 +195,8 @@ static void client_end(void *context)
         agent_retire(client->daemon.agent);
         membership_leave(client->daemon.membership, client_on_left, client);
     } else {
-        /* Shutdown does not wait for the response. */
+        /* Report to the journal that this agent is stopping. Shutdown does not wait for the
+         * response. */
         client_note(client, "/v1/internal/note", client_on_noted);
         daemon_drain(&client->daemon);
     }
@@ -220,7 +229,7 @@ static void client_on_told(void *context, const struct upstream_answer *answer)
 {
     struct client *client = context;
 
-    (void)answer; /* A lost coordinate does little harm. */
+    (void)answer; /* Ignore failures: a later update replaces a lost coordinate. */
     client->telling = NULL;
 }
 
@@ -244,9 +253,9 @@ static void client_tell_coordinate(void *context)
     buffer_deinit(&body);
 }
 
-/* Reports pauses of this process to the journal. To other nodes, a paused machine looks the same as
- * a network partition, so only this agent can tell the difference. Also reports a restart, which
- * can be too quick for gossip to notice. */
+/* Runs once a second, and reports to the servers' journal (the event history) if this process was
+ * paused or restarted. Only this agent can know about either. To other nodes, a paused machine
+ * looks the same as a network partition, and a restart can be too quick for gossip to notice. */
 static void client_tick(void *context, uint64_t elapsed_ms)
 {
     struct client *client = context;

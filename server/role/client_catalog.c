@@ -15,20 +15,32 @@
 #include "server/state/command.h"
 
 enum {
-    CLIENT_EFAILED = -1, /* the reason is in client_catalog.failure */
+    CLIENT_EFAILED = -1, /* a catalog write failed; client_catalog.failure has the reason */
     CLIENT_HTTP_REFUSED = 409,
-    CLIENT_WATCH_MS = 5 * 60 * 1000, /* wait time of the blocking query */
-    CLIENT_WATCH_AGAIN_MS = 1000,    /* pause of the watch after a failure */
-    CLIENT_WATCH_CHANGED_MS = 500,   /* pause of the watch after a change of this node */
-    /* After this many repairs in quick succession, each further one doubles that pause. */
+    /* ?wait= of the blocking query (the "watch") for this node's catalog records */
+    CLIENT_WATCH_MS = 5 * 60 * 1000,
+    CLIENT_WATCH_AGAIN_MS = 1000, /* delay before the watch's next query after a failed one */
+    /* delay before the watch's next query after this node's records changed */
+    CLIENT_WATCH_CHANGED_MS = 500,
+    /* A "repair" is the agent undoing someone else's change to this node's records. After this many
+     * repairs in quick succession, each further one doubles the delay before the watch's next
+     * query. */
     CLIENT_WATCH_REPAIRS = 3,
-    CLIENT_WATCH_REST_MS = 60 * 1000, /* longest pause of the watch after a repair */
-    /* Repairs, or responses to the watch, within this time count as a quick succession. */
+    /* longest delay before the watch's next query after repeated repairs */
+    CLIENT_WATCH_REST_MS = 60 * 1000,
+    /* The threshold for "quick". A response to the watch's query is quick if it arrives within this
+     * time. A repair follows the previous one quickly if it comes within this time plus twice the
+     * current delay. */
     CLIENT_WATCH_SOON_MS = 3000,
-    /* The watch pauses after this many responses in quick succession that show no change. */
+    /* After this many quick responses in a row that show no change to this node, the watch waits
+     * before its next query. */
     CLIENT_WATCH_TRIES = 4,
-    CLIENT_WATCH_SHARE = 10, /* That pause grows by this multiple of the response time. */
-    /* Maximum number of consecutive comparisons after writes that left no trace in the watch. */
+    /* That wait is CLIENT_WATCH_AGAIN_MS plus this many times the last response time, so that a
+     * slow server is polled less often. */
+    CLIENT_WATCH_SHARE = 10,
+    /* After a catalog write, the agent compares its records with the catalog again even if the
+     * watch shows no change, in case someone undid the write at once. This is the most such
+     * comparisons in a row. */
     CLIENT_WATCH_RECHECKS = 2,
 };
 
@@ -79,7 +91,9 @@ static const char *client_tell_all(const struct client_read *read, struct slice 
                 return "the server's response is malformed";
             }
             if (!slice_equal_nocase(registration.node.name, buffer_slice(&read->node))) {
-                return NULL; /* This is a different node, whose ID has our node name as a prefix. */
+                /* The server matched our node name as a prefix of another node's ID. Our node is
+                 * not in the catalog. */
+                return NULL;
             }
             if (!client_tell(&read->reader, &registration, checks == 1)) {
                 return "the server's response is malformed";
@@ -152,7 +166,9 @@ static void client_watch(struct client_catalog *catalog);
 
 static void client_on_again(uv_timer_t *timer);
 
-/* Pauses the watch. The cluster may be replaced in the meantime, so the index is not reused. */
+/* Sends the next query for this node's catalog records after `delay_ms`. That query uses index 0
+ * and so does not block, because the old index would be meaningless if the cluster were rebuilt in
+ * the meantime. */
 static void client_watch_after(struct client_catalog *catalog, uint64_t delay_ms)
 {
     catalog->watched_index = 0;
@@ -170,9 +186,10 @@ static uint64_t client_streak_rest_ms(unsigned streak)
     return rest_ms < CLIENT_WATCH_REST_MS ? rest_ms : CLIENT_WATCH_REST_MS;
 }
 
-/* Returns the pause after a change of this node's records. It grows only while the agent keeps
- * undoing someone else's writes. Two agents with the same name would otherwise overwrite each
- * other's node as fast as they can. */
+/* Returns how long to wait before querying this node's catalog records again after they have
+ * changed. The delay grows only while the agent keeps undoing someone else's writes to them.
+ * Without it, two agents with the same node name would overwrite each other's records as fast as
+ * they can. */
 static uint64_t client_rest_ms(struct client_catalog *catalog, uint64_t now_ms)
 {
     const uint64_t repairs = agent_repairs(catalog->watcher);
@@ -189,8 +206,10 @@ static uint64_t client_rest_ms(struct client_catalog *catalog, uint64_t now_ms)
     return client_streak_rest_ms(catalog->repair_streak);
 }
 
-/* Makes the agent compare now, and again after the next response. If no server can be reached, the
- * pending comparison marks the agent as unsynced. */
+/* Called when the blocking query for this node's catalog records may have missed a change. Makes
+ * the agent compare its local records with the catalog now, and again after the query's next
+ * response. If no server can be reached, the comparison becomes overdue, and the agent then marks
+ * itself as unsynced in gossip. */
 static void client_watch_lost(struct client_catalog *catalog)
 {
     catalog->watched_index = 0;
@@ -210,8 +229,9 @@ static void client_on_watched(void *context, const struct upstream_answer *answe
         client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS);
         return;
     }
-    /* The index covers all nodes, so only the content shows whether this node has changed. After a
-     * denied write, a new index may also mean that the ACLs now allow the write. */
+    /* The response's index advances when any node changes, so compare a hash of the body to see
+     * whether this node's records changed. If ACLs denied our last write, treat a new index as a
+     * change too, because the ACLs may now allow the write. */
     const uint64_t hash = hash_slice(HASH_INITIAL, answer->body);
     const bool changed =
         hash != catalog->watched_hash ||
@@ -226,9 +246,10 @@ static void client_on_watched(void *context, const struct upstream_answer *answe
         client_watch_after(catalog, client_rest_ms(catalog, now_ms));
         return;
     }
-    /* The server waits for this node's changes only if the index is still current when the query
-     * arrives. If other nodes change too often for that, poll at a rate that the server can bear.
-     */
+    /* This node's records are unchanged. The server blocks a query only if its index is still
+     * current on arrival, and changes to any node advance the index. In a busy cluster, every query
+     * may therefore return at once. After several quick responses in a row, wait before the next
+     * query to limit the load on the server. */
     catalog->unchanged = waited_ms < CLIENT_WATCH_SOON_MS ? catalog->unchanged + 1 : 0;
     if (catalog->unchanged < CLIENT_WATCH_TRIES) {
         client_watch(catalog);
@@ -237,7 +258,8 @@ static void client_on_watched(void *context, const struct upstream_answer *answe
     }
 }
 
-/* Returns a hash that identifies the server in use, or 0 if there is none. */
+/* Returns a hash of the name of the server that this agent currently sends its requests to, or 0 if
+ * there is none. */
 static uint64_t client_server(const struct client_catalog *catalog)
 {
     const char *name = upstream_server_name(catalog->upstream);
@@ -245,8 +267,10 @@ static uint64_t client_server(const struct client_catalog *catalog)
     return name == NULL ? 0 : hash_slice(HASH_INITIAL, slice_from_text(name));
 }
 
-/* Ends a pause, or moves a waiting query to the server in use. The agent may have left the previous
- * server because it is cut off or stuck, and such a server would never report a change. */
+/* Timer callback for the blocking query on this node's catalog records. If no query is pending,
+ * sends one. If one is pending on a server that the agent no longer uses, cancels it and sends it
+ * to the current server. The agent may have switched because the old server is cut off or stuck,
+ * and such a server would never report a change. */
 static void client_on_again(uv_timer_t *timer)
 {
     struct client_catalog *catalog = timer->data;
@@ -284,7 +308,8 @@ static void client_watch(struct client_catalog *catalog)
         catalog->watch = upstream_call(catalog->upstream, &request, client_on_watched, catalog);
     }
     buffer_deinit(&target);
-    /* If memory ran out, the timer sends the query again. */
+    /* While the query is pending, this timer checks whether the agent has switched servers. If the
+     * query could not be sent for lack of memory, the timer sends it again. */
     (void)uv_timer_start(&catalog->again, client_on_again, CLIENT_WATCH_AGAIN_MS,
                          CLIENT_WATCH_AGAIN_MS);
 }
@@ -316,9 +341,10 @@ static void client_on_written(void *context, const struct upstream_answer *answe
 
     catalog->denied = answer->status == 403;
     if (answer->status == 200) {
-        /* If someone undoes this write before the watch sees it, the records look unchanged.
-         * They also do if the agent's token cannot read them. Every comparison then writes them
-         * again, so the number of such rounds must be limited. */
+        /* The write succeeded. If someone undoes it before our blocking query sees it, the query's
+         * response looks unchanged. So reset watched_hash, which makes the next response trigger a
+         * comparison with the catalog anyway. Do this only a few times in a row: if the agent's
+         * token cannot read the records, each comparison would write them again, without end. */
         if (catalog->rechecks < CLIENT_WATCH_RECHECKS) {
             catalog->watched_hash = 0;
         }
@@ -356,8 +382,8 @@ static void client_on_unsent(uv_timer_t *timer)
     client_fail_writes(timer->data, false, "out of memory");
 }
 
-/* Sends a catalog write. The request is repeatable, because writing the same record twice is
- * harmless. */
+/* Sends a catalog write to a server. The request is marked repeatable, so that it may be resent
+ * after a connection failure, because writing the same record twice is harmless. */
 static void client_send(struct client_catalog *catalog, struct slice token,
                         const struct buffer *command, agent_catalog_done done, void *context)
 {
@@ -370,7 +396,8 @@ static void client_send(struct client_catalog *catalog, struct slice token,
 
     while (write->done != NULL) {
         write++;
-        assert(write < catalog->writes + AGENT_PROPOSALS_MAX); /* The agent keeps to this limit. */
+        /* The agent never has more than AGENT_PROPOSALS_MAX writes in progress. */
+        assert(write < catalog->writes + AGENT_PROPOSALS_MAX);
     }
     *write = (struct client_write){.catalog = catalog, .done = done, .context = context};
     if (!command->failed) {

@@ -24,23 +24,38 @@ struct client_catalog {
     char failure[256]; /* why the last write failed */
     struct client_write writes[AGENT_PROPOSALS_MAX];
     LIST_HEAD(, client_read) reads;
-    /* The blocking query that waits for changes to this node's catalog records. */
+    /* The pending blocking query that waits for changes to this node's catalog records, or NULL.
+     * The fields from here to `repair_streak` belong to this "watch". */
     struct upstream_call *watch;
-    struct agent *watcher;   /* the agent to notify; NULL before client_catalog_watch */
-    const char *watched;     /* name of the watched node */
-    uint64_t watched_index;  /* index for the next query; 0 makes it return immediately */
-    uint64_t watched_hash;   /* hash of the last response, or 0 if it may be out of date */
-    uint64_t last_hash;      /* hash of the last response, even if it is out of date */
-    unsigned rechecks;       /* consecutive comparisons for which the watch showed no change */
-    uint64_t watched_server; /* hash of the name of the server that has the query, or 0 */
-    unsigned unchanged;      /* consecutive early responses that showed no change */
-    bool denied;             /* ACLs denied the last write. */
-    uv_timer_t again;        /* ends a pause, or checks the server of a waiting query */
-    uint64_t begun_ms;       /* when the blocking query was sent */
-    uint64_t repairs;        /* agent_repairs() at the last change */
-    uint64_t repaired_ms;    /* when that number last grew */
-    unsigned repair_streak;  /* how often it has grown in quick succession */
-    uv_timer_t unsent; /* reports failure for the writes whose request could not be allocated */
+    struct agent *watcher; /* the agent to notify; NULL before client_catalog_watch */
+    const char *watched;   /* name of the watched node */
+    /* ?index= of the watch's next query; 0 makes the query return immediately */
+    uint64_t watched_index;
+    /* Hash of this node's records in the watch's last response, used to detect a change. Setting it
+     * to 0 makes the next response count as a change. */
+    uint64_t watched_hash;
+    /* hash of the watch's last response; unlike watched_hash, it is never reset */
+    uint64_t last_hash;
+    /* Number of consecutive responses that were treated as a change although their content was the
+     * same as before. */
+    unsigned rechecks;
+    /* hash of the name of the server to which the blocking query was sent, or 0 */
+    uint64_t watched_server;
+    /* consecutive responses that came quickly and showed no change to this node */
+    unsigned unchanged;
+    bool denied; /* ACLs denied the agent's last catalog write. */
+    /* Sends the watch's next query after a pause. While a query is pending, the timer instead
+     * checks periodically that the agent has not switched to another server. */
+    uv_timer_t again;
+    uint64_t begun_ms; /* when the blocking query was sent */
+    /* How often the agent has had to undo someone else's changes to this node's records
+     * (agent_repairs), as of the last change that the watch saw. */
+    uint64_t repairs;
+    uint64_t repaired_ms;   /* when the watch last saw `repairs` increase */
+    unsigned repair_streak; /* number of times in quick succession that `repairs` has increased */
+    /* Timer that fails the writes whose request could not be allocated, so that their callbacks do
+     * not run inside the call that started them. */
+    uv_timer_t unsent;
 };
 
 /* Initializes `catalog`. Cannot fail. The other arguments are borrowed. `catalog` must stay valid

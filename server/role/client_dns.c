@@ -16,11 +16,13 @@
 
 enum {
     TICK_MS = 1000, /* how often the DNS responder is told the age of the mirrored catalog data */
-    /* Wait time of a blocking query. If the server has lost its leader, the agent learns of that
-     * when the wait ends. */
+    /* The ?wait= time of the blocking queries that keep the cached DNS data up to date. If the
+     * queried server loses its leader, the agent finds out only when this wait ends. */
     WAIT_S = 60,
-    ANSWER_MS = WAIT_S * 1000 * 17 / 16 + 5000, /* the server adds up to 1/16 of jitter */
-    SAVE_MS = 2000, /* delay before saving a change, so that changes are saved together */
+    /* timeout of such a query; the server adds up to 1/16 of jitter to the wait */
+    ANSWER_MS = WAIT_S * 1000 * 17 / 16 + 5000,
+    /* delay before changed DNS data is saved to disk, so that changes are saved together */
+    SAVE_MS = 2000,
     /* Maximum total size of the queued names that DNS threads have asked to be fetched from the
      * servers. */
     WANTS_BYTES_MAX = 64 * 1024,
@@ -43,12 +45,14 @@ struct client_dns {
     struct dns_mirror source;
     uv_timer_t timer; /* fires when the mirror (the local copy of the catalog) has work to do */
     uv_timer_t save_timer;
-    uv_async_t async; /* signals that `wants` is not empty */
+    uv_async_t async; /* a DNS thread signals this handle after it has added a name to `wants` */
     unsigned handles; /* number of open libuv handles */
     pthread_mutex_t lock;
-    /* Names to fetch, each encoded as a u8 kind and a string. Protected by `lock`. */
+    /* The names that DNS threads want fetched from the servers. Each is encoded as a u8 (enum
+     * dns_mirror_kind) and a string. Protected by `lock`. */
     struct buffer wants;
-    struct snapshot_dir *snapshots; /* NULL if the mirror is not saved to disk */
+    /* directory in which the cached DNS data is saved; NULL if it is not saved */
+    struct snapshot_dir *snapshots;
     struct snapshot_writer *writer; /* the save that a worker thread is running, or NULL */
     uv_work_t save;
     int save_rc;
@@ -183,7 +187,7 @@ static void dns_want(void *context, enum dns_mirror_kind kind, struct slice name
     struct client_dns *dns = context;
 
     (void)pthread_mutex_lock(&dns->lock);
-    /* If the queue is full, the DNS thread repeats the request later. */
+    /* If the queue is full, drop the name. The DNS thread asks for it again later. */
     if (dns->wants.size < WANTS_BYTES_MAX) {
         buffer_put_u8(&dns->wants, (uint8_t)kind);
         buffer_put_string(&dns->wants, name);
@@ -208,7 +212,9 @@ static void dns_on_wants(uv_async_t *async)
         const enum dns_mirror_kind kind = (enum dns_mirror_kind)reader_u8(&it);
         const struct slice name = reader_string(&it);
 
-        if (it.failed) { /* The entry was truncated for lack of memory. */
+        /* The rest of the queue is incomplete, because memory ran out while dns_want appended to
+         * it. */
+        if (it.failed) {
             break;
         }
         mirror_want(dns->mirror, dns_now_ms(), kind, name);
@@ -265,7 +271,7 @@ static void save_on_done(uv_work_t *work, int status)
     if (dns->stopped) {
         dns_release(dns);
     } else {
-        dns_turn(dns); /* The mirror may have changed during the save. */
+        dns_turn(dns); /* Schedule another save if the DNS data changed during this one. */
     }
 }
 
@@ -283,7 +289,8 @@ static void dns_on_save_timer(uv_timer_t *timer)
     }
 }
 
-/* Loads the newest readable snapshot. If there is none, the mirror starts empty. */
+/* Loads the DNS data that an earlier run saved, using the newest readable snapshot in data_dir/dns.
+ * If there is none, the agent starts without cached DNS data. */
 static void dns_load(struct client_dns *dns, const char *data_dir)
 {
     struct snapshot_meta metas[SNAPSHOT_KEPT];
@@ -304,14 +311,15 @@ static void dns_load(struct client_dns *dns, const char *data_dir)
     }
 }
 
-/* Opens the store and the mirror of the catalog that it holds. The store is kept in memory, because
- * LMDB does not validate its files and a damaged file could crash the process. */
+/* Opens the store that holds the mirror, the agent's local copy of catalog entries for DNS, and
+ * loads the saved copy into it. The store is kept in memory rather than in an LMDB file, because
+ * LMDB does not validate its files and a damaged one could crash the process. */
 static int dns_open(struct client_dns *dns, const struct config *config, struct errmsg *err)
 {
     const char *data_dir = config->data_dir;
-    /* After a start, entries loaded from disk are withheld from DNS until a server confirms them or
-     * this time has passed. The time must end before the queries that wait for these entries time
-     * out. */
+    /* Catalog entries loaded from disk may be out of date. After a start, DNS queries for them wait
+     * until a server confirms the entries, but only for a limited time. Keep that time well below
+     * rpc_hold_timeout, after which the waiting queries would fail. */
     const uint64_t most_ms = config->rpc_hold_timeout_ms / 2;
     const struct store_options options = {.bytes_max = STORE_BYTES};
     struct mirror_options mirror = {.withhold_ms =
@@ -447,7 +455,8 @@ void client_dns_stop(struct client_dns *dns)
     dns->dns = NULL;
     if (dns->snapshots != NULL && dns->writer == NULL && dns->mirror != NULL &&
         dns->saved != mirror_version(dns->mirror)) {
-        /* If this fails, the next start loads an older snapshot. */
+        /* Save the DNS data one last time. If this fails, the next start loads an older
+         * snapshot. */
         (void)snapshot_write(dns->snapshots, dns->store, &no_servers, NULL, &meta, NULL);
     }
     mirror_free(dns->mirror);

@@ -20,11 +20,11 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
                      struct errmsg *err);
 /* Applies a new configuration, as daemon_dns_reload does. Accepts NULL. */
 void client_dns_reload(struct client_dns *dns, const struct config *config);
-/* Fetches all mirror entries again. Call it after a reconnection or a change of token. Accepts
- * NULL. */
+/* Fetches all the catalog entries that are cached for DNS (the mirror) from the servers again. Call
+ * it after a reconnection or a change of the ACL token. Accepts NULL. */
 void client_dns_refresh(struct client_dns *dns);
-/* Stops DNS, saves the mirror and frees `dns`. Call it before upstream_free. The event loop must
- * run once more to close the handles. Accepts NULL. */
+/* Stops DNS, saves the cached catalog entries (the mirror) to disk and frees `dns`. Call it before
+ * upstream_free. The event loop must run once more to close the handles. Accepts NULL. */
 void client_dns_stop(struct client_dns *dns);
 
 #endif

@@ -1,4 +1,5 @@
-/* Follows the ties of a client agent's node with a blocking query to the servers. */
+/* Uses a blocking query to the servers to follow which services of a client agent's node are tied
+ * to a Patroni cluster (the node's "ties"). */
 
 #include "server/role/client_ties.h"
 
@@ -7,17 +8,20 @@
 #include "server/http/http.h"
 
 enum {
-    TIES_WAIT_MS = 5 * 60 * 1000, /* Wait time of the blocking query for a node's ties. */
-    TIES_NEXT_MS = 20,            /* Delay before the next query for a node's ties. */
-    TIES_RETRY_MS = 1000,         /* The same delay after a failure. */
-    TIES_UNKNOWN_MS = 60 * 1000,  /* The same delay if the server is too old to know ties. */
+    TIES_WAIT_MS = 5 * 60 * 1000, /* The ?wait= time of the blocking query for this node's ties. */
+    TIES_NEXT_MS = 20,            /* Delay before the next query after a successful response. */
+    TIES_RETRY_MS = 1000,         /* Delay before the next query after a failure. */
+    /* Delay before the next query after a 404, which means that the server's version does not
+     * support ties. */
+    TIES_UNKNOWN_MS = 60 * 1000,
 };
 
 static void ties_on_timer(uv_timer_t *timer);
 
 static void ties_schedule(struct client_ties *ties, uint64_t delay_ms)
 {
-    (void)uv_timer_start(&ties->timer, ties_on_timer, delay_ms, 0); /* The timer is open. */
+    /* Cannot fail, because the timer is not closing. */
+    (void)uv_timer_start(&ties->timer, ties_on_timer, delay_ms, 0);
 }
 
 static void ties_on_response(void *context, const struct upstream_answer *answer)
@@ -30,7 +34,8 @@ static void ties_on_response(void *context, const struct upstream_answer *answer
         ties->index = answer->index > 0 ? answer->index : 1;
         ties_schedule(ties, TIES_NEXT_MS);
     } else if (answer->status == 404) {
-        (void)agent_set_ties(ties->agent, SLICE_EMPTY); /* An empty list cannot fail. */
+        /* Setting an empty list of ties cannot fail. */
+        (void)agent_set_ties(ties->agent, SLICE_EMPTY);
         ties_schedule(ties, TIES_UNKNOWN_MS);
     } else {
         ties_schedule(ties, TIES_RETRY_MS);
@@ -55,7 +60,7 @@ static void ties_on_timer(uv_timer_t *timer)
         ties->call = upstream_call(ties->upstream, &request, ties_on_response, ties);
     }
     buffer_deinit(&target);
-    if (ties->call == NULL) { /* Out of memory. */
+    if (ties->call == NULL) { /* The query could not be sent for lack of memory, so retry later. */
         ties_schedule(ties, TIES_RETRY_MS);
     }
 }

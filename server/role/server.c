@@ -11,7 +11,8 @@
 #include "server/base/wall.h"
 #include "server/net/port.h"
 
-enum { SERVER_SURVEY_MS = 2000 }; /* pause between two surveys of the Patroni clusters */
+/* pause between two scans of the store for the patroni.* metrics */
+enum { SERVER_SURVEY_MS = 2000 };
 enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
 static void server_on_member(void *context)
@@ -29,8 +30,9 @@ static void server_on_leader_changed(void *context)
     const bool leads = replica_is_leader(server->replica);
 
     reconcile_soon(&server->reconcile);
-    /* A server that has lost its leader may be cut off. The comparison then cannot finish, and the
-     * agent marks itself as unsynced. */
+    /* Make the local agent compare its services and checks with the catalog. If this server has
+     * lost its leader because it is cut off, the comparison cannot finish. The agent then marks
+     * itself in gossip as unsynced, meaning that its catalog records may be out of date. */
     if (server->daemon.agent != NULL) {
         agent_catalog_changed(server->daemon.agent);
     }
@@ -43,12 +45,14 @@ static void server_on_leader_changed(void *context)
 
 static void server_watch_nodes(struct server *server)
 {
-    /* If memory is exhausted, the components' periodic checks still notice the changes. */
+    /* Registering the watch fails only if memory is exhausted. The periodic comparisons with the
+     * catalog then still notice changes to nodes. */
     (void)watch_add_prefix(server->watches, &server->nodes_watch, STORE_TOPIC_NODE, SLICE_EMPTY);
 }
 
-/* Called when a node has changed or a restore has replaced the state. Compares the catalog with the
- * gossip members and with the local services without waiting for the periodic checks. */
+/* Called when a node in the catalog has changed or a snapshot restore has replaced the state.
+ * Triggers two comparisons that otherwise run only periodically: of the catalog with the gossip
+ * members, and of the catalog with this agent's local services and checks. */
 static void server_on_nodes_changed(struct watch *watch)
 {
     struct server *server = (struct server *)((char *)watch - offsetof(struct server, nodes_watch));
@@ -211,7 +215,7 @@ static void server_on_handed_over(void *context)
 }
 
 /* Called when this server has left the cluster. If its removal from the Raft configuration failed,
- * the server may still be the leader. */
+ * it may still be the leader, so transfer leadership before stopping. */
 static void server_on_left(void *context)
 {
     struct server *server = context;
@@ -246,7 +250,8 @@ static void server_on_credentials(void *context, bool redial)
 {
     struct server *server = context;
 
-    /* No redial is needed. The other servers close any connection that they no longer accept. */
+    /* A server ignores `redial` and keeps its connections after a change of TLS settings. The other
+     * servers close any connection that they no longer accept. */
     (void)redial;
     server_acl_refresh(&server->acl);
 }
@@ -286,8 +291,9 @@ static void server_log_leaderless(const struct server *server)
     buffer_deinit(&missing);
 }
 
-/* Advances the survey of the Patroni clusters by one step, and publishes its result. Only the
- * leader does this, because a server that is cut off would raise alerts from old data. */
+/* Does one step of the "survey", an incremental scan that counts the Patroni clusters in the store
+ * by their health. When the scan is complete, publishes the counts as the patroni.* gauges. Only
+ * the leader does this, because a server that is cut off would raise alerts from old data. */
 static void server_survey(struct server *server, uint64_t elapsed_ms)
 {
     static const struct caller anyone = {.unrestricted = true};

@@ -30,20 +30,23 @@ struct server {
     struct server_agent agent;
     struct server_ties ties;
     uint64_t leaderless_ms; /* how long this server has been without a leader */
-    /* The missing leader is next logged when leaderless_ms exceeds this value by
-     * SERVER_LEADERLESS_LOG_FIRST_MS. */
+    /* Controls how often the lack of a leader is logged. The next log line is due when
+     * leaderless_ms exceeds this value by SERVER_LEADERLESS_LOG_FIRST_MS. */
     uint64_t leaderless_log_ms;
-    bool leads;                   /* this server was the leader after the last leadership change */
-    struct patroni_survey survey; /* computes the patroni.* metrics */
-    uint64_t survey_age_ms;       /* time since the last survey ended */
+    bool leads; /* this server was the leader after the last leadership change */
+    /* the scan of the Patroni clusters in the store, for the patroni.* metrics */
+    struct patroni_survey survey;
+    uint64_t survey_age_ms; /* time since the last such scan ended */
     struct rpc rpc;
     bool was_led; /* this server has known a leader at some time since startup */
     struct {
-        bool counted; /* the fields below are up to date with the member list */
+        bool counted; /* `any` and `gone_ms` reflect the current gossip member list */
         bool any;
-        /* when the last Consul server left; UINT64_MAX while any Consul server has not left */
+        /* When the last Consul server left the gossip pool. UINT64_MAX while one of them has not
+         * left. */
         uint64_t gone_ms;
-    } consul_servers; /* the Consul servers among the gossip members */
+        /* whether servers that run Consul itself are gossip members, as during a migration */
+    } consul_servers;
 };
 
 /* Starts to accept RPCs from Consul agents on the server port, and passes them to the HTTP server.

@@ -32,7 +32,8 @@ void server_acl_refresh(struct server_acl *acl)
     struct store_txn txn;
     struct caller caller;
 
-    /* A time in the past, so that server_acl_turn retries if the code below fails. */
+    /* Schedule an immediate retry by server_acl_turn (1 is a time in the past). If the refresh
+     * succeeds, the code below replaces this value. */
     acl->dns_due_ms = 1;
     if (acl->daemon == NULL || store_read_begin(replica_store(acl->replica), &txn) != STORE_OK) {
         return;
@@ -41,8 +42,8 @@ void server_acl_refresh(struct server_acl *acl)
     struct rights *rights =
         server_acl_resolve(config, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
 
-    /* Initialize again if the built-in policy is missing, as it is after restoring a snapshot from
-     * a cluster without ACLs. */
+    /* If the built-in management policy is missing, make the leader create the built-in ACL records
+     * again. This happens after restoring a snapshot from a cluster without ACLs. */
     acl->initialized =
         acl->initialized &&
         acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK;
@@ -64,7 +65,8 @@ static void acl_on_change(struct watch *watch)
     static_assert(offsetof(struct server_acl, watch) == 0, "the cast above");
     acl->watched = false;
     server_acl_refresh(acl);
-    agent_catalog_changed(acl->daemon->agent); /* Registrations that were denied may succeed now. */
+    /* The ACLs changed, so retry the local registrations that were denied. */
+    agent_catalog_changed(acl->daemon->agent);
 }
 
 /* --- the leader --- */
@@ -116,8 +118,8 @@ static void acl_initialize(struct server_acl *acl)
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
 }
 
-/* Ignores errors, because the next search for expired tokens finds any token that was not
- * deleted. */
+/* Called when the deletion of an expired token has completed. Errors are ignored, because the next
+ * search for expired tokens finds any token that was not deleted. */
 static void acl_on_reaped(void *context, enum replica_error error,
                           const struct command_result *result)
 {

@@ -8,7 +8,8 @@
 #include "kv/watch.h"
 #include "server/daemon/daemon.h"
 
-/* A zeroed struct means that the module has not started. All functions accept that state. */
+/* State of a server's background work for ACLs. A zeroed struct means that the work has not
+ * started, and all functions accept that state. */
 struct server_acl {
     struct watch watch; /* watches tokens, policies and roles */
     struct daemon *daemon;
@@ -19,7 +20,7 @@ struct server_acl {
     uint64_t reap_due_ms;   /* when to look for expired tokens next (uv_now) */
     unsigned reaped;        /* expired tokens found in the current pass */
     bool watched, initializing;
-    bool initialized; /* the built-in records were created since this server became the leader */
+    bool initialized; /* this leader has made sure that the built-in ACL policy and tokens exist */
 };
 
 /* Starts the background work, or does nothing if ACLs are disabled. `dns` may be NULL. All
@@ -28,8 +29,8 @@ void server_acl_start(struct server_acl *acl, struct daemon *daemon, struct repl
                       struct watch_table *watches, struct dns_server *dns);
 /* Does the work that is due. Call it several times a second and whenever leadership changes. */
 void server_acl_turn(struct server_acl *acl);
-/* Recomputes the DNS permissions after the DNS token or its policies have changed. If that fails,
- * server_acl_turn retries. */
+/* Looks up the permissions of the ACL token that DNS uses, and passes them to the DNS responder.
+ * Call it after that token or its policies have changed. If this fails, server_acl_turn retries. */
 void server_acl_refresh(struct server_acl *acl);
 /* Stops the background work and removes the watch. */
 void server_acl_stop(struct server_acl *acl);

@@ -129,9 +129,9 @@ static void server_agent_fetch(void *context, struct slice node, bool stale,
                  server_agent_on_read, fetch);
 }
 
-/* A write that ACLs have denied and whose completion callback has not run yet. The callback must
- * not run before the write function returns. It is therefore called from the close callback of a
- * libuv handle. */
+/* A catalog write that ACLs have denied and whose `done` callback has not run yet. The callback
+ * must not run before the function that started the write has returned. To defer it, `handle` is
+ * closed immediately, and its libuv close callback calls `done`. */
 struct server_agent_denial {
     uv_idle_t handle;
     struct command_result result;
@@ -165,8 +165,9 @@ static void server_agent_send(const struct server_agent *way, struct slice token
     struct server_agent_denial *denial =
         rc == CALLER_EDENIED || rc == CALLER_EMISSING ? malloc(sizeof(*denial)) : NULL;
 
-    /* If the permission check itself failed, propose an empty command instead. That command fails,
-     * and the agent then retries the write. */
+    /* The write was not denied, so propose it. If the permission check could not be completed,
+     * propose an empty command instead. The replica rejects that as malformed, which reports a
+     * failure to the agent, and the agent retries the write later. */
     if (denial == NULL) {
         const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
                                                    slice_from_text(way->config->node_name)};
@@ -180,7 +181,8 @@ static void server_agent_send(const struct server_agent *way, struct slice token
     uv_close((uv_handle_t *)&denial->handle, server_agent_on_denied);
 }
 
-/* If memory runs out, the encoded command is truncated, and the replica rejects it. */
+/* Encodes a registration and submits it. Running out of memory needs no check here: the encoded
+ * command is then truncated, and the replica rejects it as malformed. */
 static void server_agent_register(void *owner, struct slice token,
                                   const struct catalog_registration *registration,
                                   agent_catalog_done done, void *context)

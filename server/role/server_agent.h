@@ -8,7 +8,8 @@
 
 struct replica;
 
-/* All pointers are borrowed. `restores` must be zeroed at first. */
+/* What the agent inside a server needs to read and write the catalog through the server's replica.
+ * All pointers are borrowed. `restores` must be zeroed before the first use. */
 struct server_agent {
     uv_loop_t *loop;
     const struct config *config;

@@ -4,18 +4,19 @@
 
 #include <uv.h>
 
-enum { FRESH_MS = 100 /* how often the responder is told the store's age */ };
+enum { FRESH_MS = 100 /* how often the DNS responder is told how out of date the store may be */ };
 
 static void dns_tick(void *context, struct dns_server *responder)
 {
     const struct server_dns *dns = context;
-    const uint64_t now_ms = uv_hrtime() / 1000000; /* the responder uses the same clock */
+    const uint64_t now_ms = uv_hrtime() / 1000000; /* the DNS responder uses the same clock */
     struct replica_freshness freshness;
 
     dns_server_set_absent(responder, !replica_has_state(dns->replica));
     replica_freshness(dns->replica, &freshness);
-    /* Without a leader, the store's age is the time since the last contact with a leader. If there
-     * never was any contact, last_contact_ms is 0 and the age stays unknown. */
+    /* Tell the DNS responder when the store was last known to be current, which is the time of the
+     * last contact with a leader. If this server has never had a leader, last_contact_ms is 0, and
+     * nothing is reported. */
     if (freshness.known_leader || freshness.last_contact_ms > 0) {
         dns_server_set_fresh(responder, now_ms - freshness.last_contact_ms);
     }

@@ -11,7 +11,8 @@
 struct server_dns {
     struct daemon_dns *dns; /* NULL if DNS is off */
     struct replica *replica;
-    /* the read that checks with the leader that the store is up to date */
+    /* A read that completes once the leader has confirmed that this server's store is up to date.
+     * It is pending while `reading` is true. */
     struct replica_read read;
     bool reading;
 };

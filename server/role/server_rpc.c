@@ -12,11 +12,14 @@
 #include "server/state/restore.h"
 
 enum {
-    /* For this long after the last Consul server has left, this server may serve stale reads, such
-     * as DNS lookups, from the state that it imported from Consul. */
+    /* During a migration, Consul servers that have left remain gossip members until they are
+     * pruned, and this server refuses RPCs meanwhile. As an exception, for this long after the last
+     * one has left, it serves stale reads, such as DNS lookups, from the state that it imported
+     * from Consul. */
     RPC_HANDOVER_MS = 30 * 1000,
-    /* After this long without a leader, only stale reads are served. The Consul agent can then look
-     * for another server that knows a leader. A normal election takes less time. */
+    /* Once this server has had no leader for this long, it serves only stale reads to Consul
+     * agents, so that they try another server that may know a leader. A normal election takes less
+     * time. */
     RPC_LEADERLESS_MS = 3000,
 };
 
@@ -61,7 +64,9 @@ static bool rpc_has_fresh_copy(const struct server *server)
     if (server->consul_servers.gone_ms <= now_ms &&
         duration_since_ms(server->consul_servers.gone_ms, now_ms) < RPC_HANDOVER_MS &&
         store_read_begin(server->store, &txn) == STORE_OK) {
-        (void)restore_index_offset(&txn, &offset); /* On failure, offset stays 0. */
+        /* The index offset is nonzero only if the state was imported from Consul. If it cannot be
+         * read, it stays 0. */
+        (void)restore_index_offset(&txn, &offset);
         store_read_end(&txn);
     }
     return offset > 0;
@@ -85,8 +90,8 @@ static enum rpc_service rpc_service(void *context)
     if (freshness.known_leader) {
         return RPC_SERVES_ALL;
     }
-    /* As in Consul, a server that has never known a leader does not serve its state, which may be
-     * empty. */
+    /* There is no leader. As in Consul, a server that has never known one serves only status
+     * requests, because its state may be empty. */
     return !server->was_led                             ? RPC_SERVES_STATUS
            : server->leaderless_ms >= RPC_LEADERLESS_MS ? RPC_SERVES_STALE
                                                         : RPC_SERVES_ALL;

@@ -1,4 +1,5 @@
-/* Reads the ties of a server's own node from its store, and passes them to its agent. */
+/* Reads from a server's store which services of its own node are tied to a Patroni cluster (the
+ * node's "ties"), and passes the list to its agent. */
 
 #include "server/role/server_ties.h"
 

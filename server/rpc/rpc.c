@@ -13,30 +13,39 @@
 #include "server/net/http_response.h"
 #include "server/rpc/rpc_internal.h"
 
-/* A rejected call is replaced by this harmless request, so that its error reply takes the same path
- * as every other response. */
+/* The start of a harmless HTTP request that is issued in place of a rejected RPC call. The adapter
+ * sends replies only when it gets an HTTP response, so this request triggers the error reply. */
 #define RPC_IDLE_REQUEST "GET / HTTP/1.1\r\nHost: rpc\r\n"
 
 enum {
-    RPC_SMALL_BYTES = 16 * 1024, /* Calls up to this size are exempt from RPC_HELD_BYTES_MAX. */
-    RPC_MATCHES_MAX = 1024,      /* maximum entries in a reply to Intention.Match */
+    /* Calls and replies up to this size are accepted even if all calls together exceed the memory
+     * limit RPC_HELD_BYTES_MAX. */
+    RPC_SMALL_BYTES = 16 * 1024,
+    /* Maximum number of entries in a reply to the RPC method Intention.Match. */
+    RPC_MATCHES_MAX = 1024,
     NS_PER_MS = 1000000
 };
 
 struct call {
-    struct buffer in;  /* the bytes of the call received so far */
-    size_t scanned;    /* the number of bytes in `in` that form complete values */
-    uint64_t values;   /* the number of values still expected */
-    size_t held_bytes; /* this call's share of rpc->held_bytes */
+    struct buffer in; /* the bytes of the call received so far */
+    /* how many bytes of `in` have already been scanned as complete MessagePack values */
+    size_t scanned;
+    /* the number of MessagePack values that must still arrive to complete the call */
+    uint64_t values;
+    /* the memory that this call counts towards the limit on all calls, whose total is
+     * rpc->held_bytes */
+    size_t held_bytes;
     uint64_t sequence;
     char name[48];
     const struct rpc_method *method;
     struct buffer error;   /* the error to reply with; empty if there is none */
     struct answer *answer; /* the HTTP response, or NULL before its first byte */
     uint16_t matches;
-    bool asked;   /* The request has been issued and not yet answered. */
-    bool uploads; /* The call is a restore, so an archive follows it. */
-    bool told;    /* The header of a snapshot reply has been sent. */
+    /* The call has been translated into an HTTP request, and its reply has not been sent yet. */
+    bool asked;
+    bool uploads; /* The call restores a snapshot, so the input after it is the snapshot archive. */
+    /* For a snapshot call, the reply header, which precedes any archive data, has been sent. */
+    bool told;
 };
 
 static bool call_hold(struct rpc *rpc, struct call *call, size_t bytes)
@@ -100,8 +109,9 @@ static bool call_admit(const struct rpc *rpc, struct call *call, struct slice bo
 
     if (service < needed) {
         buffer_append_text(&call->error, replica_strerror(REPLICA_ENOLEADER));
-        /* The words "session shutdown" make a Consul agent also drop the connection. The agent
-         * would otherwise try to reuse the dead connection after this server restarts. */
+        /* If this server is shutting down, add the words "session shutdown". They make a Consul
+         * agent drop its connection, which it would otherwise try to reuse after this server
+         * restarts. */
         buffer_append_text(&call->error,
                            service == RPC_SERVES_NO_MORE ? " (session shutdown)" : "");
     } else if (!(local && datacenter.size == 0) &&
@@ -134,7 +144,9 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
     call->asked = true;
     call->sequence = pack_number(header, "Seq");
     call->name[0] = '\0';
-    (void)slice_copy_text(name, call->name, sizeof(call->name)); /* Every known method name fits. */
+    /* A name that is too long to copy cannot be that of a known method, so the failure is
+     * ignored. */
+    (void)slice_copy_text(name, call->name, sizeof(call->name));
     call->method = rpc_method_find(name, body, &call->error);
     if (call->method != NULL &&
         call_admit(context, call, body, (call->method->flags & RPC_LOCAL) != 0)) {
@@ -225,7 +237,8 @@ static struct slice call_outcome(struct call *call)
          slice_equal(json, SLICE_LITERAL("ACL not found")))) {
         return SLICE_LITERAL("null");
     }
-    /* A rolled-back transaction (409) and unhealthy servers (429) are results, not RPC errors. */
+    /* A 409 (a rolled-back transaction) or 429 (autopilot reports unhealthy servers) with a JSON
+     * body is a normal result in RPC. Any other status except 200 is an RPC error. */
     if (status != 200 &&
         !((status == 409 || status == 429) && slice_starts_with(json, SLICE_LITERAL("{")))) {
         call_fail(call);

@@ -9,9 +9,11 @@
 #include "server/http/http.h"
 
 enum {
-    /* maximum size of one call; endpoints have lower limits */
+    /* Maximum size of one RPC call from a Consul agent. The HTTP endpoints that serve the calls
+     * have lower limits of their own. */
     RPC_CALL_BYTES_MAX = 16 * 1024 * 1024,
-    /* maximum size of one response as JSON, which is buffered in full */
+    /* Maximum size of the JSON response from which one RPC reply is built. That response is
+     * buffered in full. */
     RPC_ANSWER_BYTES_MAX = 64 * 1024 * 1024,
     /* Maximum memory for all calls and replies in progress. Above this limit, only small calls and
      * replies are accepted. */
@@ -24,8 +26,8 @@ enum {
 enum rpc_service {
     RPC_SERVES_NO_MORE, /* no calls, because the server is shutting down */
     RPC_SERVES_NONE,
-    RPC_SERVES_STATUS, /* only calls that do not read the state */
-    RPC_SERVES_STALE,  /* status calls and stale reads */
+    RPC_SERVES_STATUS, /* only calls that do not read the replicated state, such as Status.Leader */
+    RPC_SERVES_STALE,  /* the calls of RPC_SERVES_STATUS, and reads that allow stale results */
     RPC_SERVES_ALL,
 };
 
@@ -35,11 +37,13 @@ struct rpc {
     void *context;
     enum rpc_service (*service)(void *context);
     void (*freshness)(void *context, struct replica_freshness *out);
-    size_t held_bytes; /* private to rpc.c; must start at 0 */
+    /* Memory held by all calls and replies in progress. Private to rpc.c, and must start at 0. */
+    size_t held_bytes;
 };
 
-/* The protocol adapters for PORT_BYTE_CALLS, PORT_BYTE_YAMUX and PORT_BYTE_SNAPSHOT,
- * respectively. */
+/* The protocol adapters for Consul's plain RPC, RPC over yamux, and snapshot protocol,
+ * respectively. A connection's first byte (PORT_BYTE_CALLS, PORT_BYTE_YAMUX or PORT_BYTE_SNAPSHOT)
+ * selects among them. */
 extern const struct http_adapter rpc_calls, rpc_yamux, rpc_snapshots;
 
 #endif

@@ -6,31 +6,48 @@
 #include "kv/util/buffer.h"
 
 enum rpc_flags {
-    RPC_LOCAL = 1 << 0,    /* The method needs no leader, and the datacenter is optional. */
-    RPC_RAW = 1 << 1,      /* The request body is the raw bytes of the `body` member. */
-    RPC_TXN = 1 << 2,      /* The request body is a list of transaction operations. */
-    RPC_ID = 1 << 3,       /* The reply is the "ID" member of the response. */
-    RPC_OPTIONAL = 1 << 4, /* "ACL not found" gives a nil result instead of an error. */
-    RPC_LIST = 1 << 5,     /* An empty list stays a list instead of becoming nil. */
-    RPC_MATCHES = 1 << 6,  /* The result is one nil for each item of Match.Entries. */
-    RPC_SOURCE = 1 << 7,   /* The reply includes SourceDatacenter. */
+    /* Any server can serve the method without a leader, and the call need not name a datacenter. */
+    RPC_LOCAL = 1 << 0,
+    /* The call's member that rpc_method.body names is sent as the HTTP request body unchanged,
+     * instead of being converted to JSON. */
+    RPC_RAW = 1 << 1,
+    /* The call's member that rpc_method.body names is a list of transaction operations, whose
+     * layout must be converted for HTTP. */
+    RPC_TXN = 1 << 2,
+    RPC_ID = 1 << 3, /* The RPC reply is only the "ID" member of the HTTP response's JSON. */
+    /* If the HTTP response is the error "ACL not found", the RPC reply is a nil result instead of
+     * an error. */
+    RPC_OPTIONAL = 1 << 4,
+    /* An empty JSON list in the HTTP response stays an empty list in the RPC reply. Without this
+     * flag it becomes nil. */
+    RPC_LIST = 1 << 5,
+    /* For Intention.Match: the result has one nil, meaning no intentions, for each item in the
+     * call's Match.Entries. */
+    RPC_MATCHES = 1 << 6,
+    /* The RPC reply gets an extra member, SourceDatacenter, with this server's datacenter. */
+    RPC_SOURCE = 1 << 7,
 };
 
-/* One row of the method table. `request` and `error` are templates: {A.B} expands to the string at
- * that path in the call, {#A} to a number, and {,A} to a comma-separated list of strings. */
+/* One row of the table that maps Consul's RPC methods to HTTP requests. `request` and `error` are
+ * templates that are filled from the RPC call's body. {A.B} expands to the string in member B of
+ * member A, {#A} to the number in member A, and {,A} to the strings in the list A, separated by
+ * commas. */
 struct rpc_method {
     const char *name; /* "Service.Method", or "Service." to match all of a service's methods */
-    /* An optional condition. "A" requires the call's member A to be nonzero or nonempty, and
-     * "A=text" requires it to equal the text. */
+    /* An optional condition on the RPC call, without which this row does not match. "A" requires
+     * the call's member A to be nonzero or nonempty, and "A=text" requires it to equal the text. */
     const char *when;
-    const char *request; /* the HTTP method and target; query options are appended */
+    /* The HTTP method and target. The call's query options, such as its token and consistency mode,
+     * are appended as parameters. */
+    const char *request;
     /* The name of the member of the RPC reply that receives the HTTP response body. The reply's
      * other members are the query metadata. If NULL, the response body is the whole reply. */
     const char *member;
-    /* The path of the call's member that is sent as the JSON request body. "" sends the whole
-     * call. */
+    /* Names the member of the RPC call that is sent as the JSON body of the HTTP request. "" sends
+     * the whole call, and NULL sends no body. */
     const char *body;
-    /* If set, this JSON is used instead of the body of a successful HTTP response. */
+    /* If set, a successful call's reply is built from this fixed JSON instead of the HTTP response
+     * body. */
     const char *answer;
     const char *error; /* If set, the call fails with this error and no request is made. */
     unsigned flags;

@@ -13,7 +13,8 @@
 #define DELETE(target) .request = "DELETE /v1/" target
 #define KV_PUT(more) PUT("kv/{DirEnt.Key}?flags={#DirEnt.Flags}" more, "DirEnt.Value"), .flags = RPC_RAW
 #define DONE .answer = "{}"
-/* A read with an empty result. It supports blocking, so that agents do not poll in a tight loop. */
+/* Maps an RPC method to a read whose result is always empty. The read supports blocking queries, so
+ * that agents that watch it do not poll in a tight loop. */
 #define NOTHING(name) READ("internal/nothing", name)
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
 #define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
@@ -108,9 +109,11 @@ static const struct rpc_method methods[] = {
     {"ACL.BindingRuleList", READ("acl/binding-rules", "BindingRules"), .flags = RPC_LIST},
     {"ACL.BindingRuleRead", READ("acl/binding-rule/{BindingRuleID}", "BindingRule")},
     {"ACL.Login", .request = "POST /v1/acl/login", .body = "Auth"},
-    /* Consul agents call this method until they see that all servers have ACLs enabled. */
+    /* This method belongs to Consul's legacy ACL system. Consul agents call it until they see that
+     * all servers have ACLs enabled. */
     {"ACL.GetPolicy", .error = "ACL not found"},
-    /* This endpoint explains that legacy ACLs are not supported. */
+    /* All other ACL methods go to /v1/acl/list, which responds that legacy ACLs are not
+     * supported. */
     {"ACL.", READ("acl/list", NULL)},
     {"ConnectCA.Roots", NOTHING("Roots")},
     {"ConnectCA.", NO_CONNECT},
@@ -175,8 +178,8 @@ const struct rpc_method *rpc_method_find(struct slice name, struct slice call, s
     return NULL;
 }
 
-/* Expands a template and URL-escapes every value taken from the call. Returns false if a member has
- * the wrong type. */
+/* Appends `template` to `out`, replacing each placeholder in braces with the URL-escaped value of
+ * that member of the RPC call. Returns false if a member has the wrong type. */
 static bool put_template(struct buffer *out, const char *template, struct slice call)
 {
     void (*escape)(struct buffer *, struct slice) = http_path_escape;
@@ -269,7 +272,9 @@ static bool put_operations(struct buffer *out, struct slice operations)
         const struct slice entry = pack_find(operation, "KV.DirEnt");
 
         json_next(out);
-        if (entry.size == 1) { /* The entry is nil, so this is not a KV operation. */
+        /* A one-byte value is MessagePack nil. The operation has no KV.DirEnt, so it is not a KV
+         * operation and needs no restructuring. */
+        if (entry.size == 1) {
             it.failed |= !record_to_json(out, operation);
             continue;
         }

@@ -116,7 +116,9 @@ static int scratch_remove_file(void *context, const char *name, struct errmsg *e
 /* Unlinks the scratch files and removes their directory. Open files stay readable. */
 static void scratch_remove_names(struct scratch *scratch)
 {
-    struct errmsg ignored; /* A leftover file only uses space until archive_clean runs. */
+    /* Errors are ignored, because a leftover file only uses disk space until archive_clean removes
+     * it. */
+    struct errmsg ignored;
 
     if (scratch->dir != NULL) {
         (void)snapshot_dir_visit(scratch->dir, scratch_remove_file, scratch->dir, &ignored);
@@ -146,18 +148,21 @@ void archive_clean(const char *folder)
         const int size =
             snprintf(scratch.path, sizeof(scratch.path), "%s/%s", folder, entry->d_name);
 
-        if (strlen(entry->d_name) != sizeof(prefix) - 1 + 6 || /* mkdtemp adds six characters. */
+        /* A temporary name is the prefix plus six random characters. */
+        if (strlen(entry->d_name) != sizeof(prefix) - 1 + 6 ||
             strncmp(entry->d_name, prefix, sizeof(prefix) - 1) != 0 ||
             (size_t)size >= sizeof(scratch.path)) {
             continue;
         }
-        if (unlink(scratch.path) != 0 && /* If unlink fails, the entry is a directory. */
+        /* If unlink fails, the entry is probably a temporary directory, so remove it with its
+         * files. */
+        if (unlink(scratch.path) != 0 &&
             snapshot_dir_open_existing(scratch.path, &scratch.dir, &ignored) == SNAPSHOT_OK) {
             scratch_close(&scratch);
         }
     }
     if (dir != NULL) {
-        (void)closedir(dir); /* The directory was only read. */
+        (void)closedir(dir); /* Errors are ignored, because the directory was only read. */
     }
 }
 
@@ -222,7 +227,7 @@ static void tar_header(uint8_t out[TAR_BLOCK_BYTES], const char *name, uint64_t 
                    (uint64_t)(now_ms / 1000) & UINT64_C(0x1ffffffff));
     memset(text + TAR_CHECKSUM_OFFSET, ' ', TAR_CHECKSUM_BYTES);
     text[TAR_TYPE_OFFSET] = '0';
-    memcpy(text + 257, "ustar", 6); /* includes the terminating NUL */
+    memcpy(text + 257, "ustar", 6); /* the ustar magic, including its terminating NUL */
     text[263] = '0';
     text[264] = '0';
     for (size_t i = 0; i < TAR_BLOCK_BYTES; i++) {
@@ -371,7 +376,9 @@ static int archive_write(struct snapshot_file state, unsigned version,
         writer->version = version;
         rc = writer_content(writer, meta, servers);
         *bytes = writer->offset;
-        (void)deflateEnd(&writer->stream); /* This fails only if output is pending. */
+        /* The result is ignored: deflateEnd fails only if output is still pending, after an earlier
+         * error. */
+        (void)deflateEnd(&writer->stream);
     } else {
         (void)errmsg_set(err, rc, "out of memory");
     }
@@ -430,13 +437,16 @@ struct archive {
     struct snapshot_reader reader;
     bool reader_open;
     struct restore_sum sum;
-    struct restore_sum sum_without_ties; /* see archive_omit_ties */
+    /* Like `sum`, but without the records that link service instances to Patroni leader keys
+     * ("ties"). It replaces `sum` if those records are omitted for the sake of older servers. */
+    struct restore_sum sum_without_ties;
     bool omits_ties;
     /* If state.bin is in Consul's format, the following fields are used instead of `reader`. */
     struct archive_import *import;
-    char *mapped;          /* state.bin mapped into memory; NULL if it is in Proconsul's format */
-    struct reader rest;    /* the part of `mapped` that is not translated yet */
-    struct buffer piece;   /* the most recently translated records */
+    char *mapped; /* state.bin mapped into memory; NULL if it is in Proconsul's format */
+    /* the part of `mapped` that has not yet been translated from Consul's format */
+    struct reader rest;
+    struct buffer piece;   /* the records most recently translated from Consul's format */
     struct reader records; /* the unread part of `piece` */
     /* The remaining fields are used while the archive is being unpacked. */
     int fd;
@@ -747,7 +757,8 @@ static int archive_check_meta(struct archive *archive)
         return archive_bad(archive->err,
                            "failed to decode snapshot metadata: meta.json is not a JSON object");
     }
-    /* For Proconsul's format, the header of state.bin overwrites these values later. */
+    /* Take the snapshot's index and term from meta.json. If state.bin is in Proconsul's format, the
+     * values in its own header replace them later. */
     archive->reader.meta.index = (uint64_t)json_integer_value(json_object_get(root, "Index"));
     archive->reader.meta.term = (uint64_t)json_integer_value(json_object_get(root, "Term"));
     archive->reader.meta.bytes = archive->state_bytes;
@@ -781,7 +792,8 @@ static int archive_open_state(struct archive *archive)
     return SNAPSHOT_OK;
 }
 
-/* Returns whether the record is a tie, or a journal entry about one. */
+/* Returns whether the record is a "tie", which links a service instance to a Patroni leader key, or
+ * a journal entry about a tie. */
 static bool archive_is_of_ties(enum store_table table, struct slice value)
 {
     struct journal_entry entry;

@@ -44,12 +44,15 @@ typedef int (*archive_export)(struct store *store, const char *folder, int fd,
 /* A translator for a state.bin in Consul's format. The caller embeds this struct in a larger one,
  * which must outlive the archive. */
 struct archive_import {
-    /* Translates the next item in `state`, and appends the resulting records to `piece` with
-     * restore_record_put. An item may yield any number of records. The file is read twice, and
-     * `first` is true at the start of each pass. On failure, returns false and sets `err`. */
+    /* Reads the next item of Consul's state.bin from `state`, translates it to Proconsul's records,
+     * and appends those to `piece` with restore_record_put. An item may yield any number of
+     * records. The file is read twice, to verify it and then to restore it, and `first` is true at
+     * the start of each pass. On failure, returns false and sets `err`. */
     bool (*next)(struct archive_import *import, struct reader *state, bool first,
                  struct buffer *piece, struct errmsg *err);
-    struct restore_origin origin; /* initially zero; its index stays 0 for a Proconsul archive */
+    /* Consul's last index and autopilot configuration. Initialize it to zero; its index stays 0 if
+     * the archive is in Proconsul's format. */
+    struct restore_origin origin;
 };
 
 /* Saves the state as an archive in an unlinked temporary file and fills `*meta`. The caller owns
@@ -76,8 +79,9 @@ struct archive;
 int archive_open(int from, const char *folder, uint64_t state_bytes_max,
                  struct archive_import *import /* NULL: reject Consul's format */,
                  struct archive **out, struct errmsg *err);
-/* Makes archive_sum and archive_next leave out the ties of kv/catalog/primary.h and the journal
- * entries about them, which a server of version 0.3.0 cannot apply. Call it before the first
+/* Makes archive_sum and archive_next leave out the records that a server of version 0.3.0 cannot
+ * apply. These are the "ties", which link service instances to Patroni leader keys
+ * (kv/catalog/primary.h), and the journal entries about them. Call it before the first
  * archive_next. Cannot fail. */
 void archive_omit_ties(struct archive *archive);
 /* Returns the number of records to restore and their combined checksum. The result is valid until

@@ -12,7 +12,8 @@ enum { SNAPSHOT_INSPECT_FILES_MAX = 64 };
 
 struct snapshot_inspect_files {
     size_t count;
-    struct snapshot_meta metas[SNAPSHOT_INSPECT_FILES_MAX]; /* parsed from the file names */
+    /* each file's term and index, parsed from its name */
+    struct snapshot_meta metas[SNAPSHOT_INSPECT_FILES_MAX];
 };
 
 /* Adds a complete snapshot file to the list, which is sorted by term and index, newest first. */

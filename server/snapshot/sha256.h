@@ -9,7 +9,9 @@
 enum { SHA256_BYTES = 32, SHA256_TEXT_BYTES = 64 };
 
 struct sha256 {
-    void *context; /* owned; NULL before sha256_begin, after sha256_end and after an error */
+    /* OpenSSL's digest state, owned by this struct. It is NULL before sha256_begin, after
+     * sha256_end and after an error. */
+    void *context;
 };
 
 /* Starts a computation. The caller must finish it with sha256_end or sha256_free. */

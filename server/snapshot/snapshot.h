@@ -54,7 +54,7 @@ enum {
 /* Describes a snapshot. Together, `index`, `term`, `bytes` and `checksum` identify its content. */
 struct snapshot_meta {
     raft_index index; /* index of the last log entry that the snapshot includes */
-    raft_term term;   /* term of that entry */
+    raft_term term;   /* term of the log entry at `index` */
     uint64_t bytes;   /* file size */
     uint32_t checksum;
     struct raft_configuration configuration; /* the Raft configuration in effect at `index` */
@@ -154,11 +154,12 @@ void snapshot_file_close(struct snapshot_file *file);
 /* --- Receiving --- */
 
 struct snapshot_receive;
-/* Starts to receive the snapshot that the untrusted `offer` describes. If part of the same snapshot
- * was received earlier, even before a restart, the transfer resumes where it stopped. Partial files
- * of other snapshots are removed. offer->configuration is ignored, because the file contains the
- * configuration. The caller frees `*out` with snapshot_receive_free. Fails with SNAPSHOT_EINVAL if
- * the offer exceeds a limit, or with SNAPSHOT_EFULL if the disk cannot hold the whole file. */
+/* Starts to receive a snapshot from another server. `offer` is that server's untrusted description
+ * of the snapshot. If part of the same snapshot was received earlier, even before a restart, the
+ * transfer resumes where it stopped. Partial files of other snapshots are removed.
+ * offer->configuration is ignored, because the file contains the configuration. The caller frees
+ * `*out` with snapshot_receive_free. Fails with SNAPSHOT_EINVAL if the offer exceeds a limit, or
+ * with SNAPSHOT_EFULL if the disk cannot hold the whole file. */
 int snapshot_receive_begin(struct snapshot_dir *dir, const struct snapshot_meta *offer,
                            struct snapshot_receive **out, struct errmsg *err);
 /* Returns the file offset at which the next chunk must start. */
@@ -180,8 +181,8 @@ int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_me
 /* Frees `receive`. A partial file stays on disk so that a later transfer can resume. Accepts
  * NULL. */
 void snapshot_receive_free(struct snapshot_receive *receive);
-/* Removes all partially received snapshots. Call it when the server has caught up by other means.
- * Stops at the first I/O error. */
+/* Removes all partially received snapshots. Call it when this server has caught up with the leader
+ * and no longer needs them. Stops at the first I/O error. */
 int snapshot_receive_forget(struct snapshot_dir *dir, struct errmsg *err);
 
 #endif

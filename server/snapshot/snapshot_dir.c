@@ -45,7 +45,8 @@ static int snapshot_dir_make(struct snapshot_dir *dir, struct errmsg *err)
     const int error = fd < 0 ? -errno : dir->ops->dir_sync(dir->ops->context, fd);
     free(parent);
     if (fd >= 0) {
-        (void)close(fd); /* The descriptor was only used for the sync. */
+        /* Errors are ignored, because the descriptor was only used for the sync. */
+        (void)close(fd);
     }
     return error == 0 ? SNAPSHOT_OK
                       : snapshot_error_errno(err, error, dir, "..", "cannot sync the directory");
@@ -183,7 +184,8 @@ enum snapshot_name_kind snapshot_name_parse(const char *name, struct snapshot_me
     if (kind == SNAPSHOT_NAME_OTHER) {
         return kind;
     }
-    snapshot_name(&found, kind, again); /* Accept only the canonical spelling. */
+    /* Format the name again and compare, to reject variants such as leading zeros. */
+    snapshot_name(&found, kind, again);
     if (strcmp(name, again) != 0) {
         return SNAPSHOT_NAME_OTHER;
     }
@@ -267,7 +269,7 @@ static int snapshot_list_visit(void *context, const char *name, struct errmsg *e
     }
     const int rc = snapshot_reader_open(&reader, listing->dir, name, NULL, &reason);
     if (rc == SNAPSHOT_ENOTFOUND) {
-        return SNAPSHOT_OK; /* The file has just been pruned. */
+        return SNAPSHOT_OK; /* The file was deleted, by pruning, after the directory was listed. */
     }
     if (rc == SNAPSHOT_ENOMEM) {
         return errmsg_set(err, rc, "%s", reason.text);
@@ -284,7 +286,7 @@ static int snapshot_list_visit(void *context, const char *name, struct errmsg *e
         at--;
     }
     if (at == listing->out_max) {
-        return SNAPSHOT_OK; /* The list is full of newer snapshots. */
+        return SNAPSHOT_OK; /* The list is full, and every snapshot in it is newer than this one. */
     }
     if (listing->count < listing->out_max) {
         listing->count++;

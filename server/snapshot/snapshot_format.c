@@ -184,7 +184,7 @@ static int snapshot_ops_dir_list(void *owner, int dir_fd,
     if (handle == NULL) {
         rc = -errno;
         if (fd >= 0) {
-            (void)close(fd); /* The directory was only read. */
+            (void)close(fd); /* Errors are ignored, because the directory was only read. */
         }
         return rc;
     }
@@ -197,7 +197,7 @@ static int snapshot_ops_dir_list(void *owner, int dir_fd,
         }
         rc = on_name(context, entry->d_name);
     }
-    (void)closedir(handle); /* The directory was only read. */
+    (void)closedir(handle); /* Errors are ignored, because the directory was only read. */
     return rc;
 }
 
@@ -248,7 +248,8 @@ static int snapshot_ops_reserve(void *context, int fd, uint64_t bytes)
 static void snapshot_ops_close(void *context, int fd)
 {
     (void)context;
-    (void)close(fd); /* Data that must be durable has already been synced. */
+    /* Errors are ignored, because data that must be durable has already been synced. */
+    (void)close(fd);
 }
 
 static ssize_t snapshot_ops_pwrite(void *context, int fd, const void *data, size_t size,

@@ -16,13 +16,16 @@
 
 enum {
     SNAPSHOT_FORMAT_VERSION = 1,
-    SNAPSHOT_HEAD_BYTES = 60, /* size of the fixed header fields, which precede the configuration */
+    /* size of the fixed header fields, which precede the Raft configuration */
+    SNAPSHOT_HEAD_BYTES = 60,
     SNAPSHOT_HEAD_END_BYTES = 4,
     SNAPSHOT_BLOCK_HEAD_BYTES = 16,
-    SNAPSHOT_BLOCK_BYTES = 64 * 1024, /* A block ends once its records reach this size. */
+    /* The writer starts a new block once the records in the current one reach this size. */
+    SNAPSHOT_BLOCK_BYTES = 64 * 1024,
     /* The maximum payload of a block: an almost full block plus the largest record. */
     SNAPSHOT_BLOCK_BYTES_MAX = SNAPSHOT_BLOCK_BYTES + SNAPSHOT_RECORD_BYTES_MAX + 8,
-    SNAPSHOT_TRAILER_TABLE = 0xffff, /* the table number that marks the trailer */
+    /* the table number in a block header that marks the block as the file's trailer */
+    SNAPSHOT_TRAILER_TABLE = 0xffff,
     SNAPSHOT_TRAILER_BYTES = 40,
     /* The maximum size of the header, including the configuration and the checksum. */
     SNAPSHOT_HEADER_BYTES_MAX =
@@ -64,14 +67,15 @@ enum snapshot_open_mode {
 
 struct snapshot_ops {
     void *context;
-    int (*dir_make)(void *context, const char *path); /* returns -EEXIST if it exists */
+    /* Creates a directory. Returns -EEXIST if it exists. */
+    int (*dir_make)(void *context, const char *path);
     int (*dir_open)(void *context, const char *path);
     /* Calls `on_name` for each directory entry. Stops at the first nonzero result and returns
      * it. */
     int (*dir_list)(void *owner, int dir_fd, int (*on_name)(void *context, const char *name),
                     void *context);
     int (*open)(void *context, int dir_fd, const char *name, enum snapshot_open_mode mode);
-    /* Returns -EINVAL if `fd` is not a regular file. */
+    /* Gets the size of a file. Returns -EINVAL if `fd` is not a regular file. */
     int (*size)(void *context, int fd, uint64_t *bytes);
     ssize_t (*pread)(void *context, int fd, void *out, size_t size, uint64_t offset);
     /* Preallocates `bytes` of disk space without changing the file size. */
@@ -135,7 +139,9 @@ struct snapshot_reader {
     struct errmsg *err;
     char name[SNAPSHOT_NAME_BYTES_MAX];
     int fd;
-    struct snapshot_meta meta; /* `bytes` and `checksum` come from the trailer. */
+    /* The file's metadata: `bytes` and `checksum` come from its trailer, the rest from its
+     * header. */
+    struct snapshot_meta meta;
     size_t header_bytes;
     uint32_t header_crc;
     uint64_t offset;  /* file offset of the next block */

@@ -8,7 +8,8 @@
 
 #include "server/snapshot/snapshot_internal.h"
 
-/* Loading needs the file size plus 1/8 of it as free space. */
+/* To load a snapshot, the store needs free space for the file's size plus a margin. The margin is
+ * the file's size divided by this number. */
 enum { SNAPSHOT_LOAD_MARGIN_FRACTION = 8 };
 
 static int snapshot_reader_corrupt(const struct snapshot_reader *reader, uint64_t offset,
@@ -383,8 +384,9 @@ static int snapshot_load_error(const struct snapshot_reader *reader, int store_r
 }
 
 /* Refuses to load a snapshot that cannot fit on the disk. The attempt would grow the store's file
- * until the disk is full. That file never shrinks, so the Raft log would have no space left. The
- * store needs at least the snapshot's size, plus a margin for partly filled pages. */
+ * until the disk is full. That file never shrinks, so the Raft log would have no space left even
+ * after the load had failed. The store needs at least the snapshot's size, plus a margin for partly
+ * filled pages. */
 static int snapshot_load_check_room(const struct snapshot_reader *reader, struct store *store)
 {
     const uint64_t needed_bytes =

@@ -133,8 +133,8 @@ static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg
             return snapshot_error_errno(err, receive->fd, dir, receive->name, "truncate");
         }
     }
-    /* Preallocation must not change the file size, because the size shows how much has been
-     * received. */
+    /* Reserve disk space without changing the file's size, because a resumed transfer takes the
+     * size as the number of bytes already received. */
     error = ops->reserve(ops->context, receive->fd, receive->offer.bytes);
     return error == 0
                ? SNAPSHOT_OK
@@ -168,7 +168,8 @@ int snapshot_receive_begin(struct snapshot_dir *dir, const struct snapshot_meta 
     }
     if (rc != SNAPSHOT_OK) {
         if (receive->fd >= 0 && receive->offset == 0) {
-            (void)snapshot_dir_remove(dir, receive->name, &ignored); /* The file is empty. */
+            /* Remove the partial file, because it is empty and there is nothing to resume. */
+            (void)snapshot_dir_remove(dir, receive->name, &ignored);
         }
         snapshot_receive_free(receive);
         return rc;
@@ -271,13 +272,15 @@ int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_me
     /* Sync before verifying, so that the verified data is the data on disk. */
     const int error = dir->ops->fsync(dir->ops->context, receive->fd);
     if (error != 0) {
-        /* After a failed sync the file's content on disk is unknown, so start over. */
+        /* After a failed sync the file's content on disk is unknown, so remove the file and let the
+         * transfer start over. */
         (void)snapshot_dir_remove(dir, receive->name, &ignored);
         return snapshot_error_errno(err, error, dir, receive->name, "sync");
     }
     int rc = snapshot_receive_check(receive, &found, err);
     if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EFORMAT) {
-        /* If this fails, the transfer of a later snapshot removes the file. */
+        /* Remove the invalid file. If the removal fails, the transfer of a later snapshot removes
+         * it. */
         (void)snapshot_dir_remove(dir, receive->name, &ignored);
     }
     if (rc == SNAPSHOT_OK) {

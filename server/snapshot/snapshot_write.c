@@ -61,7 +61,7 @@ int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
         return errmsg_set(err, SNAPSHOT_EINVAL,
                           "cannot take a snapshot: no log entry has been applied yet");
     }
-    /* The configuration must not be newer than the snapshot. Otherwise a server that loads the
+    /* The Raft configuration must not be newer than the snapshot. Otherwise a server that loads the
      * snapshot would see membership changes before it has their log entries. */
     assert(configuration->index <= writer->meta.index);
     *out = writer;
@@ -249,7 +249,7 @@ int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *ta
         rc = snapshot_dir_publish(dir, writer->name, final_name, err);
     }
     if (rc != SNAPSHOT_OK) {
-        /* If this fails, the next prune removes the file. */
+        /* Remove the unfinished file. If the removal fails, the next snapshot_prune removes it. */
         (void)snapshot_dir_remove(dir, writer->name, &ignored);
         return rc;
     }

@@ -74,8 +74,9 @@ struct acl_key {
     char bytes[1 + ACL_NAME_BYTES_MAX + 1];
 };
 
-/* Builds a key from a letter and `text` in lower case. A text that does not fit is truncated. The
- * truncated key is still longer than any stored key, so it matches no record. */
+/* Builds a STORE_ACL key in `key`: the byte `letter`, followed by `text` in lower case. A text that
+ * does not fit is truncated. The truncated key is still longer than any stored key, so it matches
+ * no record. */
 static struct slice key_of(struct acl_key *key, unsigned letter, struct slice text)
 {
     size_t size = 1;
@@ -97,7 +98,9 @@ static struct slice key_of_name(struct acl_key *key, enum acl_kind kind, struct 
     const bool hashed = SHA256((const unsigned char *)name.data, name.size,
                                (unsigned char *)key->bytes + 1) != NULL;
 
-    assert(hashed); /* Continuing with a wrong key would make this server's state diverge. */
+    /* If hashing failed, this server would use a wrong key, and its state would diverge from that
+     * of the other servers. */
+    assert(hashed);
     return slice_from(key->bytes, 1 + SHA256_DIGEST_LENGTH);
 }
 
@@ -283,9 +286,9 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
 
 /* --- writing --- */
 
-/* Looks up the ID of each linked policy or role that is given by name, and removes duplicate links.
- * Afterwards `*links` borrows from `out`. A link to a missing record is an error. If `err` is NULL,
- * such a link is dropped instead. */
+/* Resolves `*links`, a record's links to policies or to roles. Looks up the ID of each link that is
+ * given by name, and removes duplicates. Afterwards `*links` borrows from `out`. A link to a
+ * missing record is an error, unless `err` is NULL, in which case the link is dropped. */
 static int links_settle(struct store_txn *txn, enum acl_kind kind, struct strings *links,
                         struct buffer *out, struct errmsg *err)
 {
@@ -321,7 +324,8 @@ static int links_settle(struct store_txn *txn, enum acl_kind kind, struct string
     return STORE_OK;
 }
 
-/* Stores a record, replacing `before` unless that is NULL. */
+/* Stores an ACL record under its ID and under its name. `before` is the stored version that the
+ * record replaces, or NULL for a new record. */
 static int record_put(struct store_txn *txn, uint64_t index, struct acl_record record,
                       const struct acl_record *before, struct errmsg *err)
 {
@@ -557,7 +561,8 @@ int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
     case ACL_CREATE:
         rc = apply_create(txn, index, record, err);
         break;
-    case ACL_CLONE: /* The ID and secret are random, so they need no uniqueness check. */
+    /* A cloned token has a randomly generated ID and secret, so they need no uniqueness check. */
+    case ACL_CLONE:
         rc = record_put(txn, index, *record, NULL, NULL);
         break;
     case ACL_UPDATE:

@@ -8,7 +8,7 @@
 #include "kv/acl/caller.h"
 #include "kv/store.h"
 
-/* The built-in global-management policy, which allows everything. */
+/* The ID of the built-in global-management policy, which allows everything. */
 #define ACL_MANAGEMENT_ID "00000000-0000-0000-0000-000000000001"
 #define ACL_ANONYMOUS_ID "00000000-0000-0000-0000-000000000002"
 #define ACL_ANONYMOUS_SECRET "anonymous"
@@ -37,16 +37,16 @@ struct acl_record {
     struct slice rules;         /* A policy's rules as the user wrote them. */
     struct slice compiled;      /* The same rules, encoded by rights_put_rule. */
     struct strings datacenters; /* The datacenters in which a policy applies; empty means all. */
-    /* The linked policies and roles, as pairs of ID and name. The name is used only in a command,
-     * and only if the ID is empty. */
+    /* The linked policies and roles, as pairs of ID and name. Stored records link by ID. A command
+     * that writes the record may instead give the name and leave the ID empty. */
     struct strings policies;
     struct strings roles;
     /* Service identities, as pairs of a name and a packed list of datacenters. */
     struct strings services;
     struct strings nodes; /* Node identities, as pairs of name and datacenter. */
     bool local;
-    uint64_t created_ms; /* Unix time. */
-    uint64_t expires_ms; /* Unix time; 0 means never. */
+    uint64_t created_ms; /* When the token was created, in Unix time. */
+    uint64_t expires_ms; /* When the token expires, in Unix time; 0 means never. */
     uint64_t create_index;
     uint64_t modify_index;
 };
@@ -114,8 +114,9 @@ int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
               const struct acl_record *record, struct errmsg *err);
 /* Returns true if a STORE_ACL entry from a backup is well-formed. */
 bool acl_entry_valid(struct slice key, struct slice value);
-/* Appends the record's two STORE_ACL entries, by ID and by name, to a restore chunk (see
- * restore_record_put). Sets piece->failed if memory runs out. */
+/* Appends the record's two STORE_ACL entries, by ID and by name, to `piece`, a chunk of the data
+ * that a snapshot restore sends to the servers (restore_record_put). Sets piece->failed if memory
+ * runs out. */
 void acl_put_entries(struct buffer *piece, const struct acl_record *record);
 /* Key of the entry that holds the index (u64) of the last bootstrap. */
 #define ACL_BOOTSTRAP_KEY SLICE_LITERAL("bootstrap")
@@ -125,10 +126,10 @@ void acl_put_entries(struct buffer *piece, const struct acl_record *record);
 /* The tokens that an agent itself uses, configured under acl.tokens. */
 enum acl_use {
     ACL_USE_DEFAULT,  /* For requests that have no token. */
-    ACL_USE_AGENT,    /* For the agent's own node in the catalog. */
+    ACL_USE_AGENT,    /* For reading and writing the agent's own node in the catalog. */
     ACL_USE_RECOVERY, /* Grants access to this agent's endpoints without contacting a server. */
     ACL_USE_DNS,
-    ACL_USE_FILES,       /* For services and checks that specify no token. */
+    ACL_USE_FILES,       /* For services and checks in configuration files that specify no token. */
     ACL_USE_REPLICATION, /* For replication between datacenters; stored but never used. */
     ACL_USE_MANAGEMENT,  /* The initial management token, which the leader creates. */
     ACL_USES
@@ -140,8 +141,8 @@ enum acl_down_policy { ACL_DOWN_EXTEND_CACHE, ACL_DOWN_DENY, ACL_DOWN_ALLOW };
 struct acl_settings {
     bool enabled;
     bool allow;    /* True if default_policy is "allow". */
-    bool key_list; /* Listing keys requires ACCESS_LIST. */
-    bool persist;  /* Tokens set through the API are saved to disk. */
+    bool key_list; /* True if listing KV keys requires "list" permission (ACCESS_LIST). */
+    bool persist;  /* True if the agent saves tokens that are set through its API to disk. */
     enum acl_down_policy down_policy;
     uint32_t ttl_ms; /* How long a client agent caches a token's permissions. */
     char tokens[ACL_USES][ACL_SECRET_BYTES_MAX + 1];
@@ -154,8 +155,9 @@ struct slice acl_secret_for(const struct acl_settings *settings, enum acl_use us
  * an HTTP header. */
 bool acl_secret_valid(struct slice secret);
 
-/* Returns the name that /v1/agent/token/ and acl-tokens.json have for the token `use`. The string
- * is static. Returns NULL if the token cannot be set through the API. */
+/* Returns the name by which the /v1/agent/token/ endpoint and the file acl-tokens.json refer to the
+ * agent's token `use`. The string is static. Returns NULL if that token cannot be set through the
+ * API. */
 const char *acl_use_name(enum acl_use use);
 /* Returns the enum acl_use value with the given name. The names from before Consul 1.4 are also
  * accepted. Returns ACL_USES for an unknown name. */

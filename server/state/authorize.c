@@ -166,8 +166,9 @@ static bool may_run_op(const struct caller *caller, struct store_txn *txn, const
         return may_set_service(caller, txn, op->service.node, &op->service);
     case TXN_CHECK:
         rc = authorize_check(caller, txn, op->check.node, &op->check, NULL, &ignored);
-        /* An earlier operation may create the missing service. That operation is authorized
-         * separately. */
+        /* CALLER_EMISSING means that the check's service does not exist yet. An earlier operation
+         * of the transaction may create it, and that operation is authorized separately. Write
+         * access to the service name given in the check is therefore enough. */
         return rc == 0 ||
                (rc == CALLER_EMISSING && may_write_service(caller, op->check.service_name));
     }

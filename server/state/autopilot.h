@@ -16,8 +16,9 @@
 /* Maximum length of the redundancy zone tag and of the upgrade version tag. */
 enum { AUTOPILOT_TAG_BYTES_MAX = 128 };
 
-/* The fields are those of Consul. The two tags and disable_upgrade_migration are stored and shown,
- * but only Consul Enterprise uses them. */
+/* The autopilot settings, with the same fields as in Consul. The two tags and
+ * disable_upgrade_migration are stored and shown, but have no effect, because only Consul
+ * Enterprise uses them. */
 struct autopilot_config {
     bool cleanup_dead_servers;
     int64_t last_contact_threshold_ns;
@@ -27,7 +28,7 @@ struct autopilot_config {
     char redundancy_zone_tag[AUTOPILOT_TAG_BYTES_MAX + 1];
     bool disable_upgrade_migration;
     char upgrade_version_tag[AUTOPILOT_TAG_BYTES_MAX + 1];
-    uint64_t create_index; /* The two indexes are not encoded in commands. */
+    uint64_t create_index; /* Both Raft indexes are stored, but are not part of a command. */
     uint64_t modify_index;
 };
 
@@ -46,8 +47,8 @@ int autopilot_get(struct store_txn *txn, struct autopilot_config *out);
 
 enum autopilot_set_mode {
     AUTOPILOT_SET = 1,
-    AUTOPILOT_SET_CAS,     /* Only if a configuration exists and its modify index equals `cas`. */
-    AUTOPILOT_SET_INITIAL, /* Only if no configuration exists yet. */
+    AUTOPILOT_SET_CAS,     /* Store only if the stored configuration's modify index equals `cas`. */
+    AUTOPILOT_SET_INITIAL, /* Store only if no configuration exists yet. */
 };
 /* Stores the configuration at Raft index `index` if the condition of `mode` holds. Sets `*done` to
  * whether the configuration was stored. Returns 0 or a store error. */

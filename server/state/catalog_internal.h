@@ -15,8 +15,10 @@ struct catalog_change {
     struct store_txn *txn;
     uint64_t index;
     struct session_stamp stamp;
-    struct buffer *ended; /* Borrowed; receives the invalidated sessions. */
-    /* IDs of checks that became critical or were removed, each with a reason. */
+    /* Borrowed buffer to which each session that this write invalidates is appended. */
+    struct buffer *ended;
+    /* IDs of the checks that became critical or were removed, each with a reason. The sessions that
+     * depend on these checks are invalidated at the end of the write. */
     struct buffer lost;
     size_t lost_count;
     struct buffer record; /* Scratch space for encoding a record. */
@@ -24,7 +26,7 @@ struct catalog_change {
     bool services;
     bool checks;
     bool node_wide;      /* The change affects all services of the node. */
-    bool spare_sessions; /* Checks that become critical do not invalidate sessions. */
+    bool spare_sessions; /* If set, checks that become critical do not invalidate sessions. */
 };
 
 void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
@@ -33,12 +35,13 @@ void catalog_change_init(struct catalog_change *change, struct store_txn *txn, u
  * that became critical or were removed. Also updates the indexes and records the changes for
  * blocking queries. */
 int catalog_change_finish(struct catalog_change *change, struct slice node);
-/* Records a change for the blocking queries on a second node that this write affects. */
+/* Marks `node` as changed, so that blocking queries on it wake up. Use it when a write affects a
+ * node other than the one passed to catalog_change_finish, as a rename does. */
 void catalog_change_note_node(struct catalog_change *change, struct slice node);
 void catalog_change_deinit(struct catalog_change *change);
 
-/* Handles an instance that was added, changed or removed. Advances the index of the service name.
- * If no instance is left, records instead that the name has disappeared. */
+/* Advances the index of the service name `service` after one of its instances was added, changed or
+ * removed. If no instance is left, records instead that the name has disappeared. */
 int catalog_change_touch_service(struct catalog_change *change, struct slice service);
 /* Advances the indexes affected by adding, changing or removing a check. `check` may borrow from
  * the store, because the function does not read `check` after its first write. */
@@ -62,13 +65,11 @@ int catalog_write_node(struct catalog_change *change, const struct catalog_node 
  * empty). */
 int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice kept);
 
-/* Retires a node whose member has left permanently. Removes the node's services and checks, because
- * no agent updates them any more. Invalidates the node's sessions, except those that depend only on
- * their TTL.
- *
- * If such sessions exist, the node stays, with no ID and a critical serfHealth check. A later
- * CATALOG_MEMBER_GONE removes it once the sessions have ended. Call this function before making any
- * other change in `change`. */
+/* Retires a node whose gossip member has left permanently. Removes the node's services and checks,
+ * because no agent updates them any more. Invalidates the node's sessions, except those that depend
+ * only on their TTL. If no session is left, the node is removed. Otherwise the node stays, with no
+ * ID and a critical serfHealth check, and a later CATALOG_MEMBER_GONE removes it once the sessions
+ * have ended. Call this function before making any other change in `change`. */
 int catalog_retire_node(struct catalog_change *change, struct slice node);
 
 /* The following functions remove a record, and succeed if it does not exist. `node` and the IDs

@@ -7,8 +7,9 @@
 
 #define MEMBER_CHECK SLICE_LITERAL(CATALOG_SERF_CHECK_ID)
 #define MEMBER_CHECK_NAME SLICE_LITERAL("Serf Health Status")
-/* The serfHealth output that marks a retired node, that is, a node whose member has left but which
- * stays for its sessions. No agent writes this text. */
+/* The output of the serfHealth check that marks a node as retired. A retired node's gossip member
+ * has left, but the node stays in the catalog because it still has sessions. No agent writes this
+ * text. */
 #define MEMBER_RETIRED_OUTPUT SLICE_LITERAL("Agent left, the node stays for its sessions")
 
 /* Sets `*has` to whether the node has any sessions. If `check` is not empty, only sessions that
@@ -31,7 +32,9 @@ static int member_has_sessions(struct store_txn *txn, struct slice node, struct 
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* Clears the node's ID, and marks the node as being kept only for its sessions. */
+/* Marks a node as retired: its gossip member has left, and it stays in the catalog only because it
+ * still has sessions. Clears the node's ID and writes a critical serfHealth check with
+ * MEMBER_RETIRED_OUTPUT. */
 static int member_mark_retired(struct catalog_change *change, struct slice name)
 {
     struct catalog_check check = {
@@ -88,8 +91,8 @@ bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *n
            slice_equal(check.output, MEMBER_RETIRED_OUTPUT);
 }
 
-/* Describes the catalog node that has the member's name. There is either no such node, the member's
- * own node, or a node with another ID. */
+/* Says who has a gossip member's name in the catalog: no node (FREE), the node with the member's
+ * own ID (OWN), or a node with another ID (TAKEN). */
 enum member_place { MEMBER_PLACE_FREE, MEMBER_PLACE_OWN, MEMBER_PLACE_TAKEN };
 
 static int member_place(struct store_txn *txn, const struct catalog_node *member,
@@ -131,7 +134,8 @@ int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_sta
     int rc = member_place(txn, &own.node, &place);
 
     own.of_member = true;
-    /* The member's agent maintains the rest of the node record. */
+    /* If the member already has its node, leave the node record alone, because the member's own
+     * agent keeps it up to date. */
     own.skip_node_update = place == MEMBER_PLACE_OWN;
     own.spare_sessions = status == CATALOG_MEMBER_SILENT;
     if (rc != 0) {
@@ -168,7 +172,8 @@ static bool member_check_is_written(struct store_txn *txn,
            slice_equal(stored.status, told.status);
 }
 
-/* Returns true if the node is already being kept only for its sessions, and still has sessions. */
+/* Returns true if the node has already been retired (its gossip member has left, and its services
+ * are removed) and still has sessions that keep it in the catalog. */
 static bool member_is_bare(struct store_txn *txn, struct slice name)
 {
     struct catalog_node node;
@@ -186,7 +191,9 @@ bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status
     bool has_sessions = false;
 
     if (member_place(txn, &registration->node, &place) != 0) {
-        return true; /* On a read error, leave the member to the next reconciliation. */
+        /* After a read error, report that there is nothing to do. The leader examines the member
+         * again when it next reconciles gossip with the catalog. */
+        return true;
     }
     if (status != CATALOG_MEMBER_ALIVE && place != MEMBER_PLACE_OWN) {
         return true;
@@ -200,8 +207,9 @@ bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status
                  service.port == registration->service.port));
     case CATALOG_MEMBER_SILENT:
         return member_check_is_written(txn, registration);
-    /* Also look for sessions. After CATALOG_MEMBER_SILENT, the check is already critical, but the
-     * sessions that depend on it still exist. */
+    /* For FAILED, a critical check is not enough to show that nothing is left to do. An earlier
+     * CATALOG_MEMBER_SILENT makes the check critical but spares the sessions that depend on it, and
+     * FAILED must still end those. */
     case CATALOG_MEMBER_FAILED:
         return member_check_is_written(txn, registration) &&
                member_has_sessions(txn, registration->node.name, MEMBER_CHECK, &has_sessions) ==

@@ -27,10 +27,15 @@ struct registration_plan {
     const struct catalog_registration *registration;
     struct catalog_service service; /* Set if registration->has_service. */
     bool node_exists;               /* A node with this name exists. */
-    bool renamed; /* The ID is stored under another name; see catalog_retire_node. */
-    struct catalog_name old_name;  /* The node's previous name, if renamed. */
-    uint64_t renamed_create_index; /* The CreateIndex inherited from the old node. */
-    bool taken_over; /* Another member had this name; its services and checks will be removed. */
+    /* The registered node ID is stored under another name, so the node is being renamed. The node
+     * with the old name will be retired (catalog_retire_node). */
+    bool renamed;
+    struct catalog_name old_name; /* The node's previous name, if renamed. */
+    /* If renamed, the old node's CreateIndex, which the new node inherits. */
+    uint64_t renamed_create_index;
+    /* A gossip member with another ID had this node name. That member's services and checks will be
+     * removed. */
+    bool taken_over;
     struct errmsg *err;
 };
 
@@ -338,7 +343,8 @@ static int registration_check(struct registration_plan *plan)
 
 /* --- writing --- */
 
-/* Updates STORE_NODE_ID when the node called `name` changes from `old_id` to `new_id`. */
+/* Updates the table that maps node IDs to node names (STORE_NODE_ID) when the ID of the node `name`
+ * changes from `old_id` to `new_id`. */
 static int write_node_id(struct catalog_change *change, struct slice old_id, struct slice new_id,
                          struct slice name)
 {
@@ -408,8 +414,8 @@ int catalog_write_node(struct catalog_change *change, const struct catalog_node 
     return write_node_id(change, catalog_name_slice(&old_id), node.id, node.name);
 }
 
-/* Moves the instance's STORE_SERVICE_NAME entry from `old_name` to its current name. `old_name` is
- * empty for a new instance. */
+/* Updates the table that lists instances by service name (STORE_SERVICE_NAME): moves the instance
+ * from `old_name` to its current service name. `old_name` is empty for a new instance. */
 static int write_service_name(struct catalog_change *change, const struct catalog_service *service,
                               struct slice old_name)
 {
@@ -472,7 +478,9 @@ static int write_service(struct catalog_change *change, const struct registratio
         }
     }
     journal_see_service(change->txn, JOURNAL_SERVICE_REGISTERED, &service);
-    primary_note_instance(change->txn, &old); /* The new definition may drop the metadata. */
+    /* Note the old version too: its metadata may have linked it to a Patroni leader key, and the
+     * new version may lack that metadata. */
+    primary_note_instance(change->txn, &old);
     primary_note_instance(change->txn, &service);
     catalog_name_copy(&old_name, old.name);
     service.node = plan->registration->node.name;
@@ -503,7 +511,8 @@ static int write_check_inherit(struct catalog_change *change, struct slice node,
     }
     const int rc = catalog_service_get(change->txn, node, check->service_id, &service);
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc; /* Validation found the service. */
+        /* Validation has found this service, so its absence now means that the store is corrupt. */
+        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
     }
     check->service_name = service.name;
     check->service_tags = service.tags;
@@ -566,15 +575,17 @@ int catalog_write_check(struct catalog_change *change, struct catalog_check *che
         if (!slice_equal(old.status, check->status)) {
             journal_see_check(change->txn, check);
         }
-        /* The old version of the check may have belonged to another service, or to the node
-         * itself. */
+        /* Also advance the indexes for the old version of the check, which may have belonged to
+         * another service or to the node itself. */
         rc = exists ? catalog_change_touch_check(change, check->node, &old) : 0;
         if (rc == 0) {
             rc = store_put(change->txn, STORE_CHECK, catalog_key_slice(&key),
                            buffer_slice(&change->record));
         }
         const bool decoded = catalog_check_decode(buffer_slice(&change->record), &written);
-        assert(decoded); /* Use this copy, because the writes may have invalidated `check`. */
+        /* Use the decoded copy `written`, because `check` may point into the store, and the writes
+         * above invalidate such pointers. */
+        assert(decoded);
         if (rc == 0) {
             rc = catalog_change_touch_check(change, check->node, &written);
         }
@@ -617,8 +628,9 @@ static int registration_write(struct catalog_change *change, const struct regist
         node.create_index = plan->renamed_create_index;
     }
     if (rc == 0 && plan->taken_over) {
-        /* Keep the serfHealth check, which now belongs to the new member. Sessions that depend on
-         * no other check then survive. If a server was reinstalled, the clients that hold those
+        /* A new gossip member takes over this node name, so remove the previous member's services
+         * and checks. Keep the serfHealth check, so that sessions that depend on no other check
+         * survive. The machine may only have been reinstalled, and the clients that hold those
          * sessions may still be running. */
         rc = catalog_strip_node(change, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
     }

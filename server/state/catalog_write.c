@@ -13,7 +13,8 @@
 /* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */
 enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
 
-/* Size limit of the CATALOG_RECENT_CHECKS record, chosen so that it needs no LMDB overflow page. */
+/* Size limit of the CATALOG_RECENT_CHECKS record, which lists the nodes whose checks changed most
+ * recently. The limit keeps the record small enough to need no LMDB overflow page. */
 enum { RECENT_CHECKS_BYTES = 1900 };
 
 void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
@@ -59,7 +60,9 @@ static int change_move_service(struct catalog_change *change, struct slice servi
     }
     rc = store_delete(change->txn, STORE_INDEX, catalog_key_slice(&key));
     if (rc == STORE_ENOTFOUND) {
-        return 0; /* The name disappeared earlier, and only a check still referred to it. */
+        /* The service name has no index any more, because its last instance was removed earlier.
+         * Only a check still referred to the name. */
+        return 0;
     }
     return rc != 0 ? rc : store_index_set(change->txn, CATALOG_INDEX_EXTINCTION, change->index);
 }
@@ -223,8 +226,9 @@ void catalog_change_note_node(struct catalog_change *change, struct slice node)
     change_note(change, STORE_TOPIC_CHECK, node);
 }
 
-/* Adds this change to the record that catalog_checks_changed reads. Must run before the checks
- * index is advanced. */
+/* Adds `node` to the stored list of nodes whose checks changed recently. Caches read that list with
+ * catalog_checks_changed, so that they can reread only those nodes. The entry includes the previous
+ * index of the checks table, so this function must run before that index is advanced. */
 static int change_remember_checks(struct catalog_change *change, struct slice node)
 {
     struct buffer record = {0};
@@ -481,8 +485,10 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
     rc = catalog_change_end_sessions(change, node, false);
     if (rc == 0) {
         rc = catalog_strip_node(change, node, SLICE_EMPTY);
-        /* Forget the removed checks. The node's sessions have already ended. If this change later
-         * touches another node, the check IDs must not be matched against that node's sessions. */
+        /* Empty the list of removed checks, whose purpose is to invalidate the sessions that depend
+         * on them. This node's sessions have already ended. If the same write goes on to change
+         * another node, as a rename does, the check IDs must not be matched against that node's
+         * sessions. */
         buffer_clear(&change->lost);
         change->lost_count = 0;
     }
@@ -500,7 +506,9 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
     if (rc != 0) {
         return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
     }
-    change->nodes = true; /* Removing each service has already advanced that service's index. */
+    /* There is no need to set node_wide, because removing each service has already advanced that
+     * service's index. */
+    change->nodes = true;
     return 0;
 }
 

@@ -12,14 +12,15 @@
 #include "session/session.h"
 
 enum catalog_error {
-    /* Store errors are returned unchanged. */
+    /* Besides these codes, the functions below can return any store error. */
     /* The request is invalid and nothing has changed. The errmsg has Consul's message. */
     CATALOG_EINVAL = -201,
 };
 
-/* Reads the next record from an `ended` buffer, and returns false at the end. The functions below
- * append one such record for each session that they invalidate, with a cause such as "check 'x'
- * critical". `it` is a reader over the buffer. `*cause` borrows from the buffer. */
+/* Iterates over the sessions that a catalog write has invalidated. The functions below append each
+ * such session to their `ended` buffer, with a cause such as "check 'x' critical". `it` is a reader
+ * over that buffer. Sets `*id` and `*cause`, which borrows from the buffer. Returns false at the
+ * end. */
 bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause);
 
 /* Applies a registration, and invalidates the sessions that depend on checks that become critical.
@@ -48,8 +49,9 @@ enum catalog_member_status {
     CATALOG_MEMBER_ALIVE = 1,
     CATALOG_MEMBER_FAILED,
     CATALOG_MEMBER_GONE,
-    /* Servers of older versions exit when they apply the next two values. A leader therefore uses
-     * them only if session_check_grace or leave_ends_sessions is configured. */
+    /* The next two values were added later, and a server of an older version exits when it has to
+     * apply one of them. A leader therefore uses them only if session_check_grace or
+     * leave_ends_sessions is configured. */
     CATALOG_MEMBER_SILENT,
     CATALOG_MEMBER_REMOVED,
     CATALOG_MEMBER_STATUS_LAST = CATALOG_MEMBER_REMOVED,
@@ -71,11 +73,13 @@ int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_sta
                        enum catalog_member_status status,
                        const struct catalog_registration *registration, struct buffer *ended,
                        struct errmsg *err);
-/* Returns true if catalog_member_set would change nothing, so that the leader need not propose the
- * command. Only reads `txn`. */
+/* Returns true if the catalog already reflects the member's status, so that catalog_member_set
+ * would change nothing. The leader then need not append a command to the Raft log. Only reads
+ * `txn`. */
 bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status status,
                                const struct catalog_registration *registration);
-/* Returns true if the node's member is gone and the node remains only for its sessions. */
+/* Returns true if the node's gossip member has left, and the node remains in the catalog only
+ * because it still has sessions. */
 bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node);
 
 /* The catalog lookups that session_create needs. */

@@ -56,7 +56,8 @@ static int authorize_command(struct store_txn *txn, const struct caller *caller,
     case COMMAND_RESTORE:
         may = caller_may(caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE);
         break;
-    case COMMAND_LEADER_START: /* Only servers propose these. */
+    /* Only servers propose these commands, so no ACL permission allows a client to send them. */
+    case COMMAND_LEADER_START:
     case COMMAND_REAP:
     case COMMAND_COORDINATES:
     case COMMAND_CLUSTER_ID:
@@ -74,8 +75,8 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
 {
     struct command command;
 
-    /* The leader rejects malformed commands later. A bootstrap needs no token, because it creates
-     * the first one. */
+    /* Let a malformed command pass, because the leader rejects it later. Also let an ACL bootstrap
+     * pass: it needs no token, because it creates the first one. */
     if (caller->unrestricted || !command_decode(bytes, &command) ||
         (command.type == COMMAND_ACL && command.acl.verb == ACL_BOOTSTRAP)) {
         return 0;
@@ -92,15 +93,17 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
 struct apply {
     struct store_txn *txn;
     uint64_t index;  /* The index stored in records: the log index plus `offset`. */
-    uint64_t offset; /* See restore_index_offset. */
-    size_t recorded; /* Bytes of stamp.end_records already reported to the observer. */
+    uint64_t offset; /* Added to log indexes; 0 unless the state was imported from Consul. */
+    /* How many bytes of stamp.end_records, which describes each session that has ended, have been
+     * reported to the observer. */
+    size_t recorded;
     struct session_stamp stamp;
     const struct command_observer *observer; /* May be NULL. */
     struct command_result *result;
 };
 
-/* Marks the command as rejected after a module has returned an error. The message in result->error
- * is sent to the client. */
+/* Marks the command as rejected. The code that rejected it has put a message in result->error,
+ * which is sent to the client. Returns 0, because a rejection is not a store error. */
 static int apply_refused(struct apply *apply)
 {
     apply->result->status = COMMAND_REFUSED;
@@ -120,8 +123,9 @@ static void observe_ended(struct apply *apply, const struct uuid *id, struct sli
         struct command_session_end end_record = {.cause = cause};
         struct slice whose;
 
-        /* Find this session's record. The records are in the order in which the sessions ended, so
-         * searching forward is enough. */
+        /* Find the record that holds this session's name, node and locked keys. The records are in
+         * the order in which the sessions ended, so the search can start after the record that was
+         * reported last. */
         do {
             whose = reader_bytes(&it, UUID_BYTES);
             end_record.name = reader_string(&it);
@@ -423,7 +427,9 @@ static int apply_command(struct apply *apply, const struct command *command)
     const size_t mark = store_changes_mark(apply->txn);
     const int rc = apply_type(apply, command, &primary);
 
-    /* A restore updates the ties itself, because it may move to a higher index. */
+    /* Update the links between service instances and Patroni leader keys ("ties") to match the
+     * command's changes. A restore rebuilds them itself, because it may write at a higher index
+     * than apply->index. */
     return rc != 0 || command->type == COMMAND_RESTORE ? rc : primary_follow(&primary, mark);
 }
 
@@ -492,7 +498,8 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
         rc = command.attested ? apply_attested(&apply, &command) : apply_command(&apply, &command);
     }
     buffer_deinit(&end_records);
-    /* Only store errors remain, because all other errors have been turned into rejections. */
+    /* The assertion allows only success or a store error. Every other error has been turned into a
+     * rejection in `result`. */
     assert(rc == 0 || (rc < 0 && rc > -100));
     return rc;
 }
@@ -597,10 +604,12 @@ size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
     struct command command;
 
     if (command_news(bytes) == COMMAND_NO_NEWS || !command_decode(bytes, &command)) {
-        return 0; /* Skip plain KV writes, which are not worth decoding twice. */
+        /* A plain KV write (COMMAND_NO_NEWS) affects no other records. Return early for it, so that
+         * it is not decoded here as well as in command_apply. */
+        return 0;
     }
-    /* The cast avoids a compiler warning about unhandled command types. Commands of those types
-     * change only the records that they name, so there is nothing to count. */
+    /* The cast avoids a compiler warning about the command types that have no case below. Those
+     * commands change only the records that they name, so there is nothing to count for them. */
     switch ((uint8_t)command.type) {
     case COMMAND_KV:
         if (command.kv.verb == COMMAND_KV_DELETE_PREFIX) {
@@ -610,7 +619,7 @@ size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
     case COMMAND_SESSION_DESTROY:
         count_locks(&count, &command.destroy.id);
         break;
-    case COMMAND_MEMBER: /* May remove everything on the node. */
+    case COMMAND_MEMBER: /* A change of a member's status may end all sessions of its node. */
         count_node(&count, command.registration.node.name);
         break;
     case COMMAND_REGISTER:

@@ -48,17 +48,23 @@ enum command_type {
     COMMAND_SESSION_DESTROY = 4,
     COMMAND_REGISTER = 5,
     COMMAND_DEREGISTER = 6,
-    COMMAND_REAP = 7,            /* Removes old tombstones and expired lock-delays. */
-    COMMAND_TXN = 8,             /* A list of operations that is applied atomically. */
-    COMMAND_AUTOPILOT = 12,      /* Sets the autopilot configuration. */
-    COMMAND_RESTORE = 10,        /* One step of a restore (state/restore.h). */
-    COMMAND_COORDINATES = 11,    /* A batch of network coordinates (state/coordinate.h). */
-    COMMAND_CLUSTER_ID = 13,     /* Sets the cluster ID if there is none (state/cluster_id.h). */
-    COMMAND_MEMBER = 14,         /* Sets the status of a member (catalog_member_set). */
-    COMMAND_ACL = 15,            /* Writes a token, policy or role (state/acl.h). */
-    COMMAND_ATTESTED = 16,       /* Adds details for the journal; may wrap another command. */
-    COMMAND_PRIMARY_SWITCH = 17, /* Turns the rule of state/primary_write.h on or off. */
-    COMMAND_PRIMARY_KEEP = 18,   /* Keeps a holder whose node has failed, or stops keeping it. */
+    COMMAND_REAP = 7,         /* Removes old tombstones and expired lock-delays. */
+    COMMAND_TXN = 8,          /* A list of operations that is applied atomically. */
+    COMMAND_AUTOPILOT = 12,   /* Sets the autopilot configuration. */
+    COMMAND_RESTORE = 10,     /* One step of a restore (state/restore.h). */
+    COMMAND_COORDINATES = 11, /* A batch of network coordinates (state/coordinate.h). */
+    COMMAND_CLUSTER_ID = 13,  /* Sets the cluster ID if there is none (state/cluster_id.h). */
+    COMMAND_MEMBER = 14,      /* Sets the status of a member (catalog_member_set). */
+    COMMAND_ACL = 15,         /* Writes a token, policy or role (state/acl.h). */
+    /* Carries details for the event journal, such as the time and the sender. It may wrap another
+     * command, whose effects are then recorded in the journal. */
+    COMMAND_ATTESTED = 16,
+    /* Turns on or off the rule that only the holder of a Patroni leader key is listed as the
+     * primary (state/primary_write.h). */
+    COMMAND_PRIMARY_SWITCH = 17,
+    /* Sets whether a Patroni primary counts as healthy although its node's serfHealth check is
+     * critical. That applies while the primary still renews its session. */
+    COMMAND_PRIMARY_KEEP = 18,
 };
 
 enum command_kv_verb {
@@ -85,8 +91,9 @@ enum command_restore_step {
  * command_encode_leader_start encodes the command that a leader appends at the start of its
  * term. */
 void command_encode_leader_start(struct buffer *out);
-/* Encodes a KV write. `cas` is used by the CAS verbs, and by lock for PRIMARY_LOCK_UNTRUSTED.
- * `session` is used by lock and unlock, and may otherwise be NULL. */
+/* Encodes a KV write. For the CAS verbs, `cas` is the expected ModifyIndex. For a lock, `cas` may
+ * be PRIMARY_LOCK_UNTRUSTED, which says that the locked key must not link a service instance to a
+ * Patroni cluster. `session` is used by lock and unlock, and may otherwise be NULL. */
 void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct slice key,
                        struct slice value, uint64_t flags, uint64_t cas,
                        const struct uuid *session);
@@ -95,28 +102,32 @@ void command_encode_session_create(struct buffer *out, const struct session *ses
 /* Encodes the destruction of a session. `cause` is a text such as "ttl expired" that every server
  * logs. The text is truncated to COMMAND_CAUSE_BYTES_MAX. */
 void command_encode_session_destroy(struct buffer *out, const struct uuid *id, struct slice cause);
-/* Encodes a call of catalog_register. */
+/* Encodes a catalog registration. Servers apply it with catalog_register. */
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration);
-/* Encodes a call of catalog_deregister. */
+/* Encodes the removal of a node, service or check. Servers apply it with catalog_deregister, which
+ * takes the same arguments. */
 void command_encode_deregister(struct buffer *out, struct slice node, struct slice service_id,
                                struct slice check_id);
-/* Encodes a call of catalog_member_set. */
+/* Encodes the status of a gossip member. Servers apply it with catalog_member_set. */
 void command_encode_member(struct buffer *out, enum catalog_member_status status,
                            const struct catalog_registration *registration);
 /* Encodes a cleanup command. It removes expired lock-delays, the records of an abandoned restore,
  * and the tombstones up to log index `tombstone_index` (0 for none). */
 void command_encode_reap(struct buffer *out, uint64_t tombstone_index);
-/* Encodes a call of autopilot_set. `cas` is used only with AUTOPILOT_SET_CAS. */
+/* Encodes a change of the autopilot configuration. Servers apply it with autopilot_set. `cas` is
+ * used only with AUTOPILOT_SET_CAS. */
 void command_encode_autopilot(struct buffer *out, enum autopilot_set_mode mode, uint64_t cas,
                               const struct autopilot_config *config);
-/* Encodes a call of cluster_id_set. `id` must not be zero. The result's `ok` is true if the cluster
- * had no ID yet. */
+/* Encodes a command that sets the cluster ID unless one exists (cluster_id_set). `id` must not be
+ * zero. The result's `ok` is true if the cluster had no ID yet. */
 void command_encode_cluster_id(struct buffer *out, const struct uuid *id);
-/* Encodes a call of primary_switch. Every server must support this command. */
+/* Encodes a command that turns on or off the rule that only the holder of a Patroni leader key is
+ * listed as the primary (primary_switch). Propose it only if every server's version supports it. */
 void command_encode_primary_switch(struct buffer *out, bool on);
-/* Encodes a call of primary_keep_apply. */
+/* Encodes the leader's finding on whether a Patroni primary whose node has failed still renews its
+ * session. Servers apply it with primary_keep_apply. */
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep);
-/* Encodes a call of acl_apply. */
+/* Encodes a write of an ACL token, policy or role. Servers apply it with acl_apply. */
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record);
 /* Encodes a transaction. `ops` holds operations written by txn_op_encode. */
 void command_encode_txn(struct buffer *out, struct slice ops);
@@ -136,10 +147,10 @@ void command_encode_coordinates(struct buffer *out, struct slice batch);
  * empty. */
 void command_encode_attested(struct buffer *out, const struct journal_entry *evidence,
                              struct slice command);
-/* Returns the command inside a COMMAND_ATTESTED, borrowed from `command`. Returns any other input
- * unchanged. */
+/* A COMMAND_ATTESTED wraps another command to add details for the journal. Returns that inner
+ * command, borrowed from `command`. Returns any other input unchanged. */
 struct slice command_unwrap(struct slice command);
-/* Classifies commands by how important they are for the journal. */
+/* Classifies commands by how important they are for the event journal (state/journal.h). */
 enum command_news {
     COMMAND_NO_NEWS, /* A plain KV write, which the journal ignores. */
     COMMAND_ROUTINE, /* Creates or destroys a session, or acquires or releases a lock. */
@@ -147,7 +158,8 @@ enum command_news {
 };
 /* Classifies an encoded command by its type and verb, without validating it. */
 enum command_news command_news(struct slice command);
-/* Writes the leader's wall clock, as Unix time, into a valid COMMAND_ATTESTED. */
+/* Writes the leader's wall clock, as Unix time, into a valid encoded COMMAND_ATTESTED. The journal
+ * uses it as the time of the command's entries. */
 void command_stamp_wall(void *command, uint64_t wall_ms);
 
 /* Writes the leader's clock into an encoded command. Returns false if `size` is too small for a
@@ -207,7 +219,8 @@ struct command_result {
  * observer->answers, so use it only inside the callback that receives the result. */
 struct slice command_answer(const struct command_result *result);
 
-/* Describes an ended session for the log. All slices are borrowed. */
+/* Describes an ended session for a log message: its name, its node, the keys that it held, and why
+ * it ended. All slices are borrowed. */
 struct command_session_end {
     struct slice name, node, keys, cause;
 };

@@ -11,11 +11,12 @@
 struct command {
     enum command_type type;
     uint64_t now_ms;
-    /* The command is a COMMAND_ATTESTED. If that wraps another command, `type` is the wrapped
-     * command's type. */
+    /* True if the encoded command is a COMMAND_ATTESTED, which carries details for the journal in
+     * `evidence`. If it wraps another command, `type` is the wrapped command's type. */
     bool attested;
     struct journal_entry evidence;
-    /* For COMMAND_MEMBER, which also uses `registration`. */
+    /* The gossip member's status in a COMMAND_MEMBER. The member's node and checks are in
+     * `registration`. */
     enum catalog_member_status member_status;
     union {
         struct {

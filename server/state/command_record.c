@@ -7,7 +7,7 @@
 #include "server/state/coordinate.h"
 
 enum {
-    COMMAND_STAMP_OFFSET = 2, /* After the version and type bytes. */
+    COMMAND_STAMP_OFFSET = 2, /* The timestamp follows the version and type bytes. */
     COMMAND_HEADER_BYTES = COMMAND_STAMP_OFFSET + sizeof(uint64_t),
 };
 
@@ -17,7 +17,7 @@ static void encode_header(struct buffer *out, enum command_type type)
 {
     buffer_put_u8(out, COMMAND_VERSION);
     buffer_put_u8(out, (uint8_t)type);
-    buffer_put_u64(out, 0); /* Filled in by command_stamp. */
+    buffer_put_u64(out, 0); /* Placeholder for the timestamp, which command_stamp fills in. */
 }
 
 static void put_uuid(struct buffer *out, const struct uuid *uuid)
@@ -157,7 +157,8 @@ void command_encode_attested(struct buffer *out, const struct journal_entry *evi
                              struct slice command)
 {
     encode_header(out, COMMAND_ATTESTED);
-    buffer_put_u64(out, 0); /* Filled in by command_stamp_wall. */
+    /* Placeholder for the wall-clock time, which command_stamp_wall fills in. */
+    buffer_put_u64(out, 0);
     buffer_put_string(out, command);
     journal_encode(out, evidence);
 }
@@ -258,7 +259,8 @@ bool command_grows(struct slice command)
     case COMMAND_DEREGISTER:
     case COMMAND_REAP:
     case COMMAND_MEMBER:
-    /* One small record. An operator may need to change it to repair the cluster. */
+    /* The autopilot configuration is one small record, and an operator may need to change it to
+     * repair the cluster. It is therefore accepted even when the store is nearly full. */
     case COMMAND_AUTOPILOT:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
@@ -376,7 +378,8 @@ static bool decode_restore(struct reader *reader, struct command *out)
                                        : out->restore.records.size == 0;
 }
 
-/* Reads the flag that ends a command. */
+/* Reads a boolean that must be the last byte of a command. Returns false if the byte is not 0 or 1,
+ * or is not the last. */
 static bool decode_last_flag(struct reader *reader, bool *flag)
 {
     const uint8_t value = reader_u8(reader);

@@ -9,12 +9,14 @@
 
 #define JOURNAL_LAST_ID SLICE_LITERAL("journal-id")
 #define JOURNAL_WEIGHT SLICE_LITERAL("journal-bytes")
-/* Keeps IDs below 2^53, the limit for exact integers in many JSON parsers. */
+/* The highest time that is used to derive an entry ID. It keeps IDs below 2^53, the limit for exact
+ * integers in many JSON parsers. */
 #define JOURNAL_LAST_MS (UINT64_C(1) << 43)
 
 enum {
     JOURNAL_IDS_PER_MS = 1000,
-    JOURNAL_RECORD_BYTES = 24, /* The size of the key plus LMDB's overhead. */
+    /* Bytes that a record takes besides its value: the key and LMDB's overhead. */
+    JOURNAL_RECORD_BYTES = 24,
     JOURNAL_SMALL_BYTES = 512,
     /* Each new entry deletes at most this many expired ones, so that a clock that jumps ahead
      * cannot wipe the journal. */
@@ -229,8 +231,9 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
 
     if (text[JOURNAL_SESSION].size == 0) {
         if (text[JOURNAL_KEY].size > 0 && !redact_may(caller, RESOURCE_KEY, text[JOURNAL_KEY])) {
-            text[JOURNAL_KEY] = text[JOURNAL_DETAIL] =
-                SLICE_EMPTY; /* A leader key and its value. */
+            /* In an entry without a session, the key is a Patroni leader key and the detail is that
+             * key's value, so hide both. */
+            text[JOURNAL_KEY] = text[JOURNAL_DETAIL] = SLICE_EMPTY;
         }
         return catalog;
     }
@@ -306,6 +309,8 @@ int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struc
                        ? store_get(txn, STORE_JOURNAL, key, &value)
                        : STORE_ECORRUPT;
 
-    entry.index = index; /* Another cluster's index is meaningless to blocking queries here. */
+    /* Use the index of the restore, because the entry's own index may come from another cluster and
+     * would be meaningless to blocking queries here. */
+    entry.index = index;
     return rc == STORE_ENOTFOUND ? journal_put(txn, entry.id, &entry) : rc;
 }

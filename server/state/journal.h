@@ -26,10 +26,12 @@ enum {
     JOURNAL_COMMAND_ENTRIES_MAX = 512,
 };
 
-/* Commands and stored records contain the numbers of the next three enums, so add new values at the
- * end. */
+/* The numeric values of the next three enums appear in Raft commands and in stored records. Add new
+ * values only at the end, so that the existing ones do not change. */
 enum journal_kind {
-    JOURNAL_EVIDENCE, /* Only describes a command; never stored as an entry. */
+    /* Marks a struct journal_entry that only carries details about a command, such as its sender.
+     * It is never stored. */
+    JOURNAL_EVIDENCE,
     JOURNAL_SESSION_CREATED,
     JOURNAL_SESSION_ENDED,
     JOURNAL_LOCK_ACQUIRED,
@@ -51,7 +53,8 @@ enum journal_kind {
     JOURNAL_SERVERS_CHANGED,
     JOURNAL_STATE_RESTORED,
     JOURNAL_SENDER_MUTED,
-    /* These concern an instance that is tied to a Patroni leader key (primary_write.h). */
+    /* The next three kinds concern a service instance that is linked to a Patroni leader key, and
+     * whether it is listed as the primary (primary_write.h). */
     JOURNAL_PRIMARY_OMITTED,
     JOURNAL_PRIMARY_ADMITTED,
     JOURNAL_PRIMARY_KEPT,
@@ -87,8 +90,8 @@ enum journal_field {
     JOURNAL_CHECK,
     JOURNAL_STATUS,
     JOURNAL_DETAIL,
-    /* The remaining fields are copied from the details that were attached to the command
-     * (command_encode_attested). */
+    /* The remaining fields describe where a command came from. They are copied from the details
+     * that the proposing server attached to the command (command_encode_attested). */
     JOURNAL_ADDRESS,
     JOURNAL_AGENT,
     JOURNAL_SERVER,
@@ -111,7 +114,9 @@ struct journal_entry {
     enum journal_cause cause;
     uint64_t index;
     uint64_t time_ms;
-    uint64_t since_ms; /* The session's last renewal, or the start of a silence, pause or outage. */
+    /* Depending on the kind: when the session was last renewed, or when the reported silence, pause
+     * or outage began. */
+    uint64_t since_ms;
     struct slice text[JOURNAL_FIELDS];
 };
 
@@ -171,10 +176,11 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry);
 /* Collects the journal entries of one command. */
 struct journal_recorder {
     struct journal_hook journal_hook;
-    /* The details that were attached to the command. `index` and `time_ms` must be set. Unless its
-     * kind is JOURNAL_EVIDENCE, this is also stored as the first entry. */
+    /* The details, such as the time and the sender, that the proposing server attached to the
+     * command. `index` and `time_ms` must be set. Unless the kind is JOURNAL_EVIDENCE, the details
+     * describe an event of their own and are also stored as the command's first entry. */
     struct journal_entry evidence;
-    bool compared; /* The command is a delete with ?cas. */
+    bool compared; /* True if the command is a compare-and-set delete (?cas). */
     /* The remaining fields are private. */
     struct buffer entries;
     size_t count;
@@ -183,21 +189,23 @@ struct journal_recorder {
     int error;          /* A store error from a lookup, or 0. */
 };
 
-/* Installs the recorder as the transaction's journal hook until journal_recorder_end. The caller
- * must have set the public fields and zeroed the rest. */
+/* Starts collecting journal entries for the changes made in `txn`, until journal_recorder_end. To
+ * do so, it installs the recorder as the transaction's journal hook. The caller must have set
+ * `evidence` and `compared`, and zeroed the other fields. */
 void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn);
 /* Stores the collected entries, removes the hook and frees the recorder's memory. Pass false for
  * `happened` if the command had no effect. Only the entries about refused lock attempts are then
  * stored. Returns 0 or a store error. */
 int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened);
-/* Records that a check's status has changed. Does nothing if the transaction has no journal hook.
- * Errors are reported by journal_recorder_end. */
+/* Adds a journal entry for a change of a check's status. Does nothing unless journal_recorder_begin
+ * has been called for the transaction. Errors are reported by journal_recorder_end. */
 void journal_see_check(struct store_txn *txn, const struct catalog_check *check);
 /* Like journal_see_check, but records that a service instance was added, changed or removed. */
 void journal_see_service(struct store_txn *txn, enum journal_kind kind,
                          const struct catalog_service *service);
 
-/* Like journal_see_check, but records `entry` after filling in its time and evidence. */
+/* Like journal_see_check, but records an arbitrary `entry`. First fills in its times and the
+ * details that were attached to the current command, such as the sender. */
 void journal_see(struct store_txn *txn, struct journal_entry *entry);
 
 /* Stores an entry under the next ID, and drops entries that exceed the age or size limit. Returns 0

@@ -22,9 +22,9 @@ static struct journal_recorder *recorder_of(const struct store_txn *txn)
     return (struct journal_recorder *)(void *)txn->journal_hook;
 }
 
-/* Returns true if a lookup succeeded. Any error other than STORE_ENOTFOUND is saved and fails the
- * command. Ignoring the error would make this server's journal differ from the journals of the
- * other servers. */
+/* Returns true if `rc`, the result of a store lookup, means success. Any error other than
+ * STORE_ENOTFOUND is saved and later fails the command. Ignoring the error would make this server's
+ * journal differ from the journals of the other servers. */
 static bool recorder_found(struct store_txn *txn, int rc)
 {
     if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
@@ -100,9 +100,10 @@ static bool sent_by_node(struct store_txn *txn, struct slice name)
            slice_equal(node.address, sender[JOURNAL_ADDRESS]);
 }
 
-/* Determines why a locked key was deleted. Patroni gives up its "leader" key with a delete that
- * uses ?cas. During a switchover, Patroni's "failover" key in the same directory holds the
- * switchover request. Patroni resets "failover" to "{}" once the request is complete. */
+/* Determines why a key that a session on `node` had locked was deleted. Patroni gives up its
+ * "leader" key with a delete that uses ?cas, so such a delete from `node` itself counts as stepping
+ * down. It counts as a switchover if Patroni's "failover" key in the same directory holds a
+ * request. Patroni resets that key to "{}" once a request is complete. */
 static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key, struct slice node)
 {
     const char *slash = memrchr(key.data, '/', key.size);
@@ -121,8 +122,8 @@ static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key
                                                                         : JOURNAL_STEPPED_DOWN;
 }
 
-/* Returns true if the most recent entry for this key and session records the same refusal of the
- * lock. */
+/* Returns true if the journal has recently recorded that this session failed to acquire this key
+ * for the same cause, and has no later entry for the session and key. */
 static bool refusal_repeats(struct store_txn *txn, const struct journal_entry *refusal)
 {
     const uint64_t now_ms = recorder_of(txn)->evidence.time_ms;
@@ -207,8 +208,9 @@ void journal_see(struct store_txn *txn, struct journal_entry *entry)
 
 void journal_see_check(struct store_txn *txn, const struct catalog_check *check)
 {
-    /* Skip the serfHealth check that a COMMAND_MEMBER writes. The journal entry for that command
-     * already has the same information. */
+    /* Skip the change if the command has a journal entry of its own. That is the case when a
+     * COMMAND_MEMBER writes the serfHealth check, and the entry about the member already has the
+     * same information. */
     if (txn->journal_hook != NULL && recorder_of(txn)->evidence.kind == JOURNAL_EVIDENCE) {
         struct journal_entry entry = {.kind = JOURNAL_CHECK_CHANGED,
                                       .text[JOURNAL_NODE] = check->node};

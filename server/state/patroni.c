@@ -94,7 +94,8 @@ void patroni_service_name(struct buffer *out, struct slice scope)
  * Members of nested objects, such as Patroni's tags, are skipped. */
 static struct slice member_text(struct slice json, const char *name)
 {
-    struct slice last = SLICE_EMPTY; /* The previous string. */
+    /* The previous JSON string, which is the member's name when a value follows. */
+    struct slice last = SLICE_EMPTY;
     bool is_value = false;
     long depth = 0;
 

@@ -11,25 +11,32 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* A cluster's keys are its prefix followed by one of these. A member key ends with a name. */
+/* A Patroni cluster's KV keys share a prefix. The leader key is that prefix followed by
+ * PATRONI_LEADER. A member key is the prefix, PATRONI_MEMBERS and the member's name. */
 #define PATRONI_LEADER SLICE_LITERAL("/leader")
 #define PATRONI_MEMBERS SLICE_LITERAL("/members/")
 
-/* Returns true if `key` has the form of a leader key, and then sets `*prefix`. */
+/* Returns true if `key` ends with "/leader", like a Patroni leader key. It then sets `*prefix` to
+ * the part before that. */
 bool patroni_leader_key(struct slice key, struct slice *prefix);
-/* Finds the next way to read `key` as a member key. There can be several, because names may contain
- * slashes. Start with an empty `*prefix`. Returns false if there is none left. */
+/* Splits `key` like a Patroni member key, into `*prefix`, "/members/" and `*member`. A key can have
+ * several such splits, because names may contain slashes, and each call finds the next one. Start
+ * with an empty `*prefix`. Returns false if there is none left. */
 bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slice *member);
-/* Returns true if the session is named SCOPE-MEMBER, where `prefix` ends with the segments SCOPE
- * or, as with Citus, SCOPE/<digits>. It then sets `*scope`. */
+/* Returns true if `session_name` is the name that Patroni gives to the session of `member` in the
+ * cluster whose keys start with `prefix`. That name is SCOPE-MEMBER, where SCOPE is the cluster's
+ * name. `prefix` must end with the path segments SCOPE or, as with Citus, SCOPE/<digits>. On a
+ * match, sets `*scope`. */
 bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
                              struct slice *scope);
-/* Returns true if the conn_url in a member key's value has this host and port. */
+/* Returns true if `value`, the JSON in a Patroni member key, has a conn_url with this host and
+ * port. */
 bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port);
-/* Returns true if a member key's value says that the member is running in a leader's role. */
+/* Returns true if `value`, the JSON in a Patroni member key, has the state "running" and the role
+ * "primary", "master" or "standby_leader". */
 bool patroni_member_leads(struct slice value);
-/* Appends the name under which Patroni registers the service of an ASCII scope. Sets out->failed if
- * memory runs out. */
+/* Appends the service name that Patroni derives from `scope`, the name of its cluster. `scope` is
+ * expected to be ASCII. Sets out->failed if memory runs out. */
 void patroni_service_name(struct buffer *out, struct slice scope);
 
 #endif

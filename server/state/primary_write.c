@@ -1,8 +1,10 @@
-/* Ties instances to Patroni's leader keys, and decides which of them may be named as primary.
+/* Decides which service instances of a Patroni cluster may be listed as the primary. To do so, it
+ * stores a "tie" for each instance: a record that links the instance to its cluster's leader key.
  *
- * An update has two steps. The first ties or unties each instance that the command affected, and
- * collects the leader keys involved. The second evaluates all ties to each of those keys. Both run
- * after the command, so that they never see half of its effect. */
+ * An update has two steps. The first creates or removes the tie of each instance that a command
+ * affected, and collects the leader keys involved. The second recomputes the flags of all ties to
+ * each of those keys. Both steps run after the command, so that they never see half of its
+ * effect. */
 
 #include "server/state/primary_write.h"
 
@@ -13,13 +15,15 @@
 #include "server/state/catalog_internal.h"
 #include "server/state/patroni.h"
 
-/* The flags that change the result of a lookup. */
+/* The flags of a tie that change how its instance appears in catalog and DNS responses. */
 enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT };
 
 struct update {
     const struct primary_write *write;
     struct store_txn *txn;
-    struct buffer clusters; /* The leader keys to evaluate, as strings; may have duplicates. */
+    /* The Patroni leader keys whose ties must be evaluated again, as packed strings. There may be
+     * duplicates. */
+    struct buffer clusters;
     size_t cluster_count;
 };
 
@@ -36,7 +40,8 @@ static void update_cluster_later(struct update *update, struct slice prefix, str
     update->cluster_count++;
 }
 
-/* Points `*tie` at a copy in `bytes`, so that it survives writes to the store. */
+/* Encodes `*tie` into `bytes` and makes its slices point there. They then stay valid across writes,
+ * which invalidate slices that point into the store. */
 static int tie_detach(struct primary_tie *tie, struct buffer *bytes)
 {
     primary_tie_encode(bytes, tie);
@@ -65,8 +70,9 @@ static void tie_report(const struct update *update, enum journal_kind kind,
     }
 }
 
-/* Advances the indexes as if the instance had been written. This wakes blocking queries and
- * mirrors, and makes the DNS threads drop their cached copy. */
+/* Advances the catalog's indexes as if the tie's service instance had been written. This wakes
+ * blocking queries, updates the client agents' copies of the catalog, and makes the DNS threads
+ * drop their cached copy. */
 static int tie_touch_service(const struct update *update, const struct primary_tie *tie)
 {
     struct catalog_change change;
@@ -79,11 +85,12 @@ static int tie_touch_service(const struct update *update, const struct primary_t
 
     rc = rc != STORE_OK ? rc : catalog_change_finish(&change, tie->node);
     catalog_change_deinit(&change);
-    assert(ended.size == 0); /* No check has changed. */
+    assert(ended.size == 0); /* No session can have ended, because no check has changed. */
     return rc;
 }
 
-/* Tells everyone concerned that a tie has changed. `before` holds its previous flags. */
+/* Publishes a change to a tie: records important changes of its flags in the journal and the log,
+ * and advances the indexes that wake blocking queries. `before` holds the tie's previous flags. */
 static int tie_announce(const struct update *update, const struct primary_tie *tie, unsigned before)
 {
     const unsigned changed = tie->flags ^ before;
@@ -114,8 +121,8 @@ static int tie_list(struct store_txn *txn, const struct primary_tie *tie)
                      primary_key_of_tie(&value, tie->node, tie->service_id));
 }
 
-/* Stores a tie, which may borrow from the store, unless it is unchanged. A stored tie of the same
- * instance must have the same leader key. */
+/* Stores a tie, unless the same tie is already stored. `tie` may borrow from the store. If the
+ * instance already has a stored tie, that must have the same leader key. */
 static int tie_put(const struct update *update, struct primary_tie tie)
 {
     struct primary_tie before = {.flags = 0};
@@ -162,7 +169,8 @@ static int tie_remove(struct update *update, struct primary_tie tie)
 
 /* --- member keys --- */
 
-/* A member key and its session. The slices borrow from the key and from the store. */
+/* A Patroni member, as described by its member key and the session that holds that key. The slices
+ * borrow from the key and from the store. */
 struct member {
     struct slice prefix;
     struct slice name;
@@ -178,7 +186,8 @@ bool primary_is_member_key(struct slice key)
     return key.size <= PRIMARY_KEY_BYTES_MAX && patroni_member_key_next(key, &prefix, &name);
 }
 
-/* Returns true if `key` is the member key of the Patroni that created the session. */
+/* Returns true if `key` is a Patroni member key and the name of `session` shows that the same
+ * member created the session. It then fills in `*out`, except for the value. */
 static bool member_of_session(struct slice key, const struct session *session, struct member *out)
 {
     *out = (struct member){.prefix = SLICE_EMPTY, .node = session->node};
@@ -191,7 +200,8 @@ static bool member_of_session(struct slice key, const struct session *session, s
     return false;
 }
 
-/* Builds the service ID that Patroni registers for the member, and returns it. */
+/* Builds the service ID that Patroni registers for the member, SCOPE/NAME, in `out` and returns
+ * it. */
 static struct slice member_service_id(const struct member *member, char out[PRIMARY_ID_BYTES_MAX])
 {
     memcpy(out, member->scope.data, member->scope.size);
@@ -215,7 +225,8 @@ static int lock_get(struct store_txn *txn, struct slice key, struct slice *value
                                         : session_get(txn, &entry.session, session);
 }
 
-/* Reads a member key. Returns STORE_ENOTFOUND unless the member's own session holds it. */
+/* Reads the Patroni member key `key` into `*out`. Returns STORE_ENOTFOUND unless the key is locked
+ * by that member's own session. */
 static int member_get(struct store_txn *txn, struct slice key, struct member *out)
 {
     struct session session;
@@ -232,8 +243,10 @@ static int member_get(struct store_txn *txn, struct slice key, struct member *ou
     return STORE_OK;
 }
 
-/* Reads a member key. Returns STORE_ENOTFOUND unless it is trusted and describes the instance in
- * `tie`, of which only the node, service ID, address and port are used. */
+/* Reads the Patroni member key `key` into `*out`, if the key describes the service instance in
+ * `tie`. Only the tie's node, service ID, address and port are used. Returns STORE_ENOTFOUND if the
+ * key does not match, or if it is untrusted because the client that locked it lacked write access
+ * to the service. */
 static int member_match(struct store_txn *txn, struct slice key, const struct primary_tie *tie,
                         struct member *out)
 {
@@ -277,7 +290,8 @@ bool primary_trusts(struct store_txn *txn, const struct caller *caller, struct s
     if (rc != STORE_ENOTFOUND) {
         return rc == STORE_OK && caller_may(caller, RESOURCE_SERVICE, service.name, ACCESS_WRITE);
     }
-    /* Patroni's registration may still be on its way from the agent. */
+    /* The service is not in the catalog, but the agent may be about to send Patroni's registration.
+     * Check the permission for the service name that Patroni would use. */
     patroni_service_name(&name, member.scope);
     const bool may =
         !name.failed && caller_may(caller, RESOURCE_SERVICE, buffer_slice(&name), ACCESS_WRITE);
@@ -302,18 +316,20 @@ int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas)
     if (rc != (cas == PRIMARY_LOCK_UNTRUSTED ? STORE_ENOTFOUND : STORE_OK)) {
         return unless_missing(rc);
     }
-    store_note(txn, STORE_TOPIC_KV, key); /* The entry itself may be unchanged. */
+    /* Report the key as changed, so that primary_follow sees the change of trust even if the KV
+     * entry itself is unchanged. */
+    store_note(txn, STORE_TOPIC_KV, key);
     return rc == STORE_OK ? store_delete(txn, STORE_PRIMARY, mark)
                           : store_put(txn, STORE_PRIMARY, mark, SLICE_EMPTY);
 }
 
 /* --- step one: tying an instance --- */
 
-/* The member keys that match an instance. */
+/* The result of searching for the Patroni member keys that describe one service instance. */
 struct matches {
     size_t count;
-    struct buffer leader_key; /* Of the last match. */
-    size_t member_bytes;      /* The member's name is this much of the end of the service ID. */
+    struct buffer leader_key; /* The leader key of the cluster of the last match. */
+    size_t member_bytes; /* Length of the member's name, which forms the end of the service ID. */
 };
 
 static int matches_of_session(struct store_txn *txn, const struct uuid *session,
@@ -357,7 +373,9 @@ static int matches_find(struct store_txn *txn, const struct primary_tie *tie,
         return rc;
     }
     while (rc == STORE_OK && (rc = session_scan_next(&scan, &session)) == STORE_OK) {
-        if (session.name.size == tie->service_id.size) { /* SCOPE-NAME and SCOPE/NAME. */
+        /* Patroni's session name SCOPE-NAME is as long as its service ID SCOPE/NAME, so skip other
+         * sessions. */
+        if (session.name.size == tie->service_id.size) {
             rc = matches_of_session(txn, &session.id, tie, matches);
         }
     }
@@ -365,8 +383,10 @@ static int matches_find(struct store_txn *txn, const struct primary_tie *tie,
     return unless_missing(rc);
 }
 
-/* Works out the tie that an instance should have, given its stored tie `old`, which may be NULL.
- * `out` borrows from the store, `old` and `matches`. Returns STORE_ENOTFOUND for no tie. */
+/* Determines which Patroni leader key a service instance should be tied to, from the instance's
+ * metadata or else from a matching member key. `old` is the instance's stored tie, or NULL. `out`
+ * borrows from the store, `old` and `matches`. Returns STORE_ENOTFOUND if the instance should have
+ * no tie. */
 static int instance_wants(struct store_txn *txn, struct slice node, struct slice service_id,
                           const struct primary_tie *old, struct matches *matches,
                           struct primary_tie *out)
@@ -399,7 +419,9 @@ static int instance_wants(struct store_txn *txn, struct slice node, struct slice
                                  matches->member_bytes);
         return STORE_OK;
     }
-    /* A tie outlives its match, because a former primary's member key expires with its lock. */
+    /* If no member key matches any more, keep the old tie as long as the instance's address and
+     * port are the same. A former primary's member key expires together with its leader lock, and
+     * the tie is needed to stop listing that instance as the primary. */
     if (matches->count == 0 && old != NULL && (old->flags & PRIMARY_DECLARED) == 0 &&
         slice_equal_nocase(old->address, out->address) && old->port == out->port) {
         out->leader_key = old->leader_key;
@@ -431,8 +453,8 @@ static int instance_retie(struct update *update, const struct primary_tie *old,
     return tie_put(update, *wanted);
 }
 
-/* Ties or unties an instance. The names are not used after the first write, so they may borrow from
- * the store. */
+/* Creates, updates or removes the tie between a service instance and a Patroni leader key. `node`
+ * and `service_id` are not used after the first write, so they may borrow from the store. */
 static int instance_update(struct update *update, struct slice node, struct slice service_id)
 {
     struct buffer old_bytes = {0}, wanted_bytes = {0};
@@ -476,13 +498,16 @@ static int instance_update_key(struct update *update, struct slice key)
 struct cluster {
     struct store_txn *txn;
     struct slice prefix;
-    struct buffer records; /* Copies of the stored ties, as strings. */
+    struct buffer records; /* Encoded copies of the stored ties, into which `ties` points. */
     struct primary_tie *ties;
     size_t count;
-    struct catalog_name holder; /* Empty if the key has no holder. */
+    /* The Patroni member that holds the leader key, or empty if none does. */
+    struct catalog_name holder;
     struct uuid session;
-    struct slice node; /* The node of `session`; borrows from the store. */
-    /* The ties that are certainly the holder's instances. There is rarely more than one. */
+    /* The node of the session that holds the leader key; borrows from the store. */
+    struct slice node;
+    /* The positions in `ties` of the instances that certainly belong to the member that holds the
+     * leader key (cluster_proves). There is rarely more than one. */
     size_t *proven;
     size_t proven_count;
 };
@@ -539,8 +564,9 @@ static int cluster_read_holder(struct cluster *cluster, struct slice leader_key)
     return unless_missing(rc);
 }
 
-/* Sets the flags that come from the member key. PRIMARY_LEADING is cleared later for all but the
- * holder. */
+/* Recomputes the tie's flags that depend on its Patroni member key: PRIMARY_LIVE and
+ * PRIMARY_LEADING. cluster_judge later clears PRIMARY_LEADING unless the member holds the leader
+ * key. */
 static int cluster_read_member(const struct cluster *cluster, struct primary_tie *tie)
 {
     struct buffer key = {0};
@@ -563,8 +589,10 @@ static int cluster_read_member(const struct cluster *cluster, struct primary_tie
     return unless_missing(rc);
 }
 
-/* Returns true if the tie has the holder's name, and more than the name says that it is the holder:
- * its member key or, if it is declared, the node of the lock's session. */
+/* Returns true if the tie's instance certainly belongs to the member that holds the leader key. The
+ * member names must be equal, but that is not enough. A tie that is declared in the service's
+ * metadata must also be on the node of the lock's session. Any other tie must have a matching
+ * member key that is currently locked. */
 static bool cluster_proves(const struct cluster *cluster, const struct primary_tie *tie)
 {
     return slice_equal(tie->member, catalog_name_slice(&cluster->holder)) &&
@@ -572,7 +600,9 @@ static bool cluster_proves(const struct cluster *cluster, const struct primary_t
                                                  : (tie->flags & PRIMARY_LIVE) != 0);
 }
 
-/* Returns true if the holder has a proven instance of the same service and kind as `tie`. */
+/* Returns true if some instance of the same service as `tie` certainly belongs to the member that
+ * holds the leader key. Only ties that arose in the same way as `tie` count: both declared in
+ * service metadata, or both found through a member key. */
 static bool cluster_has_proven(const struct cluster *cluster, const struct primary_tie *tie)
 {
     for (size_t i = 0; i < cluster->proven_count; i++) {
@@ -586,7 +616,9 @@ static bool cluster_has_proven(const struct cluster *cluster, const struct prima
     return false;
 }
 
-/* Patroni puts the role after the site's own tags, which may include "primary" on every member. */
+/* Returns true if a service's tags say that it is a Patroni leader. The operator's own tags may
+ * include "primary" on every member. Patroni appends the actual role after those, so a last tag of
+ * "replica" overrides them. */
 static bool tags_claim_leader(struct strings tags)
 {
     struct reader it = strings_begin(tags);
@@ -619,10 +651,14 @@ static int cluster_judge(const struct cluster *cluster, struct primary_tie *tie)
     uint64_t failed_index = 0;
     int rc = STORE_OK;
 
-    /* A declared key needs a proven holder, so that a typing error hides nobody. */
+    /* For a tie that is declared in service metadata, ignore the leader key's holder unless some
+     * instance certainly belongs to that holder. Otherwise a typing error in the metadata could
+     * hide every instance, including the real primary. */
     tie->holder = declared && !proven ? SLICE_EMPTY : catalog_name_slice(&cluster->holder);
     tie->session = (struct uuid){{0}};
-    /* A member that has moved can leave an instance with the holder's name behind. */
+    /* Decide whether this is the instance of the leader key's holder. A member that has moved to
+     * another node can leave an old instance with the same member name behind. The name alone
+     * therefore counts only if no instance is proven to be the holder's. */
     if (tie->holder.size > 0 && slice_equal(tie->member, tie->holder) &&
         (!proven || cluster_proves(cluster, tie))) {
         tie->flags |= PRIMARY_HOLDER;
@@ -650,7 +686,8 @@ static int cluster_update(const struct update *update, struct slice leader_key)
     struct cluster cluster = {.txn = update->txn};
     int rc = cluster_read_ties(&cluster, leader_key);
 
-    /* A declared key of another form never has a holder. */
+    /* Service metadata can name any key as the leader key. A key that does not end with "/leader"
+     * is treated as having no holder. */
     if (rc == STORE_OK && cluster.count > 0 && patroni_leader_key(leader_key, &cluster.prefix)) {
         rc = cluster_read_holder(&cluster, leader_key);
     }
@@ -677,7 +714,8 @@ static int key_compare(const void *left, const void *right)
     return slice_compare(*(const struct slice *)left, *(const struct slice *)right);
 }
 
-/* Evaluates each collected cluster once, unless `rc` is an error, and frees the update. */
+/* Recomputes the ties to each leader key that `update` has collected, once per key, and frees the
+ * update. If `rc` is an error, it only frees the update and returns `rc`. */
 static int update_finish(struct update *update, int rc)
 {
     struct reader it = reader_from(buffer_slice(&update->clusters));
@@ -714,7 +752,8 @@ void primary_note_instance(struct store_txn *txn, const struct catalog_service *
     }
 }
 
-/* Removes the mark of an untrusted member key if the key is no longer locked. */
+/* A Patroni member key is marked as untrusted if the client that locked it lacked write access to
+ * the member's service. Removes that mark if the key is no longer locked. */
 static int follow_forget_untrusted(struct store_txn *txn, struct slice key)
 {
     struct primary_key bytes;
@@ -747,8 +786,9 @@ static int follow_member_key(struct update *update, struct slice key)
     }
     const struct slice service_id = member_service_id(&member, id);
 
-    /* Patroni rewrites its member key every few seconds. If the instance is already tied by this
-     * key, there is no need to search the node's sessions again. */
+    /* Patroni rewrites its member key every few seconds. If the member's service instance is
+     * already tied to this cluster through a locked member key, skip instance_update, which would
+     * search all sessions of the node again. */
     rc = primary_tie_get(update->txn, member.node, service_id, &tie);
     if (rc == STORE_OK && (tie.flags & PRIMARY_LIVE) != 0 &&
         patroni_leader_key(tie.leader_key, &prefix) && slice_equal(prefix, member.prefix)) {
@@ -757,7 +797,9 @@ static int follow_member_key(struct update *update, struct slice key)
     return unless_missing(rc) != STORE_OK ? rc : instance_update(update, member.node, service_id);
 }
 
-/* Handles a change to a node's record, whose address its instances may use, or to its checks. */
+/* Updates the ties on a node after the node's record or its checks have changed. The record matters
+ * because instances may use the node's address. The checks matter because PRIMARY_KEPT lasts only
+ * while serfHealth is critical. */
 static int follow_node(struct update *update, enum store_topic topic, struct slice node)
 {
     struct primary_scan scan;
@@ -814,7 +856,9 @@ static bool change_matters(enum store_topic topic, struct slice key)
 int primary_follow(const struct primary_write *write, size_t mark)
 {
     struct update update = {.write = write, .txn = write->txn};
-    struct buffer changes = {0}; /* A copy, because the updates note further changes. */
+    /* A copy of the transaction's relevant changes, because updating the ties appends to the
+     * original list. */
+    struct buffer changes = {0};
     enum store_topic topic;
     struct slice key;
     bool on = false;
@@ -876,7 +920,8 @@ static int visit_untie(struct store_txn *txn, struct slice key, struct slice val
     return primary_tie_decode(value, &tie) ? tie_remove(context, tie) : STORE_ECORRUPT;
 }
 
-/* Lists a restored tie in its cluster, and tests it against the restored instance. */
+/* Handles one tie that was restored from a backup. Adds it to the list of ties of its leader key,
+ * and then updates or removes it to match the restored service instance. */
 static int visit_restored(struct store_txn *txn, struct slice key, struct slice value,
                           void *context)
 {
@@ -886,7 +931,9 @@ static int visit_restored(struct store_txn *txn, struct slice key, struct slice 
     if (!primary_tie_decode(value, &tie)) {
         return STORE_ECORRUPT;
     }
-    tie.flags &= ~(unsigned)PRIMARY_KEPT; /* The renewals behind it belong to another time. */
+    /* PRIMARY_KEPT means that the session was still being renewed when the backup was taken, which
+     * says nothing about the present. */
+    tie.flags &= ~(unsigned)PRIMARY_KEPT;
     int rc = tie_list(txn, &tie);
 
     rc = rc != STORE_OK ? rc : tie_put(context, tie);
@@ -959,7 +1006,8 @@ bool primary_record_valid(struct slice key, struct slice value)
         return false;
     }
     if (key.data[0] != PRIMARY_RECORD_TIE) {
-        /* The cluster records are replaced by primary_rebuild, and marks have no value to read. */
+        /* The other two kinds of record need no further validation. primary_rebuild replaces the
+         * per-cluster lists of ties, and the value of a mark for an untrusted key is never read. */
         return key.data[0] == PRIMARY_RECORD_CLUSTER || key.data[0] == PRIMARY_RECORD_UNTRUSTED;
     }
     return primary_tie_decode(value, &tie) &&

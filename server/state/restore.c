@@ -14,16 +14,17 @@
 #include "server/state/primary_write.h"
 
 enum {
-    /* Records are copied in batches of this size, because a write invalidates a scan of the same
-     * table. */
+    /* A write invalidates a scan of the same table, so a restore first copies records to memory, in
+     * batches of this many bytes, and then writes. */
     RESTORE_BATCH_BYTES = 1024 * 1024,
     /* Maximum length of a KV key in a backup. */
     RESTORE_KEY_BYTES_MAX = 64 * 1024,
     RESTORE_SERVICE_INDEX_PREFIX_BYTES = sizeof("service.") - 1,
 };
 
-/* The tables, in the order in which they are sent, checked and replaced. Among the KV tables, and
- * among the catalog tables, each table comes before the tables that refer to it. */
+/* The tables that a restore transfers, in the order in which they are sent, checked and replaced.
+ * Among the KV tables, and among the catalog tables, each table comes before the tables that refer
+ * to it. */
 static const enum store_table restore_tables[] = {
     STORE_LOCK_DELAY, STORE_SESSION,    STORE_KV,  STORE_NODE,    STORE_SERVICE,
     STORE_CHECK,      STORE_COORDINATE, STORE_ACL, STORE_JOURNAL, STORE_PRIMARY,
@@ -165,7 +166,8 @@ bool restore_record_put_named(struct buffer *out, enum store_table table, struct
     return valid;
 }
 
-/* Splits a staged key into its table and the record's own key. */
+/* Splits a key of STORE_STAGED, where a restore collects its records, into the record's table (the
+ * first byte) and the record's own key. */
 static bool staged_key_split(struct slice staged, enum store_table *table, struct slice *key)
 {
     if (staged.size < 1) {
@@ -202,16 +204,18 @@ void restore_sum_add(struct restore_sum *sum, enum store_table table, struct sli
 
     hash = hash_slice(hash, slice_from(head, 1));
     hash = hash_slice(hash, key);
-    hash = hash_step(hash, key.size); /* Include the boundary between key and value. */
+    /* Hash the key's length too, so that moving bytes between key and value changes the hash. */
+    hash = hash_step(hash, key.size);
     hash = hash_slice(hash, value);
     sum->records++;
-    sum->hash += hash; /* Addition makes the result independent of the order. */
+    /* Adding the hashes makes the result independent of the order of the records. */
+    sum->hash += hash;
 }
 
 /* --- staging --- */
 
-/* The head record, which identifies the restore that the staged records belong to. It is stored
- * under the empty key. */
+/* The "head record" of STORE_STAGED, the table in which a restore collects its records. It
+ * identifies the restore that those records belong to, and is stored under the empty key. */
 struct restore_head {
     struct uuid id;
     struct session_stamp stamp; /* The time of the restore's last command. */
@@ -385,7 +389,8 @@ static int walk_batch(struct restore_walk *walk)
         buffer_put_string(&walk->batch, value);
         buffer_clear(&walk->from);
         buffer_append_slice(&walk->from, key);
-        buffer_append_char(&walk->from, '\0'); /* This gives the next possible key. */
+        /* The key plus a NUL is the smallest key after this one, so the next batch starts there. */
+        buffer_append_char(&walk->from, '\0');
     }
     store_scan_end(&scan);
     walk->last = rc == STORE_ENOTFOUND;
@@ -530,7 +535,9 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
         struct slice key;
 
         if (staged.size == 0 || staged.data[0] == (char)STORE_NODE_ID) {
-            continue; /* Skip the head record and the IDs recorded by node_id_claim. */
+            /* Skip the entries that are not backup records: the head record, which has an empty
+             * key, and the node IDs that node_id_claim has recorded. */
+            continue;
         }
         if (!staged_key_split(staged, &table, &key)) {
             rc = STORE_ECORRUPT;
@@ -590,8 +597,9 @@ int restore_index_offset(struct store_txn *txn, uint64_t *offset)
     return store_index_get(txn, RESTORE_OFFSET_NAME, offset);
 }
 
-/* Raises the offset that is added to log indexes (see restore_index_offset). Afterwards `*index`
- * and all later indexes are above the last index of the imported state. */
+/* Applies the extra data of a state that is imported from Consul. Raises the offset that is added
+ * to Raft log indexes to obtain the indexes in records, so that `*index` and all later indexes are
+ * above Consul's last index. Also stores Consul's autopilot configuration, if present. */
 static int origin_apply(struct store_txn *txn, const struct restore_origin *origin, uint64_t *index)
 {
     const uint64_t leap = 1 + (origin->index > *index ? origin->index - *index : 0);
@@ -606,8 +614,8 @@ static int origin_apply(struct store_txn *txn, const struct restore_origin *orig
                : autopilot_set(txn, *index, AUTOPILOT_SET, 0, &origin->autopilot, &done);
 }
 
-/* Copies an imported record to `out`. The only change is that a check gets its service's name and
- * tags, as in Consul's own restore. */
+/* Copies a record that is imported from Consul to `out`, keeping its indexes. The only change is
+ * that a check gets its service's name and tags, as in Consul's own restore. */
 static bool record_adopt(struct store_txn *txn, enum store_table table, struct slice value,
                          struct buffer *out)
 {
@@ -633,8 +641,8 @@ static uint64_t at_most(uint64_t value, uint64_t limit)
     return value < limit ? value : limit;
 }
 
-/* Re-encodes a changed record into `out`, with `index` as its ModifyIndex. Returns false if the
- * record is malformed or memory runs out. */
+/* Prepares a record from a backup that differs from the current state. Encodes it into `out`, with
+ * `index` as its ModifyIndex. Returns false if the record is malformed or memory runs out. */
 static bool record_adapt(enum store_table table, struct slice key, struct slice value,
                          uint64_t index, struct buffer *out)
 {
@@ -690,7 +698,9 @@ static bool record_adapt(enum store_table table, struct slice key, struct slice 
         if (!lock_delay_valid(value)) {
             return false;
         }
-        buffer_put_u64(out, 0); /* Term 0 matches no leader, so the lock-delay restarts in full. */
+        /* Replace the lock-delay's Raft term with 0. No leader has that term, so the delay starts
+         * again at its full length. */
+        buffer_put_u64(out, 0);
         buffer_append_slice(out, slice_from(value.data + 8, value.size - 8));
         break;
     default:
@@ -739,7 +749,8 @@ static int record_derive(struct store_txn *txn, enum store_table table, struct s
     return rc;
 }
 
-/* Writes the staged records of one table into that table. */
+/* Copies the backup's records for `table` from STORE_STAGED into `table`. `adopts` is true for a
+ * state imported from Consul, whose records keep their indexes. */
 static int table_put(struct store_txn *txn, enum store_table table, uint64_t index, bool adopts)
 {
     const char prefix[1] = {(char)table};

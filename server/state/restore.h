@@ -27,7 +27,7 @@
 #include "session/session.h"
 
 enum restore_error {
-    /* Store errors are returned unchanged. */
+    /* Besides these codes, the functions below can return any store error. */
     /* The restore was rejected and the state is unchanged. The errmsg says why. */
     RESTORE_EINVAL = -211,
 };
@@ -59,13 +59,13 @@ struct restore_sum {
     uint64_t records;
     uint64_t hash;
 };
-/* Adds a record to the sum. The order of the records does not matter. */
+/* Adds a record to the count and checksum in `sum`. The order of the records does not matter. */
 void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
                      struct slice value);
 
-/* Additional data for a state that is imported from Consul. Clients still hold indexes that they
- * got from Consul. All records therefore keep their indexes, and later writes get indexes above
- * `index`. From then on, the indexes in the state are higher than the Raft log's indexes. */
+/* Additional data for restoring a state that is imported from Consul. Clients still hold indexes
+ * that they got from Consul. All records therefore keep their indexes, and later writes get indexes
+ * above `index`. From then on, the indexes in the state are higher than the Raft log's indexes. */
 struct restore_origin {
     uint64_t index; /* Consul's last index, or 0 for a Proconsul backup. */
     bool has_autopilot;

@@ -38,8 +38,9 @@ int restore_history_mark(struct restore_history *history, struct store_txn *txn,
     uint64_t acls = 0;
     int rc = history_update(history, txn);
 
-    /* This works without the journal, but only until the next ACL change: no command other than a
-     * restore writes both a service and the index of the ACLs. */
+    /* A restore can also be recognized without the journal. No other command writes both a service
+     * and the index of the ACL table, so the two indexes are equal only if a restore wrote the
+     * service. This works only until the next ACL change. */
     rc = rc != STORE_OK ? rc : acl_index(txn, &acls);
     if (service->modify_index == acls) {
         service->modify_index = 0;

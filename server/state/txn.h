@@ -53,8 +53,8 @@ bool txn_verb_writes(enum txn_kind kind, enum txn_verb verb);
 struct txn_op {
     enum txn_kind kind;
     enum txn_verb verb;
-    struct slice verb_text; /* The client's text, for TXN_UNKNOWN. */
-    uint64_t index;         /* For cas, delete-cas and check-index. */
+    struct slice verb_text; /* The verb as the client sent it, if `verb` is TXN_UNKNOWN. */
+    uint64_t index;         /* The expected ModifyIndex for cas, delete-cas and check-index. */
     /* Fields for TXN_KV. */
     struct slice key;
     struct slice value;

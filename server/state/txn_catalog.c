@@ -39,10 +39,11 @@ static int txn_deregister(struct txn_run_state *run, struct slice node, struct s
                                                check_id, run->ended);
 }
 
-/* The record that an operation refers to. */
+/* The node, service or check that a transaction operation refers to. */
 struct txn_target {
-    const char *kind;         /* The kind as it appears in messages, such as "service ". */
-    const char *verb_unknown; /* For example, "unknown Service verb ". */
+    const char *kind; /* The kind as it appears in messages, such as "service ". */
+    /* Start of the error message for an unknown verb, such as "unknown Service verb ". */
+    const char *verb_unknown;
     struct slice id;
     const struct slice *node; /* The record's node, or NULL if the record is itself a node. */
     bool found;
@@ -78,7 +79,7 @@ static enum txn_step txn_decide(struct txn_run_state *run, const struct txn_op *
         return target->found ? TXN_STEP_GET : txn_refuse_step(run, target, "", " doesn't exist");
     case TXN_SET:
         return TXN_STEP_SET;
-    case TXN_CAS: /* Index 0 requires that the record does not exist. */
+    case TXN_CAS: /* A CAS with index 0 succeeds only if the record does not exist. */
         return (op->index == 0 ? !target->found : same_index)
                    ? TXN_STEP_SET
                    : txn_refuse_step(run, target, "failed to set ", ", index is stale");
@@ -232,7 +233,8 @@ int txn_service_run(struct txn_run_state *run, const struct txn_op *op)
     case TXN_STEP_SET:
         return txn_service_set(run, op, id);
     case TXN_STEP_DELETE:
-        /* A deregistration without an ID would remove the whole node. */
+        /* Do nothing for an empty service ID, because txn_deregister would then remove the whole
+         * node. */
         return id.size == 0 ? 0 : txn_deregister(run, name, id, SLICE_EMPTY);
     case TXN_STEP_REFUSED:
         break;
@@ -322,7 +324,8 @@ int txn_check_run(struct txn_run_state *run, const struct txn_op *op)
     case TXN_STEP_SET:
         return txn_check_set(run, op, id);
     case TXN_STEP_DELETE:
-        /* A deregistration without an ID would remove the whole node. */
+        /* Do nothing for an empty check ID, because txn_deregister would then remove the whole
+         * node. */
         return id.size == 0 ? 0 : txn_deregister(run, name, SLICE_EMPTY, id);
     case TXN_STEP_REFUSED:
         break;

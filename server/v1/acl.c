@@ -73,7 +73,8 @@ static void read_start(struct http_request *request,
     http_read_start(request, &spec);
 }
 
-/* Builds the response for one record. `rc` is the result of looking up `record`. */
+/* Builds the response to a request for one token, policy or role. `rc` is the result of looking up
+ * `record` in the store. An expired token is treated as not found. */
 static int read_show(struct http_request *request, struct store_txn *txn, int rc,
                      const struct acl_record *record, enum acl_view view,
                      struct http_read_result *result)
@@ -141,7 +142,8 @@ static int run_self(struct http_request *request, struct store_txn *txn,
 
 static void acl_self(struct http_request *request)
 {
-    /* Without a token, the lookup of the empty ID gives "ACL not found". */
+    /* A request without a token must get "ACL not found". run_by_id produces that response, because
+     * this path contains no ID and the lookup of an empty ID finds nothing. */
     read_start(request, has_token(request) ? run_self : run_by_id);
 }
 
@@ -236,8 +238,9 @@ static void acl_own(struct http_request *request)
 
 /* --- Writing --- */
 
-/* Appends the record with the ID request->id to `out`. The format is that of acl_encode if `raw` is
- * set, and otherwise JSON. On failure, sends an error response and returns false. */
+/* Reads the token, policy or role with the ID request->id from the store and appends it to `out`.
+ * The format is the binary one of acl_encode if `raw` is set, and otherwise JSON. On failure, sends
+ * an error response and returns false. */
 static bool record_fetch(struct http_request *request, bool raw, struct buffer *out)
 {
     char id[UUID_TEXT_BYTES + 1];
@@ -352,7 +355,7 @@ static void acl_clone(struct http_request *request)
 
     if (acl_form_read(request, ACL_TOKEN, &form) && check_path_id(request, "", "token") &&
         record_fetch(request, true, &bytes)) {
-        /* The bytes were just encoded, so this cannot fail. */
+        /* record_fetch has just encoded these bytes, so decoding them cannot fail. */
         (void)acl_decode(buffer_slice(&bytes), &copy);
         copy.id = copy.name = SLICE_EMPTY;
         copy.created_ms = wall_now_ms();
@@ -394,8 +397,9 @@ static void acl_one(struct http_request *request)
 
 /* --- ACL bootstrap --- */
 
-/* Returns the number in data_dir/acl-bootstrap-reset, or 0 if there is no such file. If `used` is
- * set, it also removes the file. */
+/* Returns the reset index, which an operator writes to data_dir/acl-bootstrap-reset in order to
+ * bootstrap ACLs again. Returns 0 if there is no such file. If `used` is set, the bootstrap has
+ * succeeded, and the file is also removed. */
 static uint64_t bootstrap_reset_index(const struct http_request *request, bool used)
 {
     const char *dir = v1_of(request)->config->data_dir;
@@ -411,7 +415,9 @@ static uint64_t bootstrap_reset_index(const struct http_request *request, bool u
     text[fread(text, 1, sizeof(text) - 1, file)] = '\0';
     (void)fclose(file); /* The file was only read. */
     if (used) {
-        (void)unlink(path); /* A leftover file is harmless, because its index is now outdated. */
+        /* If the removal fails, the file is harmless: its index is outdated now and permits no
+         * further bootstrap. */
+        (void)unlink(path);
     }
     return strtoull(text, NULL, 10);
 }
@@ -423,8 +429,9 @@ static void bootstrap_on_done(struct http_request *request, const struct command
     write_on_done(request, result);
 }
 
-/* This endpoint needs no token, so a request that is bound to fail is rejected before it reaches
- * the Raft log. */
+/* Handles /v1/acl/bootstrap. Anyone can call this endpoint without a token. The handler therefore
+ * checks locally whether bootstrapping is still allowed, so that requests that are bound to fail do
+ * not reach the Raft log. */
 static void acl_bootstrap(struct http_request *request)
 {
     const struct v1 *v1 = v1_of(request);
@@ -441,8 +448,9 @@ static void acl_bootstrap(struct http_request *request)
         rc = acl_check_bootstrap(&txn, token.modify_index, &err);
         store_read_end(&txn);
     }
-    /* The first leader may not have created the configured management token yet. No client may
-     * bootstrap ACLs before that token exists. */
+    /* If the configuration specifies a management token, the cluster's first leader creates it, but
+     * may not have done so yet. Reject the request anyway, so that no client can bootstrap ACLs
+     * before that token exists. */
     if (rc == STORE_OK && token.modify_index == 0 &&
         v1->config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
         rc = errmsg_set(&err, ACL_EBOOTSTRAPPED,
@@ -576,7 +584,8 @@ static void acl_login(struct http_request *request)
     json_t *root = http_body_json(request, "Bad request: Failed to decode request body");
 
     if (root != NULL) {
-        http_reply_text(request, 403, SLICE_LITERAL("ACL not found")); /* No auth method exists. */
+        /* Every login fails, because Proconsul has no auth methods. */
+        http_reply_text(request, 403, SLICE_LITERAL("ACL not found"));
     }
     json_decref(root);
 }

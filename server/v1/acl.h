@@ -6,8 +6,8 @@
 #include "server/state/acl.h"
 #include "server/v1/v1.h"
 
-/* A parsed request body. Initialize it to zero and release it with acl_form_deinit. `record`
- * borrows from the other fields. */
+/* A token, policy or role that was parsed from a request body. Initialize it to zero and release it
+ * with acl_form_deinit. `record` is the result, and it borrows from the other fields. */
 struct acl_form {
     struct acl_record record;
     json_t *root;
@@ -23,17 +23,17 @@ bool acl_form_read(struct http_request *request, enum acl_kind kind, struct acl_
 /* Validates everything that does not need the store, and fills the record's lists and timestamps.
  * Returns 0, or -1 with Consul's message in `err`. */
 int acl_form_check(struct acl_form *form, enum acl_verb verb, struct errmsg *err);
-/* Performs only the second half of acl_form_check: compiles the rules and fills the record's lists.
- * Returns 0, or -1 with a message in `err`. */
+/* Compiles the policy rules in `form` and fills the lists of form->record, as acl_form_check does,
+ * but skips that function's validation. Returns 0, or -1 with a message in `err`. */
 int acl_form_pack(struct acl_form *form, struct errmsg *err);
 /* Frees the memory that `form` owns. It is safe to call after a failure and on a zeroed form. */
 void acl_form_deinit(struct acl_form *form);
 
 enum acl_view {
     ACL_VIEW_WHOLE,
-    ACL_VIEW_HIDDEN,    /* shows "<hidden>" instead of the secret */
-    ACL_VIEW_LISTED,    /* omits the secret and the rules */
-    ACL_VIEW_BOOTSTRAP, /* also shows the secret as "ID" */
+    ACL_VIEW_HIDDEN,    /* shows "<hidden>" instead of a token's secret */
+    ACL_VIEW_LISTED,    /* for lists: omits a token's secret and a policy's rules */
+    ACL_VIEW_BOOTSTRAP, /* for the bootstrap response: also shows the token's secret as "ID" */
 };
 /* Appends the record as a JSON object. Linked policies and roles are shown with their current names
  * in `txn`, and links to deleted ones are omitted. A failed allocation sets `out->failed`. */

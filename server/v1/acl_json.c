@@ -58,8 +58,8 @@ static const struct json_field service_fields[] = {FIELD("ServiceName", STRING, 
 static const struct json_field node_fields[] = {FIELD("NodeName", STRING, record.name),
                                                 FIELD("Datacenter", STRING, record.id)};
 
-/* Checks the length of a list, and that its items have no members other than the two in
- * `fields`. */
+/* Validates a JSON list of links (to policies or roles) or of identities. The list must not exceed
+ * ACL_LINKS_MAX items, and each item may have only the two members in `fields`. */
 static bool items_valid(const json_t *list, const struct json_field fields[2], struct errmsg *err)
 {
     struct acl_form ignored;
@@ -117,8 +117,9 @@ static struct slice item_text(const json_t *list, size_t position, const char *m
     return json_slice(json_find(json_array_get(list, position), member));
 }
 
-/* Checks the length and characters of a name. The name of an identity must also be in lower case,
- * and must start and end with a letter or digit. */
+/* Checks the length and characters of a name. If `identity` is set, the name is that of a service
+ * or node identity. Such a name must also be in lower case, and must start and end with a letter or
+ * digit. */
 static bool name_valid(struct slice name, bool identity)
 {
     for (size_t i = 0; i < name.size; i++) {
@@ -337,8 +338,8 @@ int acl_form_pack(struct acl_form *form, struct errmsg *err)
 
 /* --- Output --- */
 
-/* Closes a list member that was opened at offset `start`. If the list is empty, removes the whole
- * member instead. */
+/* Closes a JSON array whose member name was written at offset `start` of `out`. If the array is
+ * empty, removes the whole member instead. */
 static void put_list_end(struct buffer *out, size_t start)
 {
     if (!out->failed && out->data[out->size - 1] == '[') {

@@ -22,10 +22,12 @@
 
 /* --- Members --- */
 
-/* Appends the member's tags sorted by name, as Go does. */
+/* Appends a gossip member's tags as the "Tags" object. They are sorted by name, because Go sorts
+ * map keys in Consul's JSON. */
 static void agent_put_tags(struct buffer *out, const struct member *member)
 {
-    struct gossip_tag tags[GOSSIP_META_BYTES_MAX / 2]; /* Each tag takes at least two bytes. */
+    /* This is enough for all tags, because each takes at least two bytes of gossip metadata. */
+    struct gossip_tag tags[GOSSIP_META_BYTES_MAX / 2];
     struct gossip_tag tag;
     size_t count = 0;
 
@@ -77,7 +79,8 @@ static void agent_members(struct http_request *request)
     const struct slice segment = http_param_value(request, "segment");
     struct buffer body = {0};
 
-    /* `consul members` requests the segment "_all". */
+    /* Network segments are not supported. The special segment "_all" is accepted, because `consul
+     * members` requests it. */
     if (segment.size > 0 && !slice_equal(segment, SLICE_LITERAL("_all"))) {
         if (wan) {
             http_reply_error(request, 400, "Cannot provide a segment with wan=true");
@@ -87,7 +90,8 @@ static void agent_members(struct http_request *request)
         }
         return;
     }
-    if (wan && v1_of(request)->replica == NULL) { /* Only servers are WAN members. */
+    /* This is a client agent, and only servers are WAN members. */
+    if (wan && v1_of(request)->replica == NULL) {
         http_reply_json(request, SLICE_LITERAL("null"));
         return;
     }
@@ -257,7 +261,8 @@ static void agent_self(struct http_request *request)
 
 /* --- Joining and leaving --- */
 
-/* A join in progress. If the client disconnects, the join continues and `request` becomes NULL. */
+/* A /v1/agent/join request in progress. If the HTTP client disconnects, the join continues and
+ * `request` becomes NULL. */
 struct agent_join {
     struct http_request *request;
 };
@@ -370,7 +375,7 @@ static void agent_force_leave(struct http_request *request)
 
     const bool prune = http_param(request, "prune") != NULL;
 
-    /* This has no effect on a member that has not failed. */
+    /* Forcing a member to leave has no effect unless gossip considers the member failed. */
     if (membership_force_leave(membership, request->rest, prune)) {
         http_reply_empty(request, 200);
         return;

@@ -176,7 +176,8 @@ static json_t *debug_security(const struct config *config)
                          config->consul_agents.count > 0);
 }
 
-/* Reports the optional features that clients look for. Proconsul has only the web UI. */
+/* Reports which of Consul's optional features are enabled, because clients look for these fields.
+ * Of these features, Proconsul has only the web UI. */
 static json_t *debug_features(const struct config *config)
 {
     return json_pack("{s:b, s:b, s:b, s:i, s:i, s:s}", "ConnectEnabled", 0, "EnableDebug", 0,

@@ -27,7 +27,8 @@ static const struct {
     [HEALTH_MAINTENANCE] = {"maintenance", 503},
 };
 
-/* Finds the next check that belongs to the service or to the node itself. */
+/* Iterates over the agent's checks that affect `service`, which are the service's own checks and
+ * the node-level checks. Returns false after the last one. */
 static bool agent_health_next(const struct agent *agent, const struct agent_service *service,
                               size_t *position, struct catalog_check *out)
 {
@@ -103,7 +104,8 @@ static void agent_reply_health_json(struct http_request *request, int status, st
     buffer_deinit(&pretty);
 }
 
-/* Consul sends these Content-Types without a charset. */
+/* Sends a service's health, as plain text with ?format=text and otherwise as `json`. As in Consul,
+ * the Content-Type has no charset. */
 static void agent_reply_health(struct http_request *request, enum agent_health health,
                                const struct buffer *json)
 {

@@ -18,7 +18,7 @@
 
 enum {
     HOST_LINE_BYTES_MAX = 512, /* buffer size for one line of a /proc or /etc file */
-    HOST_LINES_MAX = 256       /* maximum lines read from such a file */
+    HOST_LINES_MAX = 256       /* maximum number of lines read from a /proc or /etc file */
 };
 
 static void host_put_percent(struct buffer *out, const char *name, uint64_t part, uint64_t whole)
@@ -73,8 +73,8 @@ static void host_put_memory(struct buffer *out)
     buffer_append_char(out, '}');
 }
 
-/* Appends one line of /proc/cpuinfo under Consul's name, as a number where Consul reports a
- * number. */
+/* Appends one key and value from /proc/cpuinfo as a JSON member, with the name and JSON type that
+ * Consul uses for it. Keys that are not in the table are skipped. */
 static void host_put_cpu_line(struct buffer *out, const char *key, const char *value)
 {
     static const struct {

@@ -40,13 +40,14 @@ static bool agent_ok(struct http_request *request, int rc, const struct errmsg *
 
 #define CLIENT(request) (&(struct agent_client){&(request)->caller, http_token_sent(request)})
 
-/* A request that is waiting, either for its own change to reach the catalog or for a service to
- * change. */
+/* An HTTP request that is waiting on the local agent. It is either a write that waits until its
+ * change has been synced to the catalog, or a blocking query that waits until a local service
+ * changes. */
 struct agent_request {
     struct agent_waiter waiter;
     struct http_request *request;
     bool blocks;
-    uint64_t hash; /* the service's hash as the client last saw it */
+    uint64_t hash; /* from ?hash: the service's content hash as the client last saw it */
 };
 
 static void agent_request_on_free(struct http_request *request)
@@ -91,8 +92,9 @@ static void agent_on_synced(struct agent_waiter *waiter)
     http_reply_empty(agent_request_of(waiter)->request, 200);
 }
 
-/* Responds to a change of a local service or check. After a successful change, the response waits
- * for the catalog sync. */
+/* Responds to a request that changed a local service or check. `rc` is the result of the change. On
+ * success, the response is delayed until the agent has synced the change to the catalog (see
+ * agent_wait_synced for the limits of that wait). */
 static void agent_reply_done(struct http_request *request, int rc, const struct errmsg *err)
 {
     if (!agent_ok(request, rc, err)) {
@@ -129,7 +131,8 @@ void v1_agent_put_service(struct buffer *out, const struct agent_service *servic
     json_member(out, "Weights");
     catalog_json_weights(out, record);
     json_member_bool(out, "EnableTagOverride", record->enable_tag_override);
-    /* `extra` is a JSON object. Copy its members without the braces. */
+    /* `extra` holds the fields that are stored but not interpreted (Proxy, Connect) as a JSON
+     * object. Copy its members without the braces. */
     if (record->extra.size > 2) {
         json_next(out);
         buffer_append(out, record->extra.data + 1, record->extra.size - 2);
@@ -167,8 +170,9 @@ void v1_agent_services(struct http_request *request)
     buffer_deinit(&body);
 }
 
-/* Sends the service. A blocking query keeps waiting as long as the service's hash equals the
- * client's. */
+/* Responds to GET /v1/agent/service/<id>. If the request is a blocking query and the service's
+ * content hash still equals the client's ?hash, the request keeps waiting until its deadline
+ * instead. */
 static void agent_service_reply(struct agent_request *wait)
 {
     struct http_request *request = wait->request;

@@ -87,8 +87,8 @@ static void catalog_nodes(struct http_request *request)
 
 /* --- One node and its services --- */
 
-/* Returns the index of the last change to any node or service, because the response contains
- * both. */
+/* Stores in `*index` the Raft index of the last change to any node or service. This is the
+ * X-Consul-Index of responses that depend on both nodes and services. */
 static int catalog_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
     uint64_t nodes_index;
@@ -111,7 +111,8 @@ static int catalog_node_scan(struct http_request *request, struct store_txn *txn
     struct catalog_node node;
     const int rc = catalog_node_find(txn, request->rest, &node);
 
-    /* The node must exist: the first chunk found it, and all chunks read the same snapshot. */
+    /* The response is written in chunks that all read the same snapshot of the store. The first
+     * chunk found the node, so a missing node means that the store is corrupt. */
     return rc == STORE_OK ? catalog_services_begin(scan, txn, node.name)
                           : (rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc);
 }
@@ -154,7 +155,8 @@ static int catalog_piece_of_node(struct http_request *request, struct store_txn 
     if (!piece->indexed) {
         rc = catalog_node_find(txn, request->rest, &node);
         if (rc == STORE_ENOTFOUND) {
-            /* The index stays 0. As in Consul, the response then reports index 1. */
+            /* piece->index stays 0 for an unknown node. As in Consul, the response then has an
+             * X-Consul-Index of 1. */
             piece->indexed = true;
             piece->done = true;
             buffer_append_text(piece->out, nothing);
@@ -204,8 +206,8 @@ static int catalog_piece_node_services(struct http_request *request, struct stor
     return catalog_piece_of_node(request, txn, piece, &source, "{\"Node\":null,\"Services\":null}");
 }
 
-/* Returns whether `name` could be a prefix of a node ID. In that case, a blocking query cannot just
- * watch the node with that name. */
+/* Returns whether `name` could be a prefix of a node ID instead of a node name. Watches are keyed
+ * by node name, so a blocking query for such a value must watch all nodes. */
 static bool catalog_may_be_id(struct slice name)
 {
     for (size_t i = 0; i < name.size; i++) {
@@ -250,15 +252,17 @@ static void catalog_node_services(struct http_request *request)
 
 /* --- Services --- */
 
-/* The service names collected so far, with their tags and their sort order. */
+/* The state of a /v1/catalog/services request: the service names that have been collected so far,
+ * with their tags and their sort order. */
 struct catalog_names {
-    json_t *tags; /* maps each name to an object whose keys are its tags */
+    json_t *tags; /* maps each service name to an object whose keys are the service's tags */
     struct listing_order *order;
     bool complete;
-    size_t bytes; /* estimated memory use */
+    size_t bytes; /* estimated memory use of the collected names and tags */
 };
 
-enum { CATALOG_NAME_COST_BYTES = 256 }; /* estimated memory overhead of each name or tag */
+/* estimated memory overhead of each collected service name or tag */
+enum { CATALOG_NAME_COST_BYTES = 256 };
 
 static void catalog_names_free(void *state)
 {
@@ -269,7 +273,8 @@ static void catalog_names_free(void *state)
     free(names);
 }
 
-/* Returns the collected names, creating them on first use. Returns NULL when out of memory. */
+/* Returns the service names that this request has collected so far. The first call creates the
+ * empty collection in piece->state. Returns NULL when out of memory. */
 static struct catalog_names *catalog_names_of(struct http_piece *piece)
 {
     if (piece->state == NULL) {
@@ -288,7 +293,8 @@ static struct catalog_names *catalog_names_of(struct http_piece *piece)
     return names->tags == NULL || names->order == NULL ? NULL : names;
 }
 
-/* Adds the tags of an instance to those of its service. */
+/* Adds one service instance to `names`: records its service name if that is new, and merges its
+ * tags into the tags of that name. */
 static int catalog_collect_service(struct catalog_names *names,
                                    const struct catalog_service *service)
 {
@@ -368,7 +374,8 @@ static bool catalog_filter_takes(struct http_request *request, struct store_txn 
     return scratch->size > 0;
 }
 
-/* Collects service names until the chunk's limit is reached or all instances have been read. */
+/* Scans service instances and collects their names and tags in `names`. Stops when all instances
+ * have been read, or when this chunk of the response has reached its work limit. */
 static int catalog_collect_names(struct listing *listing, struct catalog_names *names)
 {
     struct http_request *request = listing->request;

@@ -32,8 +32,9 @@ struct register_request {
     bool skip_node_update;
 };
 
-/* Proconsul has no namespaces, partitions or peers. A request may name the default ones, and
- * catalog_refuse_elsewhere rejects any other. */
+/* The request members that select a namespace, partition or peer, none of which Proconsul has. The
+ * JSON decoder skips these members. catalog_refuse_elsewhere checks them separately and rejects any
+ * value other than the default. */
 #define CATALOG_ELSEWHERE_FIELDS                                                                   \
     {"Namespace", JSON_FIELD_ANY, 0}, {"Partition", JSON_FIELD_ANY, 0},                            \
         {"PeerName", JSON_FIELD_ANY, 0}
@@ -98,7 +99,9 @@ static const struct json_field check_fields[] = {
     CHECK_FIELD("Definition", JSON_FIELD_OBJECT, definition),
     CHECK_FIELD("ModifyIndex", JSON_FIELD_INT, modify_index),
     {"CreateIndex", JSON_FIELD_ANY, 0},
-    {"Interval", JSON_FIELD_ANY, 0}, /* These three appear only in responses and are ignored. */
+    /* Interval, Timeout and ExposedPort are accepted but ignored, because they belong only in
+     * responses. */
+    {"Interval", JSON_FIELD_ANY, 0},
     {"Timeout", JSON_FIELD_ANY, 0},
     {"ExposedPort", JSON_FIELD_ANY, 0},
     CATALOG_ELSEWHERE_FIELDS,
@@ -114,8 +117,9 @@ struct definition_request {
     int64_t interval_ns;
     int64_t timeout_ns;
     int64_t deregister_ns;
-    /* Each of the three other_* fields overrides the corresponding duration above, unless its value
-     * is DEFINITION_NOT_GIVEN. */
+    /* A transaction may also give the three durations above under other names, such as
+     * "IntervalDuration". The other_* fields hold those values. Each overrides the corresponding
+     * duration unless it is DEFINITION_NOT_GIVEN. */
     int64_t other_interval_ns;
     int64_t other_timeout_ns;
     int64_t other_deregister_ns;
@@ -159,8 +163,9 @@ static const struct json_field definition_fields[] = {
     JSON_FIELD_OTHERS,
 };
 
-/* In a transaction, a check definition may have fewer members. The durations are also accepted
- * under the names used in transaction responses, because clients send those responses back. */
+/* The members of a check definition in a /v1/txn request, which are fewer than in a registration.
+ * The durations are also accepted under the names that transaction responses use, because clients
+ * send those responses back as requests. */
 static const struct json_field txn_definition_fields[] = {
     DEFINITION_COMMON_FIELDS,
     DEFINITION_FIELD("IntervalDuration", JSON_FIELD_DURATION, other_interval_ns),
@@ -170,7 +175,8 @@ static const struct json_field txn_definition_fields[] = {
     JSON_FIELD_OTHERS,
 };
 
-/* The memory that a registration's strings point into. */
+/* The buffers that hold the packed lists and maps of a parsed /v1/catalog/register request. The
+ * parsed registration points into them. */
 struct register_buffers {
     struct buffer tagged, node_meta;
     struct catalog_service_buffers service;
@@ -284,8 +290,8 @@ static void catalog_put_definition_list(json_t *out, const char *name, const jso
     }
 }
 
-/* Builds the definition as responses show it, in Consul's member order and without empty members.
- * The caller owns the result. */
+/* Builds the JSON of a check definition as it appears in responses, in Consul's member order and
+ * without empty members. The caller owns the result. */
 static json_t *catalog_definition_shown(const struct definition_request *definition)
 {
     json_t *out = json_object();
@@ -560,8 +566,8 @@ static void catalog_register_json(struct http_request *request, const json_t *js
     catalog_register_propose(request, &registration, buffers);
 }
 
-/* Returns the name of a member that selects a non-default namespace, partition or peer, or NULL if
- * there is none. */
+/* Checks whether the JSON object `record` selects a non-default namespace, partition or peer.
+ * Returns the name of the member that does so, or NULL if there is none. */
 static const char *catalog_elsewhere(const json_t *record)
 {
     static const char *const names[] = {"Namespace", "Partition", "PeerName"};

@@ -1,11 +1,12 @@
 /* Implements the /v1/internal/ endpoints. Client agents call them, and they are served only on the
  * server port.
  *
- * Catalog data is sent as the registration commands that would recreate it. Each command is
+ * Catalog data is sent as the Raft registration commands that would recreate it. Each command is
  * preceded by its size as a little-endian u32.
  *
- * A request with an unknown token gets an empty result instead of an error. An error would make the
- * agent's DNS keep returning its old data, such as a former database primary. */
+ * A read with an unknown ACL token gets an empty result instead of an error. A client agent answers
+ * DNS queries from its copy of this data. After an error it would keep returning the old data, such
+ * as a former database primary. */
 
 #include "kv/catalog/catalog.h"
 #include "kv/catalog/primary.h"
@@ -17,8 +18,9 @@
 
 enum { INTERNAL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 
-/* Appends a registration with the checks in listing->scratch, unless ACLs hide it from the
- * caller. */
+/* Appends `registration` to the response as a size-prefixed command, unless ACLs hide its node or
+ * service from the caller. The registration's checks must already be encoded in
+ * listing->scratch. */
 static void internal_put(struct listing *listing, struct catalog_registration *registration)
 {
     struct buffer *out = listing->out;
@@ -41,8 +43,8 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
     }
 }
 
-/* Collects an instance's checks in listing->scratch. If `of_node` is set, the node's checks are
- * included. */
+/* Encodes the checks of a service instance into listing->scratch, where internal_put expects them,
+ * and counts them in `registration`. If `of_node` is set, the node-level checks are included. */
 static int internal_add_checks(struct listing *listing, struct catalog_registration *registration,
                                struct slice node, struct slice service_id, bool of_node)
 {
@@ -64,8 +66,8 @@ static int internal_add_checks(struct listing *listing, struct catalog_registrat
     return rc;
 }
 
-/* Stores in `*index` the highest Raft index of the ACL records and of `count` catalog tables. The
- * tables are taken in this order: nodes, services, checks. */
+/* Stores in `*index` the Raft index of the last change to the ACL records or to the first `count`
+ * of these catalog tables: nodes, services, checks. */
 static int internal_tables_index(struct store_txn *txn, size_t count, uint64_t *index)
 {
     int (*const of_tables[])(struct store_txn *, uint64_t *) = {
@@ -99,7 +101,8 @@ static int internal_node_begin(struct http_request *request, struct store_txn *t
     struct catalog_node node;
     const int rc = catalog_node_find(txn, request->rest, &node);
 
-    /* For an unknown node, the scan finds nothing. */
+    /* For an unknown node, scan under the requested name. That scan finds no services, so the
+     * response is empty. */
     return rc == STORE_OK || rc == STORE_ENOTFOUND
                ? catalog_services_begin(scan, txn, rc == STORE_OK ? node.name : request->rest)
                : rc;
@@ -242,7 +245,9 @@ static int internal_run_ties(struct http_request *request, struct store_txn *txn
         (rc = primary_scan_node(&scan, txn, request->rest)) != STORE_OK) {
         return rc;
     }
-    /* An agent's token often covers only its node, and not the services on it. */
+    /* An agent's token often covers only its node, and not the services on it. A caller that may
+     * write the node therefore sees the node's instances without needing permission for their
+     * services. */
     const bool own = caller_may(&request->caller, RESOURCE_NODE, request->rest, ACCESS_WRITE);
 
     while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
@@ -347,8 +352,9 @@ static int dump_services_begin(struct http_request *request, struct store_txn *t
     return catalog_services_begin(scan, txn, SLICE_EMPTY);
 }
 
-/* Appends the next instance with its checks. If the path names an address, appends only instances
- * with that address, in the catalog's flat format. */
+/* Appends the next service instance with its node and checks. If the request path ends with an
+ * address, the format is that of /v1/catalog/service instead, and instances with a different
+ * service address are skipped. */
 static int dump_put_service(struct listing *listing)
 {
     const struct slice address = listing->request->rest;
@@ -449,8 +455,9 @@ static void internal_dump(struct http_request *request)
     }
 }
 
-/* Responds with an empty list. A blocking query watches the empty service name, which never
- * changes, so the query waits until its timeout. */
+/* Handles /v1/internal/nothing, which always responds with an empty list. A blocking query is made
+ * to watch the service with the empty name. That service never changes, so the query waits until
+ * its timeout. */
 static void internal_nothing(struct http_request *request)
 {
     http_read_start(request, &(struct http_read_spec){.flags = INTERNAL_FLAGS,
@@ -461,8 +468,9 @@ static void internal_nothing(struct http_request *request)
 
 /* --- Writing --- */
 
-/* Sends the result of a client agent's write. Unlike other writes, this one responds with 409 if
- * the command was rejected, because a retry would not help. Other failures get a 500. */
+/* Responds to a catalog write from a client agent once Raft has processed it. Unlike other write
+ * endpoints, this one responds with 409 if the state machine rejected the command, to show the
+ * agent that a retry would not help. Other failures get a 500. */
 static void internal_on_proposed(void *context, enum replica_error error,
                                  const struct command_result *result)
 {
@@ -500,9 +508,10 @@ static void internal_catalog(struct http_request *request)
     }
 }
 
-/* Records in the journal an event that only the client agent itself knows about. If ?paused and
- * ?ago are given, the agent stalled for `paused` milliseconds, and the stall ended `ago`
- * milliseconds ago. Without these parameters, the agent is stopping. */
+/* Handles a client agent's report that it has stalled or is stopping, which only that agent can
+ * know, and records the report in the journal of cluster events. If ?paused and ?ago are given, the
+ * agent stalled for `paused` milliseconds, and the stall ended `ago` milliseconds ago. Without
+ * these parameters, the agent is stopping. */
 
 static void internal_note(struct http_request *request)
 {
@@ -523,8 +532,10 @@ static void internal_note(struct http_request *request)
     }
 }
 
-/* Records in the journal that a client agent is running again. The entry has a kind that version
- * 0.3.0 can store. It needs its own path, because that version reads any other note as a stop. */
+/* Records in the journal of cluster events that a client agent has restarted. Two choices keep this
+ * compatible with servers of Proconsul 0.3.0. The entry reuses the kind JOURNAL_MEMBER_ALIVE, which
+ * they can store. The report also has its own path, because they would take an unfamiliar request
+ * to /v1/internal/note to mean that the agent is stopping. */
 
 static void internal_restarted(struct http_request *request)
 {

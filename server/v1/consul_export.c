@@ -1,6 +1,7 @@
-/* Writes the state as a state.bin that Consul can restore. Consul does not validate the records
- * that it restores. The export therefore uses only record forms that Consul itself writes, and
- * writes each record after the records that it refers to. */
+/* Exports the state as state.bin, the main file of a snapshot archive, in a format that Consul can
+ * restore. Consul does not validate the records that it restores. The export therefore uses only
+ * record forms that Consul itself writes, and writes each record after the records that it refers
+ * to. */
 
 #include <inttypes.h>
 
@@ -56,8 +57,8 @@ static bool put_key(struct buffer *out, const struct kv_entry *entry)
     return !out->failed;
 }
 
-/* Returns whether the node is a Proconsul server without sessions. Such a node is of no use to
- * Consul. */
+/* Returns whether the node is a Proconsul server without sessions. The export omits the record of
+ * such a node, because Consul has no use for it. */
 static bool is_idle_server(struct store_txn *txn, struct slice node)
 {
     struct catalog_service service;
@@ -124,7 +125,8 @@ static bool put_check(struct exporter *exporter, struct catalog_check *check)
 {
     if (slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
         catalog_check_is_critical(check)) {
-        /* The node's agent removes the renamed check at its first sync. */
+        /* The node's agent does not know this check ID, so it removes the check at its first sync
+         * with the catalog. */
         check->id = SLICE_LITERAL("serfHealth-before");
     }
     return put_registration(exporter, check->node, NULL, check);
@@ -142,7 +144,9 @@ static bool put_acl(struct exporter *exporter, struct slice key, struct slice va
         return put_record(exporter, CONSUL_INDEX);
     }
     if (!acl_decode(value, &record)) {
-        return true; /* This entry only maps a name to a record, so it is not exported. */
+        /* This store entry is not a token, policy or role. It only maps a name to one of them, so
+         * it is not exported. */
+        return true;
     }
     acl_put_record(&exporter->json, &exporter->txn, &record, ACL_VIEW_WHOLE);
     return put_record(exporter, record.kind == ACL_TOKEN  ? CONSUL_TOKEN
@@ -219,7 +223,8 @@ static int put_table(struct exporter *exporter, enum store_table table, struct s
     return rc;
 }
 
-/* Exports the whole state except the coordinates, which the agents report again within a minute. */
+/* Exports the whole state except the nodes' network coordinates, which the agents report again
+ * within a minute. */
 static int put_state(struct exporter *exporter)
 {
     static const enum store_table tables[] = {STORE_NODE, STORE_SESSION, STORE_ACL, STORE_KV};

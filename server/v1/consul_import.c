@@ -13,7 +13,7 @@
 
 enum { NS_PER_MS = 1000000 };
 
-/* The state for translating one record. */
+/* The working state for translating one record of Consul's state.bin. */
 struct record {
     struct consul_import *import;
     struct slice packed;
@@ -28,8 +28,9 @@ static struct slice text_of(const json_t *object, const char *name)
     return json_slice(json_object_get(object, name));
 }
 
-/* Reads CreateIndex and ModifyIndex from the member `path`, fills in missing values, and tracks the
- * highest index. */
+/* Reads CreateIndex and ModifyIndex from the record's member `path`, or from the record itself if
+ * `path` is empty. A missing ModifyIndex defaults to the snapshot's LastIndex, and a missing or
+ * later CreateIndex becomes the ModifyIndex. Also tracks the highest index of the whole import. */
 static void read_indexes(struct record *record, const char *path, uint64_t *create,
                          uint64_t *modify)
 {
@@ -43,8 +44,8 @@ static void read_indexes(struct record *record, const char *path, uint64_t *crea
     *highest = *modify > *highest ? *modify : *highest;
 }
 
-/* Appends the value in record->bytes as a restore record. For catalog tables, `key` is the node's
- * name. */
+/* Appends the encoded value in record->bytes to the restore data, as an entry of `table`. For
+ * catalog tables, `key` is the node's name, and `id` is the service or check ID, if any. */
 static bool put(struct record *record, enum store_table table, struct slice key, struct slice id)
 {
     bool ok = !record->bytes.failed;
@@ -141,8 +142,9 @@ static bool take_check(struct record *record, const json_t *json, struct slice n
     return put(record, STORE_CHECK, node, check.id);
 }
 
-/* Imports a registration. Consul repeats the node in the record of each of its services and
- * checks. */
+/* Imports a registration, which holds a node and possibly one of its services or checks. Consul
+ * repeats the node in each such record, so the node is stored only if it differs from that of the
+ * previous registration. */
 static bool take_registration(struct record *record)
 {
     const json_t *in = record->json, *service = json_object_get(in, "Service"),
@@ -238,7 +240,8 @@ static bool take_acl(struct record *record, enum acl_kind kind)
     if (token && (form.record.rules.size > 0 || form.record.id.size == 0)) {
         record
             ->import
-            /* Without its legacy rules, the token could allow more than it should. */
+            /* Skip legacy tokens. Their embedded rules cannot be imported, and without those rules
+             * a token could allow more than it should. */
             ->dropped[CONSUL_OLD_TOKEN]++;
         return true;
     }
@@ -247,7 +250,9 @@ static bool take_acl(struct record *record, enum acl_kind kind)
     record->import->taken[STORE_ACL]++;
     read_indexes(record, "", &form.record.create_index, &form.record.modify_index);
     (void)wall_parse(text_of(in, "CreateTime"),
-                     &form.record.created_ms); /* Only tokens have a CreateTime. */
+                     /* Parsing fails harmlessly for policies and roles, because only tokens have a
+                      * CreateTime. */
+                     &form.record.created_ms);
     const bool ok =
         json_array_size(form.policies) + json_array_size(form.roles) +
                 json_array_size(form.services) + json_array_size(form.nodes) <=
@@ -262,8 +267,9 @@ static bool take_acl(struct record *record, enum acl_kind kind)
     return ok;
 }
 
-/* Returns whether the record is in a non-default namespace or partition. Such records are rejected,
- * because two namespaces may use the same key and one value would be lost. */
+/* Returns whether the record is in a non-default namespace or partition of Consul Enterprise. The
+ * import rejects such records. Proconsul has no namespaces, so if two of them used the same key,
+ * one value would be lost. */
 static bool is_enterprise(struct slice packed)
 {
     static const char *const paths[] = {"Namespace", "Partition", "Service.Namespace",
@@ -313,7 +319,9 @@ static bool take(struct record *record, uint8_t type)
         return record_open(record, true) && take_acl(record, type == CONSUL_TOKEN  ? ACL_TOKEN
                                                              : type == CONSUL_ROLE ? ACL_ROLE
                                                                                    : ACL_POLICY);
-    case CONSUL_INDEX: /* Without the bootstrap index, anyone could bootstrap ACLs again. */
+    /* Import the index that records that ACLs have been bootstrapped. Without it, anyone could
+     * bootstrap ACLs again. */
+    case CONSUL_INDEX:
         if (slice_equal(pack_text(record->packed, "Key"), SLICE_LITERAL(CONSUL_BOOTSTRAP_INDEX))) {
             buffer_put_u64(&record->bytes, pack_number(record->packed, "Value"));
             restore_record_put(record->piece, STORE_ACL, ACL_BOOTSTRAP_KEY,
@@ -372,8 +380,8 @@ struct consul_import consul_import_begin(const char *datacenter)
 
 void consul_import_report(const struct consul_import *import, struct buffer *out)
 {
-    /* The names of the skipped record types. An empty name marks Consul's internal bookkeeping,
-     * which is not reported. */
+    /* The names by which the report lists skipped records, indexed by Consul's record type. An
+     * empty name marks a type that is Consul's internal bookkeeping and is not reported. */
     /* clang-format off */
     static const char *const kinds[UINT8_MAX + 1] = {
         [CONSUL_REGISTER] = "registrations of peered clusters",

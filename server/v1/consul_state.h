@@ -26,14 +26,17 @@ enum consul_type {
 
 enum { CONSUL_RECORD_BYTES_MAX = 4 * 1024 * 1024 }; /* maximum size of one imported record */
 
-/* The state of an import. It owns no memory and needs no cleanup. */
+/* The state of an import of a Consul snapshot. It owns no memory and needs no cleanup. */
 struct consul_import {
-    struct archive_import archive; /* Pass this to archive_open. */
+    /* Pass this to archive_open, which then translates Consul's records through it. */
+    struct archive_import archive;
     bool had_acls;
     /* The remaining fields are private. */
     const char *datacenter;
-    struct slice node;   /* the node of the previous registration */
-    uint64_t last_index; /* LastIndex from the header; the default for records without an index */
+    /* the node name in the previous registration record, to avoid storing a node twice */
+    struct slice node;
+    /* LastIndex from the header of state.bin; the default for records without an index */
+    uint64_t last_index;
     uint64_t taken[STORE_TABLE_COUNT];
     uint64_t dropped[UINT8_MAX + 1]; /* number of skipped records of each type */
 };
@@ -45,9 +48,9 @@ struct consul_import consul_import_begin(const char *datacenter);
  * out:" line for each kind of skipped record. Appends nothing for a Proconsul archive. */
 void consul_import_report(const struct consul_import *import, struct buffer *out);
 
-/* Writes the store as a Consul state.bin. See archive_export for the parameters and errors. Nodes
- * are written without their ID and serfHealth check. Consul then keeps the nodes and their sessions
- * until the nodes' agents have joined. */
+/* Writes the store as a Consul state.bin. See the archive_export type for the parameters and
+ * errors. Nodes are written without their ID and serfHealth check. This makes Consul keep the
+ * restored nodes and their sessions while it waits for the nodes' agents to join. */
 int consul_export(struct store *store, const char *folder, int fd, struct snapshot_meta *meta,
                   struct errmsg *err);
 

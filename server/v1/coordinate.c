@@ -23,12 +23,12 @@
 
 enum {
     COORDINATE_PERIOD_MS = 5000,
-    /* maximum number of updates collected between two writes; as in Consul, further updates are
-     * dropped */
+    /* maximum number of coordinate updates collected between two writes to the Raft log; as in
+     * Consul, further updates are dropped */
     COORDINATE_PENDING_MAX = 5 * COORDINATE_BATCH_MAX,
 };
 
-/* The updates collected during the current period. */
+/* The coordinate updates that have been collected since the last write to the Raft log. */
 struct coordinates {
     struct replica *replica;
     uv_timer_t timer;
@@ -36,7 +36,8 @@ struct coordinates {
     struct {
         char *node;
         size_t node_bytes;
-        struct coordinate coordinate; /* Its `node` points to the copy above. */
+        /* coordinate.node points to `node`, this entry's own copy of the name. */
+        struct coordinate coordinate;
     } pending[COORDINATE_PENDING_MAX];
 };
 
@@ -176,7 +177,8 @@ void v1_tell_coordinate(struct v1 *v1)
 {
     const struct coordinate own = v1_own_coordinate(v1);
 
-    /* If this fails, the next update makes up for it. */
+    /* Queuing fails only when out of memory. That is harmless, because this server reports its
+     * coordinate again later. */
     (void)coordinates_add(v1->coordinates, &own);
 }
 
@@ -285,7 +287,8 @@ static void update_take(struct http_request *request, const json_t *root)
     if (!http_check_datacenter(request, 0)) {
         return;
     }
-    if (update.coord == NULL) { /* Consul closes the connection in this case. */
+    /* Consul closes the connection if Coord is missing. Send an error instead. */
+    if (update.coord == NULL) {
         http_reply_error(request, 400, "Request decode failed: missing Coord");
         return;
     }
@@ -428,8 +431,9 @@ static void coordinate_node(struct http_request *request)
     coordinate_read(request, (struct http_read_spec){.run = coordinate_run_node});
 }
 
-/* Reports this server at the origin, because Consul measures WAN distances from the local
- * servers. */
+/* Handles /v1/coordinate/datacenters. Proconsul has no WAN pool, so the response lists only this
+ * server, placed at the origin. One local server is listed because Consul measures WAN distances
+ * from the local servers. */
 static void coordinate_datacenters(struct http_request *request)
 {
     const struct config *config = v1_of(request)->config;

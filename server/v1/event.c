@@ -44,7 +44,8 @@ static bool event_service_matches(const struct agent *agent, struct regex *servi
     return false;
 }
 
-/* Compiles one of an event's filters. Returns false if this agent cannot parse the filter, even
+/* Compiles one of a received event's filters (node, service or tag) into a regular expression.
+ * `*out` is NULL for an empty filter. Returns false if this agent cannot parse the filter, even
  * though the sender accepted it. This agent then ignores the event. */
 static bool event_compile(struct slice pattern, struct regex **out)
 {
@@ -79,7 +80,8 @@ static void event_on_event(void *context)
     struct agent *agent = ((struct v1 *)context)->agent;
 
     if (agent != NULL) { /* The agent is NULL during startup and shutdown. */
-        /* Wake the requests later, because they must not run inside gossip code. */
+        /* Wake the blocking queries on /v1/event/list in the next event loop iteration. This
+         * callback is called from gossip code, and the queries must not run inside that code. */
         agent_wake_soon(agent);
     }
 }
@@ -115,7 +117,7 @@ void v1_tell_leader(struct v1 *v1)
 {
     struct pool *pool = membership_pool(v1->membership);
 
-    /* This event is always small enough to send. */
+    /* gossip_fire fails only for an oversized event, and this event is always small enough. */
     (void)gossip_fire(pool_gossip(pool), pool_now_us(), event_new_leader,
                       slice_from_text(v1->config->node_name));
     pool_wake(pool);
@@ -190,7 +192,8 @@ static void event_fire(struct http_request *request)
         .tag_filter = http_param_value(request, "tag"),
     };
 
-    /* For an RPC call, the Consul agent has already encoded the event in the body. */
+    /* If the request was translated from a Consul agent's RPC call, that agent has already encoded
+     * the whole event, including its ID and filters, in the body. */
     if (http_is_call(request) &&
         (!events_decode(SLICE_LITERAL("consul:event:"), request->body, &event) ||
          !slice_equal(event.name, request->rest))) {
@@ -231,11 +234,13 @@ static void event_fire(struct http_request *request)
 struct event_wait {
     struct agent_waiter waiter;
     struct http_request *request;
-    uint64_t index; /* the index that the client has seen; 0 if the query does not block */
+    /* from ?index: the index that the client has seen; 0 if the query does not block */
+    uint64_t index;
 };
 
-/* Derives an index from the two halves of the event's ID, as Consul does. A later event may
- * therefore have a lower index. */
+/* Returns the X-Consul-Index for an event list that ends with `event`. As in Consul, this is not a
+ * Raft index, but the XOR of the two halves of the event's ID. A later event may therefore have a
+ * lower index. */
 static uint64_t event_index(const struct event *event)
 {
     uint64_t halves[2] = {0, 0};
@@ -319,7 +324,8 @@ static void event_on_free(struct http_request *request)
 
 static void event_list(struct http_request *request)
 {
-    if (!http_parse_wait(request)) { /* The other common parameters are ignored. */
+    /* Of the common read parameters, this endpoint uses only ?index and ?wait. */
+    if (!http_parse_wait(request)) {
         return;
     }
     struct event_wait *wait = calloc(1, sizeof(*wait));

@@ -82,7 +82,8 @@ static bool health_wants_state(const struct http_request *request,
 static bool health_wants_service(const struct http_request *request,
                                  const struct catalog_check *check)
 {
-    /* A node-level check can also have a service name. */
+    /* Match by service name alone, because a node-level check, which has no service ID, can also
+     * have a service name. */
     return slice_equal_nocase(check->service_name, request->rest);
 }
 
@@ -175,13 +176,13 @@ static void health_service_checks(struct http_request *request)
 
 static bool health_parse_passing(const struct http_request *request, bool *passing);
 
-/* Appends one of an instance's checks. Returns false if the request excludes instances with a check
- * in this state. */
+/* Appends one of a service instance's checks. Returns false if the check's status excludes the
+ * instance from the response, for example a failing check with ?passing. */
 static bool health_put_instance_check(struct listing *listing, const struct catalog_check *check)
 {
     const struct http_request *request = listing->request;
-    /* Newer Consul agents send a HealthFilterType: 1 excludes critical instances, and 2 keeps only
-     * passing ones. */
+    /* RPC calls from newer Consul agents include a HealthFilterType, which arrives here as
+     * ?health-filter. 1 excludes critical instances, and 2 keeps only passing ones. */
     const struct slice filter =
         http_is_call(request) ? http_param_value(request, "health-filter") : SLICE_EMPTY;
     bool passing;
@@ -216,7 +217,9 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
     while ((check = catalog_health_next(&listing->health)) != NULL) {
         struct catalog_check shown = *check;
 
-        /* Consul's agents and many clients evaluate the checks themselves. */
+        /* Proconsul ignores a failed serfHealth check while the instance still renews the session
+         * of its Patroni leader lock. Show such a check as passing, because Consul's agents and
+         * many clients compute an instance's health from the checks themselves. */
         if (primary_ignores_check(flags, check)) {
             shown.status = SLICE_LITERAL("passing");
             shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "

@@ -1,5 +1,6 @@
-/* Implements endpoints that Consul does not have: the journal, explanations based on it, the
- * status of Patroni clusters, and the servers' vitals. See docs/reference/journal.md. */
+/* Implements endpoints that Consul does not have: the journal of cluster events, the history of a
+ * key, node or service as derived from that journal, the status of Patroni clusters, and each
+ * server's Raft and disk statistics ("vitals"). See docs/reference/journal.md. */
 
 #include <stdlib.h>
 
@@ -10,14 +11,16 @@
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
-enum { JOURNAL_PIECE_ENTRIES = 4096 }; /* maximum entries examined per chunk */
+/* maximum number of store entries examined for one chunk of a response */
+enum { JOURNAL_PIECE_ENTRIES = 4096 };
 
 struct journal_range {
     uint64_t now_ms, since_ms, until_ms, after;
 };
 
-/* Parses a parameter that is a timestamp or a duration before now. If the parameter is missing,
- * `*ms` is unchanged. */
+/* Parses the query parameter `name`, which is a timestamp or a duration before now, into a
+ * wall-clock time in `*ms`. If the parameter is missing, `*ms` is unchanged. Returns false if it is
+ * invalid. */
 static bool range_time(const struct http_request *request, const char *name, uint64_t now_ms,
                        uint64_t *ms)
 {
@@ -101,14 +104,16 @@ static bool journal_matches(const struct http_request *request, const struct jou
                              http_param_value(request, "kind"));
 }
 
-/* A callback that appends a record's JSON to `item` if the record should be listed, and raises
- * `*index` to the record's index. */
+/* A callback that table_piece calls for each record of a store table. If the record belongs in the
+ * response, the callback appends its JSON to `item` and may raise `*index`, the response's
+ * X-Consul-Index, to the record's index. */
 typedef int (*table_item)(const struct http_request *request, struct store_txn *txn,
                           struct slice key, struct slice value, struct buffer *item,
                           uint64_t *index);
 
-/* Lists one chunk of a table, starting at the key in piece->last. piece->name is used only as a
- * flag here: it is empty until the first item has been listed. */
+/* Writes the next chunk of a JSON array with the records of a store table, starting at the key in
+ * piece->last. `put` formats each record. piece->name serves only as a flag for placing commas: it
+ * is empty until the first item has been listed. */
 static int table_piece(const struct http_request *request, struct store_txn *txn,
                        struct http_piece *piece, enum store_table table, table_item put)
 {
@@ -189,8 +194,9 @@ static void journal_list(struct http_request *request)
 
 /* --- Explanations --- */
 
-/* Runs one step of an explanation. The whole response is written in the last step. Unlike other
- * listings, this one is therefore never called only to compute X-Consul-Index. */
+/* Runs one step of computing the history of a key, node or service for /v1/operator/explain/. The
+ * whole response is written in the last step. Unlike other chunk callbacks, this one is therefore
+ * never called with a NULL piece->out just to compute X-Consul-Index. */
 static int explain_piece(struct http_request *request, struct store_txn *txn,
                          struct http_piece *piece)
 {
@@ -308,7 +314,8 @@ static int locks_piece(struct http_request *request, struct store_txn *txn,
     return rc != STORE_OK ? rc : table_piece(request, txn, piece, STORE_SESSION_KEY, locks_item);
 }
 
-/* Lists the keys that are locked by sessions, without scanning all keys. */
+/* Lists the keys that are locked by sessions, for the web UI. It reads the store's index of each
+ * session's keys, so it need not scan all keys. */
 static void journal_locks(struct http_request *request)
 {
     struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS, .piece = locks_piece};

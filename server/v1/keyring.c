@@ -15,10 +15,12 @@
 enum {
     /* The largest allowed ?relay-factor. */
     KEYRING_FACTOR_MAX = 5,
-    KEYRING_SHOWN_MAX = 64,           /* maximum distinct keys in one response */
-    KEYRING_ERRORS_BYTES_MAX = 65536, /* maximum total size of the members' error messages */
-    /* As in Serf, a query's timeout is this many gossip intervals for each decimal digit of the
-     * member count. */
+    /* maximum number of distinct gossip keys that /v1/operator/keyring lists */
+    KEYRING_SHOWN_MAX = 64,
+    /* maximum total size of the members' error messages in one keyring response */
+    KEYRING_ERRORS_BYTES_MAX = 65536,
+    /* Sets how long a keyring query waits for the members' responses. As in Serf, the timeout is
+     * this many gossip intervals for each decimal digit of the member count. */
     KEYRING_GOSSIP_INTERVALS = 16,
     KEYRING_TEXT_BYTES = 48, /* buffer size for a base64 key and its NUL */
 };
@@ -29,7 +31,8 @@ struct keyring_shown {
     uint32_t primary; /* number of members that use it as their primary key */
 };
 
-/* A request that waits until all members have responded or the query times out. */
+/* A /v1/operator/keyring request whose gossip query has been sent. It waits until all members have
+ * responded or the query times out. */
 struct keyring_request {
     LIST_ENTRY(keyring_request) entry; /* link in v1->keyring_requests */
     struct http_request *request;
@@ -41,7 +44,8 @@ struct keyring_request {
     struct buffer errors; /* the members' errors, formatted as in Consul's response */
     size_t error_count;
     size_t shown_count;
-    struct keyring_shown shown[KEYRING_SHOWN_MAX]; /* sorted by key */
+    /* the gossip keys that members reported, sorted by their text */
+    struct keyring_shown shown[KEYRING_SHOWN_MAX];
 };
 
 /* --- The HTTP response --- */
@@ -120,7 +124,8 @@ static void keyring_note_error(struct keyring_request *asked, struct slice name,
     }
 }
 
-/* Finds or adds the entry for a key. Returns NULL if the key is too long or the table is full. */
+/* Finds or adds the entry of asked->shown that counts the members with this gossip key. Returns
+ * NULL if the key is too long or the array is full. */
 static struct keyring_shown *keyring_find(struct keyring_request *asked, struct slice key)
 {
     char text[KEYRING_TEXT_BYTES];
@@ -193,8 +198,9 @@ void v1_keyring_hear(struct v1 *v1, const struct gossip_event *event)
         keyring_note_keys(asked, &response);
     }
     if (asked->responses >= asked->members) {
-        /* Respond from a timer. This function runs inside gossip code, and the client's next
-         * request could re-enter that code. */
+        /* All members have responded. Send the HTTP response from a timer, because this function
+         * runs inside gossip code, and responding here could start the client's next request, which
+         * could re-enter that code. */
         (void)uv_timer_start(&asked->timer, keyring_on_timer, 0, 0);
     }
 }

@@ -151,7 +151,8 @@ static int kv_run_get(struct http_request *request, struct store_txn *txn,
     return 0;
 }
 
-/* Returns whether the chunk has reached its limit on entries read or on JSON bytes. */
+/* A long listing is read in chunks. Returns whether the current chunk has reached its limit on
+ * entries read or on JSON bytes written. */
 static bool kv_piece_full(const struct http_piece *piece, const struct kv_list *list,
                           size_t began_bytes)
 {
@@ -159,7 +160,8 @@ static bool kv_piece_full(const struct http_piece *piece, const struct kv_list *
            (piece->out != NULL && piece->out->size - began_bytes >= HTTP_PIECE_BYTES);
 }
 
-/* After all entries have been listed, continues reading to determine the listing's index. */
+/* Runs after all entries of a listing have been written, and reads on to determine the listing's
+ * X-Consul-Index. Sets piece->done once the index is known. */
 static int kv_piece_index(struct http_request *request, struct store_txn *txn,
                           struct http_piece *piece)
 {
@@ -170,7 +172,8 @@ static int kv_piece_index(struct http_request *request, struct store_txn *txn,
     return kv_list_index(txn, request->rest, &piece->last, &piece->index, &piece->done);
 }
 
-/* Lists entries until the chunk is full. */
+/* Appends the next KV entries of a ?recurse listing, until the current chunk of the response is
+ * full or no entries remain. */
 static int kv_piece_list_entries(struct http_request *request, struct store_txn *txn,
                                  struct http_piece *piece)
 {

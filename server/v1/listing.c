@@ -15,13 +15,14 @@
 
 #define NS_PER_US 1000U
 
-enum { LISTING_CLOCK_COUNT = 8 }; /* number of records between clock checks */
+/* number of records read between two checks of a chunk's time limit */
+enum { LISTING_CLOCK_COUNT = 8 };
 
 /* --- Sort order. A heap spreads the work of sorting, so that no single step takes long. --- */
 
 struct listing_entry {
     double distance;
-    size_t text; /* offset in `texts` */
+    size_t text; /* offset of this entry's string in listing_order.texts */
     size_t size;
 };
 
@@ -65,7 +66,9 @@ static struct slice entry_text(const struct listing_order *order, const struct l
     return slice_from(order->texts.data + entry->text, entry->size);
 }
 
-/* Orders by distance and then by key, so that records at equal distance stay in scan order. */
+/* Returns whether `a` sorts before `b`. Entries are ordered by distance and then by their string.
+ * For ?near the string is the record's store key, so records at equal distance stay in the order of
+ * the store scan. */
 static bool entry_before(const struct listing_order *order, const struct listing_entry *a,
                          const struct listing_entry *b)
 {
@@ -185,7 +188,8 @@ void listing_close(struct listing *listing, struct slice node, struct slice serv
         listing_drop(listing);
         return;
     }
-    /* A listing sorted by ?near takes two passes, and the filter is applied only in the first. */
+    /* A listing sorted by ?near takes two passes: the first selects and sorts the records, and the
+     * second writes them. ?filter is applied only in the first pass. */
     if (listing->order == NULL || listing->ordering) {
         listing_filter_from(listing->request, out, listing->start, listing->object);
     }
@@ -223,7 +227,8 @@ bool listing_full(struct listing *listing)
         listing->out->size - listing->began_bytes >= HTTP_PIECE_BYTES) {
         return true;
     }
-    /* A filter can be slow on a single record, so with a filter the clock is checked every time. */
+    /* Normally the chunk's time limit is checked only every LISTING_CLOCK_COUNT records. With
+     * ?filter it is checked after every record, because a filter can be slow even on one record. */
     if (listing->count % LISTING_CLOCK_COUNT != 1 && listing->request->filter == NULL) {
         return false;
     }
@@ -239,7 +244,9 @@ int listing_pause(struct http_piece *piece, struct slice key)
 {
     buffer_clear(&piece->last);
     buffer_append_slice(&piece->last, key);
-    buffer_append_char(&piece->last, '\0'); /* This is the next possible key in byte order. */
+    /* Appending a NUL gives the smallest key that sorts after `key`, where the next chunk
+     * starts. */
+    buffer_append_char(&piece->last, '\0');
     return piece->last.failed ? STORE_ENOMEM : STORE_OK;
 }
 
@@ -291,14 +298,17 @@ static int listing_end(struct listing *listing, const struct listing_source *sou
     if (piece->begun) {
         buffer_append_char(piece->out, source->by_name ? '}' : ']');
     } else if (source->null && http_param_value(listing->request, "filter").size == 0) {
-        buffer_append_text(piece->out, "null"); /* Consul encodes a nil slice here. */
+        /* Consul's empty result is a nil Go slice here, which becomes null in JSON. */
+        buffer_append_text(piece->out, "null");
     } else {
         buffer_append_text(piece->out, source->by_name ? "{}" : "[]");
     }
     return STORE_OK;
 }
 
-/* Reads records in scan order, starting where the previous chunk ended. */
+/* Reads one chunk of records in the store's key order, starting where the previous chunk ended.
+ * This is the only pass of an unsorted listing, and the first pass of one that is sorted by
+ * ?near. */
 static int listing_put_scanned(struct listing *listing, const struct listing_source *source)
 {
     int rc = listing_resume(listing->piece, &listing->scan);
@@ -315,7 +325,8 @@ static int listing_put_scanned(struct listing *listing, const struct listing_sou
     return rc == STORE_ENOTFOUND ? listing_end(listing, source) : rc;
 }
 
-/* Reads records one by one in sorted order. */
+/* Writes one chunk of the second pass of a listing that is sorted by ?near. It takes the keys that
+ * the first pass collected, nearest first, and looks up each record. */
 static int listing_put_ordered(struct listing *listing, const struct listing_source *source)
 {
     struct slice key;
@@ -342,7 +353,8 @@ bool listing_is_waited_for(
     struct http_request *request, struct store_txn *txn, struct http_piece *piece,
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc)
 {
-    /* `out` is NULL only for listings that compute their index by scanning. */
+    /* piece->out is NULL only for listings that compute X-Consul-Index by scanning their records.
+     * Those listings do not call this function. */
     assert(piece->out != NULL);
     *rc = STORE_OK;
     if (piece->indexed) {
@@ -436,7 +448,7 @@ static int listing_run_indexed(struct http_request *request, struct store_txn *t
 {
     (void)request;
     buffer_append_text(&result->body, "[]");
-    /* Use the index of a service that has no instances. */
+    /* Report the same X-Consul-Index as for a service that has no instances. */
     return catalog_index_service(txn, SLICE_EMPTY, &result->index);
 }
 
@@ -456,14 +468,17 @@ void listing_start_none(struct http_request *request, unsigned flags, bool index
     struct buffer none = {0};
 
     if (!caller_may(&request->caller, RESOURCE_SERVICE, request->rest, ACCESS_READ)) {
-        buffer_append_text(&none, "[]"); /* Consul does not read the state in this case. */
+        /* If the caller may not read the service, Consul responds at once with an empty list,
+         * without reading the state. */
+        buffer_append_text(&none, "[]");
         http_reply_buffer(request, 200, "application/json",
                           &(struct http_meta){.index = true, .effective = "leader"}, &none);
         buffer_deinit(&none);
         return;
     }
-    spec.watches[spec.watch_count++].topic =
-        STORE_TOPIC_SERVICE; /* Watch the empty service name, which never changes. */
+    /* Watch the service with the empty name. It never changes, so a blocking query waits until its
+     * timeout. */
+    spec.watches[spec.watch_count++].topic = STORE_TOPIC_SERVICE;
     http_read_start(request, &spec);
 }
 
@@ -477,7 +492,8 @@ void listing_watch(struct http_read_spec *spec, enum store_topic topic)
     spec->watch_count++;
 }
 
-/* Frees request->state, which holds the lower-case name that the watches use as their key. */
+/* Frees request->state, in which listing_watch_named keeps the lower-case copy of the name that a
+ * blocking query watches. */
 static void listing_free_key(struct http_request *request)
 {
     struct buffer *key = request->state;

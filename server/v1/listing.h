@@ -15,8 +15,10 @@
 #include "server/state/coordinate.h"
 
 enum {
-    LISTING_PIECE_COUNT_MAX = 2048,            /* maximum records read per chunk */
-    LISTING_PIECE_US_MAX = 1000,               /* time limit per chunk, checked between records */
+    /* maximum records read for one chunk of a catalog or health response */
+    LISTING_PIECE_COUNT_MAX = 2048,
+    /* time limit for one chunk of a catalog or health response, checked between records */
+    LISTING_PIECE_US_MAX = 1000,
     LISTING_ORDER_BYTES_MAX = 64 * 1024 * 1024 /* maximum memory for sorting one listing */
 };
 
@@ -26,18 +28,23 @@ struct listing {
     struct http_request *request;
     struct store_txn *txn;
     struct http_piece *piece;
-    struct buffer *out; /* the chunk's output buffer */
+    struct buffer *out; /* receives the current chunk of the response */
     struct catalog_scan scan;
-    struct listing_order *order; /* owned by `piece`; NULL if the listing is in scan order */
-    bool ordering; /* set during the first pass, which collects distances and lists nothing */
+    /* sorts the records for ?near; owned by `piece`; NULL if the listing is not sorted */
+    struct listing_order *order;
+    /* set during the first of the two passes for ?near, which collects distances and writes
+     * nothing */
+    bool ordering;
     struct coordinate from; /* the coordinate of the ?near node */
-    size_t start;           /* offset in `out` of the current element's separator */
-    size_t object;          /* offset in `out` of the current element's object */
-    /* These fields track the chunk's size, record count and deadline. */
+    /* offset in `out` of the comma or bracket that precedes the element being written */
+    size_t start;
+    size_t object; /* offset in `out` where the JSON object of the element being written begins */
+    /* listing_full uses these fields to decide when the current chunk ends: the size of `out` when
+     * the chunk began, the number of records read since then, and the chunk's deadline. */
     size_t began_bytes;
     size_t count;
     uint64_t until_ns;
-    /* Scratch space for the source's callbacks. It is freed at the end of each chunk. */
+    /* Scratch space for the listing_source callbacks. It is freed at the end of each chunk. */
     struct buffer scratch;
     struct catalog_health health;
 };
@@ -49,10 +56,13 @@ struct listing_source {
     /* Reads the scan's next record. To list it, the callback calls listing_open, appends the object
      * and calls listing_close. Returns STORE_ENOTFOUND at the end of the scan. */
     int (*put)(struct listing *listing);
-    bool by_name; /* Write an object instead of an array, using listing_open_member. */
-    bool null;    /* Write null instead of an empty array, unless there is a filter. */
-    bool fixed;   /* Ignore ?near. */
-    bool bare;    /* Write only what `put` appends, without JSON brackets. */
+    /* The response is a JSON object instead of an array, and `put` calls listing_open_member. */
+    bool by_name;
+    /* An empty result is written as null instead of [], unless the request has ?filter. */
+    bool null;
+    bool fixed; /* The order of the records is fixed, so ?near is ignored. */
+    /* The response consists only of what `put` appends, without enclosing JSON brackets. */
+    bool bare;
 };
 
 /* Writes the next chunk of a listing. Call it from an http_read_spec.piece callback. If the request
@@ -60,9 +70,10 @@ struct listing_source {
 int listing_piece(struct http_request *request, struct store_txn *txn, struct http_piece *piece,
                   const struct listing_source *source);
 
-/* For http_read_spec.piece callbacks that do not use a listing_source. On the first chunk, reads
- * the result's index. Returns true if the read failed or the request is a blocking query that will
- * keep waiting. The callback must then return `*rc`. */
+/* Decides whether a blocking query must keep waiting, for http_read_spec.piece callbacks that do
+ * not use listing_piece. On the first chunk, it calls `index` to read the result's X-Consul-Index.
+ * Returns true if that read failed or the query must keep waiting. The callback must then return
+ * `*rc` without listing anything. */
 bool listing_is_waited_for(
     struct http_request *request, struct store_txn *txn, struct http_piece *piece,
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc);
@@ -79,14 +90,15 @@ void listing_close(struct listing *listing, struct slice node, struct slice serv
 /* Removes the current element from the output. */
 void listing_drop(struct listing *listing);
 
-/* Appends a service in the format that the client expects, which differs between HTTP and RPC (see
- * http_is_call). */
+/* Appends a service as JSON. The format depends on whether the request came from an HTTP client or
+ * was translated from a Consul agent's RPC call, which must preserve the difference between null
+ * and empty lists. */
 void listing_put_service(struct listing *listing, const struct catalog_service *service);
 /* Appends a check in the format that the client expects, like listing_put_service. */
 void listing_put_check(struct listing *listing, const struct catalog_check *check);
 
-/* Counts one record and returns whether the chunk has reached a limit. Callbacks that do not use a
- * listing_source call it after each record. */
+/* Counts one record and returns whether the current chunk has reached its limit on records, bytes
+ * or time. Callbacks that do not use listing_piece call it after each record. */
 bool listing_full(struct listing *listing);
 /* Records that the next chunk starts after `key`, which is copied. Returns STORE_ENOMEM when out of
  * memory. */
@@ -101,10 +113,14 @@ int listing_instances_index(struct http_request *request, struct store_txn *txn,
 /* A listing_source.begin callback that starts a scan of the service's instances. */
 int listing_instances_begin(struct http_request *request, struct store_txn *txn,
                             struct catalog_scan *scan);
-/* Reads the next instance and its node, both borrowed from the transaction. Sets `*wanted` if they
- * match every `tag` and `node-meta` parameter. A leader's tag does not match an instance that is
- * omitted from the primary's name, unless the listing is `with_checks` and one of those shows the
- * omission. Returns STORE_ENOTFOUND at the end. */
+/* Reads the service's next instance and its node, both borrowed from the transaction. Sets
+ * `*wanted` if they match every `tag` and `node-meta` parameter. Returns STORE_ENOTFOUND at the
+ * end.
+ *
+ * If the request asks for a Patroni leader tag such as "primary", an instance is not wanted while
+ * another instance holds its leader lock. There is one exception: if the response includes checks
+ * (`with_checks`) and the instance gets an extra critical check for not holding the lock, the
+ * instance stays wanted. */
 int listing_instance_next(struct listing *listing, bool with_checks,
                           struct catalog_service *service, struct catalog_node *node, bool *wanted);
 /* Starts a listing of the service's instances. The caller must already have validated the

@@ -10,7 +10,8 @@
 #include "server/v1/v1.h"
 
 struct monitor_stream {
-    struct monitor_client client; /* must be the first field; see monitor_stream_of */
+    /* must be the first field, because monitor_stream_of casts its address to the struct */
+    struct monitor_client client;
     struct http_follow follow;
     bool json;
 };
@@ -120,7 +121,7 @@ void v1_agent_monitor(struct http_request *request)
     stream->client.on_event = monitor_on_event;
     stream->client.on_dropped = monitor_on_dropped;
     stream->client.on_close = monitor_on_close;
-    /* The monitor is NULL during shutdown. */
+    /* `monitor`, which distributes log lines to streaming clients, is NULL during shutdown. */
     if (monitor == NULL || !monitor_add(monitor, &stream->client)) {
         free(stream);
         http_reply_error(request, 503, "too many clients are streaming the log (limit: %d)",

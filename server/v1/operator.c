@@ -47,8 +47,9 @@ struct operator_asked {
     void (*done)(struct http_request *request, struct slice answer);
 };
 
-/* Receives the leader's result and passes it to the callback stored in request->state. The callback
- * is wrapped in a struct because C cannot convert a function pointer to void *. */
+/* Receives the result of an operation that the Raft leader performed for this request, and passes
+ * it to the callback stored in request->state. That callback is wrapped in a struct because C
+ * cannot convert a function pointer to void *. */
 static void operator_on_answer(void *context, const char *failure, struct slice answer)
 {
     struct http_request *request = context;
@@ -159,7 +160,8 @@ static int autopilot_run_configuration(struct http_request *request, struct stor
     const int rc = autopilot_get(txn, &config);
 
     if (rc == STORE_ENOTFOUND) {
-        /* Show the local settings, which a new leader stores as the initial configuration. */
+        /* The cluster has not stored an autopilot configuration yet. Show this server's own
+         * settings, which a new leader stores as the initial configuration. */
         config = v1_of(request)->config->autopilot;
     } else if (rc != STORE_OK) {
         return rc;
@@ -184,7 +186,8 @@ void v1_put_autopilot(struct buffer *out, struct autopilot_config config)
     buffer_append_char(out, '}');
 }
 
-/* The request body. As in Consul, a missing member is 0 or false. */
+/* The body of PUT /v1/operator/autopilot/configuration. As in Consul, a missing member is 0 or
+ * false. */
 struct autopilot_body {
     bool cleanup_dead_servers;
     bool disable_upgrade_migration;
@@ -497,8 +500,8 @@ static int usage_index(struct http_request *request, struct store_txn *txn, uint
     return rc;
 }
 
-/* Counts services until the chunk's limit is reached. Returns STORE_ENOTFOUND when all have been
- * counted. */
+/* Counts service names and instances for /v1/operator/usage. The work is split into chunks: returns
+ * STORE_OK if another chunk is needed, and STORE_ENOTFOUND when all have been counted. */
 static int usage_count(struct listing *listing, struct usage_counts *counts)
 {
     struct buffer *last = &listing->piece->name;

@@ -118,7 +118,7 @@ static bool form_strings(struct http_request *request, const json_t *root, const
         const json_t *item = json_array_get(value, i);
 
         if (json_is_null(item)) {
-            continue; /* Consul does not validate a null item. */
+            continue; /* Skip a null item, which Consul does not reject either. */
         }
         if (json_is_string(item)) {
             strings_pack_add(packed,
@@ -139,7 +139,7 @@ static bool form_service_checks(struct http_request *request, const json_t *root
     uint32_t count = 0;
 
     if (value == NULL || json_is_null(value)) {
-        return true; /* null selects the default. */
+        return true; /* A missing or null ServiceChecks keeps the default. */
     }
     if (!json_is_array(value)) {
         return form_fail(request, "ServiceChecks", "[]structs.ServiceCheck");
@@ -166,7 +166,7 @@ static bool form_service_checks(struct http_request *request, const json_t *root
 
 static int64_t real_to_ns(double value)
 {
-    /* Go converts an out-of-range number to the minimum int64. */
+    /* Imitate Go, which converts a float outside the int64 range to the minimum int64. */
     if (!(value > -9.2e18 && value < 9.2e18)) {
         return INT64_MIN;
     }
@@ -191,11 +191,13 @@ static bool form_lock_delay(struct http_request *request, const json_t *root,
             return false;
         }
     } else if (json_is_number(value)) {
-        /* Go decodes every JSON number as a float64. */
+        /* Convert through a double even for an integer, because Consul decodes this number as a Go
+         * float64. */
         ns = real_to_ns(json_number_value(value));
     }
     if (ns < LOCK_DELAY_SECONDS_BELOW && !http_is_call(request)) {
-        /* This may overflow and wrap, as it does in Consul. */
+        /* A small number means seconds, so convert it to nanoseconds. For a large negative number
+         * the product overflows and wraps, as it does in Consul. */
         ns = (int64_t)((uint64_t)ns * (uint64_t)NS_PER_S);
     }
     form->session.lock_delay_ns = (uint64_t)ns;
@@ -307,8 +309,9 @@ static void session_create_handler(struct http_request *request)
 
 /* --- Destroying and renewing --- */
 
-/* Parses the session ID in the path. On failure, sends Consul's error response and returns false.
- * Some IDs pass Consul's validation but are not UUIDs. For such an ID, sets `*exists` to false. */
+/* Parses the session ID in the request path. On failure, sends Consul's error response and returns
+ * false. Some IDs pass Consul's validation but are not UUIDs. No session can have such an ID, so
+ * the function then returns true and sets `*exists` to false. */
 static bool session_path_id(struct http_request *request, unsigned flags, struct uuid *id,
                             bool *exists)
 {
@@ -433,7 +436,8 @@ static void session_renew(struct http_request *request)
 {
     bool exists;
 
-    /* Consul parses the common parameters for a renewal, but not for a destroy. */
+    /* Consul validates the common query parameters, such as ?stale and ?wait, for a renewal,
+     * although it does not for a destroy. */
     if (!http_parse_common(request) || !session_path_id(request, 0, &request->id, &exists) ||
         !session_may_write(request, &request->id, &exists)) {
         return;

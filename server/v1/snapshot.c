@@ -5,10 +5,10 @@
  * running.
  *
  * To restore, a worker thread first unpacks and verifies the whole archive. Its records then go
- * through the Raft log in chunks, and every server stages them. A final command replaces the state
- * with the staged records (server/state/restore.h), so an earlier failure changes nothing. If the
- * leader dies, the outcome of a command is unknown and the command is proposed again. That is safe
- * because the commands are idempotent. */
+ * through the Raft log in chunks, and every server stores them in a staging table, apart from the
+ * live state. A final command replaces the state with the staged records (server/state/restore.h),
+ * so an earlier failure changes nothing. If the leader dies, the outcome of a command is unknown
+ * and the command is proposed again. That is safe because the commands are idempotent. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -26,12 +26,16 @@
 #define SNAPSHOT_HTTP_LOG "agent.http.snapshot"
 
 enum {
-    SNAPSHOT_PIECE_BYTES = 1024 * 1024, /* bytes of records per Raft command */
+    /* A restore sends the snapshot's records in Raft commands of about this size. */
+    SNAPSHOT_PIECE_BYTES = 1024 * 1024,
     SNAPSHOT_RETRY_MS = 500,
-    SNAPSHOT_RETRIES_MAX = 60, /* maximum retries of one restore command */
-    /* An unpacked state may be at most this many times as large as limits.state_max_size. */
+    /* maximum number of times that a restore retries one failed Raft command */
+    SNAPSHOT_RETRIES_MAX = 60,
+    /* The state in an uploaded snapshot may unpack to at most this many times the size of
+     * limits.state_max_size. */
     SNAPSHOT_STATE_BYTES_MAX_FACTOR = 2,
-    SNAPSHOT_DISK_DIVISOR = 4, /* An unpacked state may use 1/4 of the free disk space. */
+    /* The state in an uploaded snapshot may unpack to at most 1/4 of the free disk space. */
+    SNAPSHOT_DISK_DIVISOR = 4,
 };
 #define SNAPSHOT_STATE_BYTES_DEFAULT ((uint64_t)16 << 30)
 
@@ -57,14 +61,17 @@ struct snapshot_request {
     struct snapshot_meta meta;
     struct buffer servers; /* the Raft servers as a JSON array */
     archive_export exporter;
-    bool saves; /* whether http_save_release must be called */
-    int fd;     /* the archive file, or -1 */
+    /* This is a save that http_save_admit has admitted, so http_save_release must be called. */
+    bool saves;
+    int fd; /* the archive file, or -1 */
     uint64_t bytes;
     /* Fields for restoring. */
     struct http_spool *spool; /* the uploaded archive */
     uint64_t state_bytes_max; /* size limit for the unpacked state */
     struct consul_import import;
-    bool may_open; /* ?without-acls: allows restoring a state with ACLs while ACLs are disabled */
+    /* set by ?without-acls: a Consul snapshot with ACLs may be restored although ACLs are disabled
+     * here */
+    bool may_open;
     struct archive *archive;
     struct uuid id;
     enum command_restore_step proposed;
@@ -98,8 +105,9 @@ static void snapshot_free(struct snapshot_request *snapshot)
 
 /* --- Responses. Each of them ends the operation. --- */
 
-/* Releases this operation's hold on the HTTP request, and the resources that the request uses.
- * Returns true if the client is still waiting for a response. */
+/* Ends this save's or restore's use of the HTTP request: releases its admission as a save, frees
+ * the uploaded file, and drops the hold that keeps the request alive. Returns true if the client is
+ * still waiting for a response. */
 static bool snapshot_release(struct snapshot_request *snapshot)
 {
     struct http_request *request = snapshot->request;
@@ -211,8 +219,8 @@ static void snapshot_start(struct snapshot_request *snapshot, enum snapshot_step
 
 static void restore_propose(struct snapshot_request *snapshot, enum command_restore_step step);
 
-/* Returns whether this server is shutting down. The restore is then abandoned, and the other
- * servers discard its staged records after a while. */
+/* Returns whether this server is shutting down. A restore in progress is then abandoned. After a
+ * while, the other servers discard the records that they have received for it. */
 static bool snapshot_stopping(const struct snapshot_request *snapshot)
 {
     return http_is_draining(snapshot->request);
@@ -229,8 +237,9 @@ static void restore_on_timer(uv_timer_t *timer)
     restore_propose(snapshot, snapshot->proposed);
 }
 
-/* Aborts the restore, which makes the servers discard the staged records. The state itself has not
- * changed. */
+/* Fails the restore with the message `text`. Normally it first proposes an abort command, which
+ * makes the servers discard the records that they have received for this restore. The live state
+ * has not changed. */
 static void restore_fail(struct snapshot_request *snapshot, const char *text)
 {
     log_write(LOG_ERROR, SNAPSHOT_HTTP_LOG, "failed to restore the snapshot: %s", text);
@@ -360,8 +369,10 @@ static bool restore_fits(const struct snapshot_request *snapshot)
     return usage.used_bytes + bytes <= usage.limit_bytes && bytes <= usage.disk_free_bytes;
 }
 
-/* Returns whether the primary's name follows the lock. Until it does, the cluster may include a
- * server of version 0.3.0, which would stop at a command that contains ties. */
+/* Returns whether the restore may include ties, the records that link service instances to Patroni
+ * leader keys. It may only once the cluster has turned on the feature that uses them
+ * (docs/reference/primary-name.md). Before that, the cluster may include a server of version 0.3.0,
+ * which would stop at a Raft command that contains ties. */
 static bool restore_may_send_ties(const struct snapshot_request *snapshot)
 {
     struct store_txn txn;

@@ -90,14 +90,16 @@ static const struct json_field txn_op_fields[] = {
     {"Check", JSON_FIELD_OBJECT, offsetof(struct txn_op_json, check)},
 };
 
-/* The result of parsing the request so far. */
+/* The state of parsing a /v1/txn request. `ops` holds the encoded operations that have been parsed
+ * so far. */
 struct txn_read {
     const struct http_request *request;
     const struct config *config;
     struct buffer ops;
     bool writes;
     struct errmsg err;
-    struct buffer too_large; /* the error message for the first oversized value */
+    /* the error message for the first KV value that exceeds kv_max_value_size, or empty */
+    struct buffer too_large;
 };
 
 /* Checks the length of a verb or session ID. If it is too long, sets read->err and returns
@@ -234,8 +236,9 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
     if (ok) {
         const json_t *id = json_find(input.record, "ID");
 
-        /* The parser uses the name as the ID if the ID is missing. Undo that default here, because
-         * a "get" operation looks up a service by ID only and must see that the ID is missing. */
+        /* v1_catalog_read_service uses the service's name as its ID if the ID is missing. Undo that
+         * default here, because a "get" operation looks up a service by ID only and must see that
+         * the ID is missing. */
         if (!json_is_string(id) || json_string_length(id) == 0) {
             op.service.id = SLICE_EMPTY;
         }
@@ -271,7 +274,8 @@ static bool txn_read_check(struct txn_read *read, const json_t *json)
         if (!json_is_string(id) || json_string_length(id) == 0) {
             op.check.id = SLICE_EMPTY;
         }
-        op.check.type = SLICE_EMPTY; /* Consul does not store the type in a transaction. */
+        /* Consul does not store a check's Type when the check is written by a transaction. */
+        op.check.type = SLICE_EMPTY;
         op.index = op.check.modify_index;
         txn_put_op(read, &op, input.verb);
     }
@@ -281,7 +285,8 @@ static bool txn_read_check(struct txn_read *read, const json_t *json)
     return ok;
 }
 
-/* Parses one operation. As in Consul, an operation with none of the four members is skipped. */
+/* Parses one operation. As in Consul, an operation that has none of the members KV, Node, Service
+ * and Check is skipped. */
 static bool txn_read_op(struct txn_read *read, const json_t *json)
 {
     struct txn_op_json input = {0};
@@ -406,7 +411,8 @@ static void txn_put_errors(struct buffer *out, struct reader *it)
     buffer_deinit(&text);
 }
 
-/* Appends the response body without its closing brace, and returns the HTTP status. */
+/* Converts `answer`, the encoded result of a transaction, to the JSON response body and returns the
+ * HTTP status. The closing brace is left out, so that the caller can add members. */
 static int txn_put_answer(struct buffer *out, struct slice answer,
                           const struct http_request *request)
 {
@@ -509,9 +515,9 @@ static void txn_start_read(struct http_request *request, struct buffer *ops)
     http_read_start(request, &spec);
 }
 
-/* Authorizes the operations before http_write_start does, because only this function can list the
- * denied operations in the response. If any operation is denied, sends the response and returns
- * false. */
+/* Checks the caller's ACL permissions for each operation of a writing transaction. http_write_start
+ * checks them again, but cannot list the denied operations in the response, as this function does.
+ * If any operation is denied, sends the response and returns false. */
 static bool txn_check_caller(struct http_request *request, struct slice ops)
 {
     struct buffer answer = {0};

@@ -1,5 +1,6 @@
-/* Serves the web UI. The files of server/ui are embedded unchanged in the program by the assembler.
- * The files contain no secrets. The UI fetches all data from /v1 with the user's token. */
+/* Serves the web UI. The assembler's .incbin directive embeds the files of server/ui unchanged in
+ * the program. The files contain no secrets, because the UI fetches all data from /v1 with the
+ * user's token. */
 
 #include <assert.h>
 

@@ -5,8 +5,8 @@
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
-/* Proconsul has no Go profiles. "cmdline" returns only the program name, because the arguments may
- * contain secrets. */
+/* Handles /debug/pprof/, where Consul serves Go profiles. Proconsul has none, so only "cmdline"
+ * exists. It returns just the program name, because the arguments may contain secrets. */
 static void misc_profile(struct http_request *request)
 {
     if (!v1_acl_enabled(request)) {

@@ -2,7 +2,8 @@
 
 #include "server/v1/v1.h"
 
-/* The KV routes come first because they receive the most requests (see http_options.routes). */
+/* A server's route tables. The KV routes come first because they receive the most requests, and the
+ * HTTP server has a fast path for the first route of the first table. */
 const struct http_route *const v1_routes[] = {
     v1_routes_kv,
     v1_routes_session,
@@ -19,7 +20,7 @@ const struct http_route *const v1_routes[] = {
     v1_routes_journal,
     v1_routes_snapshot,
     v1_routes_coordinate,
-    v1_routes_internal, /* only for client agents */
+    v1_routes_internal, /* endpoints that only client agents call */
     NULL,
 };
 

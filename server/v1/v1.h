@@ -31,30 +31,36 @@ struct membership;
 struct metrics_stream;
 struct monitor;
 
-/* The components that the endpoints use. All pointers are borrowed. `agent` and `monitor` are NULL
- * after they have stopped. */
+/* The parts of the running agent that the HTTP handlers use. All pointers are borrowed. During
+ * shutdown, `agent` and `monitor` become NULL once those components have stopped. */
 struct v1 {
     uv_loop_t *loop;
     const struct config *config;
     const char *node_id;
-    const char *spool_dir; /* directory for temporary files as large as the state */
+    /* directory for temporary files, such as snapshots, that can be as large as the whole state */
+    const char *spool_dir;
     struct store *store;
     struct replica *replica;
     struct membership *membership;
     struct agent *agent;
-    struct events *events;           /* created by v1_events_new */
-    struct coordinates *coordinates; /* created by v1_coordinates_new */
+    struct events *events; /* the recent user events; created by v1_events_new */
+    /* coordinate updates that wait to be written to the Raft log; created by v1_coordinates_new */
+    struct coordinates *coordinates;
     struct monitor *monitor;
     struct metrics *metrics;
-    LIST_HEAD(, metrics_stream) metrics_streams;   /* clients that stream the metrics */
-    LIST_HEAD(, keyring_request) keyring_requests; /* keyring requests that wait for members */
+    LIST_HEAD(, metrics_stream) metrics_streams; /* clients that stream the metrics */
+    /* keyring requests that wait for the gossip members' responses */
+    LIST_HEAD(, keyring_request) keyring_requests;
     struct restore_history restores;
-    struct http_route ui[2]; /* `ui` and `tables` are storage for v1_routes_with_ui. */
+    /* v1_routes_with_ui builds the web UI's route in `ui`, and the complete list of route tables in
+     * `tables`. */
+    struct http_route ui[2];
     const struct http_route *tables[24];
 
     void *context; /* the first argument of the callbacks below */
     int (*reload)(void *context, struct errmsg *err); /* Reloads the configuration, like SIGHUP. */
-    /* Changes one of this agent's tokens. `secret` has passed acl_secret_valid. */
+    /* Changes the ACL token that this agent uses for the purpose `use`. The caller has validated
+     * `secret` with acl_secret_valid. */
     int (*set_token)(void *context, enum acl_use use, struct slice secret, struct errmsg *err);
     /* Makes this agent leave the cluster and stop, unless it is already stopping. */
     void (*leave)(void *context);
@@ -65,7 +71,7 @@ struct v1 {
     const char *(*server_name)(void *context);
 };
 
-/* Returns the request's context, which is borrowed. */
+/* Returns the struct v1 of the agent that is serving the request. The pointer is borrowed. */
 static inline struct v1 *v1_of(const struct http_request *request)
 {
     return request->context;
@@ -92,7 +98,7 @@ extern const struct http_route v1_routes_coordinate[];
 extern const struct http_route v1_routes_event[];
 extern const struct http_route v1_routes_event_list[];
 extern const struct http_route v1_routes_health[];
-extern const struct http_route v1_routes_internal[]; /* only for client agents */
+extern const struct http_route v1_routes_internal[]; /* endpoints that only client agents call */
 extern const struct http_route v1_routes_journal[];
 extern const struct http_route v1_routes_kv[];
 extern const struct http_route v1_routes_misc[]; /* endpoints with fixed responses */
@@ -160,8 +166,11 @@ void v1_keyring_hear(struct v1 *v1, const struct gossip_event *event);
 bool v1_is_stored(const struct http_request *request, enum caller_resource resource,
                   struct slice name);
 
-/* Returns the compare-and-set index for an operation that locks `key`: PRIMARY_LOCK_UNTRUSTED if
- * the caller must not tie an instance with this key (see primary_trusts), and otherwise 0. */
+/* Returns the value for the compare-and-set index of an operation that locks `key`. A lock does not
+ * need that field, so it carries a flag instead. Locking a Patroni member key can tie a service
+ * instance to a Patroni leader key, which can hide the instance. The result is
+ * PRIMARY_LOCK_UNTRUSTED, which prevents the tie, if the caller may not write that instance (see
+ * primary_trusts). Otherwise it is 0. */
 uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
                        const struct uuid *session);
 

@@ -29,7 +29,8 @@ static struct crc32c fuzz_crc32c;
 
 static void fuzz_remove(void)
 {
-    /* The directory is empty, because the run of each input checks that. */
+    /* The directory is empty, because every fuzz iteration asserts that it leaves no file
+     * behind. */
     (void)rmdir(fuzz_folder);
 }
 

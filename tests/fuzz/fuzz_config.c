@@ -30,7 +30,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         if (config == NULL) {
             abort();
         }
-        config_build(&settings, true, config); /* either outcome is fine */
+        /* The settings may be valid or invalid; only a crash or a leak matters. */
+        config_build(&settings, true, config);
         config_free(config);
     }
     config_settings_deinit(&settings);

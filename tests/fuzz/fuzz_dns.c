@@ -12,8 +12,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 enum { FUZZ_SETTINGS = 16 };
 
 static struct dns_fixture fixture;
-/* All inputs share one resolver, as the queries on one thread do. This exposes state that leaks
- * from one response into the next. */
+/* All fuzz inputs share one resolver, as the queries on one DNS thread do. This exposes state that
+ * leaks from one response into the next. */
 static struct dns_resolver *resolver;
 static struct dns_zone *zones[FUZZ_SETTINGS];
 
@@ -85,7 +85,8 @@ static void check_readable(uint8_t *message, size_t size)
     buffer_deinit(&text);
 }
 
-/* Resolves names that point to www.example.org, using `said` as the recursor's response. */
+/* Queries a node and a service whose address is the external name www.example.org. The bytes in
+ * `said` serve as the recursor's response for that name. */
 static void answer_with_recursor(const uint8_t *said, size_t size, bool tcp)
 {
     static const uint8_t name[] = "\3www\7example\3org";

@@ -139,6 +139,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     http_conn_discard(conn);
     fuzz_turns();
     assert(fixture.server.http->conn_count == 0);
-    (void)http_fixture_close; /* All inputs share the fixture, so it is never closed. */
+    /* This reference avoids an unused-function warning. All inputs share the fixture, so it is
+     * never closed. */
+    (void)http_fixture_close;
     return 0;
 }

@@ -54,7 +54,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     listener.links = link;
     listener.link_count = 1;
     link->state = LINK_GREETING;
-    if (size > 0 && data[0] == LINK_PROTOCOL_BYTE) { /* The port consumes this byte. */
+    /* In a real server, the port's listener consumes this first byte before the link sees any
+     * input. */
+    if (size > 0 && data[0] == LINK_PROTOCOL_BYTE) {
         data++;
         size--;
     }

@@ -120,7 +120,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     assert(mux_conn != NULL);
     mux_conn->stream.context = mux_conn;
-    mux_conn->closed = true; /* There is no socket to wait for. */
+    /* The connection has no socket, so it must not wait for one to close. */
+    mux_conn->closed = true;
     mux_conn_set_state(mux_conn, MUX_CONN_HELLO);
     for (size_t at = 1; at < size && mux_conn->state != MUX_CONN_DOWN; at += piece) {
         const size_t count = size - at < piece ? size - at : piece;

@@ -9,7 +9,8 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* Checks the permissions for `name`. Returns false if `bytes` do not decode. */
+/* Decodes `bytes` as compiled ACL permissions, and checks that they are consistent for the resource
+ * name `name`. Returns false if `bytes` do not decode. */
 static bool fuzz_judge(struct slice bytes, struct slice name)
 {
     struct rights *rights = rights_new(bytes);

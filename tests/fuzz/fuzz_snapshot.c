@@ -93,8 +93,8 @@ static uint64_t fuzz_checksum(void)
     return checksum;
 }
 
-/* Renames the input file to match its metadata and loads it. Then writes the state as a new
- * snapshot and loads that. */
+/* Gives the fuzzed snapshot file the name that matches its metadata, and tries to load it. If that
+ * succeeds, writes the state as a new snapshot and checks that loading it gives the same state. */
 static void fuzz_use(const struct snapshot_meta *meta)
 {
     char from[SNAPSHOT_NAME_BYTES_MAX];

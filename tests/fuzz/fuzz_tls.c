@@ -42,7 +42,8 @@ static void fuzz_carry(struct tls *from, struct tls *to, struct damage *damage)
     buffer_deinit(&wire);
 }
 
-/* Returns true if the accepting side concludes that its peer has the key. */
+/* Runs a TLS handshake between the two sides and sends one record, applying `damage` to the
+ * traffic. Returns true if the accepting side concludes that its peer has the shared key. */
 static bool fuzz_talk(struct tls *sides[2], const struct tls_keys *keys, bool keyed,
                       struct damage *damage)
 {

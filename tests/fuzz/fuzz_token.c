@@ -52,8 +52,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         http_fixture_open(&fixture, -1);
         http_fixture_deny(&fixture, secret);
     }
-    /* Skip inputs that contain a dash, as every valid secret does. Otherwise the fuzzer could learn
-     * a valid secret from comparisons, or use a token that it created itself. */
+    /* Use the input as the token of a KV write, in each of the three places, and check that the
+     * write is denied. Skip inputs that contain a dash, as every valid secret does. Such an input
+     * could be a real secret, which the fuzzer may learn from comparisons or from a token that it
+     * created itself. */
     for (size_t i = 0; i < 3 && memchr(data, '-', size) == NULL; i++) {
         buffer_printf(&request, "PUT /v1/kv/a%s", places[i][0]);
         buffer_append(&request, data, size);
@@ -66,6 +68,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                   kinds[size % 3], secret, size);
     buffer_append(&request, data, size);
     fuzz_send(&request);
-    (void)http_fixture_close; /* All inputs share the fixture, so it is never closed. */
+    /* This reference avoids an unused-function warning. All inputs share the fixture, so it is
+     * never closed. */
+    (void)http_fixture_close;
     return 0;
 }

@@ -40,14 +40,20 @@ enum {
     RETRY_JOIN_S = 5,
     SETTLE_S = 60,
     STEADY_S = 30,
-    HELD_S = 10, /* how long a reachable member may be considered failed */
+    /* A run fails if one member regards another, reachable member as failed for longer than
+     * this. */
+    HELD_S = 10,
     WELL_S = 15,
     QUIET_S = 60,
     PACKETS_QUIET = 3,
     DEATHS = 20,
-    MANY = 300, /* pool size above which only DEATHS_OF_MANY members are killed, to save time */
+    /* To save time, a measurement in a pool larger than this kills only DEATHS_OF_MANY members
+     * instead of DEATHS. */
+    MANY = 300,
     DEATHS_OF_MANY = 5,
-    MEMBER_HOURS = 100, /* minimum member-hours over which false alarms are counted */
+    /* A measurement runs for at least this many member-hours, to count how often healthy members
+     * are wrongly marked failed. */
+    MEMBER_HOURS = 100,
     CUT_AFTER_S = 20,
     CUT_AGREE_S = 10,
 };
@@ -56,8 +62,10 @@ struct node {
     struct sim *sim;
     struct gossip *core; /* NULL while the process is not running */
     char name[16];
-    uint32_t address; /* address number; changes when the machine moves */
-    uint32_t part;    /* network partition; only members in the same one can communicate */
+    uint32_t address; /* the number that encodes its IP address; changes when the machine moves */
+    /* The side of the network partition that the member is on. Only members on the same side can
+     * communicate. */
+    uint32_t part;
     uint64_t stopped_until_us;
     uint64_t tick_us;   /* when the member's next tick is due */
     uint64_t well_us;   /* when the member's process started */
@@ -95,9 +103,10 @@ struct sim {
     uint32_t *routes; /* maps an address number to a node */
     uint32_t route_count;
     double loss;
-    uint64_t delay_us;       /* maximum network delay */
-    uint64_t alarms;         /* healthy members that the leader marked failed */
-    uint64_t wrong_verdicts; /* healthy members that a majority of the servers confirmed failed */
+    uint64_t delay_us; /* maximum network delay */
+    uint64_t alarms;   /* false alarms: times that the leader marked a healthy member failed */
+    /* Times that a majority of the servers wrongly confirmed a healthy member as failed. */
+    uint64_t wrong_verdicts;
     bool verbose;
 };
 
@@ -350,8 +359,9 @@ static uint32_t sim_new_address(struct sim *sim, uint32_t position)
     return sim->route_count++;
 }
 
-/* Models retry_join. The node keeps contacting every seed member that it does not know to be alive.
- * Two parts of a pool therefore cannot stay unaware of each other. */
+/* Models retry_join. The first SEEDS members serve as the join addresses, and the node periodically
+ * contacts each of them that it does not know to be alive. Two parts of a pool therefore cannot
+ * stay unaware of each other. */
 static void node_join(struct node *node)
 {
     struct sim *sim = node->sim;
@@ -513,7 +523,8 @@ static void sim_deinit(struct sim *sim)
     free(sim->routes);
 }
 
-/* Starts the nodes one after another. Each joins through the seeds that are already running. */
+/* Starts the nodes one after another. Each joins through those of the first SEEDS members that are
+ * already running. */
 static void sim_start_all(struct sim *sim, uint64_t between_us)
 {
     for (uint32_t i = 0; i < sim->node_count; i++) {
@@ -565,7 +576,8 @@ static bool is_right(const struct node *target, const struct gossip_member *seen
         return seen != NULL && seen->status == GOSSIP_ALIVE &&
                number_of(&seen->address) == target->address;
     }
-    /* A member that left during a partition is indistinguishable from one that failed. */
+    /* The target is down or has left. "Failed" is correct in both cases, because a member that left
+     * during a partition looks the same as one that failed. */
     return seen == NULL || seen->status == GOSSIP_FAILED ||
            (target->left && seen->status == GOSSIP_LEFT);
 }
@@ -667,8 +679,9 @@ static bool node_is_steady(const struct node *node)
            since_us + STEADY_S * SECOND_US < node->sim->now_us;
 }
 
-/* Returns true if the partition has a seed member without recent faults. A member with a new
- * address needs such a seed to find the others. */
+/* Returns true if side `part` of the network contains a seed member (one that the others join
+ * through) without recent faults. A member that restarts with a new address needs such a seed to
+ * find the others. */
 static bool part_has_seed(const struct sim *sim, uint32_t part)
 {
     bool has = false;
@@ -810,8 +823,9 @@ static void measure_death(struct sim *sim, double *failed_s, double *verdict_s)
     sim_run(sim, (WELL_S + 5) * SECOND_US);
 }
 
-/* Prints a row of the table in docs/internals/gossip.md. One member loses `bad_percent` of its
- * outgoing datagrams. */
+/* Measures failure detection time, false alarms and traffic in a pool of `members`, and prints them
+ * as a row of the table in docs/internals/gossip.md. The network loses `loss_percent` of all
+ * datagrams, and one member loses `bad_percent` of those that it sends. */
 static bool measure(uint32_t members, double loss_percent, double bad_percent)
 {
     struct sim sim;

@@ -35,14 +35,15 @@
 #include "raft/raft.h"
 
 enum {
-    /* Servers in one run, including removed ones. */
+    /* Maximum number of servers in one run, including those that have been removed. */
     SIM_NODES_MAX = 12,
-    SIM_CONFIGURATIONS_MAX = 1024, /* configurations proposed in one run */
-    SIM_READS_MAX = 1 << 14,       /* reads in one run */
-    SIM_STEPS_MAX = 1000000,       /* Raft steps in one run; 100 times the usual number */
-    SIM_BATCH_MAX = 4,             /* entries in one proposal */
+    SIM_CONFIGURATIONS_MAX = 1024, /* most Raft configurations that one run proposes */
+    SIM_READS_MAX = 1 << 14,       /* most reads that one run starts */
+    /* A run fails if it needs more Raft steps than this, which is 100 times the usual number. */
+    SIM_STEPS_MAX = 1000000,
+    SIM_BATCH_MAX = 4, /* most log entries in one proposal */
     SIM_BUSY_INTERVAL_MS = 60,
-    SIM_ENTRY_BYTES = 128, /* typical size of a command */
+    SIM_ENTRY_BYTES = 128, /* typical command size, for sizing append batches */
 };
 
 enum sim_fault {
@@ -54,21 +55,24 @@ enum sim_fault {
     SIM_FAULT_POWER, /* all machines crash at once */
     SIM_FAULT_PAUSE,
     SIM_FAULT_SLOW_DISK,
-    SIM_FAULT_RESET,  /* connections are reset while the servers keep running */
-    SIM_FAULT_DEPOSE, /* isolates a server whose clients keep using it */
+    SIM_FAULT_RESET, /* connections are reset while the servers keep running */
+    /* Cuts a server, often the leader, off from the other servers, while its clients keep using
+     * it. */
+    SIM_FAULT_DEPOSE,
     SIM_FAULT_TRANSFER,
     SIM_FAULT_CLOCK, /* a clock jumps or changes its rate */
-    /* Full mode only. */
+    /* The remaining faults occur only in full mode, which has a real log and store. */
     SIM_FAULT_MACHINE, /* the machine crashes and loses its store and unsynced data */
-    SIM_FAULT_SYNC,    /* the next sync fails */
+    SIM_FAULT_SYNC,    /* the server's next fsync fails */
     SIM_FAULT_FLIP,    /* a bit in the log flips, usually together with a crash */
     SIM_FAULT_SPACE,   /* the disk is full for a while */
     SIM_FAULT_COUNT,
 };
 
-/* Classes of faults. Every fault has a number, so that a run can omit it. Each class takes one of
- * the first numbers. Individual faults get the following numbers, in the order in which they
- * occur. */
+/* Classes of background faults, such as message loss, that apply throughout the fault phase. To
+ * minimize a failing run, the simulator numbers all faults and can omit any of them by number. Each
+ * class counts as one fault, whose number is its value here. Individual faults, such as crashes,
+ * get the subsequent numbers in the order in which they occur. */
 enum sim_fault_class {
     SIM_CLASS_DROP,
     SIM_CLASS_DUPLICATE,
@@ -90,7 +94,9 @@ enum sim_stream {
 struct sim_entry {
     raft_term term;
     enum raft_entry_type type;
-    uint64_t value; /* a command's unique number, or an index into sim.configurations */
+    /* For a command, the unique number that identifies it. For a configuration entry, an index into
+     * sim.configurations. */
+    uint64_t value;
 };
 
 /* A complete log, starting at index 1. */
@@ -117,8 +123,10 @@ struct sim_write {
 struct sim_disk {
     raft_term term;
     raft_id vote;
-    struct sim_log log;     /* the entries that survive a crash */
-    raft_index first_index; /* earlier entries were trimmed and remain in `log` only for checks */
+    struct sim_log log; /* the entries that survive a crash */
+    /* The first log index that has not been compacted away. Earlier entries remain in `log` only
+     * for the simulator's checks. */
+    raft_index first_index;
     raft_index snapshot_index; /* index of the newest durable snapshot, or 0 */
     struct sim_write *writes;
     size_t write_first;
@@ -127,7 +135,8 @@ struct sim_disk {
     bool slow;
 };
 
-/* A server's clock. It reads `shown_ms` at simulator time `base_ms` and runs at its own rate. */
+/* A server's clock. It reads `shown_ms` at simulator time `base_ms`, and from there runs fast or
+ * slow by `drift_permille`. */
 struct sim_clock {
     uint64_t base_ms;
     uint64_t shown_ms;
@@ -140,25 +149,32 @@ struct sim_clock {
 struct sim_node {
     raft_id id;
     struct raft *raft; /* NULL while the server is down */
-    uint64_t life;     /* increases on every start and crash, to detect stale events */
+    /* Counts the server's starts and crashes. An event records this count when it is scheduled, so
+     * that events from before a crash can be ignored. */
+    uint64_t life;
     bool started_once;
-    uint64_t paused_until_ms; /* paused as if by SIGSTOP */
-    struct sim_log log;       /* includes the entries that are not durable yet */
+    uint64_t paused_until_ms; /* the process is paused until then, as if by SIGSTOP */
+    /* The server's log in memory. Unlike disk.log, it includes the entries that are not durable
+     * yet. */
+    struct sim_log log;
     struct sim_disk disk;
     raft_index applied_index;
     raft_index commit_index;
     bool fetching; /* the server is fetching a snapshot */
-    bool retired;  /* down until the faults stop, or permanently if it is removed */
+    /* The server has failed and is not restarted during the fault phase. If it is removed from the
+     * cluster meanwhile, it never restarts. */
+    bool retired;
     enum raft_role role;
     raft_term term;
     raft_id vote;
     struct sim_clock clock;
     raft_id known_leader;
     bool damaged; /* the server is down until its corrupt log is restored */
-    /* time of the last role, term or configuration change, on the server's clock */
+    /* When the server's role, term or configuration last changed, on its own clock. A leader gets
+     * some time from then on before the checks require it to have heard from a quorum. */
     uint64_t quorum_since_ms;
-    uint64_t deadline_ms; /* the core's deadline on the server's clock */
-    uint64_t wake_ms;     /* the next wake-up in simulator time */
+    uint64_t deadline_ms; /* when the Raft core next needs a tick, on the server's clock */
+    uint64_t wake_ms;     /* when the server gets its next tick, in simulator time */
 };
 
 struct sim_message {
@@ -179,19 +195,24 @@ enum sim_event_type {
     SIM_COMPACT,
     SIM_FETCHED, /* the snapshot at `index` has arrived */
     SIM_LOST,    /* the server learns that its connection to `peer` is lost */
-    /* The later steps of a multi-step fault. For these events, `op` holds the state of the fault's
-     * random generator. */
-    SIM_DEPOSE,  /* `node` is isolated; `peer` stopped hearing from it earlier */
-    SIM_REJOIN,  /* the isolated `node` is reconnected */
-    SIM_ELECTED, /* `node` was recently elected */
-    SIM_FALL,    /* the machine of `node` crashes shortly after its process did */
-    /* Full mode only. */
+    /* The next four events are the later steps of a multi-step fault (sim_duel.c). In them,
+     * sim_event.op holds the state of that fault's own random generator. */
+    /* Isolates `node`. The server `peer` may have lost contact with it earlier than the others. */
+    SIM_DEPOSE,
+    SIM_REJOIN, /* the isolated `node` is reconnected */
+    /* Partitions the network around the newly elected leader `node`, which first tries to remove a
+     * voter. */
+    SIM_ELECTED,
+    SIM_FALL, /* the machine of `node` crashes shortly after its process did */
+    /* The remaining events occur only in full mode, which has clients and a real store. */
     SIM_CLIENT,       /* client number `op` starts its next operation */
     SIM_REQUEST,      /* a client's request reaches its server */
     SIM_TIMEOUT,      /* a client's request times out */
     SIM_REMOTE_WRITE, /* a write forwarded by `peer` arrives */
     SIM_REMOTE_READ,
-    SIM_REMOTE_ANSWER, /* the leader responds with the index to wait for, or 0 for failure */
+    /* The leader's response to a forwarded read or renewal arrives. `index` is the log index that
+     * `node` must apply before it responds to the client, or 0 if the request failed. */
+    SIM_REMOTE_ANSWER,
     SIM_APPLY,
     SIM_SNAPSHOT, /* the snapshot at `index` is written to disk */
 };
@@ -263,7 +284,7 @@ struct sim_stats {
     uint64_t clock_jumps;
     uint64_t clock_rates;
     uint64_t sim_ms;
-    /* Full mode only. */
+    /* The remaining counters are used only in full mode. */
     uint64_t applied;
     uint64_t machine_crashes;
     uint64_t torn_tails;
@@ -275,8 +296,9 @@ struct sim_stats {
     uint64_t full_leaders;
     uint64_t handed_over;
     uint64_t rebuilt;
-    uint64_t snapshots_cut;     /* interrupted by a crash */
-    uint64_t snapshots_refused; /* rejected because a crash corrupted a partial download */
+    uint64_t snapshots_cut; /* snapshot writes that a crash interrupted */
+    /* Received snapshots that were rejected because a crash had corrupted the partial download. */
+    uint64_t snapshots_refused;
     uint64_t operations;
     uint64_t unknown_outcomes;
     uint64_t locks;
@@ -290,7 +312,8 @@ struct sim_stats {
 /* The parameters of a run, drawn from its seed. Probabilities are in parts per 10,000. */
 struct sim_parameters {
     size_t voter_count;
-    /* initially the voters plus at most one non-voter; grows as servers are added */
+    /* The number of servers. A run starts with the voters and at most one non-voter, and the number
+     * grows as servers are added. */
     size_t node_count;
     size_t first_count; /* servers in the first configuration */
     bool bootstrap_all;
@@ -318,7 +341,7 @@ struct sim_parameters {
     uint64_t change_interval_ms;  /* 0 disables configuration changes */
     uint64_t compact_interval_ms; /* 0 disables compaction */
     uint64_t fetch_ms;
-    /* Full mode only. */
+    /* The remaining parameters are used only in full mode. */
     size_t client_count;
     uint64_t think_ms;
     uint64_t timeout_ms;
@@ -339,11 +362,11 @@ struct sim_options {
     uint64_t seed;
     bool verbose;
     bool full;
-    bool fleet; /* run sim_fleet.c */
+    bool fleet; /* test the catalog instead of Raft (sim_fleet.c) */
     bool duel;  /* depose the leader repeatedly in every run (see sim_parameters_duel) */
-    /* Plants a failure to test the simulator itself. The run then fails if a server crashes while
-     * the network is partitioned. With `duel`, it fails if a server is deposed during a
-     * partition. */
+    /* Plants an artificial failure, to test how the simulator itself reports and minimizes
+     * failures. If set, the run fails as soon as a server crashes while the network is partitioned.
+     * With `duel`, it fails when a server is deposed during a partition. */
     bool planted;
     /* The faults to omit, indexed by fault number. May be NULL. */
     const bool *left_out;
@@ -361,16 +384,20 @@ struct sim {
     struct sim_options options;
     struct sim_full *full; /* NULL in core mode */
     uint64_t random;
-    size_t fault_count; /* next fault number; the fault classes count too */
+    /* The number that the next injected fault will get. It starts at SIM_CLASS_COUNT, because the
+     * fault classes take the first numbers. */
+    size_t fault_count;
     uint64_t stream_counts[SIM_STREAM_COUNT];
     uint64_t now_ms;
     uint64_t next_order;
     struct sim_parameters parameters;
-    /* indexed by sim_entry.value; the initial configuration is at 0 */
+    /* Every Raft configuration proposed in this run, starting with the initial one. A configuration
+     * entry's sim_entry.value is an index into this array. */
     struct sim_configuration *configurations;
     size_t configuration_count;
     struct sim_node nodes[SIM_NODES_MAX];
-    bool blocked[SIM_NODES_MAX][SIM_NODES_MAX]; /* [from][to] */
+    /* true if messages cannot pass, indexed [from][to] */
+    bool blocked[SIM_NODES_MAX][SIM_NODES_MAX];
 
     struct sim_event *heap;
     size_t heap_count;
@@ -378,15 +405,19 @@ struct sim {
 
     bool healed;
     uint64_t next_value;
-    uint64_t healed_value; /* first value proposed after the faults stopped */
+    /* Commands are numbered consecutively. This is the number of the first command proposed after
+     * the faults stopped. */
+    uint64_t healed_value;
     bool read_after_heal;
 
-    struct sim_committed *committed; /* indexed by log index - 1 */
+    struct sim_committed *committed; /* all committed entries, indexed by log index - 1 */
     size_t committed_count;
     size_t committed_capacity;
-    raft_id *leaders; /* indexed by term */
+    raft_id *leaders; /* the leader of each term, or 0; indexed by term */
     size_t leaders_capacity;
-    struct sim_seen *seen; /* open-addressing hash table keyed by (index, term) */
+    /* Every entry that has appeared in any server's log, in an open-addressing hash table keyed by
+     * (index, term). */
+    struct sim_seen *seen;
     size_t seen_count;
     size_t seen_capacity;
     struct sim_read reads[SIM_READS_MAX];
@@ -397,8 +428,8 @@ struct sim {
 
 /* --- sim_run.c --- */
 
-/* Runs one seed and adds its counters to `stats`. Returns how many fault numbers were used. Exits
- * the process if a check fails. */
+/* Runs one seed and adds its counters to `stats`. Returns the number of faults in the run, counting
+ * the fault classes and omitted faults too. Exits the process if a check fails. */
 size_t sim_run(const struct sim_options *options, struct sim_stats *stats);
 /* Adds each counter of `more` to `total`. */
 void sim_stats_add(struct sim_stats *total, const struct sim_stats *more);
@@ -406,9 +437,9 @@ void sim_stats_add(struct sim_stats *total, const struct sim_stats *more);
 void sim_advance(struct sim *sim, uint64_t until_ms);
 /* Returns the running leader with the highest term, or SIM_NODES_MAX if there is none. */
 size_t sim_leader_now(const struct sim *sim);
-/* Returns true if the cluster has made progress. A read must have succeeded since the faults
- * stopped. Also, every member except `but` must have applied a command whose value is at least
- * `since`. If `but` is SIM_NODES_MAX, no member is exempt. */
+/* Returns true if the cluster has a leader and has made progress. Progress means that a read has
+ * succeeded since the faults stopped, and that every member except `but` has applied a command
+ * numbered `since` or higher. If `but` is SIM_NODES_MAX, no member is exempt. */
 bool sim_progressed(const struct sim *sim, uint64_t since, size_t but);
 /* Proposes new commands at `node`, unless it is down or paused. */
 void sim_propose_at(struct sim *sim, size_t node);
@@ -465,9 +496,10 @@ uint64_t sim_configuration_find(const struct sim *sim, const void *bytes, size_t
 
 /* --- sim_fault.c --- */
 
-/* Begins the next fault of `stream`. Assigns the fault's number, saves the run's random state in
- * `*random`, and switches to the fault's own random sequence. Returns false if this run omits the
- * fault. The caller must call sim_fault_leave in either case. */
+/* Begins the next fault from the source `stream`. Gives the fault a number, saves the run's random
+ * state in `*random`, and switches to a random sequence private to this fault, so that omitting the
+ * fault does not disturb the run's other random choices. Returns false if this run omits the fault.
+ * The caller must call sim_fault_leave in either case. */
 bool sim_fault_enter(struct sim *sim, enum sim_stream stream, uint64_t *random);
 /* Restores the random state that sim_fault_enter saved. */
 void sim_fault_leave(struct sim *sim, uint64_t random);
@@ -493,7 +525,8 @@ void sim_transfer(struct sim *sim, size_t node);
 void sim_parameters_duel(struct sim *sim);
 /* Starts a multi-step fault that isolates `node` while clients keep reading from it. */
 void sim_depose(struct sim *sim, size_t node);
-/* Called when `node` wins an election. May schedule a configuration change with a partition. */
+/* Called when `node` wins an election. Sometimes schedules a fault in which the new leader proposes
+ * a configuration change and the network is partitioned right afterwards. */
 void sim_elected(struct sim *sim, size_t node);
 /* Handles SIM_DEPOSE, SIM_REJOIN, SIM_ELECTED and SIM_FALL events. */
 void sim_duel_dispatch(struct sim *sim, const struct sim_event *event);
@@ -551,17 +584,20 @@ void sim_node_disk_hurry(struct sim *sim, size_t node);
 void sim_node_compact(struct sim *sim, size_t node);
 /* Completes the snapshot at `index` that sim_node_compact began. */
 void sim_node_snapshot_done(struct sim *sim, size_t node, raft_index index);
-/* Handles SIM_FETCHED: receives the snapshot and installs it if the core wants it. */
+/* Handles a SIM_FETCHED event: the server receives a snapshot from a peer, and installs it if its
+ * Raft core still needs it. */
 void sim_node_fetched(struct sim *sim, const struct sim_event *event);
 /* Copies the last configuration at or before `index` to `*out`. Returns false if there is none. */
 bool sim_node_configuration(const struct sim *sim, const struct sim_log *log, raft_index index,
                             struct raft_configuration *out);
 /* Replaces the server's in-memory log with the log in the disk model. */
 void sim_node_reload(struct sim *sim, size_t node);
-/* Reconciles the disk model's log with its snapshot at startup (rule 9 in raft.h). */
+/* Called at startup. If the log in the server's disk model ends before the newest snapshot or
+ * conflicts with it, resets the log to begin after the snapshot (rule 9 in raft.h). */
 void sim_node_recover(const struct sim *sim, struct sim_node *server);
-/* Returns true if the server may start an election. It may if it is a voter according to its log.
- * It also may if it has lost its vote but does not know yet that this change is committed. */
+/* Returns true if the server may start an election. It may if it is a voter in the latest
+ * configuration in its log. It also may if that configuration demotes or removes it, but it does
+ * not know yet that the change is committed. */
 bool sim_node_may_campaign(const struct sim *sim, size_t node);
 /* Returns true if the server is running and not paused. */
 bool sim_node_awake(const struct sim *sim, size_t node);
@@ -583,7 +619,8 @@ void sim_message_free(struct sim_message *message);
  * The sim_check functions below report failures this way. */
 void sim_require(const struct sim *sim, bool holds, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-/* Checks the term, vote and log changes of an update before it is executed. */
+/* Checks the term, vote and log changes that the server's Raft core requests in `update`, before
+ * they are executed. */
 void sim_check_update(struct sim *sim, size_t node, const struct raft_event *event,
                       const struct raft_update *update);
 /* Checks the server's role, configuration, commit index and apply index after an update. */

@@ -37,8 +37,8 @@ static void sim_change_add(struct sim *sim, struct raft_configuration *configura
     server->info[0] = (char)('a' + (int)node);
 }
 
-/* Changes one server in the configuration, mostly as an operator would. Returns false if it changed
- * nothing. */
+/* Makes one random change to `configuration`: adds, promotes, demotes or removes a server, mostly
+ * in the way that an operator would. Returns false if it changed nothing. */
 static bool sim_change_draw(struct sim *sim, size_t leader,
                             struct raft_configuration *configuration)
 {
@@ -103,7 +103,8 @@ void sim_change_propose(struct sim *sim, size_t node,
     }
 }
 
-/* Fails a server permanently, so that it has to be replaced. */
+/* Crashes a server and keeps it down for the rest of the fault phase, so that the cluster has to
+ * replace it. */
 static void sim_change_retire(struct sim *sim, size_t node)
 {
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
@@ -162,7 +163,8 @@ static void sim_compact_now(struct sim *sim)
     sim_trace(sim, node, "snapshot?", "%zu", sim->fault_count - 1);
     sim_node_compact(sim, node);
     if (sim_chance(sim, 1500) && sim->nodes[source].disk.snapshot_index > 0) {
-        /* Deliver a stale snapshot, as if it had been requested long ago. */
+        /* Deliver one server's snapshot to a random server, as if in late response to a request
+         * made long ago. */
         sim_schedule(
             sim, &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 0, 20),
                                      .type = SIM_FETCHED,

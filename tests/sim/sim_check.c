@@ -130,8 +130,8 @@ static void sim_check_leader(struct sim *sim, size_t node, raft_term term)
 
 /* --- commitment --- */
 
-/* Returns true if a majority of the leader's voters have the entry on disk, in the log or in a
- * snapshot. */
+/* Returns true if a majority of the voters in the configuration of the leader `node` have the entry
+ * on disk, either in their log or in a snapshot. */
 static bool sim_on_quorum(const struct sim *sim, size_t node, raft_index index, raft_term term)
 {
     const struct raft_configuration *configuration = raft_configuration(sim->nodes[node].raft);
@@ -220,7 +220,8 @@ void sim_check_update(struct sim *sim, size_t node, const struct raft_event *eve
                     (update->term == server->term && update->vote == server->vote),
                 "term or vote changed and is not written");
     if (event->type == RAFT_EVENT_MESSAGE && event->message->type == RAFT_PRE_VOTE_REQUEST) {
-        /* Exception: a sole voter may time out and vote for itself in the same step. */
+        /* A pre-vote request must not change the receiver's term or vote. The exception is a sole
+         * voter, which may time out and vote for itself in the same step. */
         sim_require(sim, !update->hard_state_changed || update->vote == server->id,
                     "a pre-vote changes term or vote");
     }
@@ -336,7 +337,9 @@ static void sim_check_acknowledgement(struct sim *sim, size_t node,
     const struct sim_entry *entry = sim_log_at(&disk->log, message->match_index);
 
     if (message->match_index <= disk->snapshot_index) {
-        return; /* The index is 0 or covered by a snapshot, and thus committed. */
+        /* The acknowledged index is 0 or covered by a snapshot. It is therefore committed and needs
+         * no check. */
+        return;
     }
     sim_require(sim, entry != NULL,
                 "server %" PRIu64 " acknowledges entry %" PRIu64 " that is not durable", server->id,

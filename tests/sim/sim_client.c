@@ -127,8 +127,8 @@ static void command_check(struct sim *sim, struct buffer *out, bool critical)
     buffer_deinit(&encoded);
 }
 
-/* Encodes the CAS as a transaction that also contains a second write. Both succeed or fail
- * together. */
+/* Encodes a CAS operation as a transaction that also writes an unrelated key. The two writes
+ * succeed or fail together. */
 static void command_txn(struct buffer *out, const struct sim_op *op, uint64_t value)
 {
     struct buffer ops = {0};
@@ -153,7 +153,9 @@ static void command_txn(struct buffer *out, const struct sim_op *op, uint64_t va
 
 static void op_command(struct sim *sim, uint64_t number)
 {
-    const uint64_t value = sim->next_value + 1; /* sim_command_add will assign this value. */
+    /* Predict the number that sim_command_add will give the command, because that number is also
+     * the value that the command writes. */
+    const uint64_t value = sim->next_value + 1;
     struct sim_op *op = &sim->full->ops[number];
     struct buffer bytes = {0};
 
@@ -231,14 +233,15 @@ static void op_return(struct sim *sim, const struct sim_op *op, enum sim_outcome
     }
 }
 
-/* Starts an operation. */
+/* Makes `client` start the operation `asked`: records it, and schedules its arrival at the client's
+ * server and its timeout. */
 static void client_ask(struct sim *sim, size_t client, struct sim_op asked)
 {
     struct sim_full *full = sim->full;
     struct sim_client *asking = &full->clients[client];
 
     if (full->op_count == 0) {
-        full->op_count = 1; /* Operation 0 is reserved. */
+        full->op_count = 1; /* The number 0 means "no operation". */
     }
     full->ops = sim_grow(full->ops, &full->op_capacity, full->op_count + 1, sizeof(*full->ops));
     const uint64_t number = full->op_count++;
@@ -278,7 +281,7 @@ static void client_create(struct sim *sim, size_t client)
     const struct sim_parameters *parameters = &sim->parameters;
 
     if (full->session_count == 0) {
-        full->session_count = 1; /* Session 0 is reserved. */
+        full->session_count = 1; /* The number 0 means "no session". */
     }
     full->sessions = sim_grow(full->sessions, &full->session_capacity, full->session_count + 1,
                               sizeof(*full->sessions));
@@ -381,7 +384,8 @@ static void client_follow_leader(struct sim *sim, struct sim_client *client)
         const struct sim_node *server = &sim->nodes[i];
         if (server->raft != NULL && server->role == RAFT_LEADER && server->term > newest) {
             newest = server->term;
-            client->node = i; /* Other servers may no longer be members. */
+            /* Use the leader, because any other server may have been removed from the cluster. */
+            client->node = i;
         }
     }
 }
@@ -482,7 +486,7 @@ static void client_done_session(struct sim *sim, struct sim_client *client, cons
         return;
     }
     const uint64_t ttl_ms = sim->full->sessions[op->session].ttl_ms;
-    /* Sometimes renew only after a full TTL. */
+    /* Usually renew the session after a third of its TTL, but sometimes only after the full TTL. */
     client->renew_next_ms = client->renewed_ms + ttl_ms * (sim_chance(sim, 9000) ? 1 : 3) / 3;
 }
 
@@ -532,7 +536,9 @@ void sim_client_done(struct sim *sim, uint64_t number, enum sim_outcome outcome,
         sim->stats.unknown_outcomes++;
         op->unknown = op->kind != SIM_OP_READ;
         if (op->kind == SIM_OP_LOCK || op->kind == SIM_OP_UNLOCK) {
-            client_forget_session(client); /* The operation may still take effect later. */
+            /* The lock or unlock may still take effect later, so the client cannot tell which locks
+             * its session holds. It abandons the session. */
+            client_forget_session(client);
         }
     }
     /* Back off after a rejected request. */

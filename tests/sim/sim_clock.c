@@ -30,14 +30,16 @@ uint64_t sim_clock_moment(const struct sim_clock *clock, uint64_t shown_ms)
     return at_ms;
 }
 
-/* The lease has a safety margin, because voters honour it for longer than lease_ms. Each clock may
- * drift by a third of that margin, so two clocks can differ by two thirds. The rest of the margin
- * is left for clock jumps. */
+/* Clock errors must not exceed the safety margin of the leader's lease. That margin exists because
+ * voters honour the lease for longer than the lease_ms for which the leader relies on it. Each
+ * clock may drift by a third of the margin, so two clocks can differ by two thirds. The rest of the
+ * margin is left for clock jumps. */
 void sim_clock_init(struct sim *sim, size_t node)
 {
     const struct sim_parameters *parameters = &sim->parameters;
     struct sim_clock *clock = &sim->nodes[node].clock;
-    /* Allow for rounding to whole milliseconds. */
+    /* The time for which voters honour the lease, less 3 ms to allow for rounding to whole
+     * milliseconds. */
     uint32_t honoured_ms = parameters->lease_guard_ms - 3;
 
     if (honoured_ms > parameters->election_ms) {
@@ -56,8 +58,8 @@ void sim_clock_init(struct sim *sim, size_t node)
     }
 }
 
-/* Jumps and rate changes stay within the lease's safety margin. Jumps are so far apart that no
- * lease is affected by more than one. */
+/* Clock jumps and rate changes are small enough to stay within the safety margin of the leader's
+ * lease. Jumps are so far apart that no lease is affected by more than one. */
 void sim_clock_disturb(struct sim *sim, size_t node)
 {
     struct sim_clock *clock = &sim->nodes[node].clock;
@@ -78,7 +80,8 @@ void sim_clock_disturb(struct sim *sim, size_t node)
     }
     clock->base_ms = sim->now_ms;
     clock->shown_ms = shown_ms;
-    /* The deadline now falls on a different simulator time. */
+    /* The Raft core's deadline is measured on the clock that has just changed, so convert it to
+     * simulator time again. */
     sim->nodes[node].wake_ms = sim->nodes[node].raft == NULL
                                    ? UINT64_MAX
                                    : sim_clock_moment(clock, sim->nodes[node].deadline_ms);

@@ -12,9 +12,10 @@
 #include "tests/sim/sim_full.h"
 
 enum { SIM_HANDLE_DIR = SIM_HANDLES_MAX, SIM_HANDLE_LOCK };
-/* Size of the mark that the log writes when it is idle or closing. Such a mark may precede the last
- * batch and carries that batch's number. Damage in the mark therefore looks like a torn write, as
- * does damage in the batch. */
+/* Size of a mark, a small record that the log writes when it is idle or closing. Bit flips must
+ * spare a mark that directly precedes the last batch of entries. Such a mark carries that batch's
+ * number, so recovery would mistake damage in it for a torn write, just like damage in the batch
+ * itself. */
 enum { SIM_MARK_BYTES = 32 };
 
 /* --- files --- */
@@ -64,8 +65,9 @@ static void file_sync_extent(struct sim_file *file, const struct sim_extent *ext
     }
 }
 
-/* Makes each unsynced extent durable completely, partly or not at all. A range that was written
- * twice gets its latest contents. A real disk can produce that outcome too. */
+/* Simulates the effect of a crash or a failed sync on a file: each unsynced write becomes durable
+ * completely, partly or not at all. If a range was written twice, even the earlier write persists
+ * the latest contents. A real disk can produce that outcome too. */
 static void file_sync_some(struct sim_files *files, struct sim_file *file)
 {
     struct sim *sim = files->sim;
@@ -148,7 +150,8 @@ static void folder_set(struct sim_files *files, struct sim_folder *folder, const
     }
 }
 
-/* Changes the visible directory and records the change for the next directory sync. */
+/* Points `name` at `file`, or removes the name if `file` is NULL. The change is visible at once,
+ * and is queued to become durable at the next directory sync. */
 static void folder_change(struct sim_files *files, const char *name, struct sim_file *file)
 {
     sim_require(files->sim, files->change_count < SIM_NAMES_MAX, "a folder that is never synced");
@@ -177,8 +180,9 @@ static void folder_sync(struct sim_files *files, size_t count)
 
 /* --- struct wal_files --- */
 
-/* Counts one change to the disk. Returns true if the simulated process has died, in which case the
- * change must fail. */
+/* Call before each change to the disk. If a crash is pending, counts down the changes that the
+ * process may still make. Returns true once none are left: the process has died, and the change
+ * must fail. */
 static bool disk_frozen(struct sim_files *files)
 {
     if (!files->frozen) {
@@ -197,8 +201,8 @@ bool sim_disk_is_full(const struct sim_files *files)
            (files->full_until_ms > files->sim->now_ms && !files->sim->healed);
 }
 
-/* Returns true if an operation must fail because the disk is full. Only creating a file, or growing
- * one to `end`, needs space. */
+/* Returns true if an operation must fail because the disk is full. Only two operations need space:
+ * creating a file (`file` is NULL), and growing a file to the size `end`. */
 static bool disk_lacks_space(const struct sim_files *files, const struct sim_file *file,
                              uint64_t end)
 {

@@ -85,8 +85,9 @@ static void sim_depose_tell(struct sim *sim, size_t node)
     }
 }
 
-/* Restarts servers other than `node` and `deaf`, so that they forget their last contact with the
- * leader. */
+/* Restarts most of the servers, so that they forget when they last heard from the isolated leader
+ * `node`. The leader itself keeps running, and so does `deaf`, the server that lost contact with it
+ * first. */
 static void sim_depose_restart(struct sim *sim, size_t node, size_t deaf)
 {
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
@@ -96,7 +97,8 @@ static void sim_depose_restart(struct sim *sim, size_t node, size_t deaf)
                                                   .type = SIM_START,
                                                   .node = i});
             if (sim->full != NULL && sim_chance(sim, 5000)) {
-                /* Crash the machine too, in case the restart relied on unsynced data. */
+                /* Crash the machine soon after the restart, to expose a server that relied on
+                 * unsynced data when it started. */
                 sim_schedule(sim,
                              &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 6, 60),
                                                  .type = SIM_FALL,
@@ -109,8 +111,9 @@ static void sim_depose_restart(struct sim *sim, size_t node, size_t deaf)
 
 static void sim_depose_cut(struct sim *sim, size_t node)
 {
-    /* The isolation may be one-way, so that the server can send but not receive. Messages in flight
-     * to it may also be delayed. */
+    /* Cut `node` off from the other servers. If `heard` is set, the cut is one-way: the node can
+     * send but not receive. If `stretched` is set, the messages already in flight to it are
+     * delayed. */
     const bool heard = sim_chance(sim, 3000);
     const bool stretched = sim_chance(sim, 4000);
     unsigned unheard = sim_chance(sim, 5000) ? 10000 : 7000;
@@ -131,8 +134,8 @@ static void sim_depose_cut(struct sim *sim, size_t node)
     }
 }
 
-/* Gives the isolated server slow pending writes that will never commit, and schedules its
- * reconnection. */
+/* Slows down the isolated server's disk and proposes entries there, so that it has pending log
+ * writes that will never commit. Then schedules the end of its isolation. */
 static void sim_rejoin_later(struct sim *sim, size_t node)
 {
     const uint64_t election_ms = sim->parameters.election_ms;
@@ -149,9 +152,9 @@ static void sim_rejoin_later(struct sim *sim, size_t node)
                                      .op = sim_random(sim)});
 }
 
-/* The hardest test of the lease. The leader stays alive but is isolated and keeps receiving reads.
- * Meanwhile the other servers elect a new leader and accept writes. The server `deaf` lost contact
- * with the old leader before the others did. */
+/* Isolates the leader `node`, which is the hardest test of the leader's lease. The leader stays
+ * alive and keeps receiving reads, while the other servers elect a new leader and accept writes.
+ * The server `deaf` lost contact with the old leader before the others did. */
 static void sim_depose_now(struct sim *sim, size_t node, size_t deaf)
 {
     const bool restarted = sim_chance(sim, 3000);
@@ -169,7 +172,8 @@ static void sim_depose_now(struct sim *sim, size_t node, size_t deaf)
     sim_depose_clients(sim, node);
 }
 
-/* Reconnects `node` after the others have compacted the entries that it needs. */
+/* Ends the isolation of `node`. The other servers first compact their logs, so that `node` is
+ * likely to need a snapshot to catch up. */
 static void sim_rejoin(struct sim *sim, size_t node)
 {
     const size_t source = sim_between(sim, 0, sim->parameters.node_count - 1);
@@ -181,7 +185,8 @@ static void sim_rejoin(struct sim *sim, size_t node)
     }
     sim_network_heal(sim);
     if (source != node && sim->nodes[source].disk.snapshot_index > 0 && sim_chance(sim, 5000)) {
-        /* Deliver a previously requested snapshot ahead of other messages. */
+        /* Deliver a snapshot to `node` ahead of other messages, as if it had requested one
+         * earlier. */
         sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 0, 3),
                                               .type = SIM_FETCHED,
                                               .node = node,
@@ -207,10 +212,14 @@ void sim_depose(struct sim *sim, size_t node)
         deaf = node;
         wait_ms = sim_between(sim, 1, 2 * sim->parameters.latency_ms);
         break;
-    case 2: /* One follower's lease guard has already expired. */
+    /* Wait until the follower `deaf`, which is cut off first, no longer honours the leader's
+     * lease. */
+    case 2:
         wait_ms = sim_between(sim, guard_ms, guard_ms + election_ms);
         break;
-    default: /* One follower has timed out and keeps starting elections. */
+    /* Wait until the follower `deaf`, which is cut off first, has timed out and keeps starting
+     * elections. */
+    default:
         wait_ms = sim_between(sim, election_ms, 4 * election_ms);
         break;
     }

@@ -55,7 +55,8 @@ void sim_crash_and_restart(struct sim *sim, size_t node, bool machine)
     sim_schedule(
         sim, &(struct sim_event){.at_ms = sim->now_ms + down_ms, .type = SIM_START, .node = node});
     if (unsynced && !sim->healed && sim_chance(sim, 7000)) {
-        /* Crash the machine right after the restart, to detect reliance on unsynced data. */
+        /* The process died with unsynced writes. Crash its machine right after the restart, to
+         * expose a server that treats those writes as durable. */
         sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + down_ms + 1,
                                               .type = SIM_FALL,
                                               .node = node,
@@ -149,8 +150,8 @@ void sim_transfer(struct sim *sim, size_t node)
 
 /* --- servers --- */
 
-/* Returns true if the cluster can afford to lose a server, that is, if no server is already retired
- * or has a corrupt log. */
+/* Returns true if the cluster can afford to lose a server, that is, if no server is already down
+ * for the rest of the fault phase ("retired") or has a corrupt log. */
 static bool sim_may_damage(const struct sim *sim)
 {
     size_t lost = 0;
@@ -166,7 +167,8 @@ static void sim_flip(struct sim *sim, size_t node)
     if (!sim_may_damage(sim) || sim->nodes[node].raft == NULL) {
         return;
     }
-    /* Sometimes the server keeps running and may read the corrupt entry. */
+    /* Usually crash the server, so that it meets the flipped bit at startup. Otherwise it keeps
+     * running and may read the corrupt entry. */
     if (sim_chance(sim, 6000)) {
         sim_crash_and_restart(sim, node, sim_chance(sim, 5000));
     }

@@ -6,7 +6,8 @@
 
 #include "tests/sim/sim_full.h"
 
-/* The largest value, the number of keys, and the most operations in a transaction. */
+/* Limits of the background writes: the size of a value, the number of distinct keys, and the number
+ * of operations in a transaction. */
 enum { SIM_FILLER_BYTES_MAX = 600, SIM_FILLER_KEYS = 10, SIM_FILLER_OPS_MAX = 4 };
 
 static const struct uuid no_session = {{0}};

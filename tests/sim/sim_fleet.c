@@ -23,11 +23,11 @@
 enum {
     FLEET_MACHINES = 5,
     FLEET_STEP_MS = 100,
-    FLEET_STEPS = 1000,                   /* steps in one run */
-    FLEET_FAILED_MS = 5000,               /* silence after which gossip marks a member failed */
-    FLEET_GIVEN_UP_MS = 15000,            /* silence after which a failed member counts as left */
+    FLEET_STEPS = 1000,        /* steps in one run */
+    FLEET_FAILED_MS = 5000,    /* gossip marks a member failed after this much silence */
+    FLEET_GIVEN_UP_MS = 15000, /* A failed member counts as having left after this much silence. */
     FLEET_HEARD_MS = RECONCILE_UNSEEN_MS, /* time for a new leader to hear from all members */
-    FLEET_GRACE_MS = 2000,                /* time allowed for the catalog to catch up */
+    FLEET_GRACE_MS = 2000, /* The checks allow the catalog this much time to reflect a change. */
     FLEET_NAME_BYTES = 16,
 };
 
@@ -35,7 +35,7 @@ enum {
 struct fleet_member {
     unsigned id;
     char name[FLEET_NAME_BYTES];
-    size_t machine; /* stands for the member's address */
+    size_t machine; /* the machine's number, which stands in for its address */
     enum reconcile_gossip_status gossip_status;
     uint64_t heard_ms;
     uint64_t changed_ms;
@@ -50,8 +50,11 @@ struct fleet_machine {
     bool gone;          /* the machine left gracefully or will return under another name */
     bool unsynced;      /* the agent has not synced its services to the catalog yet */
     uint64_t synced_ms; /* when the first sync after the last start completed */
-    bool held_back;     /* the machine's node was critical when the machine restarted */
-    /* a machine that cannot reach this one; this machine's own number if there is none */
+    /* The machine's node was critical in the catalog when the machine restarted, so the node must
+     * stay critical until the agent has synced. */
+    bool held_back;
+    /* The number of one machine that cannot reach this one and therefore reports it as unreachable.
+     * If there is none, this machine's own number. */
     size_t mute_to;
     bool registered;       /* the database's service is registered with the agent */
     unsigned ttl_session;  /* the database's TTL-only session, or 0 */
@@ -73,7 +76,9 @@ struct fleet {
     uint64_t session_check_grace_ms;
     struct buffer backup; /* records of the last backup */
     struct restore_sum backup_sum;
-    uint64_t excused_ms; /* the catalog may legitimately be out of date until then */
+    /* Checks of the catalog are suspended until this time, because it may legitimately be out of
+     * date. */
+    uint64_t excused_ms;
 };
 
 static struct store *fleet_store; /* shared by all runs and emptied before each */
@@ -114,7 +119,8 @@ static struct command_result fleet_apply(struct fleet *fleet, struct buffer *com
     return result;
 }
 
-/* Saves the records that a snapshot archive would contain. */
+/* Takes a backup: copies the store records that a snapshot archive would contain into
+ * fleet->backup. */
 static void fleet_save(struct fleet *fleet)
 {
     struct store_txn txn;
@@ -154,7 +160,8 @@ static void fleet_restore(struct fleet *fleet)
     sim_require(&fleet->sim, result.status == COMMAND_DONE, "restore: %s", result.error.text);
     fleet_excuse(fleet, FLEET_GRACE_MS);
     fleet->restored_ms = fleet->sim.now_ms;
-    /* The restore has replaced the current sessions. */
+    /* The restore has replaced all sessions with those in the backup, so the machines forget
+     * theirs. */
     for (size_t i = 0; i < FLEET_MACHINES; i++) {
         fleet->machines[i].ttl_session = 0;
         fleet->machines[i].serf_session = 0;
@@ -285,8 +292,8 @@ static void fleet_forget_member(struct fleet *fleet, size_t place)
             (fleet->member_count - place) * sizeof(fleet->members[0]));
 }
 
-/* Marks a machine's member as alive. As in server/gossip/membership.c, that member replaces any
- * earlier member at the same address. */
+/* Records that gossip has heard from machine `number`, which marks its member as alive. As in
+ * server/gossip/membership.c, that member replaces any earlier member at the same address. */
 static void fleet_hear(struct fleet *fleet, size_t number)
 {
     const struct fleet_machine *machine = &fleet->machines[number];
@@ -335,7 +342,8 @@ static void fleet_judge_members(struct fleet *fleet)
 }
 
 /* Returns how many servers report the member as unreachable. If the member has failed, all live
- * servers do. Otherwise only the server in `mute_to` can. */
+ * servers do. Otherwise at most one does: the server that the `mute_to` field of the member's
+ * machine names. */
 static size_t fleet_reporters(const struct fleet *fleet, const struct fleet_member *member)
 {
     const struct fleet_machine *machine = &fleet->machines[member->machine];
@@ -433,7 +441,8 @@ static void fleet_elect(struct fleet *fleet)
     }
     fleet->leader_since_ms = fleet->sim.now_ms;
     reconcile_orphans_deinit(&fleet->orphans);
-    /* The new leader has just started and knows no members yet. */
+    /* Sometimes model a new leader that has only just started, and therefore knows no gossip
+     * members yet. */
     if (sim_chance(&fleet->sim, 3000)) {
         fleet->member_count = 0;
         fleet_excuse(fleet, FLEET_HEARD_MS + FLEET_GRACE_MS);
@@ -455,7 +464,8 @@ static void fleet_stop(struct fleet *fleet, struct fleet_machine *machine)
 
 static void fleet_make_anew(struct fleet *fleet, struct fleet_machine *machine)
 {
-    machine->id = ++fleet->last_id; /* Its data_dir is empty. */
+    /* A reinstalled machine has an empty data_dir, so it gets a new node id. */
+    machine->id = ++fleet->last_id;
     machine->registered = false;
 }
 
@@ -491,7 +501,8 @@ static void fleet_disturb(struct fleet *fleet)
     case 3:
         fleet_stop(fleet, machine);
         machine->gone = true;
-        /* The old name stays in the catalog for a while. */
+        /* The machine is renamed. Its old name stays in the catalog for a while, so suspend the
+         * checks. */
         fleet_excuse(fleet, FLEET_FAILED_MS + FLEET_GRACE_MS);
         (void)snprintf(machine->name, sizeof(machine->name), "n%u", ++fleet->last_id);
         sim_trace(&fleet->sim, fleet->leader, "fleet", "one is called %s from now on",
@@ -548,8 +559,9 @@ static bool fleet_is_critical(const struct fleet *fleet, const struct fleet_mach
     return critical;
 }
 
-/* Suspends the invariant checks while two members have the same name. The previous owner of the
- * name counts as alive until gossip detects its failure. */
+/* Suspends the invariant checks if `machine` has started under a name that a live member on another
+ * machine still has. That previous owner of the name counts as alive until gossip detects its
+ * failure. */
 static void fleet_excuse_heir(struct fleet *fleet, const struct fleet_machine *machine)
 {
     for (size_t i = 0; i < fleet->member_count; i++) {
@@ -647,8 +659,9 @@ static void fleet_check_living(const struct fleet *fleet, struct store_txn *txn,
                 "%s lives, and a session that depends on it has ended", machine->name);
 }
 
-/* Returns true if an agent runs the checks of the node's services. Also returns true if that agent
- * died too recently for its death to be detected. */
+/* Returns true if an agent runs the health checks for the services of the node `name`. Also returns
+ * true if that agent died too recently for its death to be detected, or if the invariant checks are
+ * suspended. */
 static bool fleet_is_checked(const struct fleet *fleet, struct slice name)
 {
     for (size_t i = 0; i < FLEET_MACHINES; i++) {
@@ -663,8 +676,9 @@ static bool fleet_is_checked(const struct fleet *fleet, struct slice name)
     return fleet->sim.now_ms <= fleet->excused_ms;
 }
 
-/* Checks that a returning node stays critical until its agent has synced. Otherwise DNS could
- * return the former primary together with the new one. */
+/* Checks that a node that was critical when its machine restarted stays critical until its agent
+ * has synced its services. Otherwise the catalog's outdated services would reappear, and DNS could
+ * return a former primary together with the new one. */
 static void fleet_check_returned(const struct fleet *fleet, const struct fleet_machine *machine)
 {
     sim_require(&fleet->sim,

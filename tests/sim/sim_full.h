@@ -25,7 +25,7 @@
 #include "tests/sim/sim_linear.h"
 
 enum {
-    /* Clients in one run. */
+    /* Maximum number of simulated clients in one run. */
     SIM_CLIENTS_MAX = 8,
     SIM_KEYS = 3,
     SIM_LOCKS = 2,
@@ -34,11 +34,12 @@ enum {
     SIM_NAMES_MAX = 256,  /* unsynced changes to one directory */
     /* Size of a file name, including the NUL. */
     SIM_FILE_NAME_MAX = 40,
-    /* Every server commits its store at each log index that is a multiple of this number, so that
-     * the servers' states can be compared. */
+    /* Every server commits its store transaction at each log index that is a multiple of this
+     * number. The servers thus all stop at the same indexes, where their states can be compared. */
     SIM_APPLY_STEP = 8,
-    SIM_TTL_LAST_MS = 1000000, /* TTL of the session for the final lock check */
-    /* States that the linearizability search may visit per key. */
+    /* A very long TTL, for the session that acquires every lock at the end of a run. */
+    SIM_TTL_LAST_MS = 1000000,
+    /* The linearizability search gives up on a key after visiting this many states. */
     SIM_LINEAR_STATES_MAX = 2000000,
 };
 
@@ -61,7 +62,8 @@ struct sim_file {
     size_t pending_count;
     size_t pending_capacity;
     uint64_t last_synced; /* start offset of the last synced write that was not all zeros */
-    /* previous value of last_synced, used again if the last write is zeroed */
+    /* The previous value of last_synced. It is restored if the last write is later overwritten with
+     * zeros. */
     uint64_t synced_before;
 };
 
@@ -74,7 +76,8 @@ struct sim_name {
 struct sim_name_change {
     char name[SIM_FILE_NAME_MAX];
     struct sim_file *file;
-    bool with_next; /* atomic with the next change; the two form a rename */
+    /* This change and the next one form a rename, so a crash keeps both or neither. */
+    bool with_next;
 };
 
 struct sim_folder {
@@ -86,17 +89,22 @@ struct sim_files {
     struct sim *sim;
     struct wal_files table;
     struct snapshot_ops ops; /* the snapshot code's interface to the same disk */
-    uint64_t random; /* state of the random generator for the log's salts or for snapshot faults */
+    /* State of this disk's random generator. A log's disk uses it for the log's salts, and a
+     * snapshot disk uses it to choose faults. */
+    uint64_t random;
     struct sim_folder folder;
     struct sim_folder durable;
     struct sim_name_change changes[SIM_NAMES_MAX];
     size_t change_count;
-    /* regular files only; the directory and the lock have fixed handles */
+    /* The open regular files, indexed by handle. The directory and the lock file are not listed,
+     * because they have fixed handles. */
     struct sim_file *handles[SIM_HANDLES_MAX];
     bool handle_used[SIM_HANDLES_MAX];
     bool sync_fails; /* the next sync fails */
     bool garbles;    /* a crash may corrupt unsynced data */
-    bool frozen; /* simulate a dying process: after `steps_left` more changes, all changes fail */
+    /* The process is about to die: the disk accepts `steps_left` more changes, and all later ones
+     * fail. */
+    bool frozen;
     unsigned steps_left;
     uint64_t full_until_ms; /* the disk is full until then or until the faults stop */
     bool full_for_good;
@@ -113,10 +121,12 @@ void sim_disk_deinit(struct sim_files *files);
 /* Simulates a crash; all files must be closed. A process crash keeps all written data. A `machine`
  * crash keeps the synced data and a random part of the rest. */
 void sim_disk_crash(struct sim *sim, size_t node, struct sim_files *files, bool machine);
-/* Flips one bit in a log file, at an offset before the file's last synced write. Returns false if
- * there is no data at such an offset, or if a bit is already flipped. */
+/* Flips one bit in a randomly chosen file of the server's log, somewhere before that file's last
+ * synced write. Returns false if the file has no data before that write, or if a bit on this disk
+ * is already flipped. */
 bool sim_disk_flip(struct sim *sim, size_t node);
-/* Discards the record of the flipped bit. If `undo` is set, flips the bit back first. */
+/* Forgets the bit that sim_disk_flip flipped, so that another can be flipped. If `undo` is set,
+ * first repairs the file by flipping the bit back. */
 void sim_disk_unflip(struct sim *sim, size_t node, bool undo);
 
 /* --- the log --- */
@@ -125,9 +135,10 @@ void sim_disk_unflip(struct sim *sim, size_t node, bool undo);
  * of the model's pending writes survived. Returns false if the server cannot start because its log
  * is corrupt or its disk is full. */
 bool sim_wal_open(struct sim *sim, size_t node, struct raft_state *state);
-/* Queues the update's write in the server's real log. */
+/* Queues the term, vote and log changes of a Raft update for writing to the server's real log. */
 void sim_wal_write(struct sim *sim, size_t node, const struct raft_update *update);
-/* Does the writer thread's work and reports durable writes to the core. */
+/* Runs the log's pending disk I/O, which a writer thread does in a real server. Then reports the
+ * writes that have become durable to the Raft core. */
 void sim_wal_work(struct sim *sim, size_t node);
 /* Crashes the log and the snapshot writer, possibly in the middle of a write. A `machine` crash
  * also wipes the store. */
@@ -153,7 +164,8 @@ void sim_snapshot_crash(struct sim *sim, size_t node, bool machine);
 /* Begins a snapshot of the applied state. Returns false if one is already being written. */
 bool sim_snapshot_begin(struct sim *sim, size_t node,
                         const struct raft_configuration *configuration);
-/* Writes the snapshot that was begun. Returns false if the disk is full or a sync fails. */
+/* Writes out the snapshot that sim_snapshot_begin started. Returns false if the disk is full or a
+ * sync fails. */
 bool sim_snapshot_write(struct sim *sim, size_t node);
 enum sim_receive {
     SIM_RECEIVE_PART = 1, /* the transfer is interrupted */
@@ -163,8 +175,8 @@ enum sim_receive {
 /* Receives the snapshot at `index` from another server. Returns true if it was stored
  * completely. */
 bool sim_snapshot_receive(struct sim *sim, size_t node, raft_index index, enum sim_receive how);
-/* Returns the record of the snapshot at `index`, which must exist. The result is valid until the
- * next sim_snapshot_begin. */
+/* Returns the simulator's record of the snapshot that some server took at log index `index`. Fails
+ * the run if there is none. The result is valid until the next sim_snapshot_begin. */
 const struct sim_snapshot *sim_snapshot_find(const struct sim *sim, raft_index index);
 /* Replaces the contents of the store with the snapshot at `index`. */
 void sim_snapshot_load(struct sim *sim, size_t node, raft_index index);
@@ -183,16 +195,19 @@ void sim_space_demand(struct sim *sim);
 
 struct sim_server {
     struct wal *wal;
-    uint64_t wal_durable; /* last sequence that the log reported durable */
+    uint64_t wal_durable; /* sequence number of the last write reported durable */
     bool wal_failed;
     bool wal_full; /* the log has reported a full disk */
     /* earliest time at which a full disk may trigger another leadership transfer */
     uint64_t hand_over_ms;
-    uint64_t wal_mark_ms; /* when the idle log next needs wal_step */
+    /* When the idle log next needs wal_step, for example to write the mark that shows that its last
+     * batch was synced. */
+    uint64_t wal_mark_ms;
     struct snapshot_dir *snapshots;
     struct snapshot_writer *snapshot_writer; /* NULL unless a snapshot is being written */
-    struct store *store;                     /* owned by the process and reused in the next run */
-    uint64_t store_life;                     /* increases whenever the store is wiped */
+    /* Not freed with the run: the simulator process reuses the store in the next run. */
+    struct store *store;
+    uint64_t store_life; /* increases whenever the store is wiped */
     raft_index applied;
     raft_term applied_term;
     bool apply_scheduled;
@@ -208,11 +223,11 @@ struct sim_server {
 struct sim_command {
     char *bytes; /* the log payload: the value followed by the command */
     size_t size;
-    uint64_t op;          /* the client operation, or 0 */
-    uint64_t proposed_ms; /* 0 if it was never proposed */
+    uint64_t op;          /* the client operation that issued the command, or 0 */
+    uint64_t proposed_ms; /* when the command was proposed; 0 if never */
     size_t session;       /* the session that the command refers to, or 0 */
     bool by_ttl;          /* the command ends a session because its TTL expired */
-    uint64_t renewed_ms;  /* if by_ttl, the session's last acknowledged renewal */
+    uint64_t renewed_ms;  /* if by_ttl, when the session was last renewed successfully */
     bool applied;         /* some server has applied the command */
 };
 
@@ -249,22 +264,26 @@ struct sim_op {
     bool open;          /* the client is waiting for the result */
     bool unknown;       /* the client gave up, so the outcome is unknown */
     size_t client;
-    size_t node;   /* the server that received the request */
-    uint64_t life; /* that server's sim_node.life at the time */
+    size_t node; /* the server that received the request */
+    /* That server's sim_node.life when the request was sent. A different value later means that the
+     * server has crashed or restarted. */
+    uint64_t life;
     size_t key;
-    uint64_t value;    /* identifies the command */
+    uint64_t value;    /* the number of the command that the operation proposes */
     uint64_t expected; /* the index that a CAS expects */
     size_t session;
     size_t linear;
     uint64_t started_ms;
-    uint64_t arrived_ms;   /* when a renewal reached the leader */
-    raft_index wait_index; /* if not 0, respond once this index is applied */
+    uint64_t arrived_ms; /* when a renewal reached the leader */
+    /* If not 0, the server responds to the client once it has applied this log index. */
+    raft_index wait_index;
     bool found;
     bool txn;      /* send the CAS inside a transaction */
     bool critical; /* the status that SIM_OP_CHECK registers */
     size_t
-        /* For a renewal: the number of the leader that is waiting to apply touch_index, plus one. 0
-         * if no leader is waiting. */
+        /* A leader renews ("touches") a session only after it has applied the log up to
+         * touch_index. While this renewal waits for that, this field is the leader's server number
+         * plus one. Otherwise it is 0. */
         touch_node;
     raft_index touch_index;
 };
@@ -277,18 +296,23 @@ struct sim_client {
     uint64_t renewed_ms; /* when the last acknowledged renewal was sent */
     uint64_t renew_next_ms;
     bool holds[SIM_LOCKS];
-    bool refused; /* session creation failed, so the node or check must be registered */
-    uint64_t seen_index[SIM_KEYS]; /* last ModifyIndex seen, for CAS */
+    /* The client's last attempt to create a session was refused, so it should register the node and
+     * its check before it tries again. */
+    bool refused;
+    uint64_t seen_index[SIM_KEYS]; /* each key's last seen ModifyIndex, for CAS */
     raft_index seen_applied[SIM_NODES_MAX];
-    uint64_t seen_life[SIM_NODES_MAX]; /* each server's store_life when seen_applied was recorded */
+    /* Each server's store_life when seen_applied was recorded. If the store has been wiped since,
+     * its applied index may legitimately be lower. */
+    uint64_t seen_life[SIM_NODES_MAX];
 };
 
 struct sim_session {
     struct uuid id;
     uint64_t ttl_ms;
     uint64_t lock_delay_ms;
-    bool checked; /* the session depends on the node's check */
-    /* creation time, or when the last acknowledged renewal reached the leader */
+    bool checked; /* the session ends if the node's health check turns critical */
+    /* When the session's TTL last started to run: at its creation, or when the last acknowledged
+     * renewal reached the leader. */
     uint64_t renewed_ms;
     bool created;
     bool ended;
@@ -297,7 +321,7 @@ struct sim_session {
 /* The state of a lock according to the committed log. */
 struct sim_lock {
     size_t holder;    /* the holding session, or 0 */
-    uint64_t free_ms; /* earliest time at which the lock may be granted */
+    uint64_t free_ms; /* end of the lock-delay; no grant is allowed earlier */
 };
 
 struct sim_full {
@@ -314,20 +338,23 @@ struct sim_full {
     struct sim_snapshot *snapshots;
     size_t snapshot_count;
     size_t snapshot_capacity;
-    struct sim_op *ops; /* element 0 is unused */
+    struct sim_op *ops; /* all client operations by number; element 0 is unused */
     size_t op_count;
     size_t op_capacity;
     struct sim_client clients[SIM_CLIENTS_MAX];
-    struct sim_session *sessions; /* element 0 is unused */
+    struct sim_session *sessions; /* all sessions by number; element 0 is unused */
     size_t session_count;
     size_t session_capacity;
     struct sim_lock locks[SIM_LOCKS];
     struct sim_linear *history;
-    raft_index judged; /* highest index that any server has applied */
-    bool quiet;        /* final phase: only client 0 starts new operations */
-    size_t looked;     /* number of keys that client 0 has read in the final phase */
-    bool locking;      /* client 0 now acquires every lock */
-    size_t locked;     /* number of locks that client 0 has acquired */
+    /* The highest log index that any server has applied. The commands up to it have been checked
+     * against the lock and session rules. */
+    raft_index judged;
+    bool quiet; /* The run is in its final phase, in which only client 0 starts new operations. */
+    size_t looked; /* number of keys that client 0 has read in the final phase */
+    /* The run is in its last stage, in which client 0 checks that it can acquire every lock. */
+    bool locking;
+    size_t locked; /* number of locks that client 0 has acquired */
 };
 
 /* Allocates sim->full, which sim_full_free releases. */
@@ -346,9 +373,11 @@ void sim_state_wipe(struct sim *sim, size_t node);
 void sim_state_open(struct sim *sim, size_t node, const struct raft_state *state);
 /* Schedules sim_state_apply after a random delay if there are entries to apply. */
 void sim_state_apply_soon(struct sim *sim, size_t node);
-/* Applies all entries that the core has released, and responds to waiting clients. */
+/* Applies to the store all committed entries that the server's Raft core allows it to apply, and
+ * responds to waiting clients. */
 void sim_state_apply(struct sim *sim, size_t node);
-/* Checks the state and responds to waiting clients after a snapshot was loaded. */
+/* Called after a snapshot was loaded into the server's store. Checks the state against that of the
+ * other servers, and responds to waiting clients. */
 void sim_state_replaced(struct sim *sim, size_t node);
 /* Reads a key from the server's store. Returns false if it does not exist. */
 bool sim_state_get(struct sim *sim, size_t node, const char *key, uint64_t *value,
@@ -367,8 +396,8 @@ void sim_session_ended(struct sim *sim, size_t node, const struct uuid *id);
 /* Returns true if the operation's session has expired, and the command that ends it has been
  * proposed but not yet applied. */
 bool sim_session_is_ending(struct sim *sim, size_t node, uint64_t op_number);
-/* Renews the operation's session on the leader, which must be ready to serve reads. Returns false
- * if the session does not exist. */
+/* Renews the session that the client operation `op` names. `node` must be the leader and ready to
+ * serve reads. Returns false if the session does not exist. */
 bool sim_session_touch(struct sim *sim, size_t node, uint64_t op);
 /* Decodes a session id. Returns the session's position in sim_full.sessions. */
 size_t sim_session_of(const struct uuid *id);

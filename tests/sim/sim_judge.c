@@ -10,9 +10,9 @@
 #include "session/session.h"
 #include "tests/sim/sim_full.h"
 
-/* Returns the shortest span of simulator time in which a server's clock can advance by `ms`. Clocks
- * drift by up to 6.7%. They jump at most once per 3 * election_ms, each time by less than
- * election_ms / 16. */
+/* Returns a lower bound on the simulator time that passes while a server's clock advances by `ms`.
+ * The bound allows for drift and jumps: clocks drift by up to 6.7%, and jump at most once per 3 *
+ * election_ms, each time by less than election_ms / 16. */
 static uint64_t judge_at_least(const struct sim *sim, uint64_t ms)
 {
     const uint64_t slack_ms = ms / 8 + sim->parameters.election_ms / 16 + 2;
@@ -221,8 +221,8 @@ static void judge_members(struct sim *sim, size_t leader)
     }
 }
 
-/* Shortens the search by dropping the operations whose outcome is unknown to the client and that no
- * server applied. */
+/* Shortens the linearizability search. If a client never learned the outcome of an operation and no
+ * server applied it, the operation had no effect and is dropped from the history. */
 static void judge_drop(struct sim *sim)
 {
     struct sim_full *full = sim->full;

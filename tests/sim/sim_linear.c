@@ -24,8 +24,9 @@ enum {
 
 static const uint64_t LINEAR_OPEN = UINT64_MAX;
 
-/* An operation is open if it has no response. Open operations in the same group are interchangeable
- * except for their start time. */
+/* Groups of open operations, that is, of operations without a response. All open deletes form one
+ * group, and all open writes that no client observed form another. Members of a group are
+ * interchangeable except for their start time, so the search tries only the earliest. */
 enum linear_group { LINEAR_ALONE = 0, LINEAR_OPEN_DELETE, LINEAR_OPEN_UNSEEN, LINEAR_GROUPS };
 
 struct linear_operation {
@@ -184,7 +185,8 @@ static bool linear_index_known(const struct linear_key *key, uint64_t index)
     return false;
 }
 
-/* Returns true if the write's index is known or another operation refers to its value. */
+/* Returns true if some client has observed the write: its ModifyIndex is known, or another
+ * operation read or expected its value. */
 static bool linear_is_seen(const struct linear_key *key, const struct linear_operation *write)
 {
     if (write->answer.index != 0) {
@@ -220,7 +222,8 @@ static bool linear_unseen_matters(const struct linear_key *key)
     return false;
 }
 
-/* Drops the open operations that cannot explain any response, and groups the interchangeable
+/* Prepares a key's operations for the search. Among the open operations (those without a response),
+ * drops those that cannot explain any other operation's response, and groups the interchangeable
  * ones. */
 static void linear_prepare(struct linear_key *key)
 {
@@ -266,9 +269,10 @@ static void linear_prepare(struct linear_key *key)
 struct linear_state {
     uint64_t present;
     uint64_t value;
-    uint64_t index; /* 0 if unknown */
+    uint64_t index; /* the key's ModifyIndex; 0 if unknown */
     uint64_t floor; /* highest index known so far; later changes must exceed it */
-    /* 1 if the last ordered operation has no response and nothing depends on it yet */
+    /* 1 if the operation that the search placed last has no response, and no later operation
+     * depends on its effect yet. */
     uint64_t open;
 };
 
@@ -459,7 +463,8 @@ static bool linear_grow(struct linear_search *search)
     return true;
 }
 
-/* Pushes the scratch node onto the stack, unless it has been visited. */
+/* Pushes the node in search->scratch onto the stack of nodes to expand, unless the search has seen
+ * an equal node before. */
 static void linear_push(struct linear_search *search)
 {
     if (search->node_count == search->nodes_max || !linear_grow(search)) {
@@ -499,9 +504,10 @@ static bool linear_is_unconditional(const struct linear_operation *operation)
     return operation->call.kind == SIM_LINEAR_WRITE || operation->call.kind == SIM_LINEAR_DELETE;
 }
 
-/* Expands a search node. Operations that change nothing are added to the order in `node` itself.
- * Then a new node is pushed for each operation that could come next. Open operations are pushed
- * first and thus explored last, because most of them are not needed. */
+/* Expands a search node, which is a partial order of the operations. Operations that change nothing
+ * are appended to the order in `node` itself. Then a new node is pushed for each operation that
+ * could come next. Operations without a response are pushed first and thus explored last, because
+ * most of them are not needed to explain the history. */
 static void linear_expand(struct linear_search *search, uint64_t *node)
 {
     const struct linear_key *key = search->key;
@@ -517,8 +523,8 @@ static void linear_expand(struct linear_search *search, uint64_t *node)
     while (again) {
         again = false;
         first_end = LINEAR_OPEN;
-        /* An operation cannot come next if it started after the end of an operation that is not in
-         * the order yet. */
+        /* Find the operations that could be placed next. An operation cannot be next if another
+         * one, which has not been placed yet, ended before it started. */
         for (count = 0; count < key->count && key->operations[count].start < first_end; count++) {
             const struct linear_operation *operation = &key->operations[count];
             if (linear_taken(node, count)) {
@@ -577,7 +583,8 @@ static enum sim_linear_verdict linear_search_run(struct linear_search *search)
     linear_push(search); /* Start with an absent key and no ordered operations. */
     while (search->stack_count > 0 && verdict == SIM_LINEAR_NO) {
         const size_t number = search->stack[--search->stack_count];
-        /* Work on a copy, because the array may move and the stored node is a hash key. */
+        /* Expand a copy of the node. Expanding modifies the node, whereas the stored one is a hash
+         * table key and must not change. The array of nodes may also be reallocated. */
         memcpy(node, search->nodes + number * search->node_words,
                search->node_words * sizeof(*node));
         linear_expand(search, node);

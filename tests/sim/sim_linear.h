@@ -58,7 +58,7 @@ enum sim_linear_verdict {
 
 struct sim_linear_result {
     enum sim_linear_verdict verdict;
-    uint64_t key;    /* the key concerned, unless the result is YES */
+    uint64_t key;    /* the key that is not linearizable or is undecided */
     uint64_t states; /* total states visited for all keys */
 };
 

@@ -20,8 +20,8 @@ static void sim_log_append(struct sim_log *log, const struct sim_entry *entry)
     log->entries[log->count++] = *entry;
 }
 
-/* Replaces the log with the committed entries up to `index`. These entries stand in for a snapshot
- * at that index. */
+/* Replaces the contents of `log` with the cluster's committed entries up to `index`. The model uses
+ * these entries to stand in for a snapshot at that index. */
 static void sim_log_restart(const struct sim *sim, struct sim_log *log, raft_index index)
 {
     log->count = 0;
@@ -139,7 +139,8 @@ void sim_node_disk_first(struct sim *sim, size_t node, bool durable)
     sim_disk_pop(disk);
 }
 
-/* As with group commit, only the newest completed write is reported to the core. */
+/* If several writes complete together, only the newest is reported to the Raft core, as with group
+ * commit. */
 void sim_node_disk_done(struct sim *sim, size_t node)
 {
     struct sim_disk *disk = &sim->nodes[node].disk;
@@ -182,12 +183,14 @@ void sim_node_disk_hurry(struct sim *sim, size_t node)
 static raft_index sim_batch_end(void *context, raft_index first, raft_index last, size_t bytes_max)
 {
     (void)context;
-    /* Each command is one uint64_t. */
+    /* Compute how many entries fit in `bytes_max`. In core mode, each command is a single
+     * uint64_t. */
     const raft_index end = first + bytes_max / sizeof(uint64_t) - 1;
     return end < last ? end : last;
 }
 
-/* Starts the snapshot fetch that the update requests. The fetch may fail silently. */
+/* Starts fetching a snapshot from another server, as the Raft core requests in `update`. The fetch
+ * may fail without the core being notified. */
 static void sim_node_fetch(struct sim *sim, size_t node, const struct raft_update *update)
 {
     struct sim_node *server = &sim->nodes[node];
@@ -238,7 +241,7 @@ static void sim_node_update(struct sim *sim, size_t node, const struct raft_even
     server->wake_ms = sim_clock_moment(&server->clock, server->deadline_ms);
     if (sim->full != NULL) {
         sim_state_apply_soon(sim, node);
-        sim_session_turn(sim, node); /* This may set an earlier wake-up. */
+        sim_session_turn(sim, node); /* A session timer may move wake_ms to an earlier time. */
     }
 }
 
@@ -252,7 +255,8 @@ void sim_node_init(struct sim *sim, size_t node)
     if (sim->full != NULL) {
         sim_disk_init(sim, &sim->full->files[node], sim_random(sim));
         sim_disk_init(sim, &sim->full->snapshot_files[node],
-                      /* The seed only has to differ from that of the log's disk. */
+                      /* The random seed of the snapshot disk only has to differ from that of the
+                       * log's disk. */
                       ~sim->full->files[node].random);
         sim->full->snapshot_files[node].garbles = true;
         sim_state_wipe(sim, node);
@@ -394,13 +398,15 @@ static void sim_node_model_state(struct sim *sim, size_t node, struct raft_state
     state->run_count = sim_node_runs(&server->disk, runs);
     if (sim_node_configuration(sim, log, state->last_index, &configurations[0])) {
         state->configuration = &configurations[0];
-        /* A snapshot does not contain the previous configuration. */
+        /* Also supply the configuration before the latest one, unless the latest one is covered by
+         * the snapshot. A snapshot stores only one configuration. */
         if (configurations[0].index > server->disk.snapshot_index &&
             sim_node_configuration(sim, log, configurations[0].index - 1, &configurations[1])) {
             state->configuration_before = &configurations[1];
         }
     }
-    /* The applied state may have survived the crash or may be rebuilt from the snapshot. */
+    /* Choose at random whether the state machine survived the crash or has to be rebuilt from the
+     * snapshot. */
     state->commit_index =
         sim_chance(sim, 5000) ? server->applied_index : server->disk.snapshot_index;
 }
@@ -507,7 +513,8 @@ void sim_node_crash(struct sim *sim, size_t node, bool machine)
         return;
     }
     if (sim->full != NULL) {
-        /* sim_wal_open later determines which writes survived. */
+        /* Leave the pending writes in the disk model. At the restart, sim_wal_open determines which
+         * of them survived in the real log. */
         sim_trace(sim, node, "crash", "%s", machine ? "of the machine" : "of the process");
         sim_wal_crash(sim, node, machine);
         sim_server_crashed(sim, node);
@@ -621,7 +628,7 @@ void sim_node_snapshot_done(struct sim *sim, size_t node, raft_index index)
                             sim_snapshot_find(sim, index)->term);
     }
     if (sim_chance(sim, 2000)) {
-        return; /* Leave the trimming to a later snapshot. */
+        return; /* Sometimes keep the whole log, so that a later snapshot trims it. */
     }
     const raft_index from = raft_first_index(server->raft);
     const raft_index trimmed = sim_chance(sim, 5000) ? index : sim_between(sim, from - 1, index);
@@ -661,7 +668,8 @@ static bool sim_node_receive(struct sim *sim, const struct sim_event *event)
         breaks || sim_chance(sim, 5000) ? SIM_RECEIVE_PART : SIM_RECEIVE_CRASH;
     (void)sim_snapshot_receive(sim, event->node, event->index, how);
     if (falls) {
-        /* Crash, and soon resume the transfer from whatever survived. */
+        /* Crash the receiving server, and deliver the snapshot again soon afterwards. The transfer
+         * then resumes from the part that survived the crash. */
         struct sim_event again = *event;
         const bool machine = sim_chance(sim, 5000);
         sim_node_fall(sim, event->node, machine);
@@ -723,7 +731,8 @@ void sim_node_fetched(struct sim *sim, const struct sim_event *event)
     }
     if (wanted) {
         if (!sim->healed && sim_chance(sim, 500)) {
-            /* Crash with the snapshot stored but the log not yet reset. */
+            /* Crash at the moment when the received snapshot is on disk, but the log has not yet
+             * been reset to begin after it. */
             sim_node_fall(sim, event->node, true);
             return;
         }

@@ -32,7 +32,8 @@ size_t sim_victim(struct sim *sim)
     const size_t node = sim_between(sim, 0, sim->parameters.node_count - 1);
 
     if (sim_chance(sim, 5000)) {
-        /* Search from a random position, because a deposed leader may coexist with the new one. */
+        /* Look for a leader, starting at a random server. A deposed leader may coexist with the new
+         * one, and either should have a chance of being chosen. */
         for (size_t i = 0; i < sim->parameters.node_count; i++) {
             const size_t other = (node + i) % sim->parameters.node_count;
             if (sim->nodes[other].raft != NULL && sim->nodes[other].role == RAFT_LEADER) {

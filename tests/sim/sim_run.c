@@ -46,7 +46,8 @@ void sim_read_at(struct sim *sim, size_t node)
 {
     const bool quorum = sim_chance(sim, 4000);
 
-    /* Reserve some reads for the final phase, which requires a read to succeed. */
+    /* A run may start only SIM_READS_MAX reads. Reserve some for the time after the faults stop,
+     * when the progress check requires a read to succeed. */
     const uint64_t reads_max = sim->healed ? SIM_READS_MAX : SIM_READS_MAX * 7 / 8;
     if (!sim_node_awake(sim, node) || sim->read_count >= reads_max) {
         return;
@@ -337,9 +338,10 @@ static raft_term sim_highest_term(const struct sim *sim)
     return highest;
 }
 
-/* Finds the messages in flight whose term is higher than that of any server, and returns the time
- * at which the last one arrives. Such a message exists if a server rejected a pre-vote and then
- * crashed before its term was durable. The message legitimately deposes the leader once more. */
+/* Looks for "ghosts", which are messages in flight with a higher term than any server has. Returns
+ * the time at which the last one arrives, or 0 if there are none. A ghost arises if a server
+ * rejects a pre-vote and then crashes before its term is durable. It legitimately deposes the
+ * leader once more, even after the faults have stopped. */
 static uint64_t sim_ghosts_until_ms(const struct sim *sim)
 {
     const raft_term highest = sim_highest_term(sim);
@@ -400,7 +402,8 @@ static void sim_demand_end(struct sim *sim)
         sim_schedule(sim,
                      &(struct sim_event){.at_ms = sim->now_ms + 1, .type = SIM_CLIENT, .op = i});
     }
-    /* A session lives for twice its TTL, and the longest TTL is twice parameters->ttl_ms. */
+    /* Compute how long an unrenewed session can live. A session expires after twice its TTL, and
+     * the longest TTL is twice parameters->ttl_ms. */
     const uint64_t ttl_ms = 2 * 2 * parameters->ttl_ms;
     sim_advance(sim, sim->now_ms + 2 * parameters->timeout_ms + ttl_ms + ttl_ms / 8 +
                          10 * (uint64_t)parameters->election_ms);
@@ -432,7 +435,7 @@ static void sim_deinit(struct sim *sim)
     free(sim);
 }
 
-/* All fields of struct sim_stats are uint64_t counters. */
+/* All fields of struct sim_stats are uint64_t counters, so the struct can be summed as an array. */
 void sim_stats_add(struct sim_stats *total, const struct sim_stats *more)
 {
     uint64_t *to = (uint64_t *)(void *)total;

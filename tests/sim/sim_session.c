@@ -110,8 +110,9 @@ static void session_lead(struct sim *sim, size_t node)
         server->led_term = sim->nodes[node].term;
         server->start_pending = true;
     }
-    /* A gap this long means that the process was paused. Extend the timers, because renewals may be
-     * waiting in its sockets. */
+    /* This function normally runs more often than once per election timeout, so a longer gap means
+     * that the process was paused. Extend the session timers by the gap, because renewals may be
+     * waiting unread in the process's sockets. */
     if (server->seen_ms != 0 && now_ms - server->seen_ms > sim->parameters.election_ms) {
         session_timers_extend(server->timers, now_ms - server->seen_ms);
     }

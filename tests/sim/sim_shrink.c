@@ -17,8 +17,9 @@ enum {
     SIM_SHRINK_RUNS_MAX = 1000,
     /* Time limit for one attempt. */
     SIM_SHRINK_SECONDS_MAX = 60,
-    /* An attempt may reach more faults than the original run did. Every attempt omits this many of
-     * those extra fault numbers. */
+    /* Omitting faults changes a run, so an attempt may go on to inject faults with higher numbers
+     * than the original run reached. Every attempt omits up to this many of those additional
+     * faults. */
     SIM_SHRINK_LATER_MAX = 65536
 };
 
@@ -142,7 +143,8 @@ int sim_shrink(const struct sim_options *options)
         return 0;
     }
     memcpy(failed, shared->failed, sizeof(failed));
-    /* Omitting faults can make a run reach new fault numbers. Omit those from the start. */
+    /* Omitting faults changes the run, so an attempt may reach fault numbers beyond those of the
+     * original run. Omit these additional faults in every attempt. */
     const size_t faults = shared->fault_count;
     struct sim_options attempt = *options;
     bool *left_out = malloc(faults + SIM_SHRINK_LATER_MAX);

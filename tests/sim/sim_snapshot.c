@@ -10,11 +10,16 @@
 #include "tests/sim/sim_full.h"
 
 enum {
-    SIM_SNAPSHOT_CRASH_STEPS = 20, /* maximum file changes before a crash while writing */
-    SIM_RECEIVE_CRASH_STEPS = 7,   /* maximum file changes before a crash while receiving */
+    /* A process that crashes while writing a snapshot first completes up to this many file
+     * operations. */
+    SIM_SNAPSHOT_CRASH_STEPS = 20,
+    /* A process that crashes while receiving a snapshot first completes up to this many file
+     * operations. */
+    SIM_RECEIVE_CRASH_STEPS = 7,
     SIM_RECEIVE_PIECES = 4,
-    /* The number of file changes needed to receive a snapshot: the chunks, a sync and the rename.
-     * The final directory sync is not counted. */
+    /* The number of file operations after which a received snapshot has just been renamed into
+     * place: the chunk writes, a sync and the rename. A crash at that point precedes the final
+     * directory sync. */
     SIM_RECEIVE_RENAMED = SIM_RECEIVE_PIECES + 2,
 };
 
@@ -152,7 +157,8 @@ void sim_snapshot_crash(struct sim *sim, size_t node, bool machine)
     if (server->snapshot_writer != NULL && sim_chance(sim, 7000)) {
         files->frozen = true;
         files->steps_left = (unsigned)sim_between(sim, 0, SIM_SNAPSHOT_CRASH_STEPS);
-        /* A crashed process sees no result. */
+        /* Let the snapshot writer run until the simulated crash stops it. Ignore the result, which
+         * a crashed process would never see. */
         (void)snapshot_writer_run(server->snapshot_writer, NULL, &meta, &err);
         sim->stats.snapshots_cut++;
     }
@@ -187,7 +193,8 @@ bool sim_snapshot_begin(struct sim *sim, size_t node,
     return true;
 }
 
-/* Checks that the error can be explained by a full disk or a failed sync. */
+/* Checks that a failed snapshot operation returned an error that an injected fault can explain,
+ * namely a full disk or a failed sync. */
 static void snapshot_excuse(struct sim *sim, size_t node, int rc, const struct errmsg *err)
 {
     sim_require(sim, rc == SNAPSHOT_EFULL || rc == SNAPSHOT_EIO, "server %zu: %s", node + 1,
@@ -254,8 +261,8 @@ static bool receive_from(struct sim *sim, size_t node, const struct sim_snapshot
         rc = snapshot_receive_finish(receive, &meta, &err);
     }
     if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EFORMAT) {
-        /* This error is acceptable only if the transfer resumed from data that a crash
-         * corrupted. */
+        /* The received snapshot is corrupt. That is acceptable only if the transfer resumed from a
+         * partial file, which a crash may have damaged. */
         sim_require(sim, begin > 0, "server %zu: %s", node + 1, err.text);
         sim->stats.snapshots_refused++;
         return false;
@@ -279,7 +286,9 @@ bool sim_snapshot_receive(struct sim *sim, size_t node, raft_index index, enum s
     bool whole = false;
 
     if (server->snapshot_writer != NULL) {
-        return false; /* The leader will repeat its request. */
+        /* The server is busy writing its own snapshot. The leader will ask it again to fetch this
+         * one. */
+        return false;
     }
     const uint64_t random = chance_enter(sim, node);
     const int rc = snapshot_receive_begin(server->snapshots, &snapshot->meta, &receive, &err);

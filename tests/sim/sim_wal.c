@@ -10,7 +10,9 @@
 enum {
     /* Consecutive writer steps after which the writer is assumed to be looping. */
     SIM_WAL_STEPS_MAX = 1000,
-    SIM_WAL_CRASH_STEPS = 6, /* maximum file changes before a crash of a busy writer */
+    /* When a crash interrupts the log's writer, the writer first completes up to this many file
+     * operations. */
+    SIM_WAL_CRASH_STEPS = 6,
 };
 
 static void on_durable(void *context, uint64_t sequence)
@@ -51,7 +53,8 @@ static struct wal_options wal_options_of(struct sim *sim, size_t node)
 
 /* --- reading --- */
 
-/* Returns the entry that the model has at `index`. */
+/* Returns the entry that the real log should have at `index`, according to the simulator's model of
+ * that log. */
 static struct raft_entry wal_expected(const struct sim *sim, size_t node, raft_index index)
 {
     const struct sim_entry *entry = &sim->nodes[node].log.entries[index - 1];
@@ -130,7 +133,8 @@ static bool wal_is_model(const struct raft_state *state, const struct sim_disk *
     return true;
 }
 
-/* Determines which of the model's pending writes survived the crash. */
+/* Determines which of the disk model's pending writes survived a crash. Applies them one by one
+ * until the model matches `state`, which was recovered from the real log, and discards the rest. */
 static void wal_match(struct sim *sim, size_t node, const struct raft_state *state)
 {
     struct sim_disk *disk = &sim->nodes[node].disk;
@@ -233,7 +237,8 @@ static bool wal_fit_snapshot(struct sim *sim, size_t node, struct raft_state *st
     return true;
 }
 
-/* Fills in the commit index from the store, and any missing configuration from the snapshot. */
+/* Completes the Raft state that was recovered from the log. Takes the commit index from the store,
+ * and takes any configuration that the log lacks from the newest snapshot. */
 static void wal_complete_state(struct sim *sim, size_t node, struct raft_state *state)
 {
     const raft_index index = sim->nodes[node].disk.snapshot_index;
@@ -359,7 +364,9 @@ void sim_wal_crash(struct sim *sim, size_t node, bool machine)
         /* Let the writer make a few more file changes before the crash. */
         files->frozen = true;
         files->steps_left = sim_chance(sim, 4000)
-                                ? 1 /* A single change is usually a write without its sync. */
+                                /* Allowing only one change usually means crashing between a write
+                                 * and its sync. */
+                                ? 1
                                 : (unsigned)sim_between(sim, 0, SIM_WAL_CRASH_STEPS);
         while (!server->wal_failed && wal_step(server->wal)) {
         }

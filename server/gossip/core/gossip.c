@@ -219,8 +219,9 @@ void gossip_free(struct gossip *gossip)
 
 /* --- timers --- */
 
-/* Compensates for a stall of the process or its machine. Messages that arrived during the stall are
- * still unread, so the delay must not count against other members. */
+/* Called when the timers run `late_us` late because this process or its machine stalled. Acks that
+ * arrived during the stall are still unread, so other members must not be blamed for the silence.
+ * Abandons the current probe and extends all suspicions by the delay. */
 static void excuse_silence(struct gossip *gossip, uint64_t late_us)
 {
     gossip->probe.target = NULL;

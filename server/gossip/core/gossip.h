@@ -51,7 +51,7 @@ enum {
 
 struct gossip_address {
     uint8_t ip[16];
-    uint8_t ip_size; /* 4 or 16, or 0 if there is no address */
+    uint8_t ip_size; /* number of bytes used in `ip`: 4 or 16, or 0 if there is no address */
     uint16_t port;
 };
 
@@ -85,8 +85,8 @@ enum gossip_event_type {
     GOSSIP_EVENT_FAILED, /* `member` has failed. */
     GOSSIP_EVENT_LEFT,   /* `member` left gracefully or was removed by force-leave. */
     GOSSIP_EVENT_REAPED, /* `member` will be forgotten when the callback returns. */
-    /* The node `name` at `address` was refused for `reason`. The event repeats once a minute for as
-     * long as the node keeps trying. */
+    /* The node `name` at `address` was not admitted to the pool, for `reason`. The event repeats
+     * once a minute for as long as the node keeps trying to join. */
     GOSSIP_EVENT_REFUSED,
     /* A user event with `name`, `payload` and `ltime` has arrived. Each is reported once. */
     GOSSIP_EVENT_USER,
@@ -153,14 +153,19 @@ struct gossip_options {
     size_t tag_count;
     struct gossip_timing timing;
     bool observe; /* Probe suspected members directly; the result is in gossip_member.silent. */
-    /* The value of gossip_event_clock() before the last restart. User events fired since then are
-     * still delivered, however old they are. If the value is 0 (unknown), events fired before this
-     * member joins are not delivered. */
+    /* The value that gossip_event_clock() returned before this node's last restart. User events
+     * that were fired since then are still delivered to this node, however old they are. If the
+     * value is 0 (unknown), events fired before this node joins are not delivered. */
     uint64_t event_clock;
-    uint32_t forget_failed_s;      /* reconnect_timeout, or 0 for Consul's default of 72 h */
-    struct gossip_keyring keyring; /* If it is empty, gossip is not encrypted. */
-    bool accept_plain;             /* set if encrypt_verify_incoming is false */
-    bool send_plain;               /* set if encrypt_verify_outgoing is false */
+    /* how long a failed member stays in the member list (reconnect_timeout), or 0 for Consul's
+     * default of 72 h */
+    uint32_t forget_failed_s;
+    /* The gossip encryption keys. If there are none, gossip is not encrypted. */
+    struct gossip_keyring keyring;
+    /* Accept unencrypted messages even if there are keys (encrypt_verify_incoming is false). */
+    bool accept_plain;
+    /* Send messages unencrypted even if there are keys (encrypt_verify_outgoing is false). */
+    bool send_plain;
     /* Initial encryption nonce. It must be random, so that no two members use the same one. */
     uint8_t nonce[KEYRING_NONCE_BYTES];
     uint64_t seed;
@@ -191,8 +196,10 @@ void gossip_receive(struct gossip *gossip, uint64_t now_us, const struct gossip_
 /* The progress of gossip_scan_stream() on one connection. Initialize it to zero. */
 struct gossip_scan {
     size_t at;
-    uint64_t values; /* number of MessagePack values still expected */
-    size_t tail;     /* number of bytes expected after those values */
+    /* number of MessagePack values that must still arrive to complete the message */
+    uint64_t values;
+    /* number of raw bytes that follow the MessagePack values (Serf's state in a push/pull) */
+    size_t tail;
     bool in_nodes;
 };
 /* Returns whether `received`, which holds all bytes read from a connection so far, contains a

@@ -13,8 +13,11 @@ static const double ERROR_MAX = 1.5;
 static const double HEIGHT_MIN = 10e-6;
 /* Round-trip times longer than this many seconds are ignored. */
 static const double ROUND_TRIP_MAX = 10;
-static const double TUNING = 0.25; /* how much one sample changes the error and the position */
-/* Coordinates are pulled towards the origin. Within this distance, the pull is weak. */
+/* Vivaldi's tuning factor: how strongly one round-trip sample changes the error estimate and the
+ * position. */
+static const double TUNING = 0.25;
+/* Each update pulls this member's coordinate towards the origin, so that the coordinates do not
+ * drift away. The pull is weak while the distance from the origin is below this many seconds. */
 static const double GRAVITY = 150;
 
 void gossip_coordinate_init(struct gossip_coordinate *coordinate)
@@ -177,7 +180,9 @@ void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
     for (size_t i = 0; i < GOSSIP_DIMENSIONS; i++) {
         sum += own.vector[i];
     }
-    if (isfinite(sum)) { /* Discard the update if the other member sent absurd values. */
+    /* Absurd values from the other member can make the result infinite or NaN. Such an update is
+     * discarded. */
+    if (isfinite(sum)) {
         gossip->coordinate = own;
     }
 }

@@ -27,9 +27,13 @@ enum {
     /* A suspicion times out sooner if other members confirm it. At most this many confirmations
      * count. */
     CONFIRMATIONS_MAX = 2,
-    UNKNOWN_MAX = 4096, /* Maximum number of members of which only the name is known. */
-    REFUSED_MAX = 16,   /* Maximum number of refused nodes reported per minute. */
-    RELAYS_MAX = 256,   /* Maximum number of concurrent indirect pings made for other members. */
+    /* Maximum number of members of which only the name is known, because their join or leave intent
+     * arrived before their `alive` message. */
+    UNKNOWN_MAX = 4096,
+    /* Maximum number of reports per minute about nodes that were not admitted to the gossip
+     * pool. */
+    REFUSED_MAX = 16,
+    RELAYS_MAX = 256, /* Maximum number of concurrent indirect pings made for other members. */
     /* Number of user events, and separately of queries, remembered to detect duplicates. */
     RECENT_MAX = 512,
     /* Maximum number of transmissions of one broadcast. The normal count, 4 x log10(members), is
@@ -39,7 +43,7 @@ enum {
     /* A datagram is filled up to this many bytes, including the encryption overhead. A datagram of
      * this size fits into an Ethernet frame. */
     PACKET_ROOM = 1400,
-    PART_BYTES = 2, /* overhead of each part of a compound message */
+    PART_BYTES = 2, /* bytes that a compound message spends on the length of each message in it */
     /* Maximum number of parts in a compound message. memberlist 0.2 misreads messages with more
      * parts. */
     PARTS_MAX = 127,
@@ -63,7 +67,8 @@ enum state {
 struct suspicion {
     uint64_t start_us;
     uint64_t due_us;
-    /* The timeout reaches its minimum once this many other members have confirmed the suspicion. */
+    /* The number of confirmations from other members at which the suspicion's timeout reaches its
+     * minimum. */
     uint32_t wanted;
     uint32_t count; /* number of entries in `reporters` */
     /* Hashes of the names of the members that reported the suspicion. The first report does not
@@ -80,19 +85,25 @@ struct gossip_peer {
     /* the queued alive, suspect or dead broadcast about this member, or NULL */
     struct broadcast *news;
     struct suspicion suspicion;
-    /* When the member last responded to a direct ping, or when direct pings began. */
+    /* This node pings suspected and failed members directly (gossip_reach.c). This is when the
+     * member last responded to such a ping, or when the pings began. */
     uint64_t answered_us;
-    uint64_t ask_us; /* time of the next direct ping, or 0 if the member is not being pinged */
-    uint32_t asked;  /* number of direct pings since answered_us */
+    /* when this node next pings the suspected or failed member directly, or 0 if it is not pinging
+     * the member */
+    uint64_t ask_us;
+    uint32_t asked;             /* number of direct pings since answered_us */
     uint32_t round_trips_us[3]; /* round-trip times of the last three acks; 0 if unused */
     uint64_t response_ltime;    /* Lamport time of our newest query to which the member responded */
     /* Bit n is set if the member responded to the query with Lamport time response_ltime - n. */
     uint64_t responses;
-    /* value of gossip->syncs when a push/pull last listed the member as left */
+    /* Number (gossip->syncs) of the last push/pull that listed this member as having left. */
     uint32_t left_in_sync;
-    /* The member was declared dead while this node was receiving nothing from anyone. */
+    /* The member was declared dead while this node was receiving nothing from anyone. The fault may
+     * therefore lie with this node's own network, and the member may be alive. */
     bool doubtful;
-    bool prune; /* Forget the member as soon as it has left. */
+    /* Remove the member from the member list as soon as it has left, as `force-leave -prune`
+     * requests. */
+    bool prune;
 };
 
 /* --- broadcasts --- */
@@ -102,8 +113,8 @@ enum topic { TOPIC_MEMBER, TOPIC_INTENT, TOPIC_QUERY, TOPIC_EVENT, TOPICS };
 
 struct broadcast {
     TAILQ_ENTRY(broadcast) entry;
-    /* The address of a pointer to this broadcast, or NULL. When the broadcast is freed, `*owner` is
-     * set to NULL. */
+    /* Points to the variable through which another struct refers to this broadcast, such as
+     * gossip_peer.news, or is NULL. That variable is set to NULL when the broadcast is freed. */
     struct broadcast **owner;
     enum topic topic;
     uint32_t sent; /* number of transmissions so far */
@@ -116,13 +127,16 @@ TAILQ_HEAD(broadcasts, broadcast);
 struct recent {
     uint64_t ltime;
     uint64_t hash;
-    /* For user events, an owned, encoded list that holds one MESSAGE_EVENTS_ONE. */
+    /* For a user event, its name and payload, encoded for a push/pull as a list of one
+     * MESSAGE_EVENTS_ONE. The entry owns the bytes. Empty for a query. */
     struct slice bytes;
 };
 struct recents {
     struct recent *ring; /* RECENT_MAX entries, allocated on first use */
     uint64_t total;
-    uint64_t forgotten_ltime; /* Messages up to this Lamport time are treated as already seen. */
+    /* Messages up to this Lamport time are too old to be looked up in the ring, so they are treated
+     * as duplicates. */
+    uint64_t forgotten_ltime;
 };
 
 /* --- probes, timers and the core itself --- */
@@ -131,7 +145,9 @@ struct probe {
     struct gossip_peer *target; /* NULL if no probe is in progress */
     uint32_t number;
     uint64_t sent_us;
-    bool helped;  /* The indirect pings and the TCP ping have been sent. */
+    /* The first ping timed out, so this node has asked other members for help with indirect pings,
+     * and has sent a TCP ping. */
+    bool helped;
     bool reached; /* The target responded to the TCP ping. */
     uint32_t nacks_wanted;
     uint32_t nacks;
@@ -199,23 +215,26 @@ struct gossip {
     struct broadcasts queue[TOPICS][TRANSMITS_MAX];
     size_t queue_count;
     uint64_t spread_us; /* when the gossip timer last sent broadcasts */
-    /* Set while this member knows no other member and is merging a push/pull. The rest of the pool
-     * already has the merged state, so this member does not broadcast it. */
+    /* Set while this node, which knows no other live member yet, merges a push/pull. It does not
+     * broadcast the members that it learns about then, because the rest of the pool already knows
+     * them. */
     bool newcomer;
     struct outgoing out;
     struct buffer scratch; /* temporary buffer for encoding one message */
     struct buffer packet;  /* temporary buffer for assembling one datagram */
 
-    /* Recently reported refusals: a hash of each, and the time when it may be reported again. */
+    /* The nodes that were recently reported as not admitted to the pool. Each slot holds a hash of
+     * the name, address and reason, and the time when the same refusal may be reported again. */
     struct {
         uint64_t hash;
         uint64_t until_us;
     } refused[REFUSED_MAX];
-    uint64_t grown_us; /* start of the period in which new members are counted */
+    uint64_t grown_us; /* start of the current one-minute period of the rate limit on new members */
     uint32_t grown;    /* number of new members since grown_us */
     bool sealed;       /* The message being processed was encrypted with a key in our keyring. */
 
-    /* This member has already refuted a claim to its name by a node at another address. */
+    /* A node at another address has claimed this member's name, and this member has refuted that
+     * once. It does not refute further claims of this kind. */
     bool claimed;
     uint32_t health; /* Lifeguard's local health score; 0 means healthy */
     uint32_t number; /* sequence number of the last ping */
@@ -228,16 +247,20 @@ struct gossip {
     struct broadcast *own_intent; /* this member's queued join or leave intent, or NULL */
     uint64_t clock, event_clock, query_clock; /* Lamport clocks */
     struct recents events, queries;
-    /* This node was a member before its restart, so it delivers any user events that it missed. */
+    /* This node knows from which Lamport time on it must deliver user events, either from before
+     * its restart or from its first push/pull. While this is false, a join skips all events that
+     * were fired earlier. */
     bool knows_events;
     uint64_t query_salt;
-    uint64_t heard_us;    /* when a message last arrived from any sender */
-    uint64_t returned_us; /* when a message last arrived after a long silence */
+    uint64_t heard_us; /* when a message last arrived from any sender */
+    /* when this node last regained contact, that is, received a message after several seconds of
+     * receiving nothing */
+    uint64_t returned_us;
     uint32_t syncs;
     uint64_t synced_us; /* when this member last started a push/pull */
     uint32_t came;      /* number of members that have joined since synced_us */
-    /* number of members in the current push/pull that are listed as suspected and are unknown to
-     * this node */
+    /* Counts the members that the push/pull being merged lists as suspected and that this node does
+     * not know. It limits how many of them are pinged. */
     uint32_t newcomers;
 
     struct gossip_coordinate coordinate;
@@ -261,11 +284,12 @@ struct slice gossip_address_ip(const struct gossip_address *address);
 void gossip_put(struct gossip *gossip, enum message_type type, const struct message *message);
 /* Like gossip_put(), but for a Serf message that is already encoded. */
 void gossip_put_serf(struct gossip *gossip, struct slice message);
-/* Sends the assembled datagram. If `news` is set, queued broadcasts fill the remaining space.
- * `news` must be false if the recipient may not be a member. Otherwise a small request with a
- * forged sender address could be used for an amplification attack. */
+/* Sends the datagram that was assembled with gossip_put(). If `news` is set, queued broadcasts fill
+ * the remaining space. `news` must be false if the recipient might not be a member. Otherwise a
+ * small request with a forged sender address could be used for an amplification attack. */
 void gossip_send(struct gossip *gossip, const struct gossip_address *to, bool news);
-/* Encrypts `plain` with the next nonce and appends the result. See keyring_seal() for `extra`. */
+/* Encrypts `plain` with the next nonce and appends the result to `out`. `extra` is additional data
+ * that is authenticated but not included in the result. */
 void gossip_seal(struct gossip *gossip, struct slice plain, struct slice extra, struct buffer *out);
 /* Removes the CRC and compression layers. The result points into `message` or `inflated`. */
 bool gossip_unwrap(struct slice message, size_t bytes_max, struct buffer *inflated,
@@ -290,8 +314,9 @@ void gossip_member_shuffle(struct gossip *gossip);
 void gossip_table_deinit(struct gossip *gossip);
 
 /* gossip_queue.c */
-/* Queues `bytes` for broadcast to all members. If `owner` is not NULL, any broadcast in `*owner` is
- * dropped. `*owner` then points to the new broadcast for as long as that broadcast is queued. */
+/* Queues `bytes` for broadcast to all members. `owner`, unless NULL, is a variable that tracks the
+ * latest broadcast on one subject, such as one member's state. Any older broadcast in `*owner` is
+ * dropped, and `*owner` points to the new one for as long as that is queued. */
 void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
                    struct broadcast **owner);
 void gossip_spread_message(struct gossip *gossip, enum topic topic, enum message_type type,
@@ -321,10 +346,12 @@ void gossip_hear_ack(struct gossip *gossip, const struct message *ack);
 void gossip_hear_nack(struct gossip *gossip, const struct message *nack);
 
 /* gossip_reach.c */
-/* Starts or stops direct pings to a member. Call it whenever the member's state changes. */
+/* Starts pinging a member directly if it is suspected or failed, and stops if it no longer is. Call
+ * it whenever the member's state changes. */
 void gossip_observe(struct gossip *gossip, struct gossip_peer *member);
 void gossip_observe_tick(struct gossip *gossip);
-/* Handles an ack that does not belong to a regular probe. */
+/* Handles an ack that matches neither the current probe nor an indirect ping. It may be the
+ * response to a direct ping of a suspected or failed member. */
 void gossip_reach_ack(struct gossip *gossip, uint32_t number);
 void gossip_reconnect_tick(struct gossip *gossip);
 /* Starts pinging random members, and keeps doing so until any message arrives. Called when this
@@ -369,8 +396,9 @@ void gossip_sync_tick(struct gossip *gossip);
 /* Schedules a push/pull at a random time within `within_ms`, but at least one second after the
  * previous one. */
 void gossip_sync_soon(struct gossip *gossip, uint32_t within_ms);
-/* Schedules a push/pull because an update may have been missed. An untrusted sender can trigger
- * this, so the delay grows with the size of the pool. */
+/* Schedules an extra push/pull because this node may have missed a broadcast. An untrusted sender
+ * can trigger this, and a push/pull is larger in a larger pool, so the delay grows with the pool to
+ * limit the traffic. */
 void gossip_sync_missed(struct gossip *gossip);
 
 /* gossip_serf.c */

@@ -214,8 +214,8 @@ bool message_read(struct reader *reader, struct message *message)
             (void)pack_read_encoded(reader);
         }
     }
-    /* Reject the highest possible incarnation number. A member could never refute such a message,
-     * because that requires a higher number. */
+    /* Reject a message that carries the highest possible incarnation number. A member refutes a
+     * suspect or dead message by announcing a higher number, so it could never refute this one. */
     reader->failed |= message->incarnation == UINT32_MAX;
     return !reader->failed;
 }

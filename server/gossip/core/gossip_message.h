@@ -56,11 +56,13 @@ struct message {
     struct slice name, node, from, source_node, dest_name;
     struct slice meta, vsn, payload, buf, key, error, text, primary_key;
     struct slice dest_addr, events, filters, keys, left_members, status_ltimes,
-        tags; /* encoded MessagePack */
+        tags; /* These fields hold nested MessagePack values, which are left encoded. */
     uint64_t ltime, event_ltime, query_ltime, timeout_ns;
     uint32_t seq_no, incarnation, state, status, id, flags;
     uint32_t port, source_port, relay_factor, algo, nodes, user_state_bytes, user_bytes;
-    uint32_t protocol[3], delegate[3]; /* current, maximum and minimum version */
+    /* current, maximum and minimum protocol version of memberlist (`protocol`) and of Serf
+     * (`delegate`) */
+    uint32_t protocol[3], delegate[3];
     bool nack, join, cc, prune, result;
 };
 

@@ -8,7 +8,8 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    /* Maximum number of layers examined in one gossip message. */
+    /* Maximum number of nested layers, such as checksum and compression, examined in one gossip
+     * message. */
     WRAPPINGS_MAX = 4,
     /* Maximum size of a gossip datagram after decompression. */
     INFLATED_BYTES_MAX = 64 * 1024,
@@ -220,7 +221,8 @@ void gossip_receive(struct gossip *gossip, uint64_t now_us, const struct gossip_
 
 /* --- sending --- */
 
-/* Records the size of the part that starts at offset `begin`. */
+/* Finishes adding a message to the outgoing datagram by recording the message's size. The message
+ * starts at offset `begin` of `out->messages`. */
 static void put_end(struct outgoing *out, size_t begin)
 {
     assert(out->count < PARTS_MAX);

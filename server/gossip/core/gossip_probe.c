@@ -71,8 +71,8 @@ void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, 
 
     put_doubts(gossip, member);
     gossip_put(gossip, MESSAGE_PING, &ping);
-    /* Each broadcast is sent a limited number of times, so do not waste a transmission on a member
-     * that may be dead. */
+    /* Attach queued broadcasts to the ping only if the member is alive. Each broadcast is sent a
+     * limited number of times, and a transmission to a dead member would be wasted. */
     gossip_send(gossip, &member->shown.address, member->state == STATE_ALIVE);
 }
 
@@ -118,8 +118,9 @@ static void probe_begin(struct gossip *gossip)
                 gossip->now_us + gossip->timing.probe_timeout_ms * (uint64_t)MS);
 }
 
-/* Sends indirect pings and a TCP ping. The network may be dropping only UDP, or only the packets
- * between this member and the target. */
+/* Called when the target of the current probe has not acked in time. Asks other members to ping the
+ * target, and pings it over TCP. The target may still be alive, because the network may be dropping
+ * only UDP, or only the packets between this member and the target. */
 static void probe_ask_others(struct gossip *gossip)
 {
     struct probe *probe = &gossip->probe;
@@ -184,7 +185,8 @@ static void probe_succeed(struct gossip *gossip, const struct message *ack)
     struct probe *probe = &gossip->probe;
     struct gossip_coordinate other;
 
-    /* Only a direct ack carries a coordinate and measures the round trip to the target. */
+    /* Update our network coordinate if the ack came directly from the target. An ack that another
+     * member relayed carries no coordinate, and its delay is not the round trip to the target. */
     if (gossip_coordinate_read(ack->payload, &other)) {
         gossip_coordinate_learn(gossip, probe->target, &other, gossip->now_us - probe->sent_us);
     }
@@ -262,9 +264,9 @@ void gossip_hear_indirect_ping(struct gossip *gossip, const struct gossip_addres
         .number = ++gossip->number,
         .asker_number = ping->seq_no,
         .asker = source_of(ping, from),
-        /* The requester sends the indirect ping after one probe timeout and gives up after two. Our
-         * nack must arrive before the requester gives up. Otherwise the requester considers itself
-         * unhealthy. */
+        /* If the target does not ack by this time, we send the requester a nack. The requester
+         * asked us after one probe timeout and gives up after two, so we wait a little less than
+         * one. A nack that came too late would make the requester consider itself unhealthy. */
         .due_us = gossip->now_us + gossip->timing.probe_timeout_ms * (uint64_t)MS * 4 / 5,
         .nack = ping->nack,
     };

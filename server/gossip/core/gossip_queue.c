@@ -13,7 +13,8 @@ enum {
     MISFITS_MAX = 16,
     NODES_MAX = 16, /* Upper limit of gossip_lan.gossip_nodes. */
     BURST_MAX = 8,  /* Maximum number of datagrams sent to one member in one gossip round. */
-    /* A round sends one extra datagram per member for every BURST_NEWS queued broadcasts. */
+    /* For every BURST_NEWS broadcasts in the queue, a gossip round sends one extra datagram to each
+     * member that it has chosen. */
     BURST_NEWS = 32,
     /* While fewer than QUEUE_SHORT broadcasts are queued, each is sent SENT_MORE extra times. This
      * costs little and makes losses much rarer. In a pool of 300 members, 1 in 500 broadcasts fails
@@ -21,7 +22,9 @@ enum {
      * does. */
     QUEUE_SHORT = 16,
     SENT_MORE = 4,
-    GATHER_MS = 5, /* delay that lets simultaneous broadcasts share a datagram */
+    /* A broadcast that enters an idle queue waits this long, so that broadcasts queued at about the
+     * same time can share a datagram. */
+    GATHER_MS = 5,
 };
 
 static uint32_t transmits_wanted(const struct gossip *gossip)
@@ -156,7 +159,9 @@ void gossip_queue_fill(struct gossip *gossip)
             broadcast = next;
         }
     }
-    /* Requeue the broadcasts only now, so that the loop above cannot add one of them twice. */
+    /* Put the broadcasts that were added to the datagram back into the queue, unless they have been
+     * sent often enough. Doing so inside the loop above could add one of them to the same datagram
+     * twice. */
     const uint32_t wanted = transmits_wanted(gossip);
     while ((broadcast = TAILQ_FIRST(&taken)) != NULL) {
         TAILQ_REMOVE(&taken, broadcast, entry);
@@ -181,8 +186,8 @@ void gossip_queue_tick(struct gossip *gossip)
     for (size_t i = 0; i < count * (burst < BURST_MAX ? burst : BURST_MAX); i++) {
         gossip_send(gossip, &chosen[i % count]->shown.address, true);
     }
-    /* If this member is alone, the timer stops. A joining member causes a new broadcast, which
-     * restarts it. */
+    /* Schedule another round only if there are broadcasts to send and members to send them to. When
+     * a member joins later, the broadcast about its join restarts the timer. */
     if (count > 0 && gossip->queue_count > 0) {
         gossip_wake(gossip, TIMER_GOSSIP,
                     gossip->now_us + gossip->timing.gossip_interval_ms * (uint64_t)MS);

@@ -15,15 +15,19 @@ enum {
     ASK_ONCE_MS = 2000,
     /* Maximum interval between direct pings to a silent member. */
     ASK_MS_MAX = 30000,
-    ASK_AGE_SHARE = 8, /* The ping interval is the length of the silence divided by this number. */
-    /* Maximum number of direct pings sent at once. More would overflow the socket buffer. */
+    /* The interval between direct pings to a suspected or failed member is the time since its last
+     * ack, divided by this number. */
+    ASK_AGE_SHARE = 8,
+    /* Maximum number of direct pings to suspected or failed members sent in one burst. More would
+     * overflow the socket buffer. */
     ASKS_MAX = 64,
     ASKS_PAUSE_MS = 10,
-    /* This member considers itself cut off after receiving nothing for this long. */
+    /* This node considers itself cut off from the network after receiving nothing from any member
+     * for this long. */
     ALONE_MS = 3000,
-    /* After a network outage of its own, this member distrusts for this long the failures that it
-     * declared during the outage. By the end of that time, other members have corrected the wrong
-     * ones. */
+    /* While this node is cut off from the network, it wrongly declares other members failed. After
+     * it regains contact, it keeps distrusting those failures for this long. By then, other members
+     * have corrected the wrong ones. */
     DOUBT_MS = 10000,
     SEEK_MS = 250,
     SEEK_ASKS = 3,
@@ -64,15 +68,16 @@ void gossip_observe(struct gossip *gossip, struct gossip_peer *member)
         member->asked = 0;
         gossip_wake(gossip, TIMER_OBSERVE, member->ask_us);
     } else if (member->shown.status == GOSSIP_FAILED && !gossip->observe && member->ask_us == 0) {
-        /* The member may be alive and may have refuted its failure in a message that we missed.
-         * This ping makes the member repeat the refutation. */
+        /* Schedule a single ping to the failed member. The member may be alive and may have refuted
+         * its failure in a message that we missed. The ping makes it repeat the refutation. */
         member->ask_us = gossip->now_us + (uint64_t)ASK_ONCE_MS * MS +
                          gossip_random(gossip, (uint64_t)ASK_ONCE_MS * MS);
         gossip_wake(gossip, TIMER_OBSERVE, member->ask_us);
     }
 }
 
-/* Returns the delay until the next direct ping. The delay grows with the length of the silence. */
+/* Returns the delay until the next direct ping to a suspected or failed member. The longer the
+ * member has not responded, the longer the delay. */
 static uint64_t observe_pause_us(const struct gossip *gossip, const struct gossip_peer *member)
 {
     const uint64_t pause_us = (gossip->now_us - member->answered_us) / ASK_AGE_SHARE;
@@ -88,8 +93,8 @@ static void observe_ask(struct gossip *gossip, struct gossip_peer *member)
     const uint32_t number = reach_number(gossip, member);
 
     gossip_ask_member(gossip, member, number);
-    /* Try TCP only once per period of silence, because a connection attempt to a dead host stays
-     * open for a long time. */
+    /* Add a TCP ping to the second unanswered UDP ping only. A connection attempt to a dead host
+     * stays open for a long time, so repeated attempts would pile up. */
     if (++member->asked == 2) {
         gossip_ask_stream(gossip, member, number);
     }
@@ -165,8 +170,9 @@ void gossip_seek(struct gossip *gossip)
     gossip_wake(gossip, TIMER_SEEK, gossip->now_us);
 }
 
-/* Pings a few random members for as long as nothing is received. The first ping that gets through
- * shows its recipient that this member is still alive. */
+/* While this node receives nothing and may be cut off from the network, pings a few random members
+ * at short intervals. Once the network is back, the first ping that gets through shows its
+ * recipient that this node is still alive. */
 void gossip_seek_tick(struct gossip *gossip)
 {
     size_t asks = 0;
@@ -197,7 +203,8 @@ void gossip_heard(struct gossip *gossip)
         return;
     }
     gossip->returned_us = gossip->now_us;
-    /* Withdraw the suspicions that began while this member was cut off. */
+    /* This is the first message after this node was cut off from the network. Withdraw the
+     * suspicions that began meanwhile, because no ack could have reached this node. */
     for (size_t i = 0; i < gossip->member_count; i++) {
         struct gossip_peer *member = gossip->members[i];
 

@@ -8,8 +8,8 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    /* A graceful leave broadcasts a leave intent and then a dead message. This is the time allowed
-     * for each. */
+    /* A graceful leave has two broadcast stages: first the leave intent, then a dead message about
+     * this member. This is the longest time that each stage waits for its broadcast to be sent. */
     LEAVE_STAGE_MS = 5000,
     /* time for which a leaving member keeps running while others pass on its leave messages */
     LEAVE_LINGER_MS = 3000,
@@ -19,14 +19,16 @@ enum {
     FORGET_LEFT_S = 24 * 3600,
 };
 
-/* Limits on the Lamport times that we accept. Without them, one forged message could move all
- * clocks to their maximum, and no later message would count as newer. */
+/* Limits on the Lamport times that we accept from other members. LTIME_LAST is the highest time,
+ * and LTIME_STEP is the largest jump ahead of our own clock. Without them, one forged message could
+ * move all clocks to their maximum, and no later message would count as newer. */
 static const uint64_t LTIME_LAST = UINT64_MAX / 2;
 static const uint64_t LTIME_STEP = (uint64_t)1 << 32;
 
 bool gossip_clock_see(uint64_t *clock, uint64_t ltime)
 {
-    /* A new member must accept any Lamport time that the pool has already reached. */
+    /* A clock that still has its initial value belongs to a new member. It is exempt from
+     * LTIME_STEP, because it must catch up with whatever time the pool has reached. */
     const bool begins = *clock == 1;
 
     if (ltime > LTIME_LAST || (ltime > *clock + LTIME_STEP && !begins)) {
@@ -65,16 +67,17 @@ static bool hear_intent(struct gossip *gossip, enum message_type type, const str
         return false;
     }
     if (member == NULL && gossip->unknown_count < UNKNOWN_MAX) {
-        /* The member's `alive` message has not arrived yet. */
+        /* The intent has overtaken the member's `alive` message. Add the member by name only, so
+         * that the intent is remembered. */
         member = gossip_member_add(gossip, intent->node);
     }
     if (member == NULL) {
         return false;
     }
-    /* A join or leave intent about this member itself dates from before a restart, or comes from a
-     * force-leave. Override it by broadcasting a newer join intent. This is also necessary if a
-     * leave intent has the same Lamport time as our own join, because other members keep whichever
-     * of the two they receive first. */
+    /* The intent is about this node, but this process did not send it: it dates from before a
+     * restart, or comes from a force-leave. Override it by broadcasting a newer join intent. This
+     * is also necessary if a leave intent has the same Lamport time as our own join, because other
+     * members keep whichever of the two they receive first. */
     if (member == gossip->self && gossip->leave == LEAVE_NONE &&
         intent->ltime + (type == MESSAGE_LEAVE) > member->ltime) {
         gossip_intend(gossip, MESSAGE_JOIN, member, false);
@@ -99,14 +102,16 @@ static bool hear_intent(struct gossip *gossip, enum message_type type, const str
 void gossip_intend(struct gossip *gossip, enum message_type type, struct gossip_peer *member,
                    bool prune)
 {
-    /* When Serf merges a push/pull, it adds one to the Lamport time of a leave. A join must be
-     * newer than that increased time. */
+    /* A join intent skips one Lamport time. When Serf learns of a leave from a push/pull, it adds
+     * one to the time of that leave, and the join must be newer than the increased time to override
+     * it. */
     const uint64_t ltime = gossip->clock + (type == MESSAGE_JOIN);
     const struct message intent = {.ltime = ltime, .node = member->shown.name, .prune = prune};
 
     if (type == MESSAGE_JOIN && gossip->leave != LEAVE_NONE) {
-        /* A join that completes during a leave must not cancel the leave intent, or other members
-         * would see the exit as a failure. */
+        /* This node is leaving, but a join that it started earlier has just completed. Send no join
+         * intent: it would cancel the leave intent, and other members would see the exit as a
+         * failure. */
         return;
     }
     (void)gossip_clock_see(&gossip->clock, intent.ltime);
@@ -253,7 +258,9 @@ static void hear_event(struct gossip *gossip, const struct message *event)
     struct buffer bytes = {0};
     msgpack_packer packer = pack_into(&bytes);
 
-    msgpack_pack_array(&packer, 1); /* the format used in a push/pull */
+    /* Encode the event as a list of one, so that the stored bytes can be copied into a
+     * push/pull. */
+    msgpack_pack_array(&packer, 1);
     message_write(&bytes, MESSAGE_EVENTS_ONE, event);
     if (gossip_clock_see(&gossip->event_clock, event->ltime) && bytes.size <= PACKET_ROOM &&
         gossip_recent_add(&gossip->events, event->ltime, gossip_hash(buffer_slice(&bytes)),
@@ -367,8 +374,8 @@ static void write_left_members(const struct gossip *gossip, struct buffer *out)
     }
 }
 
-/* Writes the recent user events. Serf sends all 512 slots, most of them empty, but the used slots
- * are sufficient. */
+/* Writes the recent user events for a push/pull. Serf sends its whole ring buffer of 512 slots,
+ * most of them empty. We send only the used slots, which is all that a receiver needs. */
 static void write_events(const struct gossip *gossip, struct buffer *out)
 {
     const struct recents *events = &gossip->events;
@@ -465,7 +472,8 @@ void gossip_state_merge(struct gossip *gossip, struct slice bytes, bool join)
         gossip->counters.dropped++;
         return;
     }
-    /* The sender's clocks hold the next time to be used, so subtract one. */
+    /* Advance our Lamport clocks to the sender's. The sender reports the next time that it will
+     * use, whereas gossip_clock_see() expects a time that has been used, so subtract one. */
     (void)gossip_clock_see(&gossip->clock, state.ltime - 1);
     (void)gossip_clock_see(&gossip->event_clock, state.event_ltime - 1);
     (void)gossip_clock_see(&gossip->query_clock, state.query_ltime - 1);

@@ -10,8 +10,12 @@
 
 enum {
     NAME_FREE_MS = 30000, /* Another host may take a dead member's name after this time. */
-    CAME_MANY = 16, /* After this many joins we may have missed one, so we schedule a push/pull. */
-    REFUSED_MS = 60000, /* interval at which the same refusal is reported again */
+    /* When this many members have joined since the last push/pull, we may have missed the broadcast
+     * about another join, so we schedule an extra push/pull. */
+    CAME_MANY = 16,
+    /* A node that keeps being refused admission to the pool for the same reason is reported again
+     * at this interval. */
+    REFUSED_MS = 60000,
     INCARNATION_FREE = INT32_MAX,
     INCARNATION_STEP = 65536,
     GROWTH_MS = 60000,
@@ -92,7 +96,8 @@ static void refute(struct gossip *gossip, uint32_t claimed)
         gossip_health_change(gossip, 1);
         gossip_announce(gossip);
     } else if (gossip->self->news == NULL) {
-        /* The claim was already refuted, but the sender has not seen that yet. */
+        /* The claim has an old incarnation, so we have refuted it before, but its sender has not
+         * seen that. Repeat the `alive` broadcast. */
         gossip_announce(gossip);
     }
 }
@@ -210,7 +215,8 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
     if (!alive_read(alive, &said)) {
         return NULL;
     }
-    /* Unchanged tags were already checked when the member first announced them. */
+    /* Skip the check of the tags if they are unchanged. They were checked when the member first
+     * announced them. */
     const char *reason = known != NULL && slice_equal(known->shown.meta, said.meta)
                              ? NULL
                              : tags_refusal(gossip, &said);
@@ -223,7 +229,8 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
     return reason;
 }
 
-/* Counts a new member and returns whether the rate limit allows it. */
+/* Counts a previously unknown member against the limit of GROWTH_MAX new members per minute.
+ * Returns whether the member may be added. */
 static bool may_grow(struct gossip *gossip)
 {
     if (gossip->newcomer || gossip->now_us - gossip->grown_us > (uint64_t)GROWTH_MS * MS) {
@@ -293,8 +300,10 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         return;
     }
     if (member->state != STATE_UNKNOWN && said.incarnation <= member->shown.incarnation) {
-        /* The message is either stale or comes from a member that has restarted. Send that member a
-         * suspect message. If the member is running, it then raises its incarnation number. */
+        /* The incarnation is not newer than the one we know, so the message changes nothing.
+         * However, if we consider the member dead or left, it may have restarted with a low
+         * incarnation. Send it a suspect message. If it is running, it refutes that with a higher
+         * incarnation, which we accept. */
         if (member->state >= STATE_DEAD) {
             const struct message about = gossip_message_about(member);
             gossip_ask(gossip, &about, &said.address, ++gossip->number);
@@ -320,8 +329,9 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
     if (joined || updated) {
         gossip_tell(gossip, joined ? GOSSIP_EVENT_JOINED : GOSSIP_EVENT_UPDATED, member);
     }
-    /* If most members appear to have failed, it was probably this member that was cut off. A
-     * push/pull quickly marks the others as alive again. */
+    /* A member that we considered failed is back. If most members still appear failed, it was
+     * probably this node that was cut off from the network. A push/pull quickly marks the others as
+     * alive again. */
     if (was_failed && gossip->failed_count > gossip->alive_count) {
         gossip_sync_soon(gossip, 1);
     }
@@ -393,7 +403,9 @@ void gossip_hear_suspect(struct gossip *gossip, const struct message *suspect)
         return;
     }
     if (member->state == STATE_ALIVE) {
-        /* The suspected member and the first reporter cannot confirm the suspicion. */
+        /* Work out how many confirmations to expect. The suspected member and the first reporter
+         * cannot confirm, so none are expected unless the pool has enough members besides these
+         * two. */
         const uint32_t mult = gossip->timing.suspicion_mult;
         const uint32_t wanted = mult > 2 ? mult - 2 : 0;
 

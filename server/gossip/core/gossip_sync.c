@@ -10,15 +10,17 @@
 enum {
     SYNC_MS = 30000,
     SYNC_AGAIN_MS = 1000, /* minimum interval between two push/pulls */
-    /* An extra push/pull is delayed by this time for each member of the pool. This limits the
-     * traffic to about 10 KB/s. */
+    /* A push/pull that is scheduled because a broadcast may have been missed is delayed by up to
+     * this time per member of the pool. The size of a push/pull also grows with the pool, so this
+     * limits the traffic to about 10 KB/s. */
     SYNC_NODE_MS = 30,
     MISSED_MS = 4000, /* time within which the broadcast about a new member normally arrives */
     /* Above this many members, each doubling of the pool adds SYNC_MS to the push/pull interval. */
     SYNC_SCALE_NODES = 32,
     SEALED_HEAD_BYTES = 5,
-    /* A push/pull may list suspected members that we do not know. We ping at most this many of
-     * them, because the push/pull may be forged. */
+    /* A push/pull may list suspected members that we do not know, and we ping them to find out
+     * whether they are alive. This is the maximum number of such pings per push/pull, because its
+     * addresses may be forged. */
     NEWCOMERS_MAX = 64,
     /* Maximum size of a TCP gossip message after decompression, as in later versions of
      * memberlist. */
@@ -200,8 +202,8 @@ static void sync_merge_node(struct gossip *gossip, struct message *node)
     } else if (node->state == STATE_LEFT) {
         gossip_hear_dead(gossip, node);
     } else if (gossip_find(gossip, node->name) != NULL) {
-        /* If the sender lists a member as dead, only suspect that member. The sender itself may
-         * have been cut off. */
+        /* The sender lists a member that we know as suspected or dead. In both cases we only
+         * suspect the member, because the sender itself may have been cut off from the network. */
         gossip_hear_suspect(gossip, node);
     } else if (node->state == STATE_SUSPECT && gossip->newcomers++ < NEWCOMERS_MAX &&
                gossip_address_from(node->addr, node->port, &address)) {
@@ -286,8 +288,9 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
     } else if (stream.message.data[0] == MESSAGE_PUSH_PULL) {
         reason = sync_read(gossip, stream.message, from, false);
         if (reason == NULL) {
-            /* Write the response before merging the requester's state. The requester then sees the
-             * status that the pool had for it until now. */
+            /* Write the response before merging the requester's state. The response then shows
+             * whether the pool considered the requester dead or left until now, so that the
+             * requester can refute that. */
             sync_write(gossip, sync_is_join(stream.message), answer);
             (void)sync_read(gossip, stream.message, from, true);
         }

@@ -147,8 +147,9 @@ size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct gos
 {
     size_t count = 0;
 
-    /* This many attempts usually find every member of a small pool. In a large pool the loop ends
-     * early. */
+    /* Draw members at random, with at most three draws per member of the pool. That usually finds
+     * every suitable member of a small pool. In a large pool, the loop has `wanted` members much
+     * sooner. */
     for (size_t i = 0; i < 3 * gossip->member_count && count < wanted; i++) {
         struct gossip_peer *member = gossip->members[gossip_random(gossip, gossip->member_count)];
         bool fits = member != gossip->self && member != except && member->state <= STATE_SUSPECT;

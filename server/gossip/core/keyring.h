@@ -18,7 +18,8 @@ enum {
     /* Maximum size of a gossip key. */
     KEYRING_KEY_BYTES_MAX = 32,
     KEYRING_NONCE_BYTES = 12,
-    /* version byte, nonce and authentication tag */
+    /* Bytes that encryption adds to a message: a version byte, the nonce and the authentication
+     * tag. */
     KEYRING_OVERHEAD_BYTES = 1 + KEYRING_NONCE_BYTES + 16,
 };
 
@@ -27,7 +28,7 @@ struct gossip_key {
     char bytes[KEYRING_KEY_BYTES_MAX];
 };
 
-/* A zeroed struct is an empty keyring. */
+/* The gossip encryption keys, with the primary key first. A zeroed struct is an empty keyring. */
 struct gossip_keyring {
     size_t count;
     struct gossip_key keys[KEYRING_KEYS_MAX];

@@ -19,13 +19,14 @@ enum health { HEALTH_UNKNOWN, HEALTH_CRITICAL, HEALTH_PASSING };
 struct patroni {
     struct process *process;
     enum role role;       /* the role of its PostgreSQL */
-    enum role registered; /* the role that its agent has last accepted */
+    enum role registered; /* the role that it last registered successfully with its agent */
     uint64_t registered_at;
-    enum health reported; /* its last response to the check of the registered role */
-    bool asked_to_yield;  /* A switchover has been requested. */
+    /* Its latest response to the agent's health check for the registered role. */
+    enum health reported;
+    bool asked_to_yield; /* A switchover has been requested. */
     uint64_t yields_until;
     uint64_t renewed_at;
-    char session[40]; /* empty if it has none */
+    char session[40]; /* the id of its Consul session; empty if it has none */
 };
 
 /* A host and what runs on it. */
@@ -33,31 +34,38 @@ struct node {
     struct host *host;
     bool server;
     struct process *agent; /* NULL until the first start */
-    bool wanted;           /* The agent is supposed to run. */
-    bool terminated;       /* The running agent has received SIGTERM. */
+    /* The scenario has started the agent and has not stopped it, so it should be running. */
+    bool wanted;
+    bool terminated; /* The running agent has received SIGTERM. */
     uint64_t started_at;
-    unsigned generation;     /* Selects the data directory. */
+    /* Selects the agent's data directory. Incrementing it gives the agent an empty one at its next
+     * start. */
+    unsigned generation;
     struct replica *replica; /* non-NULL while a server's replica runs */
     struct patroni *patroni; /* NULL unless this is a database host */
 };
 
 struct site {
-    /* options */
+    /* Command-line options. */
     uint64_t seed;
     const char *directory;
-    const char *only_fault, *only_check; /* NULL selects all */
+    /* Restrict the run to the fault or the check of this name. NULL selects all. */
+    const char *only_fault, *only_check;
     bool verbose, survey;
-    /* chosen by the seed */
-    uint64_t random; /* the generator for the scenario, which the agents cannot influence */
-    bool rule;       /* the setting primary_follows_lock */
-    bool busy;       /* An application changes the catalog twice a second. */
-    bool eager;      /* Patroni registers a new role even if it cannot reach the servers. */
+    /* Parameters that the seed determines. */
+    /* State of the scenario's random generator. It is separate from the simulated kernel's, so that
+     * the agents cannot influence the choice of faults. */
+    uint64_t random;
+    bool rule;  /* The configuration setting primary_follows_lock is on. */
+    bool busy;  /* An application changes the catalog twice a second. */
+    bool eager; /* Patroni registers a new role even if it cannot reach the servers. */
     size_t server_count, node_count;
     struct node nodes[HOSTS_MAX]; /* the servers, then the databases, then the applications */
     struct node *databases, *applications;
-    /* state */
+    /* State that changes during the run. */
     uint64_t paused_until; /* The Patroni cluster is in maintenance mode until then. */
-    uint64_t restored_at;  /* when the last restore ended; NEVER while one is in progress */
+    /* When the last snapshot restore ended, or NEVER while one is in progress. */
+    uint64_t restored_at;
     bool partitioned, write_failed, finished;
 };
 
@@ -67,7 +75,7 @@ extern struct site site;
 
 /* Adds a line to the trace, which is printed with -v. */
 void trace(const char *format, ...) __attribute__((format(printf, 1, 2)));
-/* Reports a violation and ends the run, unless this is a survey. */
+/* Reports a violated check and ends the run. With --survey, the run continues instead. */
 void fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* --- site_node.c --- */
@@ -76,18 +84,18 @@ void fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void nodes_create(void);
 /* Returns whether the node's agent is running. */
 bool node_runs(const struct node *node);
-/* Turns the host on and starts its agent and Patroni, as far as they are not running. */
+/* Turns the host on, and starts its agent and its Patroni unless they are already running. */
 void node_start(struct node *node);
-/* Kills the agent. With `power`, the whole host fails. */
+/* Kills the node's agent. If `power` is set, the whole host loses power. */
 void node_kill(struct node *node, bool power);
 /* Sends SIGTERM to the agent. */
 void node_terminate(struct node *node);
 
 /* --- site_http.c. These functions block the calling thread. --- */
 
-/* Sends a request to the agent on `host`, or to the local one if that is NULL. Returns the status,
- * or 0 if there was no complete response in time. Replaces `response` with the body, unless it is
- * NULL. */
+/* Sends an HTTP request to the agent on `host`, or to the caller's local agent if `host` is NULL.
+ * Returns the HTTP status, or 0 if no complete response arrived within `timeout`. If `response` is
+ * not NULL, its contents are replaced with the response body. */
 int http_call(const struct host *host, const char *method, const char *target, struct slice body,
               uint64_t timeout, struct buffer *response);
 /* Serves HTTP on `port` forever. `status_for` maps the text of a request to a status. */
@@ -114,13 +122,16 @@ void check_start(void);
 void check_step(const struct process *process);
 /* Must be called when a node's agent has been started. */
 void check_started(const struct node *node);
-/* Returns the leader of a healthy majority, or NULL. */
+/* Returns the Raft leader if it and its healthy followers form a majority of the servers. Otherwise
+ * returns NULL. */
 struct node *check_leader(void);
-/* Returns NULL if there is one primary and all agents name it and both replicas. Otherwise returns
- * a static description of what is missing. */
+/* Returns NULL if the site has recovered: all servers and nodes are healthy, there is a primary,
+ * and DNS on every node returns that primary and both replicas. Otherwise returns a static
+ * description of what is missing. */
 const char *check_unsettled(void);
-/* Asks the node's DNS for BURST_NAMES services at once, from "web<first>" on, and requires an
- * address for each. Blocks the calling thread. */
+/* Sends BURST_NAMES DNS queries to the node at once, for consecutively numbered services starting
+ * at "web<first>". Reports a violation unless each query returns an address. Blocks the calling
+ * thread. */
 void check_burst(const struct node *node, unsigned first);
 /* Prints the longest time for which each check was violated. */
 void check_print_survey(void);

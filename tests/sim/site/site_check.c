@@ -17,14 +17,17 @@
 #define TICK (50 * MS)
 #define QUERY_INTERVAL (250 * MS)
 #define CONVERGENCE (2 * SECOND)
-/* An agent that could reach a healthy majority for this long counts as in contact with it. This
- * covers TCP's timeouts and the agent's own. */
+/* A client agent that has been able to reach healthy servers for this long is treated as being in
+ * contact with them, whatever the state of its connections. The time is long enough for TCP's
+ * timeouts and the agent's own to expire. */
 #define CONTACT_TIME_MAX (12 * SECOND)
 
 enum {
     FOLLOWER_CONTACT_MS = 300, /* A healthy follower has heard from the leader within this time. */
-    START_QUERIES = 20,        /* A starting agent is queried this often, once a millisecond. */
-    /* An answer is a set of hosts, with one bit for each, or one of these values. */
+    /* A newly started agent gets this many rounds of DNS queries, one every millisecond. */
+    START_QUERIES = 20,
+    /* A DNS answer is represented as a bit mask of the hosts whose addresses it contains. Two extra
+     * bits stand for an address outside the simulated hosts and for a failed query. */
     ANSWER_ELSEWHERE = 1 << HOSTS_MAX,
     ANSWER_FAILURE = 2 << HOSTS_MAX,
     ANSWER_TEXT_BYTES = 64,
@@ -64,18 +67,22 @@ static struct {
 
 static const char *const names[NAMES] = {"master." SCOPE, "replica." SCOPE};
 
-/* What the checks know about one node. A time `*_since` is 0 while its condition is false. */
+/* What the checks know about one node. Each `*_since` field holds the time at which a condition
+ * became true, or 0 while the condition is false. */
 struct view {
     int socket;
-    bool committed; /* Its store has changed during this step. */
+    bool committed; /* The node has committed to its store during this step. */
     unsigned start_queries;
-    bool started_in_reach; /* All servers have been healthy and reachable since it started. */
-    unsigned reachable;    /* the healthy servers that it can reach */
+    /* All servers have been healthy and reachable ever since the node's agent started. */
+    bool started_in_reach;
+    unsigned reachable; /* bit mask of the healthy servers that the node can reach */
     uint64_t reachable_since, contact_since;
-    uint64_t cut_off_since; /* It runs, but cannot reach the server port of any server. */
+    /* Since when the node's agent has been running without being able to reach the server port of
+     * any server. */
+    uint64_t cut_off_since;
     unsigned answers[NAMES];
     uint64_t wrong_since[NAMES];
-    /* the leader's catalog */
+    /* The node's health and role according to the leader's catalog. */
     enum health serf, health;
     enum role role;
     uint64_t role_wrong_since, health_wrong_since, dead_since;
@@ -83,9 +90,10 @@ struct view {
 
 static struct view views[HOSTS_MAX];
 static struct node *leader;
-static unsigned healthy; /* the set of servers that form a healthy majority with `leader` */
+/* Bit mask of `leader` and its healthy followers, or 0 if they do not form a majority. */
+static unsigned healthy;
 static unsigned catalog_answers[NAMES];
-static uint64_t catalog_answered_at[NAMES]; /* when the leader's answer last changed */
+static uint64_t catalog_answered_at[NAMES]; /* when the leader's DNS answer last changed */
 static const struct node *holder;
 static uint64_t holder_since, writes_failing_since;
 
@@ -99,14 +107,17 @@ static unsigned bit_of(const struct node *node)
     return 1U << node->host->index;
 }
 
-/* Maintains `*since`, and returns for how long `condition` has been true, counting from 1. */
+/* Tracks in `*since` when `condition` became true. Returns for how long it has been true, plus 1 so
+ * that the result is never 0. Returns 0 if it is false. */
 static uint64_t lasting(bool condition, uint64_t *since)
 {
     *since = !condition ? 0 : *since != 0 ? *since : now;
     return condition ? now - *since + 1 : 0;
 }
 
-/* Returns true if a violation that has lasted for `duration` must be reported. */
+/* Records that `check` has been violated for `duration`. Returns true if the caller must report
+ * this: the violation has lasted longer than allowed, and the check is enabled and has not been
+ * reported before. */
 static bool exceeds(enum check check, uint64_t duration)
 {
     if (duration > checks[check].longest) {
@@ -220,7 +231,8 @@ static unsigned servers_in_reach(const struct node *node, enum traffic traffic)
     return set & healthy;
 }
 
-/* A client agent is in contact as soon as all its connections lead to healthy servers and work. */
+/* Updates whether the node is in contact with a healthy majority of the servers. A client agent is
+ * in contact as soon as all its server connections work and lead to healthy servers. */
 static void find_contact(const struct node *node)
 {
     struct view *view = view_of(node);
@@ -234,7 +246,8 @@ static void find_contact(const struct node *node)
 
         contact = used != 0 && !stalled && (used & ~servers_in_reach(node, TRAFFIC_SERVER)) == 0;
     }
-    /* The time starts again with each change, because the agent may have lost its server. */
+    /* Restart the CONTACT_TIME_MAX period whenever the set of reachable servers changes, because
+     * the agent may have lost the server that it was using. */
     if (reachable != view->reachable) {
         view->reachable_since = 0;
     }
@@ -255,7 +268,8 @@ static void find_contact(const struct node *node)
 
 /* --- the catalog --- */
 
-/* Restored records are visible until the agents have noticed the restore and corrected them. */
+/* Returns true during a snapshot restore and shortly afterwards. The catalog may then show outdated
+ * records from the snapshot, until the agents notice the restore and correct them. */
 static bool restoring(void)
 {
     return site.restored_at > now - CONVERGENCE;
@@ -392,7 +406,7 @@ static bool receive(int socket, uint16_t *id, unsigned *answer)
     const unsigned rcode = dns_reader_u32(&reader) >> 16 & 0xf;
     const unsigned count = dns_reader_u16(&reader);
 
-    (void)dns_reader_u32(&reader); /* the other two counts */
+    (void)dns_reader_u32(&reader); /* skip the authority and additional record counts */
     dns_reader_skip_name(&reader);
     (void)dns_reader_u32(&reader); /* type and class */
     *answer = 0;

@@ -87,7 +87,8 @@ WRAP(int, fstatvfs, (int fd, struct statvfs *out))
     return disk_describe(out);
 }
 
-/* A killed process keeps its real descriptors, so its locks would keep its successor out. */
+/* Makes file locking a no-op. A simulated process keeps its real descriptors when it is killed, so
+ * real locks would prevent the restarted agent from opening its files. */
 WRAP(int, flock, (int fd, int operation))
 {
     (void)fd;
@@ -95,7 +96,8 @@ WRAP(int, flock, (int fd, int operation))
     return 0;
 }
 
-/* Small segments let a full disk affect the log within one run. */
+/* Opens the Raft log with small segments. The log then soon needs a new segment, so that a full
+ * disk affects it within one run. */
 WRAP(int, wal_open,
      (const struct wal_options *options, struct wal **out, struct raft_state *state, char *message))
 {
@@ -105,7 +107,8 @@ WRAP(int, wal_open,
     return REAL(wal_open)(&small, out, state, message);
 }
 
-/* Only a client agent's mirror has a store without a directory. A small one is full sooner. */
+/* Shrinks the store of a client agent's DNS mirror, so that a run can fill it. That store is
+ * recognized as the only kind that has no directory. */
 WRAP(int, store_open,
      (const struct store_options *options, struct store **out, bool *wiped, struct errmsg *err))
 {

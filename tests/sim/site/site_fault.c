@@ -20,7 +20,7 @@ enum {
 #define LONG_OUTAGE (60 * SECOND)
 
 static unsigned faults_running;
-static unsigned web_services; /* how many the bursts have registered */
+static unsigned web_services; /* number of "web" services registered so far */
 
 static uint64_t pick(uint64_t low, uint64_t high)
 {
@@ -32,7 +32,8 @@ static bool one_in(unsigned count)
     return pick(1, count) == 1;
 }
 
-/* Short faults end before anyone notices, and long ones outlast Patroni's session. */
+/* Returns a random duration for a fault. A short fault ends before anyone notices it, and a long
+ * one outlasts Patroni's session. */
 static uint64_t pick_duration(void)
 {
     return one_in(3) ? pick(100 * MS, 10 * SECOND) : pick(10 * SECOND, 45 * SECOND);
@@ -70,7 +71,8 @@ static void switch_over(void *context)
     node->patroni->asked_to_yield = true;
 }
 
-/* Lets a fault last for `duration`. Usually the primary changes meanwhile. */
+/* Waits for `duration` while a fault is in effect. Usually also requests a Patroni switchover at a
+ * random moment in that time. */
 static void endure(uint64_t duration)
 {
     if (!one_in(4)) {
@@ -143,8 +145,10 @@ static void crash(void *context)
     process_kill(node->agent);
 }
 
-/* Cuts off the primary until it has been replaced, with some client agents or alone. Its agent may
- * restart meanwhile, with a registration that it has not been able to send. */
+/* Simulates a rack that loses its network. Cuts off the primary's host, alone or with some other
+ * client agents, for long enough that Patroni replaces the primary. The old primary's agent may
+ * restart meanwhile, while it has a service registration that it has not been able to send to the
+ * servers. */
 static void fault_rack(void)
 {
     struct node *node = primary_or_first();
@@ -162,8 +166,8 @@ static void restart(void *context)
     node_start(context);
 }
 
-/* The nodes return at different times within `duration`. `lost`, which may be NULL, stays away much
- * longer. */
+/* Stops the nodes in the bit mask `nodes`, and restarts them at different times within `duration`.
+ * The node `lost`, which may be NULL, stays down for an additional LONG_OUTAGE. */
 static void outage(unsigned nodes, const struct node *lost, uint64_t duration)
 {
     const uint64_t how = pick(0, 3);
@@ -193,20 +197,23 @@ static void fault_restart(void)
     outage(nodes, NULL, pick_duration());
 }
 
-/* The primary's host fails together with some other nodes, and only they return soon. */
+/* Takes down the primary's host together with some other nodes. The other nodes return soon, but
+ * the primary's host stays down for a long time. */
 static void fault_blackout(void)
 {
     const struct node *lost = primary_or_first();
     unsigned nodes = (unsigned)pick(0, (1U << site.node_count) - 1);
 
-    /* Often the leader is the only server that still knows about the lost host. */
+    /* Often take down all servers except the leader, which is then the only server that still knows
+     * about the primary's host. */
     if (!one_in(3) && check_leader() != NULL) {
         nodes = ((1U << site.server_count) - 1) & ~(1U << check_leader()->host->index);
     }
     outage(nodes | 1U << lost->host->index, lost, pick(SECOND, 40 * SECOND));
 }
 
-/* The operator pauses Patroni first, or forgets to. */
+/* Restores `snapshot` as an operator would. In half of the cases, Patroni is put into maintenance
+ * mode first; in the others, the operator forgets to do that. */
 static void restore(const struct buffer *snapshot)
 {
     trace("a snapshot is being restored");
@@ -251,7 +258,8 @@ static void fault_rebuild(void)
     buffer_deinit(&snapshot);
 }
 
-/* Uses up the space that the servers have reserved for their logs. */
+/* Writes large KV values to use up the space that the servers have preallocated for their logs, so
+ * that a full disk takes effect. */
 static void write_bulk(void *context)
 {
     static const char value[BULK_BYTES];
@@ -263,7 +271,8 @@ static void write_bulk(void *context)
     }
 }
 
-/* Affects any set of servers, or more often the one that the first application's agent uses. */
+/* Makes the disks of some servers hang, or fills them if `hangs` is false. Usually picks the server
+ * that the first application's agent is connected to, and otherwise a random set of servers. */
 static void fault_disk(bool hangs)
 {
     const unsigned any = (unsigned)pick(1, (1U << site.server_count) - 1);
@@ -308,7 +317,8 @@ static void fault_freeze(void)
     thread_sleep(duration);
 }
 
-/* Registers new services with a tag of `tag_bytes`, and asks an agent for all of them at once. */
+/* Runs `count` bursts. Each burst registers BURST_NAMES new services, each with a tag of
+ * `tag_bytes` bytes, and then sends one client agent DNS queries for all of them at once. */
 static void bursts(unsigned count, int tag_bytes)
 {
     const struct node *node = &site.applications[pick(0, APPLICATIONS - 1)];
@@ -329,13 +339,15 @@ static void bursts(unsigned count, int tag_bytes)
     buffer_deinit(&body);
 }
 
-/* Several bursts together exceed the number of entries that a mirror can hold. */
+/* Queries a client agent's DNS for many new services at once. Sometimes does so several times,
+ * which exceeds the number of entries that the agent's DNS mirror can hold. */
 static void fault_burst(void)
 {
     bursts(one_in(4) ? BURSTS_MAX : 1, 1);
 }
 
-/* Two bursts of large services together exceed the size of a mirror's store. */
+/* Queries a client agent's DNS for so many services with large tags that they do not all fit in the
+ * store of the agent's DNS mirror. */
 static void fault_overflow(void)
 {
     bursts(2, LARGE_TAG_BYTES);
@@ -413,7 +425,8 @@ static void episode(void)
     }
 }
 
-/* Waits until the site has been in order for a moment. */
+/* Waits until the site has been fully healthy for one to three seconds in a row. Reports a
+ * violation if it is still unhealthy after SETTLE_TIME_MAX. */
 static void settle(void)
 {
     const uint64_t end = now + SETTLE_TIME_MAX, calm = pick(SECOND, 3 * SECOND);

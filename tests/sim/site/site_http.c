@@ -102,7 +102,8 @@ void http_serve(uint16_t port, int (*status_for)(void *context, struct slice req
         const int fd = net_accept(listener);
         const ssize_t size = await_input(fd, now + SECOND) ? net_read(fd, text, sizeof(text)) : 0;
 
-        /* If there is more to read, the client has given up and closed the connection. */
+        /* The request arrives in a single read. If the socket is readable again, the client has
+         * given up and closed the connection, so do not respond. */
         if (size > 0 && !await_input(fd, now)) {
             const int status = status_for(context, slice_from(text, (size_t)size));
 

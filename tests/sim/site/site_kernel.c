@@ -22,10 +22,12 @@ struct thread {
     char *stack;
     void (*body)(void *context);
     void *context;
-    bool first; /* The process ends with this thread. */
+    bool first; /* This is the main thread: its process ends when it returns. */
     bool done;
     uint64_t due;
-    uint64_t ticket;     /* Identifies the event that resumes the thread. Others are obsolete. */
+    /* The ticket of the queued event that will resume this thread. Events for the thread that carry
+     * another ticket are obsolete and are ignored. */
+    uint64_t ticket;
     const void *awaited; /* the condition variable or thread that it waits for */
 };
 
@@ -133,7 +135,8 @@ static void thread_schedule(struct thread *thread, uint64_t due)
     }
 }
 
-/* The random latency varies the order in which threads run, and lets time pass in a busy loop. */
+/* Returns a random scheduling delay for a thread. The delay varies the order in which threads run,
+ * and makes simulated time advance even in a busy loop. */
 static uint64_t thread_latency(void)
 {
     return kernel_random(10 * US, 100 * US);
@@ -223,7 +226,8 @@ static struct thread *thread_new(struct process *process, void (*body)(void *), 
     return thread;
 }
 
-/* Makes the stack of a finished thread available again. Sockets may still point to the thread. */
+/* Makes the stack of a finished thread available for reuse. The struct itself is not freed, because
+ * sockets may still point to it. */
 static void thread_retire(struct thread *thread)
 {
     struct thread **link = &threads;

@@ -25,7 +25,8 @@ static const char USAGE[] =
 struct site site;
 
 static uint64_t began;
-static uint64_t digest = HASH_INITIAL; /* of the trace */
+/* hash of the times of all trace lines, for comparing runs */
+static uint64_t digest = HASH_INITIAL;
 static FILE *output;
 static bool failed;
 
@@ -65,12 +66,13 @@ static int run(const char *rule)
     uint64_t steps = 0;
 
     (void)setrlimit(RLIMIT_CPU, &(struct rlimit){RUN_CPU_S_MAX, RUN_CPU_S_MAX});
-    /* Killed agents leave their files open. */
+    /* Raise the limit on open files, because killed agents never close their real descriptors. */
     if (getrlimit(RLIMIT_NOFILE, &files) == 0) {
         files.rlim_cur = files.rlim_max;
         (void)setrlimit(RLIMIT_NOFILE, &files);
     }
-    /* Agents print their banners to stdout. */
+    /* Agents print their startup banners to stdout. Discard those, and write the simulator's output
+     * to a duplicate of stdout. */
     output = fdopen(dup(STDOUT_FILENO), "w");
     if (output == NULL || freopen("/dev/null", "w", stdout) == NULL) {
         perror("site_sim: cannot redirect the standard output");

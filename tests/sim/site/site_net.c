@@ -19,7 +19,7 @@
 #include "tests/sim/site/site_os.h"
 
 enum {
-    FIRST_FD = 1 << 24, /* Lower descriptors are real files. */
+    FIRST_FD = 1 << 24, /* The first simulated descriptor. Lower numbers are real files. */
     DESCRIPTORS_MAX = 4096,
     WATCHED_MAX = 8,
     FIRST_EPHEMERAL_PORT = 32768,
@@ -40,7 +40,9 @@ struct datagram {
     char data[];
 };
 
-/* What a descriptor refers to. It is never freed, because events and peers point to it. */
+/* The object that a simulated descriptor refers to: a socket, an eventfd, a timerfd or an epoll
+ * instance. It is never freed, because scheduled events and connected peers may still point to
+ * it. */
 struct file {
     enum kind kind;
     struct host *host;
@@ -48,18 +50,19 @@ struct file {
     bool closed;
     struct thread *waiter;
     struct sockaddr_in local, remote;
-    /* connections */
+    /* The following fields are for TCP connections. */
     struct file *peer; /* NULL until the connection is established */
-    struct file *next; /* the next connection that a listener has not accepted yet */
+    /* Links a listener to the list of connections that it has not accepted yet. */
+    struct file *next;
     struct buffer received, unsent;
     size_t consumed; /* bytes of `received` that were read */
     bool shut, at_end, sending;
     int error;
-    uint64_t back_off; /* 0 unless a retransmission is pending */
+    uint64_t back_off; /* current retransmission delay; 0 if none is pending */
     uint64_t failing_since, give_up_after, keep_alive;
-    /* other kinds */
+    /* The following fields are for the other kinds of descriptor. */
     struct datagram *datagrams;
-    uint64_t value; /* an event's counter, or when a timer expires */
+    uint64_t value; /* an eventfd's counter, or a timerfd's expiry time */
     size_t watched_count;
     struct {
         int fd;
@@ -289,7 +292,8 @@ static void stream_send_soon(struct file *file)
     }
 }
 
-/* A probe is an empty segment, so it detects a dead peer in the same way as data does. */
+/* Sends a TCP keep-alive probe and schedules the next one. A probe is modelled as an empty segment,
+ * so it detects a dead peer in the same way as data does. */
 static void stream_probe(void *context)
 {
     struct file *file = context;
@@ -401,7 +405,8 @@ void net_close(int fd)
     if (--file->references > 0) {
         return;
     }
-    /* A listener takes the connections that it has not accepted with it. */
+    /* Close the file. If it is a listener, also close the connections that it has not accepted
+     * yet. */
     for (; file != NULL; file = file->next) {
         file->closed = true;
         file->waiter = NULL;

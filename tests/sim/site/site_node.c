@@ -57,7 +57,8 @@ static void node_put_directory(struct buffer *out, const struct node *node)
     buffer_printf(out, "%s/%s-%u", site.directory, node->host->name, node->generation);
 }
 
-/* Everything that is not set here has its default value, including all timeouts. */
+/* Appends the node's configuration to `out`, as an -hcl command-line argument. Every setting that
+ * is not listed here keeps its default value, including all timeouts. */
 static void node_put_config(struct buffer *out, const struct node *node)
 {
     buffer_printf(out, "-hcl=node_name = \"%s\"\nbind_addr = \"%s\"\ndata_dir = \"",
@@ -82,7 +83,8 @@ static void agent_main(void *context)
     struct config *config;
     struct errmsg err;
 
-    /* A killed server still has LMDB's lock file mapped, so its successor needs a new one. */
+    /* Remove LMDB's lock file, so that the server creates a new one. A killed server ran in this
+     * same real process, and still has the old file mapped. */
     node_put_directory(&lock, node);
     buffer_append(&lock, "/state/lock.mdb", sizeof("/state/lock.mdb"));
     (void)unlink(lock.data);
@@ -236,7 +238,8 @@ WRAP(void, process_drop_start, (void))
 {
 }
 
-/* Simulated descriptors have high numbers, which must not look like a shortage. */
+/* Reports unlimited resources to the agents. Simulated descriptors have very high numbers, which an
+ * agent would otherwise take as a sign that it is running out of descriptors. */
 WRAP(int, getrlimit, (int resource, struct rlimit *out))
 {
     if (process_current() == NULL) {

@@ -38,7 +38,9 @@ struct host {
     bool off; /* The host has no power, so it does not even reset connections. */
     bool disk_full;
     bool disk_hangs;
-    unsigned blocked[HOSTS_MAX]; /* the enum traffic that cannot pass to or from each host */
+    /* For each other host, the kinds of traffic (an enum traffic mask) that cannot pass between it
+     * and this host. */
+    unsigned blocked[HOSTS_MAX];
     uint16_t last_port;
 };
 
@@ -64,9 +66,11 @@ uint64_t random_from(uint64_t *state, uint64_t low, uint64_t high);
 uint64_t kernel_random(uint64_t low, uint64_t high);
 /* Returns zeroed memory, which the caller may free. */
 void *allocate(size_t bytes);
-/* Makes `call` a step at the time `due`. It runs outside any thread and must not block. */
+/* Schedules `call` to run at the simulated time `due`. It runs outside any thread and must not
+ * block. */
 void kernel_at(uint64_t due, void (*call)(void *context), void *context);
-/* Runs the next step. Returns the process that ran, or NULL if the step was not a thread's. */
+/* Advances the simulation by one step: runs the next thread until it blocks, or runs the next
+ * kernel_at callback. Returns the thread's process, or NULL for a callback. */
 struct process *kernel_step(void);
 
 /* Creates a process whose first thread runs `body`. The process ends when `body` returns. Its
@@ -81,7 +85,8 @@ struct process *process_current(void);
 struct thread *thread_start(void (*body)(void *context), void *context);
 /* Returns the running thread, or NULL. */
 struct thread *thread_current(void);
-/* Blocks until `deadline` or thread_wake. The caller must check its condition again. */
+/* Blocks the running thread until `deadline` or until thread_wake is called for it. As with a
+ * condition variable, the caller must then recheck what it is waiting for. */
 void thread_wait(uint64_t deadline);
 /* Ends a thread's thread_wait. Accepts NULL. */
 void thread_wake(struct thread *thread);
@@ -112,18 +117,20 @@ int net_connected(int fd);
 struct sockaddr_in net_name(int fd, bool peer);
 /* Makes an idle connection probe its peer at this interval. */
 void net_keep_alive(int fd, uint64_t interval);
-/* Returns whether a read would not block. Otherwise the next change wakes the running thread, and
- * `*deadline` is lowered to the time at which a timer descriptor expires. */
+/* Returns true if a read from `fd` would not block. Otherwise arranges for the running thread to be
+ * woken when the descriptor's state changes. If `fd` is a timer that expires before `*deadline`,
+ * lowers `*deadline` to that time. */
 bool net_readable(int fd, uint64_t *deadline);
 /* Closes all descriptors of a process. */
 void net_close_all(const struct process *process);
-/* Returns the set of hosts, one bit each, to whose server port `process` has a connection. Sets
- * `*stalled` if one of these connections is broken or waits for a retransmission. */
+/* Returns a bit mask of the hosts to whose server port `process` is connected. Sets `*stalled` if
+ * one of these connections is broken or is waiting for a retransmission. */
 unsigned net_servers_of(const struct process *process, bool *stalled);
 
 /* --- site_disk.c --- */
 
-/* Returns whether the running process has no space to write to `fd`, and sets errno if so. */
+/* Returns true, and sets errno to ENOSPC, if a write to `fd` must fail because the disk of the
+ * running process is full. */
 bool disk_refuses(int fd);
 
 /* --- site_uv.c --- */

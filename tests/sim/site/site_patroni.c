@@ -8,15 +8,18 @@
 
 #include "tests/sim/site/site.h"
 
-/* These are Patroni's settings ttl: 20, loop_wait: 2 and retry_timeout: 5. */
+/* The next three values correspond to Patroni's settings ttl: 20, loop_wait: 2 and retry_timeout:
+ * 5. Patroni gives its Consul session half of its ttl. */
 #define SESSION_TTL "10s"
 #define LOOP_WAIT (2 * SECOND)
 #define RETRY_TIMEOUT (5 * SECOND)
-#define YIELD_TIME (3 * LOOP_WAIT) /* how long a former primary leaves the lock to the others */
+/* After a switchover, the former primary does not compete for the leader lock for this long. */
+#define YIELD_TIME (3 * LOOP_WAIT)
 
 enum { PORT_REST = 8008, TEXT_BYTES = 512 };
 
-/* Who holds a key, as one member sees it. */
+/* Who holds a key, from the viewpoint of one Patroni member: nobody, its current session, one of
+ * its earlier sessions, or another member. */
 enum owner { OWNER_NOBODY, OWNER_SESSION, OWNER_FORMER_SESSION, OWNER_OTHER };
 
 static int patroni_on_check(void *context, struct slice request)
@@ -94,7 +97,8 @@ static bool patroni_read_owner(const struct node *node, const char *key, enum ow
         const json_t *entry = json_array_get(entries, 0);
         const char *session = json_string_value(json_object_get(entry, "Session"));
 
-        /* The model puts the writer's host number into the flags, to avoid decoding the value. */
+        /* This model stores the writer's host number in the key's Flags. That identifies a key held
+         * by an earlier session of this member, without decoding the value. */
         if (session != NULL) {
             *owner = strcmp(session, node->patroni->session) == 0 ? OWNER_SESSION
                      : json_integer_value(json_object_get(entry, "Flags")) == node->host->index
@@ -143,7 +147,8 @@ static void patroni_touch_member(const struct node *node, enum role before, stru
     }
 }
 
-/* Patroni registers its service only when the role has changed. */
+/* Registers the database's service with the local agent, tagged with its current role. Like
+ * Patroni, does so only when the role has changed. */
 static void patroni_register(const struct node *node)
 {
     struct patroni *patroni = node->patroni;
@@ -183,7 +188,8 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
     bool holds = owner == OWNER_SESSION;
 
     if (now < site.paused_until) {
-        /* Roles stay as they are, and the lock follows them. */
+        /* In maintenance mode, PostgreSQL keeps its role. A replica gives up the leader lock, and a
+         * primary tries to acquire it. */
         if (holds && before == ROLE_REPLICA) {
             (void)patroni_delete(LEADER_KEY);
         } else if (!holds && owner != OWNER_OTHER && before == ROLE_PRIMARY) {

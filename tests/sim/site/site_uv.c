@@ -20,7 +20,9 @@ struct watcher {
     uv_handle_type type;
     struct loop *loop;
     bool active, unreferenced, closing;
-    bool raised; /* An async or signal handle has an event, or a listener has offered a client. */
+    /* For an async or signal handle: an event is pending. For a listener: its callback was notified
+     * of a connection that has not been accepted yet. */
+    bool raised;
     bool listens;
     int fd; /* -1 if there is none */
     uv_connect_t *connect;
@@ -495,7 +497,7 @@ int uv_queue_work(uv_loop_t *loop, uv_work_t *req, uv_work_cb work_cb,
 int uv_cancel(uv_req_t *req)
 {
     (void)req;
-    return UV_EBUSY; /* Every request starts at once. */
+    return UV_EBUSY; /* Simulated work starts at once, so it is always too late to cancel it. */
 }
 
 int uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *req, uv_getaddrinfo_cb getaddrinfo_cb,
@@ -567,7 +569,8 @@ void uv_stop(uv_loop_t *uv)
     loop_current()->stopping = true;
 }
 
-/* Runs the timers that are due, in libuv's order. One that is started meanwhile has to wait. */
+/* Runs the timers that are due, in libuv's order. A timer that one of the callbacks starts waits
+ * for the next loop iteration. */
 static void loop_run_timers(struct loop *loop)
 {
     for (const uint64_t last_order = loop->last_order;;) {
@@ -655,7 +658,8 @@ static void loop_run_phase(const struct loop *loop, uv_handle_type type)
     }
 }
 
-/* Returns whether the poll phase has an event for the handle. May lower `*deadline`. */
+/* Returns true if the poll phase has an event for the handle. If the handle polls a timerfd that
+ * expires before `*deadline`, lowers `*deadline` to that time. */
 static bool watcher_is_ready(const struct watcher *watcher, uint64_t *deadline)
 {
     if (watcher->connect != NULL) {
@@ -704,7 +708,9 @@ static bool loop_is_alive(const struct loop *loop)
     return loop->requests > 0;
 }
 
-/* Always yields to the scheduler, so that a busy loop cannot stop the clock. */
+/* Runs the poll phase: waits for the next event or timer, then calls the handles that are ready.
+ * Yields to the scheduler even if there is no need to wait, so that a busy loop cannot stop the
+ * simulated clock. */
 static void loop_poll(struct loop *loop, bool may_block)
 {
     uint64_t deadline = may_block && loop->completions == NULL && loop_is_alive(loop) ? NEVER : now;

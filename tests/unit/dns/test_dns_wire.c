@@ -280,8 +280,8 @@ static void names_are_compressed_by_what_was_written(void **state)
     assert_int_equal(writer.size, packed.size);
     assert_memory_equal(out, packed.data, packed.size);
 
-    /* A writer without a buffer only counts bytes. Without compression, the full name replaces the
-     * two-byte pointer. */
+    /* Write the same records without compression, using a writer that has no buffer and only counts
+     * bytes. The full name must take the place of the two-byte pointer. */
     struct dns_writer plain = {.limit = SIZE_MAX / 2, .pass = 2};
 
     dns_writer_record(&plain, &srv);
@@ -337,7 +337,8 @@ static void metadata_become_txt_strings(void **state)
             fail_msg("%s, %s: %zu bytes", cases[i].key, cases[i].value, writer.size - head);
         }
     }
-    /* A text of 302 characters is split into two strings. */
+    /* A TXT string holds at most 255 bytes, so a "k=..." text of 302 bytes must be split into two
+     * strings. */
     memset(value, 'v', sizeof(value));
     struct dns_writer writer = {.data = out, .limit = sizeof(out), .pass = 100};
     const struct dns_record record =

@@ -122,7 +122,8 @@ static uint64_t check_consistent(struct store *store)
     return index;
 }
 
-/* The page cache outlives the process, so no committed data may be lost. */
+/* Kills a writing process at random moments. The store must lose no committed data, even if it was
+ * not synced, because the kernel's page cache outlives the process. */
 static void a_killed_process_loses_no_commit(void **state)
 {
     struct fixture fixture;
@@ -144,7 +145,9 @@ static void a_killed_process_loses_no_commit(void **state)
     fixture_remove_dir(&fixture);
 }
 
-/* A reboot empties the page cache, so any part of the unsynced data may be lost. */
+/* A reboot empties the page cache, so any part of the unsynced data may be lost. A store that was
+ * not closed cleanly must therefore be wiped, unless the machine's boot ID shows that there was no
+ * reboot. */
 static void a_store_of_another_boot_is_wiped_unless_closed(void **state)
 {
     static const struct {
@@ -226,7 +229,8 @@ static void a_store_in_memory_leaves_nothing(void **state)
     store_close(store);
 }
 
-/* A store counts as cleanly closed only until it is opened again. */
+/* A store is closed cleanly, then reopened by a process that gets killed. The earlier clean close
+ * must no longer count, so the store must be wiped after a reboot. */
 static void opening_ends_being_clean(void **state)
 {
     struct fixture fixture;
@@ -318,8 +322,9 @@ static void a_full_disk_loses_no_commit(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A copy of a running store may be inconsistent. The copy must not be trusted, even though its mark
- * file contains the current boot ID. */
+/* A copy of a running store may be inconsistent. This test replaces the data file of an unclosed
+ * store with a copy. The store must then be wiped, even though its mark file shows that the machine
+ * has not rebooted. */
 static void a_copied_file_is_not_trusted(void **state)
 {
     struct fixture fixture;

@@ -46,7 +46,7 @@ static void an_identical_write_changes_nothing(void **state)
         {"get a", "a=1 lock=0 create=1 modify=1 flags=7"},
         {"index", "1"},
         {"set a 1 8", "yes !a"},
-        {"cas 3 a 1", "yes !a"}, /* cas resets the flags */
+        {"cas 3 a 1", "yes !a"}, /* a change, because this CAS resets the flags to 0 */
         {"cas 4 a 1", "yes"},
         {"get a", "a=1 lock=0 create=1 modify=4"},
         {"lock A a 1", "yes !a"},
@@ -229,7 +229,7 @@ static void deletions_are_remembered_until_reaped(void **state)
         {"set q 1", "yes !q"},     {"tombstone p/", "3"},
         {"tombstone -", "3"},      {"delete-prefix p", "yes !p/a"},
         {"tombstone p", "5"},      {"set p/b 1", "yes !p/b"},
-        {"tombstone p/b", "3"}, /* the tombstone stays although the key exists again */
+        {"tombstone p/b", "3"}, /* the key's tombstone stays although the key was recreated */
         {"reap 4", "yes"},         {"tombstone p/b", "0"},
         {"tombstone p", "5"},      {"reap 5", "yes"},
         {"tombstone p", "0"},      {"index", "6"},

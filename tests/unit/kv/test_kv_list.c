@@ -33,8 +33,9 @@ static uint64_t write_entries(struct store_txn *txn)
     return index;
 }
 
-/* Lists the keys under `prefix`, with "/" as the separator. Appends each name and a space to
- * `names`, and reports the number of entries, the number of steps and the index of the listing. */
+/* Lists the keys under `prefix` step by step, with "/" as the separator. Appends each name and a
+ * space to `names`. Reports the number of entries, the number of steps, and the Raft index of the
+ * listing. */
 static void list_all(struct store_txn *txn, const char *prefix, struct buffer *names,
                      size_t *entries, size_t *steps, uint64_t *index)
 {
@@ -77,7 +78,9 @@ static void steps_miss_and_repeat_nothing(void **state)
         const char *prefix;
         size_t entries, steps;
         const char *names; /* NULL if there are too many names to compare */
-        int before; /* how far the listing's expected index lies before the index of the deletion */
+        /* The listing's expected index is this much lower than the index at which write_entries
+         * deleted a key. */
+        int before;
     } lists[] = {
         {"", ENTRIES, 2, "d/ e ", 0},
         {"d", ENTRIES - 1, 2, "d/ ", 0},

@@ -87,9 +87,9 @@ static void model_free(struct model *model)
     free(model);
 }
 
-/* Returns a random key whose length is near a boundary at which the store splits long keys. The
- * keys share long prefixes and differ in bytes with very low or very high values. Such keys expose
- * errors in the sort order. */
+/* Returns a random key. The store splits a key that is too long for LMDB into parts, and the key's
+ * length is chosen near one of those split points. The keys share long prefixes and differ in bytes
+ * with very low or very high values. Such keys expose errors in the sort order. */
 static struct slice draw_key(uint64_t *seed, char out[MODEL_KEY_BYTES_MAX])
 {
     static const size_t sizes[] = {0,   1,   2,   10,  478, 479, 480,  481,  482, 500,
@@ -333,8 +333,8 @@ static void a_reader_sees_one_state_until_renewed(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A transaction caches cursors for reuse. Nested scans that need more cursors than are cached must
- * also work. */
+/* A transaction caches LMDB cursors for reuse. Nested scans need more cursors than it caches, and
+ * must work all the same, also after the transaction is renewed. */
 static void scans_nest_and_survive_renewal(void **state)
 {
     struct fixture fixture;
@@ -565,8 +565,8 @@ static void a_full_store_reads_and_can_be_emptied(void **state)
         assert_true(usage.used_bytes <= usage.limit_bytes);
         assert_true(usage.used_bytes > usage.limit_bytes / 2);
 
-        /* A write that needs no extra space succeeds. So do deletions, along with their tombstones
-         * and index updates. */
+        /* Although the store is full, an overwrite that needs no extra space succeeds. So do
+         * deletions, along with their tombstones and index updates. */
         check_ok(full_put(&fixture, 0, FULL_VALUE_BYTES));
         check_rc(full_put(&fixture, 0, 8 * FULL_VALUE_BYTES), STORE_EFULL);
         while (count > 0) {
@@ -620,8 +620,9 @@ static void a_lowered_limit_refuses_and_can_be_emptied(void **state)
     fixture_deinit(&fixture);
 }
 
-/* LMDB maps its reader table into memory, so the file must be fully allocated. On a full disk,
- * touching an unallocated page would kill the process with SIGBUS. */
+/* The file lock.mdb, which holds LMDB's table of readers, must have all its disk blocks allocated.
+ * LMDB maps the file into memory, so touching an unallocated page on a full disk would kill the
+ * process with SIGBUS. */
 static void the_table_of_readers_has_its_blocks(void **state)
 {
     struct fixture fixture;
@@ -637,8 +638,9 @@ static void the_table_of_readers_has_its_blocks(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A full store must still accept writes to its bookkeeping tables. Otherwise no key could be
- * deleted and no session could end. */
+/* A full store must still accept writes to its bookkeeping tables, such as those for indexes,
+ * tombstones and lock-delays. Deleting a key or ending a session writes to those tables, and would
+ * otherwise be impossible. */
 static void a_full_store_takes_bookkeeping_only(void **state)
 {
     struct fixture fixture;
@@ -810,7 +812,7 @@ static void a_file_that_is_no_database_is_wiped(void **state)
     (void)state;
     fixture_init(&fixture);
     put_text(&fixture, "a", "1");
-    /* After a clean close, the store's mark file says that the data can be trusted. */
+    /* Close the store cleanly, so that only the damage to the data file can cause the wipe. */
     store_close(fixture.store);
     (void)snprintf(path, sizeof(path), "%s/data.mdb", fixture.dir);
     FILE *file = fopen(path, "r+");

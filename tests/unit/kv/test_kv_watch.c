@@ -68,7 +68,8 @@ static bool waiter_touched(const struct waiter *waiter, enum store_topic topic, 
            (waiter->prefix ? slice_starts_with(key, own) : slice_equal(key, own));
 }
 
-/* Returns a transaction that is not backed by a store and only records changes. */
+/* Returns a fake write transaction that has no store. It only collects the changed keys that
+ * store_note reports, for passing to watch_table_wake. */
 static struct store_txn notes_begin(void)
 {
     return (struct store_txn){.write = true, .note_last_offset = SIZE_MAX};

@@ -127,7 +127,8 @@ static void test_impossible_sets_are_refused(void **state)
     assert_int_equal(decode_copy(swapped, size, &decoded), RAFT_EINVAL);
     memcpy(swapped + 24, bytes + 24, 16);
     assert_int_equal(decode_copy(swapped, size, &decoded), RAFT_EINVAL);
-    bytes[16] = 0; /* Turn the only voter into a non-voter. */
+    /* Turn the only voter into a non-voter. A configuration without voters must be rejected. */
+    bytes[16] = 0;
     assert_int_equal(decode_copy(bytes, size, &decoded), RAFT_EINVAL);
 }
 

@@ -138,7 +138,8 @@ static void test_candidate_asks_for_votes_when_its_own_is_durable(void **state)
     assert_true(core.update.hard_state_changed);
     assert_int_equal(core.update.message_count, 0);
     const uint64_t sequence = core.update.sequence;
-    /* A vote that arrives before the vote request was sent does not count. */
+    /* The candidate sends its vote requests only once its own vote is durable. A vote that arrives
+     * before then must not count. */
     core_receive(&core, (struct raft_message){
                             .type = RAFT_VOTE_RESPONSE, .from = 2, .term = 2, .granted = true});
     assert_int_equal(core.update.role, RAFT_CANDIDATE);
@@ -314,8 +315,8 @@ static void test_without_a_vote_nobody_campaigns(void **state)
         assert_int_equal(core.update.role, RAFT_FOLLOWER);
         assert_int_equal(core.update.message_count, 0);
         assert_int_equal(core.update.deadline_ms, UINT64_MAX);
-        /* The server still votes and follows a leader, because the others may have a newer
-         * configuration in which it is a voter. */
+        /* Although this server never starts an election, it must still vote and follow a leader.
+         * The others may have a newer configuration in which it is a voter. */
         core_receive(&core, vote_request(2, 5, 9, 4));
         core_persist(&core, core.update.sequence);
         assert_true(core_sent(&core, RAFT_VOTE_RESPONSE, 2)->granted);
@@ -349,8 +350,9 @@ static void test_leader_follows_a_higher_term_in_an_answer(void **state)
     const struct raft_message *answer = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
     assert_false(answer->granted);
     assert_int_equal(answer->term, 9);
-    /* The response must not echo a heartbeat round number from an older term. If the sender has
-     * since become leader of term 9, it could mistake that number for one of its current rounds. */
+    /* The server has rejected a heartbeat from an older term. Its response must not echo that
+     * heartbeat's round number. If the sender has since become leader of term 9, it could mistake
+     * the number for one of its current rounds. */
     assert_int_equal(answer->round, 0);
     core_deinit(&core);
 }
@@ -416,9 +418,10 @@ static void test_cluster_of_one_leads_at_once_and_commits_what_is_durable(void *
     core_deinit(&core);
 }
 
-/* In a cluster of two, the other server has removed itself but does not know yet that the change is
- * committed. That server is still the leader. The server under test has just restarted, and must
- * assume that the leader's lease is still running. */
+/* In a cluster of two, the leader has removed itself, which leaves the server under test as the
+ * only voter. That server has just restarted. Unless it knows that the removal is committed, the
+ * other server may still be the leader and hold a lease, so the restarted server must wait before
+ * it elects itself. */
 static void test_last_voter_of_two_honours_the_others_lease_after_its_start(void **state)
 {
     static const struct {

@@ -61,8 +61,9 @@ static void test_a_lost_leader_is_replaced_as_soon_as_its_lease_is_over(void **s
     core_deinit(&core);
 }
 
-/* A reset connection does not prove that the leader is dead. The leader may still serve reads under
- * its lease. Those reads are safe only as long as no other leader can be elected. */
+/* A follower that loses its connection to the leader must still refuse to vote until the leader's
+ * lease has ended. The leader may be alive and serving reads under that lease, which is safe only
+ * as long as no other leader can be elected. */
 static void test_a_lost_leaders_lease_is_honoured_to_its_end(void **state)
 {
     struct core core;
@@ -132,9 +133,9 @@ static void test_losing_another_server_than_the_leader_means_nothing(void **stat
     core_deinit(&core);
 }
 
-/* Two followers may consider the leader's lease expired at slightly different times. The earlier
- * follower's pre-vote is then refused. That follower must retry soon instead of waiting for an
- * election timeout. */
+/* After the leader is lost, two followers may consider its lease expired at slightly different
+ * times. The earlier one starts a pre-vote, which the later one still refuses. The earlier follower
+ * must then retry soon instead of waiting for an election timeout. */
 static void test_a_refused_candidate_of_a_lost_leader_asks_again_soon(void **state)
 {
     struct core core;
@@ -243,8 +244,9 @@ static void test_transfer_without_a_target_takes_the_longest_log(void **state)
     core_deinit(&core);
 }
 
-/* In an idle cluster, the log of a follower that has just died is as complete as that of a live
- * follower. Only the time of their last response distinguishes the two. */
+/* If two followers have equally complete logs, a leadership transfer must choose the one that
+ * responded last. In an idle cluster, that is the only way to tell a live follower from one that
+ * has just died. */
 static void test_transfer_among_equals_takes_who_was_heard_last(void **state)
 {
     (void)state;
@@ -301,9 +303,9 @@ static void test_transfer_to_nobody_is_refused(void **state)
     core_deinit(&core);
 }
 
-/* The server that is to take over sends vote requests with the transfer flag, which makes voters
- * ignore the lease. Those requests can arrive arbitrarily late, so the old leader cannot rely on
- * its lease again in this term. */
+/* Once a leader has started a transfer, it must not rely on its lease again in that term, even if
+ * the transfer fails. The target sends vote requests with the transfer flag, which makes voters
+ * ignore the lease, and those requests can arrive arbitrarily late. */
 static void test_transfer_gives_the_lease_up_for_the_rest_of_the_term(void **state)
 {
     struct core core;
@@ -321,7 +323,8 @@ static void test_transfer_gives_the_lease_up_for_the_rest_of_the_term(void **sta
     }
     assert_int_equal(raft_transfer_target(core.raft), 0);
     assert_false(raft_lease_valid(core.raft, core.now_ms));
-    /* Reads still work, but each one now needs a heartbeat round. */
+    /* Without the lease, reads still work, but each one waits for a quorum to acknowledge a
+     * heartbeat. */
     core_read(&core, 5, false);
     assert_int_equal(core.update.read_count, 0);
     core_acknowledge(&core, 2, raft_last_index(core.raft),
@@ -347,7 +350,8 @@ static void test_the_target_campaigns_at_once_and_says_why(void **state)
         assert_non_null(message);
         assert_true(message->transfer);
     }
-    /* If that election fails, the next one is an ordinary election. */
+    /* If the election for the transfer fails, the next one is an ordinary election with a
+     * pre-vote. */
     core_deadline(&core);
     assert_int_equal(core.update.role, RAFT_PRE_CANDIDATE);
     assert_false(core_sent(&core, RAFT_PRE_VOTE_REQUEST, 2)->transfer);

@@ -106,9 +106,10 @@ static void test_a_server_without_a_vote_does_not_count(void **state)
     core_deinit(&core);
 }
 
-/* A server must not be added directly as a voter. A server that lost its disk and returns with the
- * same ID has forgotten its votes. Also, a voter with an empty log enlarges the quorum but cannot
- * help to commit entries. */
+/* The leader must reject a change that adds a server directly as a voter, or that does not change
+ * exactly one server. A new server must start as a non-voter for two reasons. If it lost its disk
+ * and returned with the same ID, it has forgotten its votes. Also, a voter with an empty log
+ * enlarges the quorum but cannot help to commit entries. */
 static void test_changes_that_skip_a_step_are_refused(void **state)
 {
     struct core core;
@@ -240,7 +241,9 @@ static void test_a_server_that_took_itself_out_stands_until_that_is_committed(vo
                  (struct raft_message){
                      .type = RAFT_PRE_VOTE_RESPONSE, .from = 2, .term = term, .granted = true});
     core_persist(&core, core.update.sequence);
-    assert_int_equal(core.update.role, RAFT_CANDIDATE); /* The server's own vote does not count. */
+    /* The server is no longer in the configuration, so its own vote does not count and it needs
+     * that of server 2. */
+    assert_int_equal(core.update.role, RAFT_CANDIDATE);
     core_receive(&core, (struct raft_message){
                             .type = RAFT_VOTE_RESPONSE, .from = 2, .term = term, .granted = true});
     assert_int_equal(core.update.role, RAFT_LEADER);

@@ -59,7 +59,8 @@ static void test_quorum_read_waits_for_a_round_started_after_it(void **state)
     core_deinit(&core);
 }
 
-/* Even a response that rejects the leader's entries confirms that the follower knows of no newer
+/* A quorum read needs followers to confirm that this server is still the leader. Even a response
+ * that rejects the leader's entries does so, because it shows that the follower knows of no newer
  * leader. */
 static void test_refusal_confirms_leadership(void **state)
 {
@@ -161,7 +162,8 @@ static void test_reads_fail_when_leadership_is_lost_or_absent(void **state)
     core_deinit(&core);
 }
 
-/* When a paused leader resumes, it may receive reads before it processes any timer. */
+/* A leader that was paused for several election timeouts may receive a read before it processes any
+ * timer. It must step down and reject the read. */
 static void test_leader_that_was_stopped_serves_nothing(void **state)
 {
     struct core core;

@@ -19,7 +19,9 @@ static struct raft_message from_leader(raft_id from, raft_term term, raft_index 
 
 /* --- leader --- */
 
-/* Guards against the scenario in figure 3.7 of the dissertation (figure 8 of the Raft paper). */
+/* A leader must not commit an entry of an earlier term just because a majority has it. It must
+ * first commit an entry of its own term. See figure 3.7 of the dissertation (figure 8 of the Raft
+ * paper). */
 static void test_earlier_terms_entries_are_not_committed_by_counting(void **state)
 {
     struct core core;
@@ -154,7 +156,8 @@ static void test_refusal_makes_the_leader_probe_from_the_hint(void **state)
     const struct raft_message *probe = core_sent(&core, RAFT_APPEND_REQUEST, 2);
     assert_int_equal(probe->prev_index, 2);
     assert_null(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 1));
-    /* The rejection of the third request arrives after the probe was sent, and is ignored. */
+    /* The follower also rejects the third request. The leader has already resent the entries from
+     * index 3 as a probe, so it ignores this rejection. */
     core_receive(&core, refusal(2, 10, 2, 2));
     assert_null(core_sent(&core, RAFT_APPEND_REQUEST, 2));
     core_acknowledge(&core, 2, 6, 0);
@@ -172,8 +175,9 @@ static void test_whole_terms_are_skipped_on_both_sides(void **state)
     struct core core;
 
     (void)state;
-    /* The follower's rejection names term 3. The leader's entries of term 5 therefore cannot match,
-     * and the leader skips all of them. */
+    /* A follower rejects an append request and reports that its own entry has term 3. The leader's
+     * entries of term 5 therefore cannot match, and the leader skips all of them for its next
+     * attempt. */
     core_init(&core,
               &(struct core_start){.servers = 3, .term = 5, .log = {1, 2, 2, 5, 5, 5, 5, 5, 5}});
     core_elect(&core);
@@ -181,8 +185,9 @@ static void test_whole_terms_are_skipped_on_both_sides(void **state)
     assert_int_equal(core_sent(&core, RAFT_APPEND_REQUEST, 2)->prev_index, 3);
     core_deinit(&core);
 
-    /* The leader's entry has term 3. The follower's entries of terms 4 and 5 therefore cannot
-     * match, and the follower skips all of them. */
+    /* Now from the follower's side: the leader's request expects an entry of term 3 at index 8. The
+     * follower's entries of terms 4 and 5 therefore cannot match, and the hint in its rejection
+     * skips all of them. */
     core_init(&core,
               &(struct core_start){.servers = 3, .term = 5, .log = {1, 2, 2, 4, 4, 5, 5, 5, 5}});
     core_append(&core, from_leader(2, 6, 8, 3, 0), NULL);
@@ -300,8 +305,9 @@ static void test_conflict_is_replaced_from_where_it_begins(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: the follower commits up to its last entry, although that entry
- * may come from a different leader. */
+/* Guards against a known Raft bug: on a heartbeat, a follower commits up to the end of its log,
+ * although its last entries may come from a different leader. It may commit only entries that are
+ * known to match the current leader's log. */
 static void test_follower_commits_no_further_than_it_has_verified(void **state)
 {
     struct core core;

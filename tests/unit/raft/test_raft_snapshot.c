@@ -115,7 +115,8 @@ static void test_the_whole_log_can_be_compacted(void **state)
     core_deinit(&core);
 }
 
-/* Fetching a snapshot would take longer than a leadership transfer is allowed to last. */
+/* A leadership transfer must not choose a follower that needs a snapshot to catch up. Fetching the
+ * snapshot would take longer than a transfer is allowed to last. */
 static void test_who_needs_a_snapshot_first_is_not_handed_leadership(void **state)
 {
     const raft_id other = 3;
@@ -185,7 +186,9 @@ static void test_a_follower_that_has_installed_goes_on_with_the_log(void **state
     (void)state;
     lead_compacted(&core, 4);
     need_snapshot(&core);
-    core_acknowledge(&core, 4, 2, 0); /* This late response is for an index that is compacted. */
+    /* A late acknowledgement for a compacted index must not make the leader resume sending
+     * entries. */
+    core_acknowledge(&core, 4, 2, 0);
     assert_null(core_sent(&core, RAFT_APPEND_REQUEST, 4));
     core_acknowledge(&core, 4, 5, 0);
     const struct raft_message *message = core_sent(&core, RAFT_APPEND_REQUEST, 4);
@@ -315,7 +318,8 @@ static void test_writes_from_before_the_reset_vouch_for_nothing(void **state)
     append(&core, 4, 3, 2, 0, (raft_term[]){3, 3, 3, 3, 3, 3, 3, 3, 0});
     const uint64_t old_sequence = core.update.sequence;
     assert_int_equal(raft_last_index(core.raft), 11);
-    /* A new leader sends a snapshot that conflicts with those entries. */
+    /* A new leader sends a snapshot that conflicts with the entries just appended, whose write is
+     * still pending. */
     core_receive(&core, (struct raft_message){.type = RAFT_SNAPSHOT_REQUEST,
                                               .from = 3,
                                               .term = 6,

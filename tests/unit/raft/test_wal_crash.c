@@ -70,8 +70,8 @@ static void test_everything_told_durable_survives_being_killed(void **state)
         uint64_t durable = 0;
         uint64_t value;
         assert_int_equal(read(pipes[0], &base, sizeof(base)), (ssize_t)sizeof(base));
-        /* Wait for the first durable write, so that some rounds have data to check even on a slow
-         * disk. */
+        /* In every second round, wait for the first durable write before killing the child, so that
+         * there is data to check even on a slow disk. */
         if (round % 2 == 0) {
             assert_int_equal(read(pipes[0], &durable, sizeof(durable)), (ssize_t)sizeof(durable));
         }

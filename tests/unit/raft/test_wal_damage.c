@@ -29,7 +29,8 @@ static void init(struct test_log *log)
     log->options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
 }
 
-/* The end offset of each batch in a segment, including the batch's commit mark. */
+/* Describes where the batches of one segment file end. A batch is a group of records that is
+ * written and synced together, and its end includes the commit mark that closes it. */
 struct layout {
     size_t count;
     uint64_t ends[64];
@@ -134,8 +135,9 @@ static void test_a_file_cut_at_any_byte_keeps_every_whole_batch(void **state)
     test_image_free(&image);
 }
 
-/* After a power failure, a file can have its full size but contain zeros in place of unsynced
- * data. */
+/* After a power failure, a file can have its full size but contain zeros in place of unsynced data.
+ * This test zeroes the file from each possible offset on. Recovery must keep every batch that is
+ * still complete. */
 static void test_a_tail_zeroed_from_any_byte_keeps_every_whole_batch(void **state)
 {
     (void)state;
@@ -158,9 +160,10 @@ static void test_a_tail_zeroed_from_any_byte_keeps_every_whole_batch(void **stat
     test_image_free(&image);
 }
 
-/* The sectors of a batch can reach the disk in any order, so any sector may be missing. Intact
- * later sectors, even the one with the commit mark, do not prove that the batch was synced. The
- * discarded batch must not reappear after the next batch is written. */
+/* A crash interrupts the write of the last batch. Its sectors can reach the disk in any order, so
+ * the batch may have a hole anywhere, even if its closing commit mark is intact. Such a batch was
+ * never synced or acknowledged, and recovery must discard it. Its remains must not reappear after
+ * more entries are written and the log is reopened. */
 static void test_a_batch_with_any_hole_was_never_acknowledged(void **state)
 {
     (void)state;
@@ -215,8 +218,8 @@ static void test_a_flip_before_the_last_batch_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* Simulates a disk that reads or writes at the wrong location. The contents of each block stay
- * intact. */
+/* Swaps two blocks, to simulate a disk that reads or writes at the wrong location. The contents of
+ * each block stay intact. */
 static void swap_blocks(uint8_t *a, uint8_t *b, size_t size)
 {
     for (size_t i = 0; i < size; i++) {
@@ -313,8 +316,9 @@ static void test_the_mark_is_written_after_a_silence(void **state)
     test_log_close(&log);
 }
 
-/* The idle mark (the empty batch that follows a period without writes) is not synced separately. It
- * can therefore be lost while part of the next batch survives. */
+/* The log writes an idle mark (an empty batch) after a period without writes, and does not sync it
+ * separately. A crash can therefore lose the mark while the following, unsynced batch survives.
+ * Recovery must treat that as a torn write and not as corruption. */
 static void test_a_lost_mark_before_a_torn_batch_is_no_damage(void **state)
 {
     (void)state;
@@ -367,7 +371,8 @@ static void test_a_flip_in_a_middle_segment_is_refused(void **state)
     uint64_t ids[] = {1, 2, image.last_id - 1};
     for (size_t i = 0; i < 3; i++) {
         struct layout layout = layout_of(&image.files[ids[i] - 1]);
-        /* Damage the first batch, and then the last batch together with the seal. */
+        /* Damage the segment's first batch, and then its last batch and its seal (the record that
+         * closes a segment). */
         flip_all(&image, ids[i], WAL_FIRST_OFFSET, layout.ends[0], 0, true);
         flip_all(&image, ids[i], layout.ends[layout.count - 2],
                  layout.ends[layout.count - 1] + WAL_RECORD_BYTES, 0, true);
@@ -451,7 +456,9 @@ static void test_a_segment_of_another_log_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* The server stops after it has created a segment, but before it has sealed the previous one. */
+/* The server crashes while it moves on to a new segment. It has created the new segment, but has
+ * not finished writing the seal, the record that closes the previous one. Recovery must succeed and
+ * keep all entries. */
 static void test_a_stop_amid_a_roll_is_finished_by_recovery(void **state)
 {
     (void)state;
@@ -471,7 +478,8 @@ static void test_a_stop_amid_a_roll_is_finished_by_recovery(void **state)
         check_recovers("torn seal", cut, expected);
         free(copy.data);
     }
-    /* If an acknowledged batch is missing along with the seal, recovery must fail. */
+    /* If the previous segment has lost not only its seal but also an acknowledged batch, recovery
+     * must fail. */
     struct test_bytes copy = {malloc(before->size), before->size};
     memcpy(copy.data, before->data, before->size);
     size_t from = layout.ends[layout.count - 2];
@@ -502,7 +510,8 @@ static void test_a_newer_format_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* Damage that occurs while the log is open is detected when the entry is read. */
+/* An entry is damaged on disk while the log is open. Reading that entry must fail with
+ * WAL_ECORRUPT. */
 static void test_an_entry_damaged_behind_our_back_is_not_returned(void **state)
 {
     (void)state;

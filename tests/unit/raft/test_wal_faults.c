@@ -18,8 +18,8 @@ enum call {
     CALL_OPEN_OLD
 };
 
-/* The fault to inject. The `countdown`-th call of type `call` fails, or every such call if `always`
- * is set. */
+/* The fault to inject. Either the `countdown`-th system call of type `call` fails with `error`, or
+ * every such call does if `always` is set. */
 static struct {
     atomic_int call;
     atomic_int error;
@@ -106,8 +106,9 @@ static int fault_unlink(void *context, int dir_fd, const char *name)
     return error != 0 ? error : wal_files_default.unlink(context, dir_fd, name);
 }
 
-/* An open call appears in the trace only if the test injects faults into open calls. Durability
- * depends only on the calls that follow the open. */
+/* Opens a file, or fails if the test injects a fault into such opens. Only in that case is the call
+ * recorded in fault.trace, because the order that matters for durability involves only the other
+ * calls. */
 static int fault_open(void *context, int dir_fd, const char *name, enum wal_file_mode mode)
 {
     enum call call = mode == WAL_FILE_CREATE ? CALL_OPEN : CALL_OPEN_OLD;
@@ -274,7 +275,9 @@ static void test_a_full_disk_shows_early_and_is_waited_out(void **state)
     test_log_batch(&log, 1, 2, 1);
     fault_set(CALL_ALLOCATE, ENOSPC, 0);
     raft_index next = 3;
-    while (test_last_id() == 1) { /* Write until the spare segment is in use. */
+    /* Write until the log has moved on to the spare segment, which it created in advance, and needs
+     * a new spare. */
+    while (test_last_id() == 1) {
         test_log_batch(&log, next, 2, 1);
         next += 2;
     }
@@ -307,11 +310,15 @@ static void test_a_lack_of_descriptors_is_waited_out(void **state)
         test_log_batch(&log, 1, 2, 1);
         fault_set(CALL_OPEN, errors[i], 0);
         raft_index next = 3;
-        while (test_last_id() == 1) { /* Write until the spare segment is in use. */
+        /* Write until the log has moved on to the spare segment, which it created in advance, and
+         * needs a new spare. */
+        while (test_last_id() == 1) {
             test_log_batch(&log, next, 2, 1);
             next += 2;
         }
-        test_log_batch(&log, next, 2, 1); /* The segment still has space, so this succeeds. */
+        /* No new spare can be created, but the current segment still has space, so this
+         * succeeds. */
+        test_log_batch(&log, next, 2, 1);
         next += 2;
         assert_int_equal(log.full_count, 0);
         for (int k = 0; k < 3; k++) { /* Write more than the last segment has space for. */
@@ -355,7 +362,8 @@ static void test_an_old_entry_is_read_when_there_is_a_descriptor_again(void **st
     for (size_t i = 0; i < 3; i++) {
         assert_int_equal(wal_entry(log.wal, 1, &entry), WAL_OK);
         fault_set(CALL_OPEN_OLD, errors[i], 0);
-        assert_int_equal(wal_entry(log.wal, 2, &entry), WAL_OK); /* This segment is already open. */
+        /* This succeeds, because the previous read left the first segment open. */
+        assert_int_equal(wal_entry(log.wal, 2, &entry), WAL_OK);
         assert_int_equal(wal_entry(log.wal, second, &entry), WAL_EAGAIN);
         assert_int_equal(wal_entry(log.wal, 1, &entry), WAL_EAGAIN);
         fault_set(CALL_OPEN_OLD, EIO, 0);
@@ -369,7 +377,8 @@ static void test_an_old_entry_is_read_when_there_is_a_descriptor_again(void **st
 /* Simulates a full disk and writes until the log stops acknowledging. Returns the next index. */
 static raft_index fill(struct test_log *log)
 {
-    test_log_batch(log, 1, 2, 1); /* After this batch, the spare segment exists. */
+    /* By the end of this batch, the log has created its next (spare) segment in advance. */
+    test_log_batch(log, 1, 2, 1);
     fault_set(CALL_ALLOCATE, ENOSPC, 0);
     raft_index next = 3;
     while (test_last_id() == 1) {
@@ -393,7 +402,8 @@ static void test_what_waits_for_space_is_written_when_there_is_some(void **state
     test_log_open_ok(&log);
     raft_index next = fill(&log);
     assert_true(wal_pending_bytes(log.wal) > 0);
-    test_log_check_range(&log, 1, next - 1, 1); /* Reads still work. */
+    /* Entries can still be read while the disk is full. */
+    test_log_check_range(&log, 1, next - 1, 1);
     fault_set(CALL_NONE, 0, 1);
     test_log_wait(&log);
     assert_false(test_log_failed(&log));
@@ -441,7 +451,8 @@ static void test_closing_while_the_disk_is_full_gives_up_what_waits(void **state
     test_log_close(&log);
 }
 
-/* On a copy-on-write file system, a write can fail with ENOSPC despite preallocation. */
+/* On a copy-on-write file system, a write can fail with ENOSPC although its space was preallocated.
+ * The log must report a full disk, and repeat the write once there is space. */
 static void test_a_write_that_finds_the_disk_full_is_repeated(void **state)
 {
     (void)state;
@@ -496,9 +507,10 @@ static void test_calls_are_made_in_the_order_that_survives_a_power_cut(void **st
     test_log_wait(&log);
     test_log_batch(&log, 22, 5, 1);
     test_log_close(&log);
-    /* The lines below stand for these steps: write a batch; create the new segment (header, rename,
-     * directory sync); seal the old segment; write the next batch; create a spare segment; write
-     * the idle mark at close. */
+    /* The six strings below stand for these steps, in order: write a batch; turn the spare into the
+     * next segment (write and sync its header, rename it, sync the directory); write the seal that
+     * closes the old segment; write the next batch; create a new spare; write the empty batch that
+     * marks a clean close. */
     assert_string_equal(traced(trace), "WS"
                                        "WSRD"
                                        "WS"

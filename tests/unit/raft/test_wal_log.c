@@ -211,8 +211,9 @@ static void test_the_log_equals_a_plain_array(void **state)
     test_log_close(&log);
 }
 
-/* Regression test: a trim freed a full segment while the writer thread was still sealing it. The
- * event loop must not see a new segment until the writer has finished with the old one. */
+/* Regression test: a trim freed a full segment while the writer thread was still writing the seal
+ * that closes it. To prevent that, the thread that trims must not learn of a new segment until the
+ * writer has finished with the old one. */
 static void test_trimming_while_segments_fill_up_is_safe(void **state)
 {
     (void)state;
@@ -361,8 +362,8 @@ static void test_the_last_two_configurations_are_found(void **state)
     assert_int_equal(log.state.configuration->count, 5);
     assert_int_equal(log.state.configuration_before->index, 102);
     assert_int_equal(log.state.configuration_before->count, 3);
-    /* After the last configuration entry is truncated, the log reports the two earlier
-     * configurations. */
+    /* Replace the last configuration entry, and then truncate its replacement too. The log must
+     * report the two earlier configurations again. */
     add_configuration(&log, 104, 104, 4);
     assert_int_equal(test_log_write(&log, 103, 103, 1, 1), WAL_OK);
     test_log_close(&log);
@@ -477,7 +478,8 @@ static void test_writes_beyond_the_limits_are_refused_and_change_nothing(void **
     test_log_close(&log);
 }
 
-/* wal_batch_end must count the same size for an entry in memory and for an entry on disk. */
+/* wal_batch_end decides how many entries fit into an append request of a given size. Its result
+ * must be the same whether the entries are in memory or on disk. */
 static void test_batch_end_depends_on_the_log_only(void **state)
 {
     (void)state;

@@ -23,7 +23,8 @@ static void check_new_beginning(const struct test_log *log, raft_index index, ra
     assert_null(log->state.configuration_before);
 }
 
-/* Each case gives the length of the log before the reset and the position of the snapshot. */
+/* Cases for resetting a log, that is, discarding its entries so that it continues after a snapshot.
+ * Each case gives the length of the log before the reset and the index of the snapshot. */
 static const struct {
     const char *name;
     raft_index last;  /* last index of the old log, whose entries all have term 3 */
@@ -96,8 +97,9 @@ static void test_segments_before_a_reset_are_deleted(void **state)
     test_log_close(&log);
 }
 
-/* A crash can leave the old segments together with any prefix of the batch that contains the reset.
- * Recovery must find either the complete old log or the new one. */
+/* A reset discards the log's entries so that the log continues after a snapshot. A crash can leave
+ * the batch that records the reset cut off at any byte. Recovery must then find either the complete
+ * old log or the new one. */
 static void test_a_reset_cut_at_any_byte_leaves_the_old_log_or_the_new_one(void **state)
 {
     (void)state;
@@ -156,8 +158,8 @@ static void test_a_reset_cut_at_any_byte_leaves_the_old_log_or_the_new_one(void 
     free(after.data);
 }
 
-/* A crash can prevent the deletion of old segments. Recovery reads them and ignores their entries,
- * and the next trim deletes them. */
+/* A reset makes the log's older segments obsolete, but a crash can prevent their deletion. Recovery
+ * must ignore the entries in those segments, and the next trim must delete them. */
 static void test_old_segments_left_by_a_crash_do_no_harm(void **state)
 {
     (void)state;
@@ -412,7 +414,8 @@ static void test_inspecting_shows_every_record_and_changes_nothing(void **state)
     free(inspect(WAL_ENOTFOUND, message));
     assert_int_equal(mkdir(test_dir, 0700), 0);
     free(inspect(WAL_ENOTFOUND, message));
-    assert_int_equal(rmdir(test_dir), 0); /* The directory must still be empty. */
+    /* rmdir succeeds only if wal_inspect has created no file. */
+    assert_int_equal(rmdir(test_dir), 0);
 }
 
 int main(void)

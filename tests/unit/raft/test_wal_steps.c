@@ -114,7 +114,8 @@ static void test_nothing_is_durable_before_its_step(void **state)
     struct test_log log;
     init(&log);
     test_log_open_ok(&log);
-    assert_int_equal(run(&log), 1); /* This step creates the spare segment. */
+    /* The only step creates the spare, a file prepared in advance as the next segment. */
+    assert_int_equal(run(&log), 1);
     assert_int_equal(test_log_write(&log, 0, 1, 2, 1), WAL_OK);
     assert_int_equal(test_log_write(&log, 0, 3, 2, 1), WAL_OK);
     assert_int_equal(log.durable, 0);
@@ -127,8 +128,9 @@ static void test_nothing_is_durable_before_its_step(void **state)
     test_log_close(&log);
 }
 
-/* The log writes zeros after the end of a batch. Many later batches then overwrite those blocks, so
- * their syncs do not have to update the file system's metadata. */
+/* From time to time, a batch is written together with a long run of zeros after its end. Many later
+ * batches then only overwrite those blocks, so their syncs do not have to update the file system's
+ * metadata. */
 static void test_a_batch_writes_zeros_ahead_for_those_that_follow(void **state)
 {
     (void)state;
@@ -143,7 +145,8 @@ static void test_a_batch_writes_zeros_ahead_for_those_that_follow(void **state)
         assert_int_equal(test_log_write(&log, 0, next, 20, 1), WAL_OK);
         next += 20;
         assert_true(wal_step(log.wal));
-        /* The first batch is exempt, because it writes a random, smaller amount of zeros. */
+        /* Each write must be either a plain small batch or a batch with the full WAL_AHEAD_BYTES of
+         * zeros. The first one is exempt, because it writes a random, smaller amount of zeros. */
         assert_true(i == 0 || world.written < 8 * 1024 ||
                     world.written > WAL_AHEAD_BYTES - 8 * 1024);
         ahead += world.written > 8 * 1024 ? 1 : 0;
@@ -182,9 +185,10 @@ static void test_the_mark_is_due_after_the_silence(void **state)
     test_log_close(&log);
 }
 
-/* The header of a segment records where the previous segment ends. That end includes the idle mark,
- * the empty batch that follows a period without writes. If a power failure lost the mark but kept
- * the header, the log would fail to open. */
+/* After a period without writes, the log appends an idle mark (an empty batch). That mark must be
+ * synced before the next segment is put in place, because the new segment's header records where
+ * the previous segment ends, including the mark. If a power failure lost the mark but kept the
+ * header, the log would fail to open. */
 static void test_the_mark_is_synced_before_a_segment_follows_it(void **state)
 {
     (void)state;
@@ -240,7 +244,7 @@ static void test_a_seal_is_synced_before_a_log_goes_on(void **state)
     log.wal = NULL;
     world.syncs = 0;
     test_log_open_ok(&log);
-    /* The last segment and the most recently sealed one are synced. */
+    /* Opening must have synced two files: the last segment, and the previous one with its seal. */
     assert_int_equal(world.syncs, 2);
     test_log_close(&log);
 }
@@ -255,7 +259,8 @@ static void test_a_full_disk_is_tried_again_when_due(void **state)
     (void)run(&log);
     world.full = true;
     raft_index next = 1;
-    /* Write until the spare segment is in use, which triggers on_full. */
+    /* Write until the log has moved on to the spare segment, which it created in advance. Creating
+     * the next spare then fails, which triggers on_full. */
     while (test_last_id() == 1) {
         assert_int_equal(test_log_write(&log, 0, next, 5, 1), WAL_OK);
         next += 5;
@@ -300,7 +305,7 @@ static void test_a_failed_sync_ends_the_steps(void **state)
     assert_int_equal(test_log_write(&log, 0, 2, 1, 1), WAL_EIO);
     world.sync_error = 0;
     assert_false(wal_step(log.wal));
-    test_log_check(&log, 1, 1); /* Reads still work. */
+    test_log_check(&log, 1, 1); /* Entries can still be read after the failure. */
     wal_abandon(log.wal);
 }
 

@@ -68,7 +68,8 @@ static void fake_put(struct story *story, enum store_table table, struct slice n
 
 /* --- story commands --- */
 
-/* Parses a word of the form "term:milliseconds". */
+/* Parses a word of the form "term:milliseconds", which gives the leader's term and clock reading
+ * for a command. */
 static struct session_stamp story_stamp(const struct story *story, size_t word)
 {
     char *end;
@@ -367,10 +368,11 @@ static void bytes_that_are_no_session_are_refused(void **state)
     assert_false(session_decode(buffer_slice(&bytes), &session));
 
     const struct session odd[] = {
-        {.node = text("n")}, /* no ID */
+        {.node = text("n")}, /* invalid: no session ID */
         {.id = session.id, .behavior = (enum session_behavior)2},
         {.id = session.id,
-         .service_checks = strings_from_packed(slice_from(list.data, 6), 1)}, /* incomplete pair */
+         /* invalid: a service check needs a pair of strings */
+         .service_checks = strings_from_packed(slice_from(list.data, 6), 1)},
     };
     for (size_t i = 0; i < sizeof(odd) / sizeof(odd[0]); i++) {
         buffer_clear(&bytes);
@@ -398,7 +400,7 @@ static void the_end_releases_or_deletes_all_at_one_index(void **state)
         {"acquire B l3 3 1:0", "yes !l3"},
         {"acquire B l4 4 1:0", "yes !l4"},
         {"set other x", "yes !other"},
-        {"unlock B l4 4", "yes !l4"}, /* released, so destroying B must not delete it */
+        {"unlock B l4 4", "yes !l4"}, /* B releases l4, so destroying B must not delete it */
         {"destroy A 1:0", " !l1 !l2 !sessions"},
         {"get l1", "l1=1 lock=1 create=4 modify=10"},
         {"get l2", "l2=2 lock=1 create=5 modify=10"},
@@ -465,7 +467,8 @@ static void a_lock_stays_free_for_its_delay(void **state)
         {"destroy B 1:5000", " !d !sessions"},
         {"acquire C l 2 1:5000", "delayed"},
         {"acquire C l 2 1:6999", "delayed"},
-        /* the lock-delay is checked before the session is looked up */
+        /* Session Z does not exist, but the lock-delay is checked before the session is looked
+         * up. */
         {"acquire Z l 2 1:6999", "delayed"},
         {"acquire C given-up 2 1:5000", "yes !given-up"},
         {"set l plain", "yes !l"}, /* lock-delay does not block plain writes */
@@ -545,7 +548,8 @@ static void a_new_leader_starts_delays_in_full(void **state)
         {"create C n release 0", "yes !sessions"},
         {"acquire A l 1 1:0", "yes !l"},
         {"destroy A 1:1000000", " !l !sessions"},
-        {"acquire C l 2 2:9000000", "delayed"}, /* still in force, whatever the new clock says */
+        /* The delay from term 1 is still in force, whatever the clock of the term 2 leader says. */
+        {"acquire C l 2 2:9000000", "delayed"},
         {"restart 2:500", ""},
         {"acquire C l 2 2:2499", "delayed"},
         {"acquire C l 2 2:2500", "yes !l"},
@@ -560,7 +564,8 @@ static void a_new_leader_starts_delays_in_full(void **state)
     STORY(lines);
 }
 
-/* The session holds so many locks that every batched loop needs several batches. */
+/* Ends a session that holds 600 locks. That is enough for the loops that delete keys and that
+ * restart and remove lock-delays to need several batches each. */
 static void many_locks_end_at_once(void **state)
 {
     enum { COUNT = 600 };
@@ -696,7 +701,8 @@ static void test_session_ids_are_judged_as_the_index_judges_them(void **state)
         const char *id, *error;
     } cases[] = {
         {"00000000-aaaa-bbbb-cccc-000000000001", NULL},
-        {"000000000aaaaabbbb1cccc1000000000001", NULL}, /* accepted, but matches no session */
+        /* no dashes: accepted, but matches no session */
+        {"000000000aaaaabbbb1cccc1000000000001", NULL},
         {"short", "UUID must be 36 characters"},
         {"", "UUID must be 36 characters"},
         {"00000000-aaaa-bbbb-cc-c-000000000001", "UUID should have maximum of 4 \"-\"; got 5"},

@@ -241,8 +241,8 @@ static void test_a_rename_is_done_or_not(void **state)
     assert_in_range(done, SEEDS / 10, SEEDS - SEEDS / 10);
 }
 
-/* Linux marks pages as clean even if it failed to write them. The next sync then succeeds without
- * writing them. */
+/* When a sync fails, Linux marks the pages as clean although it has not written them, so the next
+ * sync succeeds without making them durable. The simulated disk must behave in the same way. */
 static void test_a_failed_sync_is_not_made_good_by_the_next(void **state)
 {
     size_t lost = 0;
@@ -273,7 +273,8 @@ static void test_bits_flip_in_what_is_older_than_the_last_sync(void **state)
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         begin(seed);
         const int file = make_durable("a");
-        /* The file has only one write, and the last synced write is never corrupted. */
+        /* No bit can be flipped yet: the file has only one write, and the simulator never corrupts
+         * the last synced write. */
         assert_false(sim_disk_flip(sim, 0));
         put(file, BYTES, 'y');
         assert_int_equal(sync_file(file), 0);

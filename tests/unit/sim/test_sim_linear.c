@@ -344,8 +344,8 @@ static struct sim_linear *history_random(uint64_t seed, size_t operations, unsig
             client->done = true;
         } else {
             if (client->call.kind == SIM_LINEAR_READ && client->answer.found) {
-                /* Return the first value that was ever read. It was overwritten long ago, so no
-                 * valid order can explain the result. */
+                /* To plant a stale read, make this read return the first value that was ever read.
+                 * That value was overwritten long ago, so no valid order can explain the result. */
                 if (lie && !*lied && first_seen != 0 && called > operations / 2 &&
                     client->answer.value > first_seen + 20) {
                     client->answer.value = first_seen;

@@ -339,7 +339,8 @@ static inline void dns_fixture_print_data(struct buffer *out, struct dns_reader 
         DNS_REQUIRE(dns_reader_bytes(reader, size) != NULL);
     }
     DNS_REQUIRE(!reader->failed);
-    DNS_REQUIRE(reader->at == end); /* Otherwise the record's length field is wrong. */
+    /* The data must end exactly where the record's length field says. */
+    DNS_REQUIRE(reader->at == end);
 }
 
 static int dns_fixture_compare_lines(const void *a, const void *b)

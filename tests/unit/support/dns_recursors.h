@@ -25,8 +25,10 @@ enum {
 
 static struct dns_fixture fixture;
 static struct dns_server *server;
-static int recursors[RECURSORS]; /* UDP sockets */
-static int listeners[RECURSORS]; /* TCP sockets on the same ports, bound but not yet listening */
+static int recursors[RECURSORS]; /* the UDP sockets of the fake recursors */
+/* The fake recursors' TCP sockets, on the same ports. They are bound, but a test must call listen()
+ * on them. */
+static int listeners[RECURSORS];
 static char recursor_texts[RECURSORS][32];
 static uint8_t message[MESSAGE_BYTES];
 

@@ -55,9 +55,10 @@ struct replica {
     uv_timer_t expiry;
     struct session_timers *timers;
     enum replica_error failure; /* if not REPLICA_OK, requests fail with this error */
-    /* the error text that replica_operate reports; it ignores `failure` */
+    /* The error text with which replica_operate fails, or NULL for success. That function ignores
+     * `failure`. */
     const char *operate_failure;
-    struct uuid leader_id; /* if set, replica_peers lists this server as the leader */
+    struct uuid leader_id; /* if set, replica_peers reports a leader with this node ID */
     struct replica_health health;
     bool health_is_garbled;
     /* If set, proposals stay pending until the test calls fake_turn, and reads are queued in
@@ -406,7 +407,8 @@ uint64_t replica_peers_index(const struct replica *replica)
     return replica->index;
 }
 
-/* Completion callback of http_fixture_deny. Sets the flag that `context` points to. */
+/* Called when the command with which http_fixture_deny initializes ACLs has been applied. Sets the
+ * flag that `context` points to. */
 static inline void fake_on_initialized(void *context, enum replica_error error,
                                        const struct command_result *result)
 {

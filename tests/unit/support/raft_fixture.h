@@ -70,7 +70,8 @@ static inline struct raft_options core_options(uint64_t seed)
                                  .election_ms = CORE_ELECTION_MS,
                                  .heartbeat_ms = CORE_HEARTBEAT_MS,
                                  .lease_ms = CORE_LEASE_MS,
-                                 /* Each command is one byte long. */
+                                 /* Each test command is one byte long, so the byte limit equals the
+                                  * entry limit. */
                                  .append_bytes_max = CORE_BATCH_MAX,
                                  .inflight_max = CORE_INFLIGHT_MAX,
                                  .uncommitted_max = CORE_UNCOMMITTED_MAX,

@@ -19,7 +19,7 @@ struct relay_server {
 struct relay {
     struct http_fixture fixture; /* fixture.port is the agent's HTTP port */
     struct relay_server servers[RELAY_SERVERS];
-    uint16_t direct_port; /* HTTP port of the first server */
+    uint16_t direct_port; /* HTTP port of the first server, which bypasses the agent */
     struct upstream *upstream;
     struct http_server *agent;
 };

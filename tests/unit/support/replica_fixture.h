@@ -18,10 +18,12 @@
 
 enum { CLUSTER_SERVERS_MAX = 6, CLUSTER_WAIT_MS_MAX = 120 * 1000 };
 
-/* The value of rpc_hold_timeout. It is longer than any election, even on a busy machine. */
+/* The test servers' rpc_hold_timeout, which is how long a request waits for a leader. It is longer
+ * than any election, even on a busy machine. */
 enum { CLUSTER_HOLD_MS = 60 * 1000 };
 
-/* How long a joining server must be healthy before it becomes a voter. */
+/* Two values for the time that a joining server must be healthy before it becomes a voter: the
+ * default, and one that no test reaches. */
 enum { CLUSTER_STABLE_MS = 1000, CLUSTER_NEVER_STABLE_MS = 3600 * 1000 };
 
 /* Describes the cluster to start. A field that is left at 0 gets its default. */
@@ -29,16 +31,17 @@ struct cluster_plan {
     int servers;
     int expect;    /* bootstrap_expect; the default is `servers` */
     int stable_ms; /* server stabilization time; the default is CLUSTER_STABLE_MS */
-    /* The default is 1. A higher value keeps the leader stable on a busy machine. */
+    /* Scales Raft's timeouts, like Consul's raft_multiplier. The default is 1. A higher value keeps
+     * the leader stable on a busy machine. */
     uint32_t raft_multiplier;
 };
 
 struct cluster_server {
     struct link_identity self;
     struct replica_options options; /* cluster_start fills in options.self */
-    size_t join_count;              /* number of addresses from cluster.joins to join */
-    struct watch_table *watches;    /* NULL if this slot is unused */
-    struct replica *replica;        /* NULL while the server is stopped */
+    size_t join_count; /* the server joins the first `join_count` addresses in cluster.joins */
+    struct watch_table *watches; /* NULL if this slot is unused */
+    struct replica *replica;     /* NULL while the server is stopped */
     struct membership *membership;
     struct store *store;
 };
@@ -53,7 +56,7 @@ struct cluster {
     int writes_failed; /* number of writes that failed */
     /* The error of the last failed write. It is empty if the state machine rejected the command. */
     char write_failure[128];
-    int target; /* the server that the target_* conditions examine */
+    int target; /* index of the server that target_votes and target_is_out examine */
 
     char dir[64];
     char dirs[CLUSTER_SERVERS_MAX][96];
@@ -134,9 +137,8 @@ static inline void cluster_prepare(struct cluster *cluster, int which)
         .raft_multiplier = cluster->plan.raft_multiplier,
         .rpc_hold_timeout_ms = CLUSTER_HOLD_MS,
         .state_bytes_max = 1 << 30,
-        .limits = {.snapshot_threshold = 500, /* low, so that longer tests take several snapshots */
-                   .snapshot_interval_ms = 100,
-                   .trailing_logs = 100},
+        /* log entries between snapshots; low, so that longer tests take several */
+        .limits = {.snapshot_threshold = 500, .snapshot_interval_ms = 100, .trailing_logs = 100},
         .watches = server->watches,
     };
     autopilot_config_init(&server->options.autopilot);

@@ -159,7 +159,8 @@ static inline void test_log_close(struct test_log *log)
     log->wal = NULL;
 }
 
-/* Writes the payload of the entry (index, term) to `out`, and returns its size. */
+/* Generates the payload that the test entry (index, term) must have, stores it in `out`, and
+ * returns its size. */
 static inline size_t test_payload(raft_index index, raft_term term, uint8_t *out)
 {
     size_t size = (size_t)((index * 37 + term * 11) % TEST_PAYLOAD_BYTES_MAX);

@@ -24,7 +24,8 @@ static const struct dns_fixture_entry entries[] = {
      .port = 8300,
      .check = "passing"},
     {.node = "Under_Score", .address = "10.0.0.2", .service = "consul", .port = 8300},
-    /* The check refers to the instance ID as "Cased-1", which differs in case from "cased-1". */
+    /* The next two entries register instance IDs that differ only in case. The critical check
+     * refers to "Cased-1" and must also apply to "cased-1". */
     {.node = "n20",
      .address = "10.0.0.20",
      .service = "cased",
@@ -265,8 +266,10 @@ static void questions_are_answered_as_recorded(void **state)
         {"0a00000.addr.consul A", "NOERROR aa rd"},
         {"0a000000f.addr.consul A", UNKNOWN},
         {"0a00000g.addr.consul A", UNKNOWN},
-        {"0a0000\xc3\xa9.addr.consul A", "NOERROR aa rd"}, /* 14 characters when escaped */
-        {"0000\xff.addr.consul A", UNKNOWN},               /* 8 characters when escaped */
+        /* With its non-ASCII bytes escaped as \DDD, this label has 14 characters. */
+        {"0a0000\xc3\xa9.addr.consul A", "NOERROR aa rd"},
+        /* With its last byte escaped as \DDD, this label has 8 characters, like an IPv4 address. */
+        {"0000\xff.addr.consul A", UNKNOWN},
         {"x.0a000001.addr.consul A", UNKNOWN},
         /* NS and SOA records. A server whose name is not a valid host name is not listed. */
         {"any.thing.Consul NS", "NOERROR aa rd|an consul 0 NS n1.node.dc1.consul"
@@ -321,7 +324,8 @@ static void settings_change_answers(void **state)
     config.service_ttls[1] = (struct dns_service_ttl){"poo*", 5};
     config.service_ttls[2] = (struct dns_service_ttl){"*", 1};
     config.service_ttls[3] = (struct dns_service_ttl){"pg", 7};
-    config.service_ttls[4] = (struct dns_service_ttl){"POOL", 8}; /* upper case never matches */
+    /* a TTL rule in upper case never matches a service */
+    config.service_ttls[4] = (struct dns_service_ttl){"POOL", 8};
     config.service_ttl_count = 5;
     config.recursors[0] = "192.0.2.1";
     config.recursor_count = 1;
@@ -359,7 +363,8 @@ static size_t count_of(const char *text, const char *part)
     return count;
 }
 
-/* Queries a service of 200 instances with various transports, buffer sizes and limits. */
+/* Text of two expected records: the NS record with the placeholder name ns.consul, and the data of
+ * the SOA record. */
 #define PLACEHOLDER_NS "|ns consul 0 NS ns.consul"
 #define SOA_DATA " 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"
 
@@ -408,8 +413,9 @@ static void negative_responses_can_have_an_ns_record(void **state)
         {"none.node.consul A", "NXDOMAIN aa rd" PLACEHOLDER_NS SOA},
         {"nonsense.consul A", "NXDOMAIN aa rd" PLACEHOLDER_NS SOA},
         {"master.pg.service.consul AAAA", "NOERROR aa rd" PLACEHOLDER_NS SOA},
-        {"six.node.consul A", "NOERROR aa rd" PLACEHOLDER_NS SOA}, /* Has no SOA by default. */
-        /* Other responses do not change. */
+        /* Without negative_ns, this empty response has no SOA record either. */
+        {"six.node.consul A", "NOERROR aa rd" PLACEHOLDER_NS SOA},
+        /* The negative_ns setting does not affect the following responses. */
         {"master.pg.service.consul A", "NOERROR aa rd|an master.pg.service.consul 0 A 10.1.9.1"},
         {"consul AXFR", "NOTIMP aa rd"},
         {"_._tcp.service.consul SRV", "SERVFAIL aa rd"},
@@ -489,7 +495,8 @@ static void metadata_yield_to_answers(void **state)
     assert_int_equal(count_of(answer, " SRV "), 3);
     assert_int_equal(count_of(answer, "|ar "), 3);
     assert_int_equal(count_of(answer, " TXT "), 0);
-    /* A single answer whose metadata does not fit. */
+    /* The node "big" has more metadata than fits into a UDP response. Its single answer record must
+     * still be returned. */
     answer = ask_as(&fixture.config, "big.service.consul SRV", false, 0, &size);
     assert_int_equal(count_of(answer, " SRV "), 1);
     assert_true(count_of(answer, "|ar ") >= 1);

@@ -32,8 +32,9 @@ static size_t answer(struct dns_resolver *resolver, struct dns_zone *zone, const
                                &seed, out, DNS_MESSAGE_BYTES_MAX);
 }
 
-/* Checks that both resolvers give the same response. Each resolver needs its own zone, because a
- * zone's names remember their offsets in the response for name compression. */
+/* Checks that the resolver with the cache (`kept`) and the one without (`plain`) give the same
+ * response. Each resolver needs its own zone, because a zone's names remember their offsets in the
+ * response for name compression. */
 static void expect_equal_answer(struct dns_zone *zone, struct dns_zone *other, const char *question,
                                 uint64_t seed)
 {
@@ -156,12 +157,13 @@ static void answers_are_the_same_with_and_without(void **state)
 
         assert_non_null(zone);
         assert_non_null(other);
-        dns_cache_flush(kept->cache); /* A new zone always requires a flush. */
+        dns_cache_flush(kept->cache); /* The cache must be flushed whenever the zone is replaced. */
         expect_equal_answers(zone, other);
         if (below(2) == 0) {
             register_any();
         }
-        /* The zone is the same, but the catalog may have changed. */
+        /* Compare again without a flush. The catalog may have changed, and the cache must notice
+         * that by itself. */
         expect_equal_answers(zone, other);
         dns_zone_free(zone);
         dns_zone_free(other);
@@ -232,8 +234,9 @@ static void only_its_own_change_ends_it(void **state)
 
 enum { FLAPPING = 24 };
 
-/* Registers instance `which` with random check statuses. There are four nodes with similar names,
- * and each has two instances of each of three services. */
+/* Registers instance number `which` again, with random check statuses. The FLAPPING instances are
+ * spread over four nodes with similar names. Each node has two instances of each of three
+ * services. */
 static void flap(unsigned which)
 {
     static const char *const nodes[] = {"f", "F-1", "f_", "FZ"};
@@ -263,7 +266,8 @@ static void checks_are_followed_without_reading_the_service_again(void **state)
     }
     dns_cache_flush(kept->cache);
     for (unsigned round = 0; round <= 100; round++) {
-        /* The last round makes more changes than the store's change history can hold. */
+        /* The last round makes more changes than the store's change history can hold. Only then may
+         * the cache drop a service and read it again. */
         for (unsigned i = round < 100 ? below(5) : 400; i > 0; i--) {
             flap(below(FLAPPING));
         }
@@ -299,9 +303,9 @@ static void services_are_right_whenever_they_are_asked_for(void **state)
     dns_zone_free(other);
 }
 
-/* A query examines only a limited number of instances. A service with more instances must be cached
- * too, or every query would read all of its instances from the store. The cache must pick the same
- * random instances as an uncached lookup. */
+/* A query examines at most DNS_INSTANCES_MAX instances of a service. A service with more instances
+ * must be cached too, or every query would read all of them from the store. With the same random
+ * seed, the cache must pick the same instances as an uncached lookup. */
 static void large_services_are_kept(void **state)
 {
     enum { COUNT = DNS_INSTANCES_MAX + 100, QUESTIONS = 24 };
@@ -379,9 +383,9 @@ static void reverse_names_are_kept(void **state)
     dns_zone_free(zone);
 }
 
-/* Many instances have a DNS name as their address, and that name belongs to a large, cached
- * service. The work for one query must still be bounded. This test uses the service "huge" from the
- * previous test. */
+/* Each instance of the service "led" has the address "huge.service.consul", which names the large,
+ * cached service from the previous test. An SRV query for "led" must resolve that name only a
+ * bounded number of times. */
 static void kept_names_behind_names_are_looked_at_within_a_bound(void **state)
 {
     enum { LED = 40 };
@@ -449,7 +453,8 @@ static void what_has_no_room_is_read_from_the_store(void **state)
         (void)answer(kept, zone, "big.service.consul A", 0, false, 1, out);
         assert_int_equal(out[7], 1);
         assert_null(kept->list[0]->kept);
-        assert_in_range(kept->cache->arena_used, 1, 64); /* Only the service's name is stored. */
+        /* The service is too large, so the cache holds only its name. */
+        assert_in_range(kept->cache->arena_used, 1, 64);
     }
     for (unsigned i = 0; i < 2 * (DNS_CACHE_SERVICES_MAX + 20); i++) {
         (void)snprintf(question, sizeof(question), "many-%u.service.consul A", i / 2);

@@ -15,7 +15,8 @@
 #define BYTES(text) {(text), sizeof(text) - 1}
 #define SIXTY_THREE "aaaaaaaaaabbbbbbbbbbccccccccccddddddddddeeeeeeeeeeffffffffffggg"
 
-/* The number of instances of each of four test services. */
+/* The number of instances of the test services "sized", "ordered", "wide" and "led",
+ * respectively. */
 enum { SIZED = 40, SHUFFLED = 9, WIDE = 700, LED = 100 };
 
 static struct dns_fixture fixture;
@@ -91,8 +92,9 @@ static void chains_of_pointers_end(void **state)
     }
 }
 
-/* A label may contain any byte. The response must echo the question unchanged and must not match
- * any name. */
+/* A label may contain any byte. This test puts a label with each byte value into each position of a
+ * name. The response must echo the question unchanged, and the name must not match anything in the
+ * catalog. */
 static void any_byte_may_stand_in_a_label(void **state)
 {
     static const struct {
@@ -427,8 +429,9 @@ static void answers_fit_to_the_byte(void **state)
     }
 }
 
-/* Some instances use their node's IP address. Others use that node's DNS name as their address. A
- * shortened response must contain the node's A record only once. */
+/* The service "both" has four instances on one node. Two use the node's IP address, and two have
+ * the node's DNS name as their address, so all SRV records have the same target. A response that is
+ * shortened to three of them must contain the target's A record only once. */
 static void equal_names_are_one_however_they_came_about(void **state)
 {
     (void)state;
@@ -465,8 +468,9 @@ static void tcp_answers_end_where_their_length_does(void **state)
     }
 }
 
-/* Many instances have a DNS name as their address, and that name belongs to a large service. The
- * number of store reads for one query must be bounded. */
+/* Each instance of the service "led" has the address "wide.service.consul", which names a large
+ * service. An SRV query for "led" must resolve that name only a bounded number of times, because
+ * each time reads many instances from the store. */
 static void names_behind_names_are_read_within_a_bound(void **state)
 {
     enum {
@@ -479,7 +483,8 @@ static void names_behind_names_are_read_within_a_bound(void **state)
 
     (void)state;
     assert_in_range(LED_TO_MAX, 1, LED - 1);
-    for (unsigned turn = 0; turn < 2; turn++) { /* The bound applies to each query separately. */
+    /* Query twice, to check that each query gets the full allowance. */
+    for (unsigned turn = 0; turn < 2; turn++) {
         const size_t size =
             answer_raw(&fixture.config, slice_from((const char *)query, query_size), true);
 
@@ -580,7 +585,8 @@ static void a_domain_may_be_long_but_not_too_long(void **state)
 
     (void)state;
     (void)snprintf(domain, sizeof(domain), "%s.%s.%s.%.50s", SIXTY_THREE, SIXTY_THREE, SIXTY_THREE,
-                   SIXTY_THREE); /* 242 bytes, or 253 with "hostmaster." */
+                   /* The domain has 242 bytes, so hostmaster.DOMAIN has the maximum of 253. */
+                   SIXTY_THREE);
     config.domain = domain;
     (void)snprintf(question, sizeof(question), "%s SOA", domain);
     assert_non_null(strstr(ask(&config, question), " SOA ns."));
@@ -654,7 +660,7 @@ static void the_order_is_uniform(void **state)
                  {"ordered.service.consul A", true, SHUFFLED},
                  {"ordered.service.consul SRV", false, 3},
                  {"ordered.service.consul SRV", true, SHUFFLED}};
-    const double bound = 31.8; /* critical value for 8 degrees of freedom, p = 0.0001 */
+    const double bound = 31.8; /* chi-squared critical value for 8 degrees of freedom, p = 0.0001 */
 
     (void)state;
     struct dns_zone *zone = dns_zone_new(&fixture.config);

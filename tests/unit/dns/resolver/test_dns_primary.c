@@ -29,19 +29,22 @@
 #include "server/state/patroni.h"
 #include "tests/unit/support/dns_fixture.h"
 
-/* Member NAME of the scope pg under PREFIX, on node nHOST. Patroni registers before it writes the
- * member key. */
+/* Script steps that add the Patroni member `name` of the scope "pg" on the node n<host>, with its
+ * keys under `prefix`. Like Patroni, they register the service before they write the member key. */
 #define JOIN(prefix, name, host, tags)                                                             \
     "reg n" host " pg/" name " " host " " tags "; session pg-" name " n" host "; member " prefix   \
     "/members/" name " pg-" name " " host "; "
 #define LEAD(prefix, name) "lock " prefix "/leader pg-" name " " name "; "
 #define P "service/pg"
-/* a is the primary and b its replica. */
+/* Script for a cluster of two members: "a" is the primary and holds the leader lock, and "b" is its
+ * replica. */
 #define PAIR JOIN(P, "a", "1", "primary,master") JOIN(P, "b", "2", "replica") LEAD(P, "a")
 #define PROMOTE_B "reg n2 pg/b 2 primary,master; "
-/* b has taken over, but the catalog still has a's old tags and its passing check. */
+/* Script for a failover from member "a" to member "b". Afterwards "b" holds the lock and is tagged
+ * as the primary, but the catalog still has the old primary tags and the passing check of "a". */
 #define FAILOVER PAIR "end pg-a; " LEAD(P, "b") PROMOTE_B
-/* The same two members, with services that are defined in files. */
+/* Script for the members "a" and "b" with services that are defined in configuration files. Each
+ * service names its leader key and its member in its metadata. */
 #define FILES                                                                                      \
     "reg n1 lead 1 master " P "/leader a; reg n2 lead 2 master /" P "/leader b; "                  \
     "session pg-a n1; session pg-b n2; "
@@ -50,7 +53,7 @@
 static struct script {
     const char *name, *text;
 } scripts[] = {
-    /* The table of cases in the documentation. */
+    /* The cases from the table in docs/reference/primary-name.md. */
     {"former primary cannot reach the servers",
      "on;" FAILOVER "ask master 2; ask primary 2; ask MASTER 2; ask - 12; flags n1 pg/a o"},
     {"former primary frozen with its session alive",
@@ -100,7 +103,8 @@ static struct script {
     {"no holder between two holders", "on;" FAILOVER "ask master 2; del " P "/leader;"
                                       "ask master 12"},
 
-    /* The tie. */
+    /* How the link (the "tie") between a service instance and a Patroni member is made and
+     * ended. */
     {"other tags are not affected", "on;" PAIR "reg n2 pg/b 2 eu,master; ask master 1; ask eu 2"},
     {"the member key comes first",
      "on; session pg-a n1; reg n1 x 9 x; member " P "/members/a pg-a 1; reg n1 pg/a 1 master;"
@@ -133,7 +137,7 @@ static struct script {
      "session pg-a#2 n1; rogue evil/pg/members/a pg-a#2 1; lock evil/pg/leader pg-b b;"
      "reg n1 pg/a 1 master,x; ask master 12; save; restore; ask master 12"},
 
-    /* Keeping the holder. */
+    /* When the lock holder stays in DNS ("is kept") although its node's serfHealth is critical. */
     {"maintenance still counts",
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; check n1 pg/a critical; ask master -"},
     {"only the holder is kept",
@@ -145,7 +149,8 @@ static struct script {
     {"a restore ends keeping",
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; save; restore; ask master -"},
 
-    /* Services that are defined in files. */
+    /* Services from configuration files, which declare their leader key and member in their
+     * metadata. */
     {"declared: the holder alone",
      "on;" FILES
      "ask - 12;" LEAD(P, "a") "ask master 1; ask - 1; end pg-a; ask - 12;" LEAD(P, "b") "ask - 2"},
@@ -163,7 +168,7 @@ static struct script {
      "on;" FILES LEAD(P, "a") "member " P "/members/a pg-a 1; flags n1 lead dlh;"
                               "member " P "/members/a pg-a 1 primary; flags n1 lead dlhL"},
 
-    /* Turning the rule on and off. */
+    /* Turning the primary_follows_lock rule on and off. */
     {"off: as Consul", FAILOVER "ask master 12; flags n2 pg/b untied"},
     {"registered before the rule", PAIR PROMOTE_B "ask master 12; on; ask master 1; off;"
                                                   "ask master 12; flags n1 pg/a untied"},
@@ -370,7 +375,8 @@ static void run_save(struct run *run)
 
 /* --- expectations --- */
 
-/* Returns a store with the instances of "pg" as a server sends them to a mirror. */
+/* Returns a new store that models a client agent's DNS mirror. It holds the instances of the
+ * service "pg" in the form in which a server would send them to that agent. */
 static struct store *mirror_of(struct store_txn *txn)
 {
     struct store *mirror = store_in_memory();
@@ -533,13 +539,16 @@ static void run_step(struct run *run, char *step)
     } else {
         run_encode(run);
         run_apply(run);
-        /* The second query caches the service, so the next command must invalidate the cache. */
+        /* Query twice, because a service is cached on its second query. The script's next command
+         * then has to invalidate the cached service. */
         resolve(run->cached, run->cached_zone, run->store, "-", hosts);
         resolve(run->cached, run->cached_zone, run->store, "-", hosts);
     }
 }
 
-/* Servers split the log into batches in different ways, which must not affect the state. */
+/* Applies the script's whole log to a second store in one transaction, and checks that the state is
+ * the same. Real servers split the log into batches in different ways, which must not affect the
+ * state. */
 static void expect_same_in_one_batch(struct run *run)
 {
     struct store *other = store_in_memory();

@@ -12,7 +12,8 @@
 
 static void an_answer_is_passed_on_whole(void **state)
 {
-    /* A record of an unknown type that contains a compressed name, followed by extra bytes. */
+    /* The recursor's answer, which the server must pass on unchanged. It is a record of an unknown
+     * type that contains a compressed name, followed by extra bytes. */
     static const char odd[] = "\xc0\x0c\xff\x01\0\1\0\0\0\5\0\3\xc0\x0c\xee"
                               "what is this";
     static uint8_t sent[MESSAGE_BYTES];
@@ -26,7 +27,8 @@ static void an_answer_is_passed_on_whole(void **state)
 
     upstream_receive(0, &query);
     assert_int_equal(query.size, asked_size);
-    assert_memory_equal(query.bytes + 2, asked + 2, asked_size - 2); /* Only the ID may differ. */
+    /* The forwarded query may differ from the client's only in its ID. */
+    assert_memory_equal(query.bytes + 2, asked + 2, asked_size - 2);
     const size_t size = upstream_compose(&query, 0x0470, 1, slice_from(odd, sizeof(odd) - 1), sent);
 
     upstream_send(recursors[0], &query, sent, size);
@@ -55,8 +57,8 @@ static void ids_and_source_ports_are_drawn_anew(void **state)
         equal_ids += i > 0 && memcmp(queries[i].bytes, queries[i - 1].bytes, 2) == 0;
         equal_ports += i > 0 && queries[i].from.sin_port == queries[i - 1].from.sin_port;
     }
-    /* Random values may repeat by chance, but four repeats have a probability of only about
-     * 65536^-4. */
+    /* Consecutive queries may get the same random ID or port by chance, so allow three repeats.
+     * Four repeats have a probability of only about 65536^-4. */
     assert_in_range(equal_ids, 0, 3);
     assert_in_range(equal_ports, 0, 3);
 }
@@ -134,7 +136,9 @@ static void recursors_may_be_begun_with_at_random(void **state)
         upstream_answer(1 - first, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
         expect(fd, WWW_ANSWER);
     }
-    assert_in_range(counts[0], 1, QUESTIONS - 1); /* This fails by chance with probability 2^-63. */
+    /* Each recursor must have been tried first at least once. This fails by chance with probability
+     * 2^-63. */
+    assert_in_range(counts[0], 1, QUESTIONS - 1);
     struct dns_stats stats;
 
     dns_server_stats(server, &stats);
@@ -384,8 +388,8 @@ static void a_recursor_that_is_ourselves_is_left_out(void **state)
     config.recursors[0] = own;
     config.recursor_count = 1;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    /* The query must fail immediately. The recursor timeout is so long that this test would give up
-     * first. */
+    /* The only recursor is the DNS server itself, so the query must fail immediately. If the server
+     * forwarded it and waited, this test would give up long before the recursor timeout. */
     expect(ask(WWW, 0), SERVFAIL_ANSWER);
     config.recursors[1] = recursor_texts[0];
     config.recursor_count = 2;
@@ -396,8 +400,8 @@ static void a_recursor_that_is_ourselves_is_left_out(void **state)
     expect(fd, WWW_ANSWER);
 }
 
-/* A server that listens on "::" also receives IPv4, so a local IPv4 address refers to the server
- * itself. */
+/* A DNS server that listens on "::" also receives IPv4. It must therefore recognize a recursor at
+ * 127.0.0.1 on its own port as itself, and must not forward queries there. */
 static void a_recursor_behind_the_wildcard_of_ipv6_is_left_out(void **state)
 {
     struct dns_config config = fixture.config;
@@ -457,10 +461,14 @@ static void a_reload_in_between_ends_in_an_answer(void **state)
 
     upstream_send(recursors[0], &query, out,
                   upstream_compose(&query, DNS_SERVFAIL, 0, SLICE_EMPTY, out));
-    expect(fd, "REFUSED rd"); /* The reload has removed the second recursor. */
+    /* The first recursor has failed, and the reload has removed the second, so the query is
+     * refused. */
+    expect(fd, "REFUSED rd");
 }
 
-/* The decision to forward one query must not carry over to the next, malformed message. */
+/* The server forwards a valid query and then receives a malformed message. It must reject that
+ * message with FORMERR, instead of forwarding it because of state left over from the first
+ * query. */
 static void what_is_no_question_is_never_forwarded(void **state)
 {
     struct upstream_query query;
@@ -493,9 +501,9 @@ static void recursion_may_be_advertised_without_recursors(void **state)
     expect(ask(WWW, 0), "REFUSED rd");
 }
 
-/* Three records: a CNAME from alias.example.org to www.example.org (compressed), the A record of
- * www.example.org, and a record of an unknown type. Responses for services omit the third
- * record. */
+/* A recursor's answer of three records: a CNAME from alias.example.org to www.example.org
+ * (compressed), the A record of www.example.org, and a record of an unknown type. The server omits
+ * the third record when it uses this answer for a service. */
 #define CHAIN                                                                                      \
     "\xc0\x0c\0\5\0\1\0\0\0\x3c\0\6\3www\xc0\x12"                                                  \
     "\xc0\x2f\0\1\0\1\0\0\1\x2c\0\4\xc0\0\2\x0a"                                                   \
@@ -552,8 +560,9 @@ static void what_recursors_cannot_tell_leaves_the_bare_alias(void **state)
     }
 }
 
-/* The server looks up each host name once, and at most DNS_CHASED_MAX names in total. The remaining
- * names get no address record. */
+/* A service has many instances whose addresses are external host names. The server must look up
+ * each name at the recursor once, and at most DNS_CHASED_MAX names in total. The remaining names
+ * get no address record. */
 static void many_host_names_are_asked_for_within_bounds(void **state)
 {
     enum { HOSTS = DNS_CHASED_MAX + 4 };
@@ -578,7 +587,8 @@ static void many_host_names_are_asked_for_within_bounds(void **state)
     wait_readable(fd);
     assert_true(recv(fd, message, sizeof(message), 0) > DNS_HEADER_BYTES);
     assert_int_equal(message[7], HOSTS);
-    assert_int_equal(message[11], DNS_CHASED_MAX + 1); /* including the OPT record */
+    /* the additional section also holds the OPT record */
+    assert_int_equal(message[11], DNS_CHASED_MAX + 1);
     assert_true(is_silent(recursors[0]));
     (void)close(fd);
 }

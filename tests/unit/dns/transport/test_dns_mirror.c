@@ -25,8 +25,10 @@ static struct dns_server *server;
 /* --- a mirror that the test fills by hand --- */
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static char wants[32 * 1024]; /* the distinct requested entries, as in "service web, node db, " */
-static unsigned want_count;   /* the number of those entries */
+/* The distinct mirror entries that the DNS server has requested, as text such as "service web, node
+ * db, ". */
+static char wants[32 * 1024];
+static unsigned want_count;   /* the number of entries in `wants` */
 static unsigned repeat_count; /* the number of requests for entries that were already in `wants` */
 
 static struct slice mirror_key(char out[300], enum dns_mirror_kind kind, struct slice name)
@@ -216,7 +218,8 @@ static void a_first_question_waits_for_its_service(void **state)
     }
 }
 
-/* The mirror also records that a name does not exist. */
+/* The mirror can hold a complete entry for a name that does not exist. A query for that name must
+ * get NXDOMAIN without requesting the entry again. */
 static void what_does_not_exist_is_known_as_well(void **state)
 {
     (void)state;
@@ -233,8 +236,9 @@ static void what_does_not_exist_is_known_as_well(void **state)
     (void)close(fd);
 }
 
-/* A service has a node's DNS name as its address. That node in turn has another service's DNS name
- * as its address. */
+/* The service "chain" has a node's DNS name as its address, and that node's address is the DNS name
+ * of the service "end". To respond, the DNS server must request the mirror entries for all three,
+ * one after another. */
 static void every_name_on_the_way_is_asked_for(void **state)
 {
     (void)state;
@@ -376,8 +380,8 @@ static void who_leaves_waits_no_more(void **state)
     (void)close(fd);
 }
 
-/* The mirror keeps the entries that are in use. Every query must therefore count as a use of its
- * entry, even if the response comes from a thread's cache. */
+/* The mirror retains only the entries that DNS clients still query. Every query must therefore
+ * update its entry's time of last use, even if the response comes from a DNS thread's cache. */
 static void each_question_counts_as_asking(void **state)
 {
     (void)state;

@@ -18,7 +18,7 @@
 #include "dns/transport/dns_server_internal.h"
 #include "tests/unit/support/dns_fixture.h"
 
-enum { ANSWER_WAIT_MS = 60000, IDLE_MS = 3600 * 1000 /* never reached in a test */ };
+enum { ANSWER_WAIT_MS = 60000, IDLE_MS = 3600 * 1000 /* idle timeout; never reached in a test */ };
 
 enum { START_TRIES = 20 };
 
@@ -238,8 +238,9 @@ static void what_is_no_query_ends_the_connection(void **state)
     }
 }
 
-/* The sizes include datagrams that are large enough to be fragmented. The server ignores any bytes
- * after the question. */
+/* Sends a query cut or padded to many sizes, including sizes that need IP fragmentation. Every
+ * datagram with a full header must get a response. The server ignores any bytes after the
+ * question. */
 static void datagrams_of_all_sizes_are_answered(void **state)
 {
     enum { DATAGRAM_BYTES_MAX = 65507 };
@@ -387,7 +388,9 @@ static void without_descriptors_a_client_is_let_go(void **state)
     const size_t size = tcp_query(N1_QUESTION, query, sizeof(query));
 
     (void)state;
-    assert_int_equal(shutdown(fd, SHUT_WR), 0); /* Leave the server without any connection. */
+    /* Close this connection, so that the server has no idle one that it could close to free a
+     * descriptor. */
+    assert_int_equal(shutdown(fd, SHUT_WR), 0);
     assert_false(receive_all(fd, &byte, 1));
     const int lowest = dup(fd); /* the lowest free descriptor */
 
@@ -595,7 +598,8 @@ static void a_taken_port_is_an_error_that_names_the_address(void **state)
  * already bound. */
 static void any_port_is_one_that_nobody_has(void **state)
 {
-    /* Before the fix, these counts produced a port collision in nearly every run. */
+    /* The number of ports that other sockets hold, and the number of server starts. With the bug
+     * present, these numbers produced a port collision in nearly every run. */
     enum { OTHERS = 200, STARTS = 300 };
     struct errmsg err = {""};
     const struct dns_options options = {.store = fixture.store,

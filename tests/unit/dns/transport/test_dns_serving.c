@@ -364,7 +364,8 @@ static void only_a_store_that_is_too_old_is_confirmed(void **state)
     config.max_stale_ms = 1;
     start(&config, false, 0, "127.0.0.1", NULL);
     dns_server_set_fresh(server, old_ms);
-    dns_server_set_fresh(server, old_ms - 1); /* An earlier time is ignored. */
+    /* Reporting an earlier time than before must have no effect. */
+    dns_server_set_fresh(server, old_ms - 1);
     while (now_ms() <= old_ms + config.max_stale_ms) {
         (void)poll(NULL, 0, 1);
     }
@@ -386,7 +387,8 @@ static void all_is_counted(void **state)
 
     (void)state;
     start(&fixture.config, false, 0, "127.0.0.1", NULL);
-    dns_server_set_fresh(server, 1); /* The store was last up to date when the machine booted. */
+    /* Make the store stale: claim that it was last up to date when the machine booted. */
+    dns_server_set_fresh(server, 1);
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
     exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
     exchange("127.0.0.1", SOCK_DGRAM, "www.example.org A", "REFUSED rd");
@@ -486,7 +488,8 @@ static void both_families_answer_on_one_port(void **state)
     exchange("::1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
 }
 
-/* A connected UDP socket accepts responses only from the address to which it sent the query. */
+/* A server that listens on a wildcard address must respond from the address that was queried. The
+ * test relies on a connected UDP socket, which drops responses from any other address. */
 static void answers_leave_from_the_address_that_was_asked(void **state)
 {
     const bool ipv6 = machine_has_ipv6();

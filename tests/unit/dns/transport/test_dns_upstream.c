@@ -123,7 +123,8 @@ static void datagrams_of_any_size_are_passed_on_whole(void **state)
     }
 }
 
-/* By default, c-ares switches to TCP for a query of more than 512 bytes. */
+/* A large UDP query must be forwarded over UDP. By default, c-ares would switch to TCP for a query
+ * of more than 512 bytes. */
 static void questions_of_any_size_stay_on_their_transport(void **state)
 {
     uint8_t asked[DNS_UDP_QUERY_BYTES_MAX] = {0};
@@ -194,8 +195,8 @@ static void a_failure_without_its_question_leads_to_the_next(void **state)
     expect(fd, WWW_ANSWER);
 }
 
-/* The query is cut off before its type and class, so both count as zero. The server must accept a
- * response whose type and class are zero. */
+/* A client's query ends after the name, so its type and class both count as zero. The server
+ * forwards it, and must accept a response from the recursor whose type and class are zero. */
 static void an_answer_to_half_a_question_is_taken(void **state)
 {
     uint8_t out[DNS_UDP_BYTES_DEFAULT];
@@ -246,8 +247,9 @@ static void truncated_host_names_are_asked_for_over_tcp(void **state)
     (void)close(upstream);
 }
 
-/* If the retry over TCP is refused, is closed or times out, the server uses the records from the
- * truncated UDP response. */
+/* The server looks up a node's external host name, and the recursor's UDP response is truncated. If
+ * the retry over TCP is refused, is closed or times out, the server must use the records from the
+ * truncated response. */
 static void truncated_host_names_are_better_than_none(void **state)
 {
     (void)state;
@@ -281,7 +283,9 @@ static void streams_that_break_lead_to_the_next(void **state)
     for (unsigned i = 0; i < 5; i++) {
         struct upstream_query query;
 
-        if (i == 1) { /* In the round before, the first recursor refused the connection. */
+        /* In round 0, the first recursor was not listening and refused the connection. From now on
+         * it listens. */
+        if (i == 1) {
             assert_int_equal(listen(listeners[0], 4), 0);
         } else if (i == 4) {
             set_timeout(TIMEOUT_MIDDLE_MS);
@@ -418,8 +422,8 @@ static void channels_used_again_have_new_ports(void **state)
         equal += i > 0 && (queries[i].from.sin_port == queries[i - 1].from.sin_port ||
                            memcmp(queries[i].bytes, queries[i - 1].bytes, 2) == 0);
     }
-    /* Random values may repeat by chance, but four repeats have a probability of only about
-     * 28000^-4. */
+    /* Consecutive queries may get the same random port or ID by chance, so allow three repeats.
+     * Four repeats have a probability of only about 28000^-4. */
     assert_in_range(equal, 0, 3);
 }
 
@@ -470,9 +474,10 @@ static int free_descriptor(void)
     return fd;
 }
 
-/* Sends more UDP queries than the pool has idle c-ares channels. A TCP query then reuses the
- * server's slot for the last UDP query. Its socket gets the same descriptor number that the UDP
- * socket had. */
+/* A forwarded TCP query must not be mistaken for a UDP query that had the same descriptor number.
+ * The test first sends more UDP queries than the server retains idle c-ares channels for. It then
+ * sends a TCP query, which reuses the server's slot for the last UDP query, and arranges for its
+ * socket to get the descriptor number that the UDP socket had. */
 static void streams_are_no_datagrams_with_the_descriptor_of_one(void **state)
 {
     enum { QUESTIONS = DNS_CHANNELS_IDLE_MAX + 1, FILLERS_MAX = 4 * QUESTIONS };
@@ -551,8 +556,8 @@ static uint64_t monotonic_ms(void)
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
 }
 
-/* By default, c-ares 1.34 caps the timeout at 5 s, and lowers it to 0.25 s after three fast
- * responses. */
+/* The server must wait for a recursor for the whole configured timeout. By default, c-ares 1.34
+ * would cap the timeout at 5 s, and lower it to 0.25 s after three fast responses. */
 static void the_timeout_is_neither_capped_nor_adapted(void **state)
 {
     enum { TIMEOUT_MS = 5500 };
@@ -577,7 +582,8 @@ static void the_timeout_is_neither_capped_nor_adapted(void **state)
     assert_true(is_silent(recursors[0]));
 }
 
-/* By default, c-ares 1.34 caches records for their TTL and empty responses for an hour. */
+/* Every query must reach the recursor. By default, c-ares 1.34 would cache records for their TTL
+ * and empty responses for an hour. */
 static void responses_are_not_cached(void **state)
 {
     (void)state;
@@ -600,8 +606,9 @@ static void responses_are_not_cached(void **state)
     }
 }
 
-/* If c-ares 1.34 parsed these messages, it would reject the name, replace the cookie and encode the
- * response differently. */
+/* A TCP query and its response must pass through unchanged, apart from the ID. The query has a
+ * space in its name and an EDNS cookie. If c-ares 1.34 parsed these messages, it would reject the
+ * name, replace the cookie and encode the response differently. */
 static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
 {
     static const char framed[] = "\0\x43\0\7\1\0\0\1\0\0\0\0\0\1"
@@ -626,7 +633,8 @@ static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
     memcpy(out, framed, DNS_FRAME_BYTES);
     (void)upstream_compose(&query, 0, 0, SLICE_EMPTY, out + DNS_FRAME_BYTES);
     for (size_t at = 0; at < size; at++) {
-        /* The pause makes the first bytes arrive separately. */
+        /* is_silent() waits briefly, which makes the first bytes of the response arrive
+         * separately. */
         assert_true(at > 3 || is_silent(fd));
         assert_int_equal(send(upstream, out + at, 1, 0), 1);
     }
@@ -638,7 +646,8 @@ static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
     (void)close(fd);
 }
 
-/* Resolver libraries read these environment variables, but they must not affect the server. */
+/* Resolver libraries read the environment variables RES_OPTIONS and LOCALDOMAIN, but these must not
+ * affect how the server forwards queries. */
 static void the_environment_changes_nothing(void **state)
 {
     struct upstream_query query;
@@ -732,7 +741,9 @@ static void want_of_memory_is_a_failure_for_now(void **state)
             expect(fd, WWW_ANSWER);
             enough = atomic_load(&allocations_left) >= 0;
         }
-        dns_server_stop(server); /* Restart, so that the next query also has to create a channel. */
+        /* Restart the DNS server, so that the next query also has to allocate a new c-ares
+         * channel. */
+        dns_server_stop(server);
         start_with(1, TIMEOUT_LONG_MS);
     }
     assert_in_range(count, 5, 500); /* c-ares 1.34 makes about 170 allocations. */

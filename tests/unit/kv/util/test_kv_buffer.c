@@ -41,7 +41,8 @@ static void numbers_and_strings_come_back(void **state)
     buffer_deinit(&buffer);
 }
 
-/* The byte order is part of the log and snapshot formats. */
+/* Numbers must be encoded little-endian, because the log and snapshot formats on disk depend on
+ * that byte order. */
 static void numbers_are_little_endian(void **state)
 {
     struct buffer buffer = {0};
@@ -141,8 +142,8 @@ static void lists_are_iterated_and_searched(void **state)
     buffer_deinit(&buffer);
 }
 
-/* The failure flag is sticky, so that an encoder can keep writing and check for failure once at the
- * end. */
+/* Once an allocation has failed, a buffer ignores further writes and stays marked as failed until
+ * it is cleared. An encoder can therefore keep writing and check for failure once at the end. */
 static void a_failure_sticks_until_cleared(void **state)
 {
     struct buffer buffer = {0};

@@ -1,6 +1,6 @@
 /* Tests the agent against a fake replica that has a store but no Raft (http_fixture.h). The tests
- * cover what the agent writes to the catalog, what it persists on disk, and which copy wins when
- * the two differ. */
+ * cover what the agent writes to the catalog, what it persists on disk, and which version of a
+ * service or check wins when the agent's and the catalog's differ. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -31,7 +31,8 @@ static int teardown(void **state)
     return 0;
 }
 
-/* Runs the loop until the agent has no proposal in flight and no sync is due. */
+/* Runs the event loop until the agent is idle: none of its catalog writes is in flight, and no sync
+ * with the catalog is due. */
 static void settle(struct fixture *fixture)
 {
     for (int quiet = 0; quiet < 20;) {
@@ -324,8 +325,9 @@ static void what_failed_for_want_of_a_leader_is_sent_again(void **state)
                         "batman/postgres-0 batman replica 5361");
 }
 
-/* Regression test: the agent sends four commands at a time. It used to retry rejected commands
- * first, so four rejected commands blocked all other changes forever. */
+/* Regression test: catalog writes that keep being rejected must not block other changes. The agent
+ * has at most four writes in flight and used to retry rejected ones first, so four of those blocked
+ * all other changes forever. */
 static void what_is_refused_holds_nothing_else_up(void **state)
 {
     static const char *const services[] = {"s1", "s2", "s3", "s4", "s5"};
@@ -339,7 +341,8 @@ static void what_is_refused_holds_nothing_else_up(void **state)
         must_register_service(fixture, text);
     }
     settle(fixture);
-    /* Remove the checks' services from the catalog without the agent's knowledge. */
+    /* Remove the services from the catalog without the agent's knowledge, and then update their
+     * checks. The catalog rejects each update, because the check's service is missing. */
     for (size_t i = 0; i < 5; i++) {
         struct buffer command = {0};
 
@@ -378,7 +381,8 @@ static void what_the_catalog_has_beyond_ours_goes(void **state)
 
     settle(fixture);
     catalog_write_service(fixture, "foreign", "foreign", "t", false);
-    /* The leader owns this service. */
+    /* The Raft leader manages the service "consul", so the agent must leave it in the catalog
+     * although it never registered it. */
     catalog_write_service(fixture, "consul", "consul", "t", false);
     assert_string_equal(catalog_says(fixture, "node1", "foreign"), "foreign foreign t 0");
     compare_now(fixture);
@@ -438,7 +442,8 @@ static void tags_changed_in_the_catalog_win_with_tag_override_only(void **state)
     assert_string_equal(catalog_says(fixture, "node1", "n"), "n n ours 0");
 }
 
-/* If Patroni changes its role during a full sync, the old tags in the catalog must not overwrite
+/* Patroni registers a new role, and the agent compares its services with the catalog before it has
+ * written the new tags. Despite EnableTagOverride, the old tags in the catalog must not overwrite
  * the new ones. */
 static void tags_on_their_way_are_not_overridden(void **state)
 {
@@ -477,7 +482,8 @@ struct backup {
     struct restore_sum sum;
 };
 
-/* Saves the catalog. The caller frees backup.records. */
+/* Returns a copy of the catalog's nodes, services and checks for backup_restore(). The caller frees
+ * its `records` buffer. */
 static struct backup backup_save(struct fixture *fixture)
 {
     static const enum store_table tables[] = {STORE_NODE, STORE_SERVICE, STORE_CHECK};
@@ -520,7 +526,9 @@ static void backup_restore(struct fixture *fixture, const struct backup *backup,
     buffer_deinit(&command);
 }
 
-/* Regression test: after a restore from before a switchover, the agents adopted the old roles. */
+/* Regression test: restoring a snapshot from before a Patroni switchover puts the old role tags
+ * back into the catalog, and agents adopted them because of EnableTagOverride. The agent must
+ * overwrite restored tags, but still adopt tags that are written after the restore. */
 static void restored_tags_lose_and_later_ones_win(void **state)
 {
     struct fixture *fixture = *state;
@@ -536,14 +544,17 @@ static void restored_tags_lose_and_later_ones_win(void **state)
     compare_now(fixture);
     assert_role(fixture, "replica");
 
-    /* Another program may set the very same tags. */
+    /* When another program writes the same tag that the restore brought back, that is a deliberate
+     * change, so the agent adopts it. */
     catalog_write_service(fixture, "pg", "pg", "primary", true);
     compare_now(fixture);
     assert_role(fixture, "primary");
     catalog_write_service(fixture, "pg", "pg", "theirs", true);
     compare_now(fixture);
 
-    /* The agent misses two restores. Only the journal knows of the one that wrote the service. */
+    /* Two restores happen while the agent is down, and the first brings back the old tag. The
+     * cluster's event journal holds the only record of that first restore. After its restart, the
+     * agent must still recognize the tag as restored and overwrite it. */
     agent_shut(fixture);
     backup_restore(fixture, &backup, true);
     buffer_deinit(&backup.records);
@@ -562,7 +573,9 @@ static void restored_tags_lose_and_later_ones_win(void **state)
     buffer_deinit(&backup.records);
 }
 
-/* Regression test: after a restart, the agent adopted the tags that it had failed to replace. */
+/* Regression test: the agent stops before it has written a service's new tags to the catalog. After
+ * the restart it must write them. It used to adopt the old tags from the catalog instead, because
+ * of EnableTagOverride. */
 static void an_unsent_registration_wins_after_a_restart(void **state)
 {
     struct fixture *fixture = *state;
@@ -595,7 +608,9 @@ static void a_delayed_write_does_not_bring_old_tags_back(void **state)
     fixture->http.replica.failure = REPLICA_OK;
     fixture->agent->retry_at_ms = 0;
     compare_now(fixture);
-    catalog_write_service(fixture, "pg", "pg", "primary", true); /* the first write, delayed */
+    /* Simulate that the failed write of "primary" reaches the catalog after all, later than the
+     * write of "replica". */
+    catalog_write_service(fixture, "pg", "pg", "primary", true);
     compare_now(fixture);
     assert_role(fixture, "replica");
 }
@@ -607,8 +622,9 @@ static void count_call(void *context)
     ++*(int *)context;
 }
 
-/* Regression test: an agent that was cut off with its rack still heard gossip, and so never marked
- * itself as unsynced. */
+/* When a catalog write is overdue, the agent must report through on_unsettled that the catalog's
+ * view of this node may be out of date. Regression test: an agent whose whole rack was cut off from
+ * the servers still heard gossip from its neighbors, and so never reported this. */
 static void an_overdue_write_unsettles_the_agent(void **state)
 {
     struct fixture *fixture = *state;
@@ -628,7 +644,8 @@ static void an_overdue_write_unsettles_the_agent(void **state)
     assert_int_equal(calls, 1);
     assert_false(agent_is_settled(agent));
 
-    /* However long the outage lasts, the next attempt is never far away. */
+    /* Let eight more attempts fail. However long the outage lasts, the delay before the next retry
+     * must not exceed 1.5 s. */
     for (int i = 0; i < 8; i++) {
         agent->retry_at_ms = 0;
         compare_now(fixture);
@@ -773,8 +790,9 @@ static void checks_keep_their_status_over_a_restart(void **state)
                         "passing: All checks passing.");
     for (int kept = 1; kept >= 0; kept--) {
         agent_shut(fixture);
-        /* The status also survives if the agent never saved it to disk, for example because the
-         * disk was full. */
+        /* In the second round, delete the saved check states, as if a full disk had prevented
+         * saving them. The status must survive anyway, because the agent reads it back from the
+         * catalog. */
         if (!kept) {
             char command[128];
 
@@ -788,7 +806,8 @@ static void checks_keep_their_status_over_a_restart(void **state)
         assert_int_equal(checks_index(fixture, "alias"), alias_index);
     }
 
-    /* If the node was down long enough to be marked failed, the old status is discarded. */
+    /* If the node was down long enough for its serfHealth check to turn critical, the restarted
+     * agent discards the old status of its checks. */
     agent_shut(fixture);
     write_serf_health(fixture, "critical");
     agent_open(fixture);
@@ -858,7 +877,7 @@ static void the_configuration_wins_and_can_change(void **state)
     assert_string_equal(err.text, "Missing service name");
     json_decref(changed.services);
     settle(fixture);
-    /* No part of the failed reload took effect. */
+    /* No part of the failed reload took effect: service "t" still has port 2, not 3. */
     assert_string_equal(catalog_says(fixture, "node1", "t"), "t t  2");
 }
 
@@ -875,8 +894,9 @@ static void a_service_that_stays_critical_is_taken_out(void **state)
                      AGENT_OK);
     struct agent_check *check = agent_check_find(fixture->agent, SLICE_LITERAL("service:s"));
     const uint64_t now_ms = uv_now(fixture->http.server.loop);
-    /* The 1 s timeout is raised to the minimum of one minute. On a machine that has just booted,
-     * now_ms may be less than a minute. */
+    /* The check's DeregisterCriticalServiceAfter of 1 s is raised to the minimum of one minute, so
+     * the service is removed only after the test has moved the start of the critical period back by
+     * that much. On a machine that has just booted, now_ms may be less than a minute. */
     assert_true(check->critical_since_ms > 0);
     agent_reap(fixture->agent);
     assert_non_null(agent_service_find(fixture->agent, SLICE_LITERAL("s")));
@@ -978,8 +998,8 @@ static bool is_stored(const struct fixture *fixture)
     return store == NULL || agent_store_written(store) == agent_store_asked(store);
 }
 
-/* Registers a service and waits until it is on disk. Its catalog command stays pending until
- * fake_turn() is called. */
+/* Registers a service and waits until the agent has saved it to disk. The fake replica holds back
+ * the service's catalog write until the test calls fake_turn(). */
 static void hold_service(struct fixture *fixture, const char *text)
 {
     fixture->http.replica.hold = true;
@@ -989,8 +1009,9 @@ static void hold_service(struct fixture *fixture, const char *text)
     }
 }
 
-/* Regression test: the response to a registration was sent before the service was in the
- * catalog. */
+/* agent_wait_synced() must wake a waiter only when the changes made before the call are in the
+ * catalog. Regression test: the HTTP response to a registration was sent before the service was in
+ * the catalog. */
 static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
 {
     struct fixture *fixture = *state;
@@ -998,7 +1019,8 @@ static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
     struct waiting second = {.waiter = {.on_wake = on_wake}};
 
     settle(fixture);
-    assert_false(agent_wait_synced(fixture->agent, &first.waiter)); /* Nothing is pending. */
+    /* No change is pending, so there is nothing to wait for. */
+    assert_false(agent_wait_synced(fixture->agent, &first.waiter));
     hold_service(fixture, "{\"Name\":\"s\",\"Port\":1}");
     assert_true(agent_wait_synced(fixture->agent, &first.waiter));
     /* The next two changes are made after the first waiter has started, so it does not wait for
@@ -1029,7 +1051,8 @@ static void a_change_can_be_waited_for_until_it_is_on_disk(void **state)
 
     settle(fixture);
     assert_non_null(fixture->agent->store);
-    fixture->agent->sync_is_late = true; /* Pretend that the catalog is unreachable. */
+    /* Pretend that the catalog is unreachable, so that the waiter waits only for the disk. */
+    fixture->agent->sync_is_late = true;
     must_register_service(fixture, "{\"Name\":\"s\"}");
     assert_false(is_stored(fixture));
     assert_true(agent_wait_synced(fixture->agent, &waiting.waiter));
@@ -1039,7 +1062,9 @@ static void a_change_can_be_waited_for_until_it_is_on_disk(void **state)
     }
 }
 
-/* A registration must succeed even if the cluster has no leader. */
+/* A registration must succeed even if the cluster has no leader. Its wait for the catalog therefore
+ * ends when it times out or the write fails, and later registrations do not wait for the catalog
+ * until it responds again. */
 static void nobody_waits_for_a_catalog_out_of_reach(void **state)
 {
     struct fixture *fixture = *state;
@@ -1058,7 +1083,7 @@ static void nobody_waits_for_a_catalog_out_of_reach(void **state)
     fake_turn(&fixture->http.replica.turn);
 
     hold_service(fixture, "{\"Name\":\"t\"}");
-    /* The catalog is reachable again. */
+    /* The previous write has completed, so registrations wait for the catalog again. */
     assert_true(agent_wait_synced(fixture->agent, &failed.waiter));
     fixture->http.replica.failure = REPLICA_ENOLEADER;
     fixture->http.replica.hold = false;
@@ -1067,7 +1092,8 @@ static void nobody_waits_for_a_catalog_out_of_reach(void **state)
     assert_false(agent_wait_synced(fixture->agent, &next.waiter));
 }
 
-/* The results of pending commands may arrive after the agent has been freed. */
+/* The agent is freed while two catalog writes and a read are pending. Their results may arrive
+ * afterwards and must not touch the freed agent. */
 static void the_agent_can_go_with_commands_on_their_way(void **state)
 {
     struct fixture *fixture = *state;
@@ -1089,9 +1115,10 @@ static void the_agent_can_go_with_commands_on_their_way(void **state)
     fixture->http.replica.hold = false;
 }
 
-/* Regression test: without a leader, a write can fail while a catalog read is pending. The failure
- * makes the next full sync due. The sync timer then rearmed itself endlessly with a time in the
- * past, and the process hung. */
+/* A full sync with the catalog that becomes due while the previous one is still reading the catalog
+ * must wait for that read. This happens without a leader, because a failed write makes a full sync
+ * due. Regression test: the sync timer rearmed itself endlessly with a time in the past, and the
+ * process hung. */
 static void a_comparison_that_is_due_during_another_waits_for_it(void **state)
 {
     struct fixture *fixture = *state;
@@ -1107,7 +1134,8 @@ static void a_comparison_that_is_due_during_another_waits_for_it(void **state)
     const bool spins = uv_is_active((uv_handle_t *)&agent->sync_timer) &&
                        uv_timer_get_due_in(&agent->sync_timer) == 0;
 
-    agent->full_due_ms = UINT64_MAX; /* Keep a failing test from hanging. */
+    /* If the timer does spin, stop it, so that the test fails instead of hanging. */
+    agent->full_due_ms = UINT64_MAX;
     fixture->http.replica.hold = false;
     assert_false(spins);
     assert_true(agent->fetch_again);
@@ -1118,8 +1146,9 @@ static void on_settled(void *context)
     ++*(int *)context;
 }
 
-/* While this node was cut off, a failover may have made another database the primary. The node must
- * not be advertised again until its checks have run and the catalog has their results. */
+/* While this node was cut off from the servers, a failover may have made another database the
+ * primary. After the node reconnects (agent_settle), it must not be advertised until its checks
+ * have run again and the catalog has their results. The on_settled callback reports that moment. */
 static void who_was_cut_off_is_settled_when_the_catalog_has_what_is_true(void **state)
 {
     struct fixture *fixture = *state;
@@ -1128,7 +1157,9 @@ static void who_was_cut_off_is_settled_when_the_catalog_has_what_is_true(void **
     fixture->agent->on_settled = on_settled;
     fixture->agent->context = &settled;
     settle(fixture);
-    assert_int_equal(settled, 1); /* A new agent is treated like one that was cut off. */
+    /* A new agent syncs like one that has reconnected, so on_settled has already been called
+     * once. */
+    assert_int_equal(settled, 1);
     must_register_service(fixture, "{\"name\":\"db\",\"check\":{\"tcp\":\"127.0.0.1:1\","
                                    "\"interval\":\"1h\",\"status\":\"passing\"}}");
     settle(fixture);

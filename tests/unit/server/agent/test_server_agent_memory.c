@@ -1,4 +1,5 @@
-/* Tests that a failed allocation is reported when a definition is copied or packed. */
+/* Tests that a failed allocation is reported when the JSON of a service definition is copied or
+ * converted to the catalog's binary encoding. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,12 +13,14 @@
 
 static bool malloc_fails;
 
-/* Compile the module here, so that only its own allocations fail. */
+/* Include the source under test with malloc() redefined, so that `malloc_fails` affects only the
+ * allocations in that source. */
 #define malloc(size) (malloc_fails ? NULL : malloc(size))
 #include "server/json/catalog_json.c" /* NOLINT(bugprone-suspicious-include) */
 #undef malloc
 
-/* Regression test: without memory for the sorted keys, an object counted as empty. */
+/* Regression test: these functions allocate an array to sort the keys of a JSON object. When that
+ * allocation failed, they treated the object as empty instead of reporting the failure. */
 static void an_object_is_never_silently_emptied(void **state)
 {
     static const char *const none[] = {NULL};

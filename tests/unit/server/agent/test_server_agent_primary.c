@@ -1,5 +1,8 @@
-/* Tests how the agent treats the checks of services that are tied to a Patroni cluster. The checks
- * connect to a local port and have an interval of years, so they run only if the agent hurries. */
+/* Tests how the agent runs the checks of a service that is "tied" to a Patroni cluster, meaning
+ * that it represents one of the cluster's members. When the member takes a new role, the agent
+ * "hurries" its checks: it runs them at once and repeats them until they pass or a deadline
+ * expires. The checks in these tests connect to a local port and have an interval of years, so they
+ * run only when they are hurried. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -18,7 +21,8 @@ enum { WAIT_MS = 60 * 1000 };
 #define SERVICE_ID SLICE_LITERAL("pg/db1")
 
 static struct fixture *fixture;
-static int socket_fd; /* refuses connections until a test calls listen() */
+/* The socket that the checks connect to. It refuses connections until a test calls listen(). */
+static int socket_fd;
 static unsigned socket_port;
 
 static int setup(void **state)
@@ -44,7 +48,8 @@ static int teardown(void **state)
     return 0;
 }
 
-/* Registers the service as Patroni does. `status` matters only for the first registration. */
+/* Registers the service with `role` as its last tag, as Patroni does, and returns its check.
+ * `status` is the check's initial status, which matters only for the first registration. */
 static struct agent_check *register_role(const char *role, const char *status)
 {
     struct errmsg err = {""};
@@ -79,7 +84,9 @@ static bool runs_soon(const struct agent_check *check)
 static void run_once(struct agent_check *check)
 {
     const uint64_t end_ms = uv_now(&fixture->http.loop) + WAIT_MS;
-    const uint64_t due = check->timer.start_id; /* libuv changes it when the timer is restarted. */
+    /* libuv changes start_id whenever the timer is restarted, which happens after each run of the
+     * check. */
+    const uint64_t due = check->timer.start_id;
 
     assert_true(runs_soon(check));
     while (check->timer.start_id == due) {
@@ -88,7 +95,8 @@ static void run_once(struct agent_check *check)
     }
 }
 
-/* Makes sure that a slow machine does not end the hurry. */
+/* Asserts that the agent is repeating the check at short intervals ("hurrying" it), and removes the
+ * deadline for that, so that it cannot expire on a slow machine. */
 static void extend(struct agent_check *check)
 {
     assert_in_range(check->hurry_until_ms - uv_now(&fixture->http.loop), 1, AGENT_HURRY_MS_MAX);
@@ -128,7 +136,9 @@ static void the_inherited_status_lasts_until_the_deadline(void **state)
     assert_false(runs_soon(check));
 }
 
-/* Patroni deregisters the service while PostgreSQL is stopped, which ends the tie. */
+/* Patroni deregisters its service while PostgreSQL is stopped, which ends the service's association
+ * (tie) with the Patroni cluster. When the service registers again, the agent therefore learns of
+ * the tie only afterwards. It must run the check promptly at that point. */
 static void the_tie_may_follow_the_registration(void **state)
 {
     (void)state;
@@ -140,8 +150,9 @@ static void the_tie_may_follow_the_registration(void **state)
     assert_true(runs_soon(check));
 }
 
-/* When the lock moves, the check is still the replica's. It would fail, and the primary's check
- * would inherit the failure. */
+/* Only the registration of a new role makes a check run early; acquiring Patroni's leader lock does
+ * not. At the time of the acquisition, the registered check still tests for the replica role. It
+ * would fail, and the primary's check that replaces it would inherit the critical status. */
 static void only_a_new_role_starts_a_check(void **state)
 {
     (void)state;
@@ -153,7 +164,9 @@ static void only_a_new_role_starts_a_check(void **state)
     assert_false(runs_soon(check));
     tie(SERVICE_ID, PRIMARY_LIVE | PRIMARY_HOLDER | PRIMARY_LEADING);
     assert_false(runs_soon(check));
-    assert_true(agent_set_ties(fixture->agent, SLICE_EMPTY)); /* The rule is turned off. */
+    /* Once no service is associated with a Patroni cluster, even a new role does not make the check
+     * run early. */
+    assert_true(agent_set_ties(fixture->agent, SLICE_EMPTY));
     (void)register_role("primary", "critical");
     assert_false(runs_soon(check));
 }
@@ -175,7 +188,8 @@ static void a_declared_service_is_checked_once_its_member_leads(void **state)
     assert_false(runs_soon(check));
 }
 
-/* Returns whether the service survives a check that has been critical for too long. */
+/* Pretends that `check` has been critical for longer than DeregisterCriticalServiceAfter, and
+ * returns whether the agent still leaves its service registered. */
 static bool survives(struct agent_check *check)
 {
     check->critical_since_ms = uv_now(&fixture->http.loop) - AGENT_DEREGISTER_MS_MIN - 1;
@@ -192,7 +206,8 @@ static void a_running_member_stays_registered(void **state)
     assert_true(survives(check));
     assert_false(agent_set_ties(fixture->agent, SLICE_LITERAL("garbage")));
     assert_true(survives(check));
-    /* Once the member key has expired, the time counts from the start. */
+    /* Pretend that Patroni's member key has expired, so the service may be deregistered again. The
+     * DeregisterCriticalServiceAfter period starts over, so the service is not removed at once. */
     tie(SERVICE_ID, 0);
     agent_reap(fixture->agent);
     assert_non_null(agent_service_find(fixture->agent, SERVICE_ID));

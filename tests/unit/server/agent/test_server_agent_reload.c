@@ -58,8 +58,9 @@ static void a_failed_reload_leaves_all_as_it_was(void **state)
     json_decref(config.checks);
 }
 
-/* Regression test: Proconsul refused to start with a file that Consul accepts (GitLab's package
- * sets the status "failing"). A check with an unknown status is critical until it has run. */
+/* Consul accepts some values in configuration files that it rejects in its HTTP API. Regression
+ * test: Proconsul refused to start with such a file (GitLab's package sets the check status
+ * "failing"). A check with an unknown status must be critical until it has run. */
 static void files_may_say_what_consul_takes_there_only(void **state)
 {
     struct fixture *fixture = *state;

@@ -25,8 +25,8 @@ struct fixture {
     struct agent_store *store;
     char dir[64];
     char pipe[512]; /* path of the FIFO that blocks the write */
-    size_t count;   /* number of objects loaded */
-    char text[64];  /* "Text" field of the last object loaded */
+    size_t count;   /* number of saved services that the last load() found */
+    char text[64];  /* "Text" field of the last service that load() found */
 };
 
 static int setup(void **state)
@@ -97,7 +97,8 @@ static void load(struct fixture *fixture)
                      0);
 }
 
-/* Starts a write of the object "first" that blocks until go_on() is called. */
+/* Simulates a hung disk: starts to save the service "first" into a FIFO, which blocks until go_on()
+ * opens the FIFO for reading. */
 static void hang(struct fixture *fixture)
 {
     char folder[128];
@@ -128,8 +129,8 @@ static void go_on(struct fixture *fixture)
     (void)close(fd);
 }
 
-/* Regression test: while the disk hung, a service that registered again every few seconds filled
- * the memory with queued writes. */
+/* While the disk hangs, a newer write of a service must replace the queued older one. Regression
+ * test: a service that registered again every few seconds filled the memory with queued writes. */
 static void what_waits_for_the_disk_gives_way_to_what_comes_later(void **state)
 {
     struct fixture *fixture = *state;
@@ -161,7 +162,8 @@ static void what_waits_for_the_disk_is_bounded(void **state)
     go_on(fixture);
     load(fixture);
     assert_in_range(fixture->count, 1, 32);
-    put(fixture, "later", "", MIB); /* The queue has free space again. */
+    /* The write queue has drained, so this write must not be dropped. */
+    put(fixture, "later", "", MIB);
     const size_t before = fixture->count;
 
     written(fixture);
@@ -169,7 +171,8 @@ static void what_waits_for_the_disk_is_bounded(void **state)
     assert_int_equal(fixture->count, before + 1);
 }
 
-/* Regression test: a registration of nearly 1 MiB was lost at the next start. */
+/* The agent must be able to load the largest registration that a request can contain. Regression
+ * test: a registration of nearly 1 MiB was lost at the next start. */
 static void what_a_request_can_bring_is_read_again(void **state)
 {
     struct fixture *fixture = *state;

@@ -73,7 +73,7 @@ static void test_duration_parse_gives_go_values_and_errors(void **state)
         }
         if (!ok) {
             assert_string_equal(err.text, parse_cases[i].expected_error);
-            assert_int_equal(ns, -1); /* The output is written only on success. */
+            assert_int_equal(ns, -1); /* A failed parse leaves `ns` unchanged. */
         }
     }
 }
@@ -132,8 +132,8 @@ static void test_duration_format_and_parse_are_inverse(void **state)
 
         duration_format(ns, text, sizeof(text));
         if (!duration_parse(slice_from_text(text), &again, &err) || again != ns) {
-            /* Fractions are parsed in floating point. A double can still hold several hours in
-             * nanoseconds exactly. */
+            /* The round trip must be exact although fractions are parsed in floating point, because
+             * a double can hold several hours in nanoseconds exactly. */
             fail_msg("%lld printed as %s read as %lld", (long long)ns, text, (long long)again);
         }
     }

@@ -15,7 +15,8 @@
 
 #include "server/base/log.h"
 
-/* Redirects standard error to a pipe for the duration of one test. */
+/* The state of a temporary redirection of standard error into a pipe, from which a test reads the
+ * log output. */
 struct capture {
     int saved;
     int reader;
@@ -101,7 +102,8 @@ static void test_a_long_text_is_cut_to_one_line(void **state)
     assert_ptr_equal(strchr(text, '\n'), text + size - 1);
 }
 
-/* The last event that the log passed to its tap callback. */
+/* The field count and message size of the last log event that tap() received. The log passes its
+ * events to that callback. */
 struct tapped {
     size_t fields;
     size_t message_bytes;
@@ -112,7 +114,9 @@ static void tap(void *context, const struct log_event *event)
     *(struct tapped *)context = (struct tapped){event->field_count, event->message.size};
 }
 
-/* Once a long value is truncated, the positions of the later fields are unknown. */
+/* A log event normally lists the key=value fields of its text. If a long value causes the text to
+ * be truncated, the positions of the later fields are unknown, so the event must list no fields at
+ * all. */
 static void test_a_text_that_was_cut_off_has_no_fields(void **state)
 {
     static char text[LOG_TEXT_BYTES_MAX];
@@ -159,7 +163,7 @@ static void test_levels_are_named_as_consul_names_them(void **state)
     assert_int_equal(level, LOG_DEBUG);
     assert_false(log_level_parse("", &level));
     assert_false(log_level_parse("debugging", &level));
-    assert_int_equal(level, LOG_DEBUG); /* The output is written only on success. */
+    assert_int_equal(level, LOG_DEBUG); /* The failed parses have left `level` unchanged. */
 }
 
 int main(void)

@@ -99,7 +99,8 @@ static void the_first_interval_shows_what_is_there_and_later_ones_what_was(void 
 
     metrics_turn(metrics, 1000 + 3 * METRICS_INTERVAL_MS, 80);
     json = read_json(metrics);
-    assert_null(find(json, "Counters", "consul.raft.apply")); /* The interval had no events. */
+    /* A counter that was not incremented during the last interval is omitted from the report. */
+    assert_null(find(json, "Counters", "consul.raft.apply"));
     json_decref(json);
     metrics_free(metrics);
 }
@@ -191,7 +192,9 @@ static void labels_are_told_in_both_formats(void **state)
     assert_non_null(strstr(out.data, "\nconsul_x_kvs_count{op=\"\\\"c\\\\\"} 1\n"));
     const char *type = strstr(out.data, "# TYPE consul_x_kvs ");
     assert_non_null(type);
-    assert_null(strstr(type + 1, "# TYPE consul_x_kvs ")); /* Both series share one TYPE line. */
+    /* The two series of consul_x_kvs differ only in their labels, so they share one "# TYPE"
+     * line. */
+    assert_null(strstr(type + 1, "# TYPE consul_x_kvs "));
     buffer_deinit(&out);
     metrics_free(metrics);
 }

@@ -16,7 +16,8 @@
 #include "server/base/monitor.h"
 
 struct follower {
-    struct monitor_client client; /* must be the first member */
+    /* must be the first member, because follower_of() casts its address to the enclosing struct */
+    struct monitor_client client;
     struct monitor *monitor;
     unsigned events;
     uint64_t dropped;

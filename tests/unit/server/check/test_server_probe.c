@@ -21,7 +21,8 @@ struct peer {
     uv_loop_t loop;
     uv_tcp_t listener;
     uint16_t port;
-    const char *answer; /* NULL to send nothing and leave the connection open */
+    /* the response to send, or NULL to send nothing and leave the connection open */
+    const char *answer;
     const char *second; /* response on later connections; NULL to repeat `answer` */
     bool stalls;        /* leave the connection open after the response */
     unsigned connections;
@@ -138,7 +139,8 @@ static void peer_shut(struct peer *peer)
 {
     uv_close((uv_handle_t *)&peer->listener, NULL);
     (void)uv_run(&peer->loop, UV_RUN_DEFAULT);
-    assert_int_equal(uv_loop_close(&peer->loop), 0); /* No handle or probe has leaked. */
+    /* Closing the loop fails if a probe has leaked a handle. */
+    assert_int_equal(uv_loop_close(&peer->loop), 0);
 }
 
 static void on_done(void *context, enum probe_status status, struct slice output)
@@ -157,7 +159,8 @@ static void run(struct peer *peer, const struct probe_spec *spec, struct outcome
 {
     memset(outcome, 0, sizeof(*outcome));
     assert_non_null(probe_start(&peer->loop, spec, on_done, outcome));
-    assert_false(outcome->done); /* probe_start() never calls the callback itself. */
+    /* The result must arrive from the event loop, never from within probe_start(). */
+    assert_false(outcome->done);
     while (!outcome->done) {
         (void)uv_run(&peer->loop, UV_RUN_ONCE);
     }
@@ -168,7 +171,8 @@ static void probe_tells_what_the_server_answered(void **state)
     static const struct {
         const char *name, *answer;
         enum probe_status status;
-        /* text after "HTTP GET <url>: "; NULL to expect a `Get "<url>": ` error */
+        /* The expected check output after the prefix "HTTP GET <url>: ", or NULL if the output must
+         * be an error that starts with `Get "<url>": `. */
         const char *output;
     } cases[] = {
         {"passing", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", PROBE_PASSING,
@@ -402,8 +406,8 @@ static void probe_gives_up_on_silence(void **state)
         peer.answer = cases[i].answer;
         peer.stalls = true;
         (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u/", (unsigned)peer.port);
-        /* 200 ms is normally enough to receive the partial response. If the response arrives later,
-         * the check times out all the same, as the test expects. */
+        /* The 200 ms timeout is normally long enough for the partial response to arrive first. On a
+         * machine where it is not, the probe still times out, so the test passes either way. */
         const struct probe_spec spec = {.http = slice_from_text(url), .timeout_ms = 200};
         run(&peer, &spec, &outcome);
         assert_int_equal(outcome.status, PROBE_CRITICAL);
@@ -573,6 +577,6 @@ int main(void)
         cmocka_unit_test(probe_can_be_cancelled_at_any_turn),
     };
 
-    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
+    (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

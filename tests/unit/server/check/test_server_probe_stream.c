@@ -21,7 +21,8 @@ struct server {
     uv_tcp_t listener;
     uv_tcp_t tcp;
     struct tls_peer peer;
-    const char *answer; /* NULL to send only the invalid record */
+    /* the response to send before breaking the TLS stream, or NULL to send none */
+    const char *answer;
     uint16_t port;
     bool answered;
     char buffer[64 * 1024];
@@ -119,7 +120,8 @@ static void server_shut(struct server *server)
     uv_close((uv_handle_t *)&server->listener, NULL);
     uv_close((uv_handle_t *)&server->tcp, NULL);
     (void)uv_run(&server->loop, UV_RUN_DEFAULT);
-    assert_int_equal(uv_loop_close(&server->loop), 0); /* No stream has leaked a handle. */
+    /* Closing the loop fails if the probe has leaked a handle. */
+    assert_int_equal(uv_loop_close(&server->loop), 0);
     tls_peer_shut(&server->peer);
 }
 
@@ -138,8 +140,9 @@ static void on_done(void *context, enum probe_status status, struct slice output
     assert_true(slice_copy_text(output, outcome->output, sizeof(outcome->output)));
 }
 
-/* Regression test: the probe discarded a status that it had already received if the connection
- * broke afterwards. */
+/* A broken connection fails the check only if the response headers are incomplete. After the
+ * headers, the HTTP status decides. Regression test: the probe discarded a status that it had
+ * already received if the connection broke afterwards. */
 static void a_broken_connection_counts_until_the_head_is_there(void **state)
 {
     static const struct {
@@ -188,6 +191,6 @@ int main(void)
         cmocka_unit_test(a_broken_connection_counts_until_the_head_is_there),
     };
 
-    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
+    (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

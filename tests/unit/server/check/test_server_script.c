@@ -39,7 +39,8 @@ static void on_ended(void *context)
 {
     struct outcome *outcome = context;
 
-    assert_int_equal(outcome->reports, 1); /* The result is reported before the script ends. */
+    /* on_report() must have been called exactly once before on_ended(). */
+    assert_int_equal(outcome->reports, 1);
     outcome->ends++;
 }
 
@@ -204,7 +205,8 @@ static void its_time_over_the_whole_group_is_killed(void **state)
     run(&outcome, shell(text), 300, 4096);
     assert_int_equal(outcome.status, PROBE_CRITICAL);
     assert_string_equal(outcome.output, "Timed out (300ms) running check");
-    const long child = read_pid(path); /* 0 if the script was killed before it forked */
+    /* pid of the background sleep, or 0 if the script was killed before it wrote the pid */
+    const long child = read_pid(path);
     for (int i = 0; child != 0 && is_alive(child); i++) {
         assert_true(i < 6000); /* The kernel may take a moment to end the process. */
         usleep(10000);
@@ -212,7 +214,9 @@ static void its_time_over_the_whole_group_is_killed(void **state)
     assert_int_equal(unlink(path), 0);
 }
 
-/* The child keeps the output pipe open and writes to it until the read end is closed. */
+/* The script exits but leaves a background child (`yes`) that keeps writing to the script's output
+ * pipe. The check must finish without waiting for that child, which dies once the pipe's read end
+ * is closed. */
 static void a_child_that_outlives_it_is_not_waited_for(void **state)
 {
     struct outcome outcome;

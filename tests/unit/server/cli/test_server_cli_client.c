@@ -62,7 +62,8 @@ static void a_socket_that_cannot_be_reached_is_named_with_the_reason(void **stat
         const char *reason;
     } cases[] = {
         {"/nowhere/", 10, "connect: no such file or directory"},
-        {"/nowhere/", 98, "connect: no such file or directory"}, /* longest path that fits */
+        /* the longest path that fits in a sockaddr_un */
+        {"/nowhere/", 98, "connect: no such file or directory"},
         {"/nowhere/", 99, "connect: name too long"},
         {"/nowhere/", 180, "connect: name too long"},
     };
@@ -83,7 +84,8 @@ static void a_socket_that_cannot_be_reached_is_named_with_the_reason(void **stat
     }
 }
 
-/* Regression test: the error used to be "connect: Success". */
+/* When socket() fails because no file descriptor is free, the error must name that cause.
+ * Regression test: the error used to be "connect: Success". */
 static void a_socket_that_cannot_be_made_is_told_with_the_reason(void **state)
 {
     struct rlimit limit;
@@ -99,13 +101,16 @@ static void a_socket_that_cannot_be_made_is_told_with_the_reason(void **state)
     assert_non_null(strstr(err.text, "too many open files"));
 }
 
-/* Addresses are accepted in the same forms as in Go. */
+/* The -http-addr option accepts the same forms of address as Consul's Go client. No server is
+ * listening, so each case checks the resulting error. */
 static void an_address_is_taken_apart_as_in_go(void **state)
 {
     static const struct {
         const char *address, *expected;
     } cases[] = {
-        {"[::1%nowhere0]", "lookup ::1%nowhere0: "}, /* The port defaults to 80. */
+        /* An address without a port is accepted (the port defaults to 80), so only the lookup
+         * fails. */
+        {"[::1%nowhere0]", "lookup ::1%nowhere0: "},
         {":1", "dial tcp :1: connect: connection refused"},
         {"http://127.0.0.1:1", "dial tcp 127.0.0.1:1: connect: connection refused"},
         {"tcp://127.0.0.1:1", "Unknown protocol scheme: tcp"},
@@ -122,9 +127,10 @@ static void an_address_is_taken_apart_as_in_go(void **state)
     }
 }
 
-/* Regression test: -cleanup-dead-servers=1 was rejected, and a number that overflows 64 bits was
- * read as the maximum value. If its value is accepted, a command still fails in this test, because
- * there is no server. */
+/* The flags of `operator autopilot set-config` must accept the same values as in Go. There is no
+ * server, so every command fails, and a connection error ("dial unix") shows that the value was
+ * accepted. Regression test: -cleanup-dead-servers=1 was rejected, and a number that overflows 64
+ * bits was read as the maximum value. */
 static void autopilot_takes_the_values_that_go_takes(void **state)
 {
     static char address[] = "-http-addr=unix:///nowhere";
@@ -267,7 +273,8 @@ static void https_believes_and_shows_what_the_environment_says(void **state)
 {
     static const struct {
         const char *name;
-        /* whether the CA file, the CA directory and the client certificate are configured */
+        /* Whether the client is given a CA file (`authority`), a CA directory (`folder`) and a
+         * client certificate (`own`). */
         bool authority, folder, own;
         const char *server_name, *verify, *problem;
     } cases[] = {

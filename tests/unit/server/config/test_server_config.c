@@ -87,8 +87,8 @@ static int load(const char *flags, struct config **config, struct errmsg *err)
 
 #define BASE "\"data_dir\": \"/nowhere\", \"server\": true, \"bind_addr\": \"127.0.0.1\""
 
-/* Each file must load if `expected` is NULL, and otherwise fail with an error that contains
- * `expected`. */
+/* Test cases that each give the contents of a configuration file. The file must load if `expected`
+ * is NULL, and otherwise fail with an error that contains `expected`. */
 static const struct {
     const char *name, *json, *expected;
 } file_cases[] = {
@@ -153,7 +153,7 @@ static const struct {
     {"negative expect", "{" BASE ", \"bootstrap_expect\": -1}",
      "bootstrap_expect cannot be -1. Must be greater than or equal to zero"},
     {"too many expected", "{" BASE ", \"bootstrap_expect\": 1000}", "bootstrap_expect cannot be"},
-    /* Names. */
+    /* Datacenter names, domains, and the node's name, ID and metadata. */
     {"datacenter with blank", "{" BASE ", \"datacenter\": \"a b\"}",
      "datacenter cannot be \"a b\". Please use only [a-z0-9-_]"},
     {"alternative domain that begins like a name", "{" BASE ", \"alt_domain\": \"node.x\"}",

@@ -14,7 +14,9 @@
 #include "server/config/hcl.h"
 
 static const struct {
-    const char *name, *text, *expected; /* `expected` is JSON, or the start of the error */
+    /* `expected` is the JSON equivalent of `text`, or the start of the error message if `text` is
+     * invalid */
+    const char *name, *text, *expected;
 } cases[] = {
     {"nothing", "", "{}"},
     {"comments", "# a\n// b = 1\n/* c\n */ d = 1 # e\n", "{\"d\": 1}"},

@@ -11,16 +11,21 @@ enum { STEPS_MAX = 6, PAUSE_S = 19 };
 
 enum step_kind { NONE, EXPIRED, CRITICAL, PASSING, STOPPED, RESTARTED, FAILED, ALIVE, RESUMED };
 
-/* An entry about the node, `at_s` seconds after the session's last renewal. */
+/* One event in a test scenario. It becomes a journal entry about the session's node, dated `at_s`
+ * seconds after the session's last renewal. */
 struct step {
     enum step_kind kind;
     int at_s;
 };
 
-/* The session has a TTL of 10 s, so its renewal was due at 10 s, and it expires at 20 s. */
+/* Scenarios in which a session expires, each with the cause that `explain` must report. Times are
+ * in seconds since the session's last renewal. The TTL is 10 s, so the next renewal is due at 10 s,
+ * and the session expires at 20 s (twice the TTL). */
 static const struct scene {
     const char *name, *cause;
-    struct step steps[STEPS_MAX]; /* in the order in which the journal received them */
+    /* the events in the order in which they are appended to the journal, which may differ from
+     * their order in time */
+    struct step steps[STEPS_MAX];
 } scenes[] = {
     {"no evidence", "unknown", {{EXPIRED, 20}}},
     {"the client dies", "holder-stopped", {{CRITICAL, 1}, {EXPIRED, 20}}},
@@ -89,7 +94,8 @@ static struct journal_entry entry_of(struct step step)
     return entry;
 }
 
-/* Returns the event that explains the expiry. The caller releases it with json_decref. */
+/* Appends `steps` to the journal, runs `explain` for the key "leader", and returns the JSON event
+ * that explains the session's expiry. The caller releases it with json_decref(). */
 static json_t *explain(struct fixture *fixture, const struct step *steps)
 {
     const struct explain_question question = {.target = JOURNAL_KEY,

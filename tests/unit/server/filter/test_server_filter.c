@@ -27,7 +27,9 @@ static const char health_json[] =
 
 struct filter_case {
     const char *expression;
-    const char *expected; /* "yes", "no", or the start of the error message */
+    /* "yes" if the expression matches, "no" if it does not, or the start of the error message if it
+     * is invalid */
+    const char *expected;
 };
 
 static void check_cases(enum filter_kind kind, const char *text, const struct filter_case *cases)
@@ -198,7 +200,8 @@ static void a_selector_through_a_list_asks_for_any(void **state)
     check_cases(FILTER_HEALTH, health_json, cases);
 }
 
-/* Exceeding any limit must produce an error instead of exhausting memory or crashing. */
+/* A filter that exceeds a limit on its length, nesting or complexity must be rejected with an error
+ * instead of exhausting memory or crashing. */
 static void what_is_too_large_is_refused(void **state)
 {
     static char text[2 * FILTER_BYTES_MAX];
@@ -216,8 +219,9 @@ static void what_is_too_large_is_refused(void **state)
     }
     assert_null(filter_new(FILTER_NODE, slice_from_text(text), &err));
     assert_non_null(strstr(err.text, "too many comparisons"));
-    /* The regular expressions of a filter share one size limit, because each of them is run over
-     * every byte of the text. */
+    /* Each of these regular expressions is allowed alone, but together they are too large. The size
+     * limit applies to their sum, because each of them adds to the cost of matching every byte of
+     * text. */
     text[0] = '\0';
     for (int i = 0; i < 3; i++) {
         strcat(text, i == 0 ? "Node matches `a{500}`" : " or Node matches `a{500}`");
@@ -266,7 +270,7 @@ static void expressions_match_as_in_go(void **state)
         {"\\1", "", -1},
         {"a{1001}", "", -1},
         {"(a{100}){100}", "", -1},
-        /* Flags, in the positions where Go allows them. */
+        /* Regular expression flags such as (?i), in the positions where Go allows them. */
         {"(?i)nODE", "Node", 1},
         {"(?i)[a-c]+$", "xABC", 1},
         {"(?i)[^a]", "A", 0},

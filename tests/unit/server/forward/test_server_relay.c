@@ -123,8 +123,9 @@ static void test_long_answer_waits_for_a_slow_client(void **state)
     client_close(&client);
 }
 
-/* The agent streams long bodies to the server. In this fixture, the snapshot endpoint spools the
- * body to a file and then responds with 404. */
+/* The agent must stream a long request body through to the server. The server's snapshot endpoint
+ * in this fixture writes the whole body to a file and then responds with 404, so 404 means that the
+ * upload succeeded. */
 static void test_long_bodies_pass_through(void **state)
 {
     struct relay *relay = *state;
@@ -262,7 +263,9 @@ static void test_stopping_server_is_not_noticed(void **state)
     client_close(&writing);
 }
 
-/* The write may have been applied, so only the client can decide whether to repeat it. */
+/* The server dies while a KV write and a session renewal are in flight. The write may have been
+ * applied, so the agent returns an error and lets the client decide whether to repeat it. The
+ * renewal is safe to repeat, so the agent retries it on the other server. */
 static void test_write_of_unknown_outcome_is_an_error(void **state)
 {
     struct relay *relay = *state;
@@ -283,7 +286,8 @@ static void test_write_of_unknown_outcome_is_an_error(void **state)
     client_expect(fixture, &writing, "\r\n\r\nrpc error making call: EOF", 1);
     fixture->replica.hold = false;
     fake_turn(&fixture->replica.turn);
-    /* The other server sent this response. */
+    /* The agent has retried the renewal on the surviving server, which responds with 404 because
+     * the session does not exist. */
     client_expect(fixture, &renewing, "404 Not Found", 1);
     assert_int_equal(count_text(&renewing, "HTTP/1.1"), 1);
     client_close(&writing);
@@ -311,8 +315,9 @@ static void test_requests_wait_for_a_server(void **state)
     client_send(fixture, &reading, GET("/v1/kv/a"));
     client_expect(fixture, &reading, "\r\n\r\nNo known Consul servers", 1);
     assert_true(uv_hrtime() / 1000000 - begin_ms >= RELAY_HOLD_MS - 5);
-    /* The agent waits even longer before it fails a blocking query, because the client would
-     * otherwise retry in a tight loop. */
+    /* While no server is known, the agent holds a blocking query even longer than an ordinary
+     * request before it fails the query, because the client would otherwise retry in a tight
+     * loop. */
     client_expect(fixture, &watching, "\r\n\r\nNo known Consul servers", 1);
     assert_true(uv_hrtime() / 1000000 - begin_ms >= UPSTREAM_HOLD_MS_MIN - 5);
     client_close(&reading);
@@ -338,9 +343,10 @@ static void test_stopping_agent_answers_waiting_queries(void **state)
     client_close(&client);
 }
 
-/* The agent switches away from a server that is cut off from the leader, and then stays with the
- * other server. Both servers share the fixture's single replica, so the test clears the failure
- * once the agent has switched. */
+/* When its server has lost contact with the leader, the agent moves its blocking query to the other
+ * server and stays there. Both servers share the fixture's single fake replica, so the simulated
+ * failure affects both. The test therefore clears it as soon as the query has left the first
+ * server. */
 static void test_server_without_a_leader_is_left(void **state)
 {
     struct relay *relay = *state;
@@ -354,7 +360,9 @@ static void test_server_without_a_leader_is_left(void **state)
     struct relay_server *used = relay_used(relay);
 
     fixture->replica.failure = REPLICA_ENOLEADER;
-    used->http->leaderless_s = 2; /* Shorten the wait. */
+    /* Pretend that the server has already been without a leader for 2 s, so that the test finishes
+     * sooner. */
+    used->http->leaderless_s = 2;
     turn_until(fixture, watch_table_count(fixture->server.watches) == 0);
     fixture->replica.failure = REPLICA_OK;
     turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
@@ -393,8 +401,9 @@ static size_t line_count(const struct upstream *upstream)
     return count;
 }
 
-/* Periodic rebalancing brings agents back to a server that was down. Pending blocking queries stay
- * on the old connection. */
+/* An agent periodically picks a server at random, so that a server that was down gets its share of
+ * the agents again. A pending blocking query stays on the old connection, which is closed once the
+ * query has finished. */
 static void test_agents_spread_anew_now_and_then(void **state)
 {
     struct relay *relay = *state;
@@ -407,7 +416,8 @@ static void test_agents_spread_anew_now_and_then(void **state)
     turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
     const struct relay_server *used = relay_used(relay);
 
-    while (relay_used(relay) == used) { /* The choice is random and may be the same server. */
+    /* Rebalancing picks a server at random, so repeat it until it picks the other one. */
+    while (relay_used(relay) == used) {
         relay->upstream->rebalance_ms = 0;
         upstream_look(relay->upstream, 0);
         loop_turn(fixture);
@@ -448,8 +458,10 @@ static void test_a_response_before_an_expected_body_closes_the_connection(void *
 {
 #define EXPECT(start, framing) start HEAD_END "Expect: 100-continue\r\n" framing "\r\n\r\n"
     static const char *const requests[] = {
-        EXPECT("PUT /v1/kv/", "Transfer-Encoding: chunked"), /* The server rejects it. */
-        EXPECT("GET /v1/kv/a", "Content-Length: 1"),         /* The server ignores the body. */
+        /* The server rejects the empty key before it reads the body. */
+        EXPECT("PUT /v1/kv/", "Transfer-Encoding: chunked"),
+        /* The server responds to a GET without reading its body. */
+        EXPECT("GET /v1/kv/a", "Content-Length: 1"),
         EXPECT("PUT /v1/nonsense", "Transfer-Encoding: chunked"),
         EXPECT("PATCH /v1/kv/a", "Content-Length: 1"),
     };
@@ -477,7 +489,8 @@ static void test_sessions_are_of_the_agents_node(void **state)
                          GET("/v1/agent/self") LAST);
 
     assert_non_null(strstr(text, "\"Node\":\"node1\""));
-    /* A server does not serve /v1/agent/self on an agent's behalf. */
+    /* The agent in this fixture relays every request, but a server does not serve /v1/agent/self on
+     * an agent's behalf, so that request gets 404. */
     assert_non_null(strstr(text, "404 Not Found"));
     free(text);
 }
@@ -534,7 +547,9 @@ static void test_calls_of_the_agent_itself(void **state)
     assert_int_equal(large.status, 0);
     assert_string_equal(large.body, "the server's response is too large");
 
-    relay_kill(relay_used(relay)); /* The blocking query moves to the other server. */
+    /* Kill the server in use. The pending blocking query (`watch`) must move to the other
+     * server. */
+    relay_kill(relay_used(relay));
     turns(fixture, 20);
     assert_false(watch.done);
     fixture->replica.index = 6000;

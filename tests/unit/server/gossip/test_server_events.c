@@ -133,7 +133,8 @@ static void what_is_no_event_of_a_user_is_passed_over(void **state)
     (void)state;
     agent_open(&a, "c3.*");
     for (size_t size = 0; size < payload.size; size++) {
-        events_receive(a.events, recorded_name, slice_from(payload.data, size), 1); /* truncated */
+        /* Every truncated payload must be ignored. */
+        events_receive(a.events, recorded_name, slice_from(payload.data, size), 1);
     }
     events_receive(a.events, SLICE_LITERAL("consul:new-leader"), SLICE_LITERAL("a"), 1);
     events_receive(a.events, SLICE_EMPTY, payload, 1);

@@ -26,11 +26,11 @@ enum { MEMBERS = 4, PORT = 8301, WAIT_MS_MAX = 60 * 1000 };
 static const char KEY[] = "pUqJrVyVRj5jsiYEkM/tFQ==";
 static const char OTHER_KEY[] = "AAECAwQFBgcICQoLDA0ODw==";
 
-/* One member. Members 0 and 1 are servers, and the others are client agents. */
+/* One member of the test cluster. Members 0 and 1 are servers, and the others are client agents. */
 struct one {
     struct membership_options options;
     struct membership *membership; /* NULL while the member is stopped */
-    char join[80];                 /* address of member 0 */
+    char join[80];                 /* the address to join, which is always that of member 0 */
     const char *joins[1];
     char dir[96];
     unsigned changes;
@@ -252,7 +252,9 @@ static void a_node_is_its_id_whatever_it_is_called(void **state)
     start(moving);
     WAIT(pond, membership_find_name(watcher->membership, SLICE_LITERAL("renamed")) != NULL);
     assert_int_equal(membership_count(watcher->membership), 2);
-    run(pond, 2000); /* Wait until the old name has been marked failed. */
+    /* Wait until gossip has marked the old name as failed, which must not affect the renamed
+     * node. */
+    run(pond, 2000);
     assert_int_equal(membership_count(watcher->membership), 2);
     assert_int_equal(status(watcher, 2), MEMBER_ALIVE);
 
@@ -266,8 +268,8 @@ static void a_node_is_its_id_whatever_it_is_called(void **state)
     assert_int_equal(membership_at(watcher->membership, 1)->serf_port, PORT + 1);
 }
 
-/* If two live nodes have the same ID, the first one counts. Otherwise a node started from a copy of
- * a server's data directory could replace that server. */
+/* If two live nodes have the same ID, the member list shows the one that joined first. Otherwise a
+ * node started from a copy of a server's data directory could replace that server. */
 static void of_two_living_nodes_with_one_id_the_first_counts(void **state)
 {
     struct pond *pond = *state;
@@ -301,7 +303,9 @@ static void members_are_remembered_until_one_leaves(void **state)
     one->options.join_count = 0;
     start(one);
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
-    run(pond, 200); /* The other member's first packet may arrive before its full state does. */
+    /* Give the initial push/pull time to finish: member 0 may be seen as alive from a single
+     * packet, before its full state has arrived. */
+    run(pond, 200);
 
     membership_leave(one->membership, on_left, one);
     WAIT(pond, one->left);

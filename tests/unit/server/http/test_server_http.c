@@ -123,7 +123,8 @@ static void test_ambiguous_framing_is_refused(void **state)
         }
         client_close(&client);
     }
-    assert_int_equal(fixture->replica.index, 1); /* Only the fixture's node was written. */
+    /* No rejected request wrote anything: index 1 is the fixture's own registration of its node. */
+    assert_int_equal(fixture->replica.index, 1);
 }
 
 static void test_nul_in_a_header_is_refused(void **state)
@@ -254,11 +255,12 @@ static void test_few_archives_are_taken_in_at_once(void **state)
     client_send(fixture, &late, "GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &late, "HTTP/1.1 404 ", 1);
 
-    /* An upload stops counting against the limit when its client disconnects in the middle of the
-     * body. */
+    /* An upload stops counting against the limit on concurrent snapshot uploads when its client
+     * disconnects in the middle of the body. */
     client_close(&senders[0]);
     turn_until(fixture, fixture->server.http->archives < HTTP_ARCHIVES_MAX);
-    /* An upload also stops counting after its response, which is always 404 in this fixture. */
+    /* An upload also stops counting against that limit once it has been answered, so all of these
+     * consecutive uploads are accepted. The fixture responds to an accepted upload with 404. */
     for (unsigned i = 1; i <= 2 * HTTP_ARCHIVES_MAX; i++) {
         client_open(fixture, &body);
         client_send(fixture, &body, empty);
@@ -272,8 +274,8 @@ static void test_few_archives_are_taken_in_at_once(void **state)
     turn_until(fixture, fixture->server.http->archives == 0);
 }
 
-/* Coordinate updates are queued for the next batch, and the queue's memory must be bounded. An
- * update is dropped if its node name is too long to be valid. */
+/* The server queues coordinate updates in memory and writes them in batches. To keep that queue's
+ * memory bounded, it must drop an update whose node name is too long to be valid. */
 static void test_coordinates_of_impossible_names_are_not_kept(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -374,7 +376,8 @@ static void test_running_out_of_descriptors_is_survived(void **state)
     struct client late;
     struct rlimit limit;
 
-    /* This connection is accepted before the limit is lowered. */
+    /* Connect one client before the file descriptor limit is lowered. Its connection must survive
+     * the shortage. */
     client_open(fixture, &clients[0]);
     client_send(fixture, &clients[0], "GET / HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &clients[0], "Consul Agent", 1);
@@ -385,7 +388,8 @@ static void test_running_out_of_descriptors_is_survived(void **state)
     const struct rlimit low = {.rlim_cur = (rlim_t)clients[7].fd + 1, .rlim_max = limit.rlim_max};
 
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
-    /* The connection must be dropped, or the test proves nothing. */
+    /* Verify that the server really has run out of file descriptors: it must drop the last
+     * connection. */
     client_expect_close(fixture, &clients[7]);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
     client_send(fixture, &clients[0], "GET / HTTP/1.1\r\nHost: x\r\n\r\n");
@@ -399,7 +403,7 @@ static void test_running_out_of_descriptors_is_survived(void **state)
     }
 }
 
-/* Sends requests until the kernel accepts no more. */
+/* Sends pipelined requests until the socket's buffers are full. */
 static void send_ahead(const struct client *client)
 {
     static const char more[] = "GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n";
@@ -459,7 +463,8 @@ static void test_a_reset_connection_leaves_no_waiter(void **state)
     assert_int_equal(watch_table_count(fixture->server.watches), 0);
 }
 
-/* Regression test, found by fuzzing: the connection stayed open, waiting for a response that no
+/* The server must close a connection whose client disconnects in the middle of a request body.
+ * Regression test, found by fuzzing: the connection stayed open, waiting for a response that no
  * handler would send. */
 static void test_a_client_may_leave_amid_its_body(void **state)
 {
@@ -475,8 +480,8 @@ static void test_a_client_may_leave_amid_its_body(void **state)
     assert_int_equal(fixture->replica.index, 1);
 }
 
-/* The write proceeds although nobody receives its result. The connection is freed only when the
- * outcome is known. */
+/* A client resets its connection while its write is pending. The write must still be applied, and
+ * the server must not free the connection until the write has completed. */
 static void test_a_client_may_leave_during_its_write(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -542,7 +547,8 @@ static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
 
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/a?index=99&wait=50ms HTTP/1.1\r\nHost: x\r\n\r\n");
-    /* The wait cannot expire in the same loop iteration in which the query starts to block. */
+    /* The test cannot miss the short 50 ms wait, because the wait never expires in the same event
+     * loop iteration in which it starts. */
     turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
     fixture->replica.failure = REPLICA_ENOLEADER;
     client_expect(fixture, &client, "No cluster leader", 1);
@@ -608,7 +614,8 @@ static void test_draining_answers_what_is_there_and_closes(void **state)
     client_expect_close(fixture, &waiter);
     assert_int_equal(count_text(&waiter, "HTTP/1.1 404 "), 1);
     turns(fixture, 30);
-    assert_false(drained); /* The write is still in progress. */
+    /* The shutdown cannot finish yet, because the write is still in progress. */
+    assert_false(drained);
     fake_turn(&fixture->replica.turn);
     client_expect(fixture, &writer, "true", 1);
     turn_until(fixture, drained);

@@ -16,11 +16,15 @@
 #define LEADER "\"127.0.0.1:8300\""
 
 struct framing_case {
-    const char *name;     /* describes the case and its outcome */
-    const char *request;  /* the test sends this request and then the request FOLLOW */
+    const char *name; /* describes the case and its outcome */
+    /* the request under test, which is followed on the same connection by the valid request
+     * FOLLOW */
+    const char *request;
     const char *status;   /* status of the first response */
     const char *expected; /* text that must occur in the responses, or NULL */
-    bool closes;          /* the connection closes after the first response, so FOLLOW gets none */
+    /* true if the server must close the connection after the first response, without answering the
+     * next request */
+    bool closes;
 };
 
 static const struct framing_case cases[] = {
@@ -46,7 +50,8 @@ static const struct framing_case cases[] = {
      "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked\r\n\r\n"
      "3\r\nabc\r\n0\r\nChecksum: 9\r\n\r\n",
      "200 OK", "true", false},
-    /* RFC 9110, 6.5.1 forbids this trailer. llhttp 8 ignores it, and llhttp 9 rejects it. */
+    /* RFC 9110, 6.5.1 forbids Content-Length as a trailer. Version 8 of the llhttp parser ignores
+     * it, and version 9 rejects the request. */
     {"Content-Length in a trailer never frames a body",
      "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked\r\n\r\n"
      "3\r\nabc\r\n0\r\nContent-Length: 9\r\n\r\n",
@@ -187,7 +192,8 @@ static void each_corner_of_framing_has_one_outcome(void **state)
     }
 }
 
-/* Sends the same cases byte by byte, so that the parser has to pause at every position. */
+/* Sends each request in `cases` byte by byte, so that the parser has to pause at every position.
+ * The outcomes must not change. */
 static void each_corner_has_the_same_outcome_byte_by_byte(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -196,7 +202,9 @@ static void each_corner_has_the_same_outcome_byte_by_byte(void **state)
         struct client client;
 
         if (strstr(cases[i].request, "100-continue") != NULL) {
-            continue; /* The body would arrive late here, so the server would send 100 Continue. */
+            /* Skip this case: its body would arrive after the headers, so the server would send an
+             * extra 100 Continue. */
+            continue;
         }
         client_open(fixture, &client);
         for (const char *at = cases[i].request; *at != '\0'; at++) {
@@ -298,8 +306,9 @@ static void a_body_that_will_be_refused_is_not_told_to_come(void **state)
     client_close(&client);
 }
 
-/* The client sent "Expect: 100-continue". After a final response, that client need not send the
- * body. The server therefore cannot tell whether the next bytes are a body or a request. */
+/* If a client sends "Expect: 100-continue" and gets a final response instead of 100 Continue, it
+ * may or may not send the body. The server cannot tell whether the next bytes are that body or a
+ * new request, so it must close the connection. */
 static void a_response_before_an_expected_body_closes_the_connection(void **state)
 {
     static const char *const starts[] = {
@@ -430,10 +439,11 @@ static void each_state_of_a_connection_has_its_time(void **state)
     static const struct {
         const char *name, *sent;
         enum http_conn_state state;
-        bool begun; /* part of a request head has arrived */
+        bool begun; /* true if the server has received an incomplete request line or header */
         uint64_t ms_max;
         unsigned answers; /* number of responses before the timeout */
-        bool answered;    /* the timeout sends a response instead of closing the connection */
+        /* true if the server sends a response at the timeout instead of closing the connection */
+        bool answered;
     } states[] = {
         {"connected and silent", "", HTTP_CONN_HEAD, false, HTTP_IDLE_TIMEOUT_MS, 0, false},
         {"idle behind an answer", FOLLOW, HTTP_CONN_HEAD, false, HTTP_IDLE_TIMEOUT_MS, 1, false},
@@ -482,8 +492,8 @@ static void each_state_of_a_connection_has_its_time(void **state)
     }
 }
 
-/* The responses do not fit into the socket buffers. The server keeps the unsent part in memory only
- * until the write timeout expires. */
+/* A client requests more data than fits into the socket buffers and never reads it. The server must
+ * hold only a bounded amount in memory, and close the connection when the write timeout expires. */
 static void who_does_not_read_its_answer_is_closed(void **state)
 {
     enum { COUNT = 16, BYTES = 512 * 1024 };

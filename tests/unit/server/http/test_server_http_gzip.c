@@ -13,7 +13,8 @@
 #include "tests/unit/support/http_client.h"
 
 enum {
-    LONG_COUNT = 3000, /* more entries than one chunk of a listing covers */
+    /* number of keys in a long listing: more than the server reads from the store in one step */
+    LONG_COUNT = 3000,
     LONG_VALUE_BYTES = 1024,
     /* Maximum size of a decompressed response. */
     INFLATED_BYTES_MAX = 64 * 1024 * 1024,
@@ -78,8 +79,8 @@ static void accept_encoding_is_read_as_consul_does(void **state)
         {"\"gzip\"", false},
         {"gzip\xa0", false},
         {"\tgzip\t", true},
-        /* Consul compresses its response for the following values. According to RFC 9110, they
-         * either decline gzip or have an invalid weight. */
+        /* For the following Accept-Encoding values, we differ from Consul, which compresses its
+         * response. According to RFC 9110, they either decline gzip or have an invalid weight. */
         {"gzip;Q=0", false},
         {"gzip;q=0;x=1", false},
         {"gzip;q=0;", false},
@@ -227,8 +228,9 @@ static void there_are_no_more_compressors_than_are_allowed(void **state)
 
 /* One received response. */
 struct answer {
-    char *head;               /* status line and headers, without the final blank line; owned */
-    struct buffer sent, body; /* the body without chunk framing, before and after decompression */
+    char *head; /* status line and headers, without the final blank line; owned */
+    /* the body without chunk framing: `sent` as received, and `body` after decompression */
+    struct buffer sent, body;
     bool gzip, chunked;
 };
 
@@ -322,7 +324,8 @@ static void expect_answer(struct http_fixture *fixture, struct client *client, b
         const bool closed = client->closed;
 
         client_read(client);
-        /* Each attempt parses the response from the start, so try less often when it is long. */
+        /* take_answer() parses the response from the start each time, so call it less often once
+         * much data has arrived. */
         if (i % 16 == 0 || client->closed || client->size < 65536) {
             if (take_answer(client, head_only, out)) {
                 return;
@@ -406,7 +409,7 @@ static void answers_have_gzip_where_consuls_have_it(void **state)
         {"GET /v1/kv/key?dc=zz", "500", true},
         {"GET /v1/kv/?recurse", "200", true},
         {"GET /v1/kv/?keys", "200", true},
-        {"GET /v1/kv/none", "404", false}, /* no body */
+        {"GET /v1/kv/none", "404", false}, /* not compressed, because the response has no body */
         {"GET /v1/kv/", "400", true},
         {"HEAD /v1/kv/key", "405", true},
         {"POST /v1/kv/key", "405", true},
@@ -418,7 +421,8 @@ static void answers_have_gzip_where_consuls_have_it(void **state)
         {"GET /v1/nothing", "404", false},
         {"GET /", "200", false}, /* not an API endpoint, so no Vary header */
         {"GET /v1//kv/key", "301", false},
-        /* Consul labels the empty body as gzip, which is invalid. */
+        /* We send an empty body without gzip. Consul labels it as gzip, although it is not a valid
+         * gzip stream. */
         {"GET /v1/kv/empty?raw", "200", false},
     };
     struct http_fixture *fixture = *state;
@@ -521,7 +525,8 @@ static void a_client_of_http_1_0_gets_gzip_without_chunks(void **state)
     }
 }
 
-/* The client sends all requests at once and then closes its sending side. */
+/* The client sends all requests at once and then closes its sending side. The responses must arrive
+ * in order, each compressed or not according to its own request's Accept-Encoding. */
 static void pipelined_requests_are_answered_in_order_each_as_it_asked(void **state)
 {
     static const struct {
@@ -562,8 +567,9 @@ static void pipelined_requests_are_answered_in_order_each_as_it_asked(void **sta
     client_close(&client);
 }
 
-/* The responses exceed what one loop iteration may compress. The rest is compressed in later
- * iterations or sent uncompressed. */
+/* Many clients together request more data than the server may compress in one event loop iteration.
+ * The server compresses the rest in later iterations or sends it uncompressed, and every response
+ * must have the right content. */
 static void many_answers_at_once_are_all_right(void **state)
 {
     enum { CLIENTS = 60, EACH = 4 };
@@ -586,7 +592,7 @@ static void many_answers_at_once_are_all_right(void **state)
             assert_int_equal(write(clients[i].fd, text, sizeof(text) - 1), sizeof(text) - 1);
         }
     }
-    /* Some responses are deferred. */
+    /* Verify that the server has deferred some responses to a later event loop iteration. */
     turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams));
     for (size_t i = 0; i < CLIENTS; i++) {
         for (size_t j = 0; j < EACH; j++) {
@@ -657,12 +663,14 @@ static void ask_and_stall(struct http_fixture *fixture, struct client *client, c
     ask(fixture, client, request, takes_gzip);
     turn_until(fixture, fixture->server.http->conns != NULL &&
                             fixture->server.http->conns->state == HTTP_CONN_WRITE);
-    /* Keep the deadline from expiring on a slow machine. */
+    /* Extend the connection's write timeout, so that it cannot expire on a slow machine. */
     http_conn_set_deadline(fixture->server.http->conns, 3600 * 1000);
 }
 
-/* When a client stalls, the server copies the rest of the listing uncompressed and releases its
- * store snapshot. The response keeps its compressor and a bounded amount of compressed output. */
+/* When a client stops reading a compressed KV listing, the server copies the rest of the listing
+ * into memory uncompressed, so that it can release its read snapshot of the store. The response
+ * keeps its compressor and a bounded amount of compressed output, and the client eventually
+ * receives all of it. */
 static void a_slow_reader_of_gzip_keeps_no_snapshot_and_gets_all_of_it_in_the_end(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -723,7 +731,8 @@ static void when_all_compressors_are_in_use_answers_go_as_they_are(void **state)
     ask(fixture, &other, "GET /v1/kv/long/00000/x", takes_gzip);
     expect_answer(fixture, &other, false, &answer);
     assert_true(answer.gzip);
-    client_close(&client); /* This releases the stalled client's compressor. */
+    /* Closing the stalled client frees its compressor, so large responses are compressed again. */
+    client_close(&client);
     turn_until(fixture, http->gzip.count == HTTP_GZIP_MAX - 1);
     ask(fixture, &other, "GET /v1/kv/big?raw", takes_gzip);
     expect_answer(fixture, &other, false, &answer);

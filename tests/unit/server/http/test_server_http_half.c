@@ -22,7 +22,7 @@
 
 enum {
     LARGE_COUNT = 4,
-    LARGE_BYTES = 512 * 1024, /* more than a socket accepts in one write */
+    LARGE_BYTES = 512 * 1024, /* size of a large value: more than a socket accepts in one write */
 };
 
 struct half_case {
@@ -208,7 +208,7 @@ static void each_half_closed_connection_has_one_outcome(void **state)
             run(fixture, &cases[i], (how & 1) != 0, (how & 2) != 0);
         }
     }
-    /* No truncated body was stored. */
+    /* None of the requests with a truncated body has created the key "cut". */
     struct client client;
 
     client_open(fixture, &client);

@@ -61,16 +61,21 @@ static void reads_and_writes_are_limited_each_by_its_own_rate(void **state)
     limits(fixture)->enforced = true;
     expect(fixture, PUT_KEY, 200, "true");
     expect(fixture, PUT_KEY, 200, "true");
-    /* 503 means "retry later": this server is the leader, so no other can write. */
+    /* The third write exceeds the limit. This server is the leader and every write goes through it,
+     * so trying another server would not help. The status is therefore 503 ("try again later")
+     * instead of 429 ("try a different server"). */
     expect(fixture, PUT_KEY, 503, LATER);
     expect(fixture, GET_KEY, 200, "LockIndex");
     expect(fixture, GET_KEY, 200, "LockIndex");
     expect(fixture, GET_KEY, 429, ELSEWHERE);
     expect(fixture, "DELETE /v1/kv/a", 503, LATER);
     fixture->replica.failure = REPLICA_ENOLEADER;
-    expect(fixture, PUT_KEY, 429, ELSEWHERE); /* This server is not the leader now. */
+    /* This server is no longer the leader, so another server might accept the write, and the status
+     * is 429. */
+    expect(fixture, PUT_KEY, 429, ELSEWHERE);
     fixture->replica.failure = REPLICA_OK;
-    expect(fixture, GET_EVENTS, 200, "[]"); /* Agent-local endpoints are not limited. */
+    /* Endpoints that the agent serves from its own state are not rate limited. */
+    expect(fixture, GET_EVENTS, 200, "[]");
     expect(fixture, "GET /", 200, "Consul Agent");
 }
 
@@ -105,7 +110,9 @@ static void a_changed_limit_counts_at_once(void **state)
     limits(fixture)->requests.burst = 0;
     expect(fixture, GET_KEY, 429, "");
     limits(fixture)->requests.per_second = 1e9;
-    limits(fixture)->requests.burst = 2; /* The bucket refills within a few nanoseconds. */
+    /* At the new rate, the empty token bucket refills within nanoseconds, so the next request is
+     * admitted (404, because the key does not exist). */
+    limits(fixture)->requests.burst = 2;
     expect(fixture, GET_KEY, 404, "");
     limits(fixture)->requests = (struct rate){0};
     for (int i = 0; i < 5; i++) {

@@ -145,8 +145,8 @@ static void test_unsigned_numbers_fail_with_gos_words(void **state)
     }
 }
 
-/* A request, initialized as for a real connection, and the status that parsing its target
- * returned. */
+/* The result of parse(): a dummy connection that holds the parsed request, and the HTTP error
+ * status from parsing its target (0 on success). */
 struct parsed {
     struct http_conn conn;
     int status;
@@ -246,8 +246,9 @@ static void test_strings_are_escaped_as_go_escapes_them(void **state)
         {"\xff"
          "a\xc3",
          "\"\\ufffda\\ufffd\""},
-        {"\xed\xa0\x80", "\"\\ufffd\\ufffd\\ufffd\""}, /* a surrogate */
-        {"\xc0\xaf", "\"\\ufffd\\ufffd\""},            /* overlong encoding */
+        /* a UTF-16 surrogate, which is invalid in UTF-8 */
+        {"\xed\xa0\x80", "\"\\ufffd\\ufffd\\ufffd\""},
+        {"\xc0\xaf", "\"\\ufffd\\ufffd\""}, /* an overlong UTF-8 encoding of "/" */
         {"\xf4\x90\x80\x80", "\"\\ufffd\\ufffd\\ufffd\\ufffd\""},
         {"\xf0\x9f\x90\x8e", "\"\xf0\x9f\x90\x8e\""},
     };

@@ -12,11 +12,13 @@
 #include "tests/unit/support/http_client.h"
 
 enum {
-    LONG_COUNT = 3000, /* more entries than one chunk of a listing covers */
+    /* number of keys in a long listing: more than the server reads from the store in one step */
+    LONG_COUNT = 3000,
     LONG_VALUE_BYTES = 1024,
-    DELETED_COUNT = 20000, /* more deletions than one chunk of a listing covers */
-    /* The encoded values are larger than the most that the server buffers for a client that does
-     * not read. */
+    /* number of deleted keys: more tombstones than the server scans in one step */
+    DELETED_COUNT = 20000,
+    /* Number and size of the values in a listing that is larger, once encoded, than the server will
+     * buffer for a client that does not read. */
     HUGE_COUNT = 140,
     HUGE_VALUE_BYTES = 512 * 1024,
 };
@@ -53,8 +55,9 @@ static void put_many(struct http_fixture *fixture, int count, size_t value_bytes
     free(value);
 }
 
-/* Shrinks the listener's send buffer. Accepted connections inherit that size, so a client that does
- * not read stalls early, whatever the kernel's settings are. */
+/* Sets up the fixture with a small send buffer on the listening socket. Accepted connections
+ * inherit that size, so the response to a client that does not read stalls early, whatever the
+ * kernel's settings are. */
 static int small_setup(void **state)
 {
     const int rc = setup(state);
@@ -66,8 +69,8 @@ static int small_setup(void **state)
     return rc;
 }
 
-/* Joins the chunks of the client's only response in `out`. Returns false if the response is
- * incomplete. */
+/* Decodes the chunked body of the one response that `client` has received into `out`. Returns false
+ * if the response is incomplete. */
 static bool dechunk(struct client *client, struct buffer *out)
 {
     const char *at = client->data == NULL ? NULL : strstr(client->data, "\r\n\r\n");
@@ -131,7 +134,8 @@ static uint64_t index_of(const struct client *client)
     return strtoull(at + strlen("X-Consul-Index: "), NULL, 10);
 }
 
-/* Asserts that `text` is valid JSON that lists every key once and in order. */
+/* Asserts that `text` is a valid JSON listing of exactly the `count` keys that put_many() wrote, in
+ * order. */
 static void assert_long_listing(const char *text, int count)
 {
     json_error_t error;
@@ -314,7 +318,8 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
     expect_chunks(fixture, &client, &body);
     assert_int_equal(index_of(&client), fixture->replica.index);
 
-    /* Repeat the query, but change a key after the listing has taken its snapshot. */
+    /* Repeat the blocking query, but this time change a key while the server is already reading the
+     * listing from a store snapshot. The query must notice the change instead of going to sleep. */
     client_forget(&client);
     (void)snprintf(request, sizeof(request),
                    "GET /v1/kv/long/?recurse&index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -331,8 +336,9 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
     buffer_deinit(&body);
 }
 
-/* Regression test: a listing scanned all tombstones under its prefix in a single loop iteration,
- * however many there were. */
+/* A listing scans the tombstones (records of deleted keys) under its prefix to compute its index,
+ * and must spread that work over several event loop iterations. Regression test: it scanned all of
+ * them in one iteration, however many there were. */
 static void many_deletions_are_looked_through_in_pieces(void **state)
 {
     static const struct {
@@ -399,8 +405,9 @@ static void on_no_tick(uv_timer_t *timer)
     (void)timer;
 }
 
-/* Disables the stall timer, so that a stalled listing releases its snapshot only when the test says
- * so, even on a slow machine. Call this before the first listing. */
+/* Disables the timer that detects clients that have stopped reading. A listing for such a client
+ * then releases its store snapshot only when the test calls http_stream_tick(), even on a slow
+ * machine. Call this before the first listing. */
 static void stop_ticks(struct http_fixture *fixture)
 {
     (void)uv_timer_start(&fixture->server.http->stream_timer, on_no_tick, 3600 * 1000, 0);
@@ -413,7 +420,7 @@ static struct http_conn *run_until_stalled(struct http_fixture *fixture)
 
         loop_turn(fixture);
         if (conn != NULL && conn->state == HTTP_CONN_WRITE) {
-            /* Keep the deadline from expiring on a slow machine. */
+            /* Extend the connection's write timeout, so that it cannot expire on a slow machine. */
             http_conn_set_deadline(conn, 3600 * 1000);
             return conn;
         }
@@ -506,7 +513,7 @@ static void listings_queue_for_snapshots_and_all_are_answered(void **state)
         client_send(fixture, &clients[i], ask_list);
     }
     turn_until(fixture, fixture->server.http->stream_snapshots == HTTP_STREAMS_MAX);
-    /* Keep the deadlines from expiring on a slow machine. */
+    /* Extend the connections' timeouts, so that they cannot expire on a slow machine. */
     for (struct http_conn *conn = fixture->server.http->conns; conn != NULL; conn = conn->next) {
         http_conn_set_deadline(conn, 3600 * 1000);
     }
@@ -536,7 +543,8 @@ static void who_does_not_read_gives_its_snapshot_to_who_wants_one(void **state)
     client_send(fixture, &client, ask_list);
     struct http_stream *stream = run_until_stalled(fixture)->private.stream;
     assert_non_null(stream);
-    /* Pretend that other listings hold the remaining snapshots. */
+    /* At most HTTP_STREAMS_MAX listings may hold a store snapshot at once. Pretend that this limit
+     * is reached, so that the next listing has to queue. */
     http->stream_snapshots += HTTP_STREAMS_MAX - 1;
     client_open(fixture, &other);
     client_send(fixture, &other, ask_list);
@@ -569,7 +577,8 @@ static void run_until_queued(struct http_fixture *fixture, size_t count)
     turn_until(fixture, queued(fixture) == count);
 }
 
-/* Requests the listing from the address `from` and does not read the response. */
+/* Connects `client` from the IP address `from` and requests the long KV listing, but does not read
+ * the response. */
 static void ask_and_stop(struct http_fixture *fixture, struct client *client, const char *from)
 {
     client_open_from(fixture, client, from);
@@ -602,7 +611,9 @@ static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
     }
     ask_and_stop(fixture, &other, "127.0.0.3");
     run_until_queued(fixture, SLOW - HOLDERS + 1);
-    const struct http_conn *conn = http->conns; /* the newest connection, that of `other` */
+    /* the server's end of the connection from `other`, which is first in the list because it is the
+     * newest */
+    const struct http_conn *conn = http->conns;
     assert_int_equal(conn->client->stream_snapshots, 0);
     client_close(&slow[0]);
     run_until_queued(fixture, SLOW - HOLDERS);
@@ -617,9 +628,9 @@ static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
     buffer_deinit(&body);
 }
 
-/* Regression test: the server copies a listing into memory if the client stalls. When that memory
- * was exhausted, the server disconnected the next client that needed a copy. It must disconnect the
- * client that uses the most memory instead. */
+/* When a client stops reading, the server copies the rest of its listing into memory, up to a total
+ * limit for all clients. At that limit, the server must disconnect the client that uses the most
+ * memory. Regression test: it disconnected the next client that needed a copy instead. */
 static void who_has_most_copied_pays_when_it_is_too_much(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -638,7 +649,8 @@ static void who_has_most_copied_pays_when_it_is_too_much(void **state)
     http->stream_copied_bytes += others;
     stream->copies = true;
     http_turn_start(http);
-    /* Do not read on the `hoarder` client yet, or that client might receive its whole listing. */
+    /* Wait for the server to disconnect `hoarder` before reading from that client. Reading earlier
+     * might let it receive its whole listing. */
     turn_until(fixture, http->conn_count == 1);
     client_expect_close(fixture, &hoarder);
     expect_chunks(fixture, &client, &body);
@@ -649,8 +661,9 @@ static void who_has_most_copied_pays_when_it_is_too_much(void **state)
     buffer_deinit(&body);
 }
 
-/* The work on listings is bounded per loop iteration. A deferred request gets its response even if
- * the client has closed its sending side. */
+/* Many clients request a listing at once. The server limits its work on listings per event loop
+ * iteration, so it defers some requests. Each must still get its response, although its client has
+ * closed its sending side. */
 static void listings_asked_for_at_once_are_begun_over_several_turns(void **state)
 {
     enum { CLIENTS = 96 };
@@ -666,7 +679,7 @@ static void listings_asked_for_at_once_are_begun_over_several_turns(void **state
         assert_int_equal(write(clients[i].fd, ask_list, strlen(ask_list)), strlen(ask_list));
         assert_int_equal(shutdown(clients[i].fd, SHUT_WR), 0);
     }
-    /* Some listings are deferred. */
+    /* Verify that the server has deferred some listings to a later event loop iteration. */
     turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->woken));
     for (size_t i = 0; i < CLIENTS; i++) {
         client_expect(fixture, &clients[i], "HTTP/1.1 200 OK", 1);
@@ -719,7 +732,8 @@ static void a_change_wakes_those_concerned_and_each_gets_the_answer_it_asked_for
         const size_t kind = i % (sizeof(kinds) / sizeof(kinds[0]));
 
         client_open(fixture, &clients[i]);
-        /* Queries with different indexes must get the same response. */
+        /* Vary the `index` parameter, which must not affect the response that a query gets when it
+         * wakes. */
         (void)snprintf(request, sizeof(request), kinds[kind].request,
                        (unsigned long long)fixture->replica.index + (i > HERD / 2 ? 1 : 0));
         client_send(fixture, &clients[i], request);
@@ -760,7 +774,9 @@ static void a_waiter_may_go_between_its_change_and_its_turn(void **state)
     turn_until(fixture, watch_table_count(fixture->server.watches) == 2);
     put(fixture, "key", "2");
     assert_int_equal(fixture->server.http->conns->private.phase, HTTP_PHASE_WOKEN);
-    http_conn_close(fixture->server.http->conns); /* This is the second client's connection. */
+    /* Close the second client's connection (first in the list) after its query has been woken but
+     * before it has been answered. */
+    http_conn_close(fixture->server.http->conns);
     client_expect(fixture, &clients[0], "\"Value\":\"Mg==\"", 1);
     client_expect_close(fixture, &clients[1]);
     assert_int_equal(clients[1].size, 0);
@@ -820,12 +836,13 @@ static void who_sends_a_snapshot_too_slowly_makes_room_when_others_want_it(void 
     assert_int_equal(count_text(&other, "HTTP/1.1 503 "), 1);
     assert_int_equal(count_text(&other, "Retry-After: "), 1);
 
-    /* Pretend that the slow client has sent only three bytes in its whole grace period. */
+    /* Pretend that the grace period of the upload from `slow` is over, with only three bytes sent.
+     * The server must now close that connection to admit a new upload. */
     conn->slot_ms -= HTTP_SLOT_GRACE_MS;
     client_open(fixture, &late);
     client_send(fixture, &late,
                 "PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nall");
-    /* The fixture's handler always responds with 404. */
+    /* The new upload was admitted: the fixture responds to every admitted upload with 404. */
     client_expect(fixture, &late, "HTTP/1.1 404 ", 1);
     client_expect_close(fixture, &slow);
     assert_int_equal(slow.size, 0);

@@ -28,8 +28,9 @@ static struct world {
     struct mirror *mirror;
     uint64_t now_ms;
     struct buffer out;
-    struct slice output; /* the output of every check in a response */
-    bool offline;        /* every attempt to start a fetch fails */
+    /* the output text that add_check() gives to each health check in a simulated server response */
+    struct slice output;
+    bool offline; /* if true, the mirror's attempts to send a query to the servers fail */
     struct {
         bool used;
         char entry[300];
@@ -149,7 +150,8 @@ static void add_check(struct buffer *checks, struct catalog_registration *regist
     buffer_deinit(&record);
 }
 
-/* Appends one record to a response. `text` has this form, in which only the node is required:
+/* Appends one catalog registration to a simulated server response. `text` describes the
+ * registration in this form, in which only the node is required:
  *   node@node-address/service#service-id!check-status~node-check-status%service-address */
 static void add_record(struct buffer *answer, const char *text)
 {
@@ -171,7 +173,7 @@ static void add_record(struct buffer *answer, const char *text)
     }
     registration.node.name = slice_from_text(parts[0]);
     registration.node.address = slice_from_text(parts[1]);
-    /* All nodes share this ID. */
+    /* Every node in the simulated responses has this same ID. */
     registration.node.id = SLICE_LITERAL("11111111-2222-3333-4444-555555555555");
     registration.service.name = slice_from_text(parts[2]);
     registration.service.id = slice_from_text(parts[3][0] != '\0' ? parts[3] : parts[2]);
@@ -314,7 +316,9 @@ static void run_command(char **words, size_t count)
     }
     if (strcmp(words[0], "want") == 0) {
         mirror_want(world.mirror, world.now_ms, kind, slice_from_text(words[2]));
-    } else if (strcmp(words[0], "dns") == 0) { /* a DNS query served directly from the mirror */
+        /* Simulate a DNS query that the mirror can already serve, which only marks the entry as
+         * recently used. */
+    } else if (strcmp(words[0], "dns") == 0) {
         note_asked(entry);
     } else if (strcmp(words[0], "answer") == 0) {
         answer(entry, strtoull(words[3], NULL, 10), words + 4, count - 4);
@@ -434,9 +438,10 @@ static void what_is_wanted_is_followed(void **state)
          "> service other: unknown\n");
 }
 
-/* Two services on the same node arrive in separate responses. The mirror takes the node's own data
- * from the response with the highest index, in whatever order the responses arrive. The same holds
- * for the removal of a node check. */
+/* Two services run on the same node, and the mirror fetches each in a separate query. It must take
+ * the node's own data (its address and node checks) from the response with the highest index, in
+ * whatever order the responses arrive. That includes removing a node check that the newest response
+ * no longer lists. */
 static void a_shared_node_is_as_the_newest_answer_says(void **state)
 {
     (void)state;
@@ -447,7 +452,8 @@ static void a_shared_node_is_as_the_newest_answer_says(void **state)
          "answer service web 20 n1@1.1.1.1/web~critical\n"
          "> news\n"
          "> ask service web index=20\n"
-         "answer service db 10 n1@9.9.9.9/db\n" /* predates the check's failure */
+         /* This response is older than the failure of the node's check at index 20. */
+         "answer service db 10 n1@9.9.9.9/db\n"
          "> news\n"
          "> ask service db index=10\n"
          "show service db\n"
@@ -468,8 +474,8 @@ static void a_shared_node_is_as_the_newest_answer_says(void **state)
          "> 0 nodes\n");
 }
 
-/* If an instance ID is reused for another service, late responses for the old service must not
- * remove the instance. */
+/* The instance ID "pg" moves from the service "old" to the service "new". Responses for "old" that
+ * arrive afterwards must neither take the instance back nor remove it. */
 static void an_instance_may_change_its_service(void **state)
 {
     (void)state;
@@ -491,9 +497,9 @@ static void an_instance_may_change_its_service(void **state)
          "> service old:\n");
 }
 
-/* While the cluster has no leader, the mirror accepts service instances from any server. It accepts
- * an empty result only from a leader, because any other server may have only just begun to replay
- * its log. */
+/* When a query that needs the leader fails, the mirror falls back to a stale read from any server.
+ * It accepts such a response only if it lists some instances, because a server that has just begun
+ * to replay its log would wrongly report none. Only the leader is trusted with an empty result. */
 static void nobody_is_said_by_the_leader_alone(void **state)
 {
     (void)state;
@@ -510,7 +516,8 @@ static void nobody_is_said_by_the_leader_alone(void **state)
          "> ask service web of any server\n"
          "answer service web 10 n1@1.1.1.1/web\n"
          "> news\n"
-         "> ask service web\n" /* The leader's response will replace this result. */
+         /* The mirror queries the leader again, to replace the result of the stale read. */
+         "> ask service web\n"
          "show service web\n"
          "> service web: n1@1.1.1.1\n"
          "age\n"
@@ -523,8 +530,8 @@ static void nobody_is_said_by_the_leader_alone(void **state)
          "> age 0 s\n");
 }
 
-/* Without servers, the mirror retains the last response, for hours if necessary, and reports its
- * age. */
+/* While no server is reachable, the mirror retains the last response, for hours if necessary, and
+ * reports its age. */
 static void without_servers_all_stays(void **state)
 {
     (void)state;
@@ -552,7 +559,9 @@ static void without_servers_all_stays(void **state)
          "> age not known\n"
          "online\n"
          "elapse 1\n"
-         "> ask service web\n" /* no index, as the data may have changed */
+         /* After a restart, the first query has no index and so does not block, because the data
+          * may have changed. */
+         "> ask service web\n"
          "answer service web 10 n1@1.1.1.1/web\n"
          "> ask service web index=10\n"
          "age\n"
@@ -580,8 +589,9 @@ static void what_nobody_asks_for_is_dropped(void **state)
          "> 0 nodes\n");
 }
 
-/* The index of a node query advances whenever any node changes. The mirror limits how often an
- * entry is updated, but responses without a real change must not count against that limit. */
+/* The mirror delays its next query for an entry that changes too often. A blocking query for a node
+ * also returns when any other node changes, so its responses often contain the same data as before.
+ * Such responses must not count as changes for that rate limit. */
 static void what_is_no_news_costs_no_patience(void **state)
 {
     char line[64];
@@ -595,9 +605,10 @@ static void what_is_no_news_costs_no_patience(void **state)
     for (int i = 0; i < 100; i++) {
         (void)snprintf(line, sizeof(line), "answer node n1 %d n1@1.1.1.1\n", 11 + i);
         tell(line);
-        elapse(10); /* The mirror sends its next query. */
+        elapse(10); /* Give the mirror time to send its next query. */
     }
-    /* After a real change, the mirror therefore sends its next query without delay. */
+    /* The 100 unchanged responses have not used up the rate limit, so after a real change the
+     * mirror sends its next query without delay. */
     tell("answer node n1 200 n1@1.1.1.2\n"
          "> ask node n1 index=200\n");
 }
@@ -618,10 +629,11 @@ static void another_cluster_is_believed(void **state)
          "> service web: n1@2.2.2.2\n");
 }
 
-/* After a reconnection, the mirror must ignore all earlier indexes, because the cluster may have
- * been rebuilt. Here the new response for "db" has index 7. That is higher than the old index of
- * "db" (5), but lower than the old index of "web" (1000). "web" shares the node and used to own the
- * instance ID "id". */
+/* After the agent reconnects to a server ("refresh"), the mirror must forget the indexes of all
+ * earlier responses, because the cluster may have been rebuilt. Here "db" and "web" share a node
+ * and were last seen at indexes 5 and 1000. The new response for "db" has index 7, so it does not
+ * reveal that the indexes went back. It must still override the node data and the instance "id"
+ * that came from "web" at index 1000. */
 static void a_refresh_forgets_all_indexes(void **state)
 {
     (void)state;
@@ -665,8 +677,9 @@ static void retries_stay_frequent(void **state)
     }
 }
 
-/* An entry that was saved before a restart may name a former primary. The mirror uses such an entry
- * only after the servers have had time to respond. */
+/* A mirror entry that was saved before the agent restarted may name a former primary. After the
+ * restart, the mirror therefore hides such an entry until the servers have responded or have had
+ * enough time to do so. */
 static void saved_entries_wait_for_a_server(void **state)
 {
     (void)state;
@@ -694,7 +707,8 @@ static void saved_entries_wait_for_a_server(void **state)
          "> service db: n2@2.2.2.2\n"
          "fail service web\n"
          "> ask service web of any server\n"
-         "answer service web 9 n9@9.9.9.9/web\n" /* older than the saved entry */
+         /* This response is ignored, because it is older than the saved entry (index 10). */
+         "answer service web 9 n9@9.9.9.9/web\n"
          "elapse 1\n"
          "> ask service web\n"
          "show service web\n"
@@ -711,7 +725,7 @@ static void saved_entries_wait_for_a_server(void **state)
          "> service web: n2@2.2.2.2\n");
 }
 
-/* Replaces the store with one of 1 MiB. */
+/* Restarts the mirror with an empty store that holds only 1 MiB. */
 static void start_small(void)
 {
     bool wiped;
@@ -800,8 +814,9 @@ static void an_answer_that_is_none_changes_nothing(void **state)
          "> service web: n1@1.1.1.1\n");
 }
 
-/* If allow_stale is false or max_stale is exceeded, the mirror checks with the leader that its
- * recently queried entries are up to date. */
+/* When DNS may not serve stale data (allow_stale is false or max_stale is exceeded), it asks the
+ * mirror to "confirm" its contents. The mirror then fetches its recently queried entries from the
+ * leader again, and reports whether that succeeded. */
 static void the_leader_confirms_what_is_asked_for(void **state)
 {
     (void)state;
@@ -860,7 +875,8 @@ static void addresses_have_names(void **state)
         "> 0 nodes\n");
 }
 
-/* "1111" is a prefix of the node's ID. */
+/* A node can be looked up by a prefix of its ID, here "1111". The mirror's entry for that prefix
+ * must follow the node when it is renamed. */
 static void a_node_stands_for_its_id(void **state)
 {
     (void)state;
@@ -910,7 +926,8 @@ static void invented_names_have_little_room(void **state)
          "> service random1: unknown\n"
          "show service random999\n"
          "> service random999:\n");
-    /* The number of pending fetches is also bounded if none of them gets a response. */
+    /* The number of pending queries to the servers must also stay bounded when none of them gets a
+     * response. */
     for (unsigned i = 0; i < 1000; i++) {
         (void)snprintf(name, sizeof(name), "silent%u", i);
         mirror_want(world.mirror, world.now_ms, DNS_MIRROR_SERVICE, slice_from_text(name));
@@ -927,7 +944,7 @@ static void invented_names_have_little_room(void **state)
 
 enum {
     RANDOM_STORIES = 40,
-    RANDOM_STORY_OLD = 137 /* a seed that once failed */,
+    RANDOM_STORY_OLD = 137 /* an additional random seed, with which the test once failed */,
     RANDOM_STEPS = 300,
     RANDOM_ENTRIES = 6
 };
@@ -1018,7 +1035,8 @@ static void put_registration(struct buffer *out, struct store_txn *txn,
     buffer_deinit(&record);
 }
 
-/* Writes the response that a server would now send for `entry`, and returns its index. */
+/* Writes to `out` the response that a server with the catalog `store` would send for the name
+ * random_names[entry], and returns the response's index. */
 static uint64_t read_answer(struct store *store, unsigned entry, struct buffer *out)
 {
     const struct slice name = slice_from_text(random_names[entry]);
@@ -1093,7 +1111,8 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
     (void)state;
     for (uint64_t story = 0; story <= RANDOM_STORIES; story++) {
         struct buffer bodies[RANDOM_ENTRIES] = {{0}}, expected = {0}, found = {0};
-        uint64_t indexes[RANDOM_ENTRIES] = {0}; /* indexes of the responses in flight, or 0 */
+        /* for each entry, the index of the response in flight, or 0 if there is none */
+        uint64_t indexes[RANDOM_ENTRIES] = {0};
         uint64_t seen[RANDOM_ENTRIES] = {0};
         uint64_t seed = story == 0 ? RANDOM_STORY_OLD : story;
         struct store *store;

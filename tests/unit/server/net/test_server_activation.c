@@ -79,7 +79,8 @@ static void listeners_get_their_sockets(void **state)
     assert_int_equal(setenv("LISTEN_FDS", "3", 1), 0);
     assert_int_equal(setenv("LISTEN_FDNAMES", "proconsul.socket:dns:http", 1), 0);
 
-    /* Sockets meant for another process are ignored. */
+    /* If LISTEN_PID names another process, the sockets are not meant for this one and are
+     * ignored. */
     assert_int_equal(setenv("LISTEN_PID", "1", 1), 0);
     assert_int_equal(activation_begin(&err), 0);
     assert_int_equal(take("http", SOCK_STREAM, &http), -1);
@@ -97,14 +98,16 @@ static void listeners_get_their_sockets(void **state)
         assert_int_equal(fcntl(fd, F_GETFD), FD_CLOEXEC);
     }
 
-    /* A socket with the requested address matches, whatever its name. It can be taken repeatedly,
-     * once for each thread. */
+    /* An inherited socket matches a request if it has the requested address, whatever its name in
+     * LISTEN_FDNAMES. The same socket can be taken repeatedly, so that each thread can get its own
+     * descriptor. */
     assert_takes(take("http", SOCK_STREAM, &http), &http);
     assert_takes(take("http", SOCK_STREAM, &http), &http);
     assert_int_equal(take("http", SOCK_DGRAM, &http), -1);
     assert_int_equal(take("http", SOCK_STREAM, &other), -1);
-    /* A socket with the requested name also matches, whatever its address. Such a socket can stand
-     * in for only one requested address. */
+    /* An inherited socket also matches if it has the requested name in LISTEN_FDNAMES, whatever its
+     * address. Once it has been taken for one address in this way, it is not handed out for
+     * another. */
     assert_int_equal(take("dns", SOCK_STREAM, &other), -1);
     assert_takes(take("dns", SOCK_DGRAM, &other), &dns);
     assert_takes(take("dns", SOCK_DGRAM, &other), &dns);

@@ -21,9 +21,12 @@ struct side {
     struct mux_channel channels[CHANNELS];
     size_t opened;
     uint64_t written[CHANNELS], read[CHANNELS];
-    int ends[CHANNELS]; /* enum mux_end, or -1 if the channel has not ended */
+    /* for each channel, how it ended (enum mux_end), or -1 if it has not ended */
+    int ends[CHANNELS];
     bool refuses;
-    bool holds; /* do not call mux_taken() for received data */
+    /* simulate a reader that does not consume its data: never call mux_taken(), so the sender's
+     * window is not replenished */
+    bool holds;
     uint32_t go_away;
 };
 
@@ -167,9 +170,10 @@ static void feed_opening(struct side *side, uint32_t id, size_t size)
     buffer_deinit(&bytes);
 }
 
-/* Plays one side of a recorded conversation and asserts that it sends the recorded frame headers.
- * Payloads are replaced with test data. `before` is the number of bytes that the agent sent before
- * the recording starts. */
+/* Plays the side `role` ("agent" or "server") of a yamux conversation that was recorded from
+ * Consul, and asserts that our implementation sends the recorded frame headers for channel `id`.
+ * Payloads are replaced with test data. `before` is the number of bytes that the agent had sent on
+ * that channel before the recording began. */
 static void replay(const char *file, const char *role, uint32_t id, size_t before)
 {
     char path[512];
@@ -331,8 +335,9 @@ static void test_exchange_is_two_frames(void **state)
     side_deinit(&server);
 }
 
-/* A refused channel must be distinguishable from a reset one, because a write is safe to resend
- * only if its channel was refused. */
+/* The side that opens a channel must be able to tell whether the peer refused it or accepted and
+ * later reset it. A write request is safe to resend only after a refusal, because only then has the
+ * peer certainly not processed it. */
 static void test_refused_is_not_reset(void **state)
 {
     static struct side agent, server;
@@ -342,7 +347,8 @@ static void test_refused_is_not_reset(void **state)
     side_init(&server, false);
     assert_true(mux_open(&agent.mux, &agent.channels[0]));
     carry(&agent, &server, SIZE_MAX);
-    /* The server accepts the channel and closes it before it sends anything. */
+    /* The server has accepted the channel and now closes it without sending anything. The agent
+     * must see a reset. */
     mux_close(&server.mux, &server.channels[0]);
     server.refuses = true;
     assert_true(mux_open(&agent.mux, &agent.channels[1]));
@@ -353,7 +359,8 @@ static void test_refused_is_not_reset(void **state)
 
     server.refuses = false;
     mux_go_away(&server.mux, MUX_STOPPING);
-    /* The agent has not received the go-away yet. */
+    /* The agent can still open a channel, because the server's go-away frame has not reached it
+     * yet. The server refuses that channel. */
     assert_true(mux_open(&agent.mux, &agent.channels[2]));
     carry(&agent, &server, SIZE_MAX);
     carry(&server, &agent, SIZE_MAX);
@@ -408,7 +415,9 @@ static void test_closed_channel_is_skipped(void **state)
     assert_true(mux_open(&agent.mux, &agent.channels[1]));
     side_write(&agent, 0, 5000);
     side_write(&agent, 1, 500);
-    carry(&agent, &server, 1000); /* Stop within the first channel's payload. */
+    /* Deliver only part of the first channel's payload, so that the channel is closed in the middle
+     * of a frame. */
+    carry(&agent, &server, 1000);
     mux_close(&server.mux, &server.channels[0]);
     carry(&agent, &server, SIZE_MAX);
     assert_int_equal(server.read[1], 500);

@@ -36,7 +36,8 @@ static void on_up(struct mux_conn *mux_conn)
     ((struct side *)mux_conn_context(mux_conn))->up = true;
 }
 
-/* Accepts the hello "dc1." and rejects any other. */
+/* Handles the greeting at the start of a connection. Accepts "dc1.", and rejects any other as
+ * coming from another datacenter. */
 static int on_hello(struct mux_conn *mux_conn, struct slice bytes)
 {
     ((struct side *)mux_conn_context(mux_conn))->up = true;
@@ -225,7 +226,9 @@ static void test_slow_reader_holds_up_itself_alone(void **state)
     assert_int_equal(slow->in.size, 0);
     assert_true(client->mux_conn->held_bytes <= MUX_WINDOW_BYTES);
     assert_true(stream_queue_bytes(&server->ends[0].stream) >= LONG_BYTES - MUX_WINDOW_BYTES);
-    slow->stops = true; /* From now on, stop again after every read. */
+    /* Make the slow reader pause again after each read, so that the loop below has to resume it
+     * many times. */
+    slow->stops = true;
     while (slow->in.size < LONG_BYTES) {
         const size_t before = slow->in.size;
 
@@ -291,7 +294,8 @@ static void test_channels_fail_with_their_connection(void **state)
     mux_conn_end(server->mux_conn);
     loop_until(&fixture->loop, client->down != NULL && waiting->status != 0);
     assert_int_equal(waiting->status, UV_ECONNRESET);
-    /* A channel whose data had arrived completely can still be read. */
+    /* Although the connection is gone, a channel whose data had all arrived can still be read to
+     * its end. */
     assert_int_equal(stream_read_start(&complete->stream), 0);
     loop_until(&fixture->loop, complete->status != 0);
     assert_int_equal(complete->status, UV_EOF);
@@ -325,13 +329,14 @@ static void test_silent_peer_is_left(void **state)
     loop_until(&fixture->loop, fixture->server.count == 1);
     mux_conn_tick(client->mux_conn, now_ms + MUX_CONN_SILENT_MS + 50, false);
     assert_true(client->mux_conn->asked_ms != 0);
-    loop_until(&fixture->loop, client->mux_conn->asked_ms == 0); /* The peer has responded. */
+    /* The peer has responded to the ping that the tick sent. */
+    loop_until(&fixture->loop, client->mux_conn->asked_ms == 0);
 
     stream_read_stop(&fixture->server.mux_conn->stream);
     mux_conn_tick(client->mux_conn, now_ms + 10000, false);
     mux_conn_tick(client->mux_conn, now_ms + 10000 + MUX_CONN_ANSWER_MS,
-                  /* The local process was stalled, so the timeout for the peer's response starts
-                   * again. */
+                  /* `true` reports that the local process was stalled, so the timeout for the
+                   * peer's response to the ping starts again. */
                   true);
     mux_conn_tick(client->mux_conn, now_ms + 9999 + 2 * MUX_CONN_ANSWER_MS, false);
     assert_null(client->down);
@@ -388,7 +393,8 @@ static void test_port_closes_on_untrusted_peers_and_crowds(void **state)
     loop_until(&fixture->loop, is_closed(untrusted));
     assert_int_equal(close(untrusted), 0);
 
-    port_limit(fixture->port, 2); /* The fixture's connection counts as the first. */
+    /* Allow two connections per client address. The fixture's own connection is the first. */
+    port_limit(fixture->port, 2);
     const int second = connect_to(fixture->port);
     const int third = connect_to(fixture->port);
 

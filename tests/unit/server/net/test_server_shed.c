@@ -14,8 +14,8 @@
 #include "server/net/port.h"
 #include "tests/unit/support/http_client.h"
 
-/* The number of upcoming calloc() calls that fail. Sanitizer builds cannot inject these failures,
- * because they use their own allocator. */
+/* The number of upcoming calloc() calls that the test makes fail. Sanitizer builds cannot inject
+ * these failures, because they use their own allocator. */
 static unsigned calloc_failures;
 
 #if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
@@ -130,7 +130,8 @@ static void links_go_on_after_a_failed_allocation(void **state)
     for (int i = 0; i < CLIENT_WAIT_MS_MAX * 2 && up_count < 2; i++) {
         loop_turn(fixture);
     }
-    assert_int_equal(up_count, 2); /* Both ends of the link are up. */
+    /* A new server-to-server connection works: both of its ends have called on_up(). */
+    assert_int_equal(up_count, 2);
     link_free(dialled);
     link_listener_free(listener);
     port_free(port);

@@ -48,7 +48,8 @@ static void assert_pattern(const struct buffer *got, size_t size)
     }
 }
 
-/* A write that counts its callbacks. */
+/* The state of an asynchronous write. Its completion callback increments `*count` and stores the
+ * result in `*status`. */
 struct counted {
     struct stream_write write;
     struct buffer bytes;
@@ -169,8 +170,9 @@ static void a_slow_reader_leaves_a_queue_and_gets_all_in_the_end(void **state)
     }
 }
 
-/* With TLS, the data for a paused reader may already be buffered in memory, so the socket raises no
- * event for it. stream_read_start() must therefore schedule the delivery itself. */
+/* A reader that repeatedly pauses and resumes must receive all data. With TLS, the next data may
+ * already be buffered in memory when the reader resumes, so the socket raises no event for it.
+ * stream_read_start() must therefore schedule the delivery itself. */
 static void who_stops_reading_loses_nothing(void **state)
 {
     (void)state;
@@ -215,7 +217,8 @@ static void who_has_closed_its_side_still_reads(void **state)
         assert_int_equal(stream_read_start(&pair.client.stream), 0);
         assert_int_equal(stream_read_start(&pair.server.stream), 0);
         assert_int_equal(stream_send(&pair.client.stream, &question), 0);
-        /* The shutdown takes effect after the queued data. */
+        /* The shutdown must not discard the data that is still queued: the peer sees EOF only after
+         * all of it. */
         assert_int_equal(stream_shutdown(&pair.client.stream), 0);
         loop_until(&pair.loop, pair.server.status != 0);
         assert_int_equal(pair.server.status, UV_EOF);
@@ -304,7 +307,8 @@ static void a_port_where_nobody_listens_refuses(void **state)
     assert_int_equal(close(holder), 0);
 }
 
-/* The connection attempts hang because the listener's backlog is full. */
+/* A stream that is closed while it is still connecting must not get a connect callback. To make the
+ * attempt hang, the test fills the listener's backlog. */
 static void who_gives_up_connecting_hears_of_it_no_more(void **state)
 {
     const unsigned limit_ms = 10;
@@ -330,10 +334,12 @@ static void who_gives_up_connecting_hears_of_it_no_more(void **state)
     assert_int_equal(uv_run(&pair.loop, UV_RUN_NOWAIT), 1);
     stream_close(&pair.client.stream);
     loop_until(&pair.loop, pair.client.closed > 0);
-    assert_int_equal(pair.client.status, 0); /* on_connect was not called. */
+    /* The status is unchanged, so the on_connect callback was not called. */
+    assert_int_equal(pair.client.status, 0);
     assert_false(pair.client.up);
 
-    /* A connection attempt that times out in the kernel is reported. */
+    /* In contrast, if the stream stays open and the kernel times the attempt out, the error is
+     * reported. */
     pair.client.closed = 0;
     assert_int_equal(stream_connect(&pair.client.stream, &pair.loop, (struct sockaddr *)&name,
                                     &end_handlers, &pair.client),
@@ -471,6 +477,6 @@ int main(void)
         cmocka_unit_test(a_stream_of_zeros_takes_all_and_says_nothing),
     };
 
-    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
+    (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -42,7 +42,9 @@ static void a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks
         pair.client.tls = tls_client_new(cases[i].known ? pair.context : system,
                                          cases[i].server_name, cases[i].skip_verify);
         pair.server.tls = tls_server_new(pair.context, TLS_CALLERS_ANY);
-        tls_context_free(system); /* A context may be freed before its sessions. */
+        /* A TLS context may be freed while a TLS session that was created from it is still in
+         * use. */
+        tls_context_free(system);
         pair_connect(&pair);
         loop_until(&pair.loop, pair.client.status != 0 || pair.client.up);
         if (cases[i].problem == NULL) {
@@ -76,7 +78,8 @@ static void bytes_that_are_no_tls_end_it_with_a_text(void **state)
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        for (size_t step = 1; step < 64; step += 62) { /* byte by byte, then all at once */
+        /* Send the bytes one at a time in the first round, and all at once in the second. */
+        for (size_t step = 1; step < 64; step += 62) {
             struct pair pair;
 
             pair_init(&pair);
@@ -156,6 +159,6 @@ int main(void)
         cmocka_unit_test(files_that_are_no_certificates_are_named),
     };
 
-    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
+    (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

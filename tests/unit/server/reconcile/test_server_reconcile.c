@@ -42,7 +42,8 @@ const struct member *membership_find(const struct membership *membership, const 
     return NULL;
 }
 
-/* Returns the same value for every tag. */
+/* A fake that ignores `key` and returns the whole of member->tags as the value of any gossip
+ * tag. */
 struct slice member_tag(const struct member *member, const char *key)
 {
     (void)key;
@@ -184,7 +185,8 @@ static void the_leader_keeps_the_servers_health(void **state)
     fixture->membership.members[1].silent = true;
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, UUID_BYTES);
-    /* One server's report is not a majority. */
+    /* This server has reported node2 as unreachable, but one of three voters is not a majority, so
+     * the node stays passing. */
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 
     reported_by_others = fixture->membership.members[1].id;
@@ -192,7 +194,8 @@ static void the_leader_keeps_the_servers_health(void **state)
     assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
     const uint64_t index = fixture->http.replica.index;
     look_at_servers(fixture);
-    assert_int_equal(fixture->http.replica.index, index); /* The status is not written again. */
+    /* Nothing has changed, so the second pass has written nothing to the catalog. */
+    assert_int_equal(fixture->http.replica.index, index);
 
     fixture->membership.members[1].status = MEMBER_ALIVE;
     fixture->membership.members[1].silent = false;
@@ -203,8 +206,9 @@ static void the_leader_keeps_the_servers_health(void **state)
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 }
 
-/* A node that returns stays critical until its agent has synced its services. Otherwise DNS could
- * return the former primary together with the new one. */
+/* When a failed node returns, its serfHealth check stays critical for as long as its gossip tags
+ * say that its agent has not yet synced its services with the catalog. Otherwise DNS could return
+ * the former Patroni primary together with the new one. */
 static void who_comes_back_stays_out_until_its_agent_has_said_what_is_true(void **state)
 {
     struct fixture *fixture = *state;
@@ -225,7 +229,8 @@ static void who_comes_back_stays_out_until_its_agent_has_said_what_is_true(void 
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 }
 
-/* A graceful shutdown of a server must not end the sessions of the databases that use it. */
+/* When a server leaves gracefully, its node must stay in the catalog while it has sessions.
+ * Removing the node would end the sessions of the databases that use this server as their agent. */
 static void a_server_that_left_keeps_its_node_while_its_sessions_live(void **state)
 {
     struct fixture *fixture = *state;
@@ -246,7 +251,8 @@ static void a_server_that_left_keeps_its_node_while_its_sessions_live(void **sta
     apply(fixture, &command);
     fixture->membership.members[1].status = MEMBER_LEFT;
     look_at_servers(fixture);
-    /* The service is removed, because no agent would check it. */
+    /* The node stays, but its service is removed, because no agent is left to run health checks for
+     * it. */
     assert_string_equal(service_says(fixture, "node2"), "");
     assert_string_equal(health_says(fixture, "node2"),
                         "critical: Agent left, the node stays for its sessions");
@@ -272,8 +278,9 @@ static void on_difference(void *context, enum catalog_member_status status, stru
     buffer_put_string(commands, buffer_slice(command));
 }
 
-/* Reconciles at time `now_ms` and applies the resulting commands. The leader knows only the member
- * node1. `server` is the ID of another server in the Raft configuration, or empty. */
+/* Runs one reconciliation pass at the simulated time `now_ms` and applies the resulting catalog
+ * commands. In this pass, node1 is the only member known to gossip. `server` is the ID of another
+ * server in the Raft configuration, or empty. */
 static void compare_at(struct fixture *fixture, uint64_t now_ms, struct reconcile_orphans *orphans,
                        struct slice server)
 {
@@ -309,8 +316,9 @@ static void compare_at(struct fixture *fixture, uint64_t now_ms, struct reconcil
     buffer_deinit(&commands);
 }
 
-/* When all servers are new, they know none of the client agents at first. The agents' nodes must
- * stay in the catalog and in DNS until gossip has had time to find them. */
+/* A catalog node whose member is unknown to gossip turns critical only after 30 s, and is removed
+ * only after an hour. When all servers are new, they know none of the client agents at first, and
+ * those nodes must stay in the catalog and in DNS until gossip has had time to find them. */
 static void a_node_stays_while_its_member_may_yet_be_heard(void **state)
 {
     struct fixture *fixture = *state;
@@ -355,7 +363,9 @@ static void unknown_members_are_looked_for_at_their_address(void **state)
     assert_string_equal(fixture->membership.joined, "10.0.0.2");
 }
 
-/* Makes the orphans older. Each is a hash followed by the time since which it has been missing. */
+/* Pretends that each orphan (a catalog node that is unknown to gossip) has been missing for `ms`
+ * longer. `orphans->known` holds two 64-bit words per orphan: a hash, and the time since which it
+ * has been missing. */
 static void age_orphans(struct reconcile_orphans *orphans, uint64_t ms)
 {
     uint64_t *words = (uint64_t *)(void *)orphans->known.data;
@@ -365,14 +375,17 @@ static void age_orphans(struct reconcile_orphans *orphans, uint64_t ms)
     }
 }
 
-/* Regression test: restarted servers never hear of a member that is already dead. If the leader did
- * know it, no majority ever reported it, and its node kept passing. */
+/* A follower must eventually report a catalog node as failed if its gossip does not know that
+ * member. Regression test: restarted servers never learn through gossip of a member that is already
+ * dead. If only the leader knew the member, a majority of the voters never reported it, so its node
+ * stayed passing. */
 static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
 {
     struct fixture *fixture = *state;
 
     look_at_servers(fixture);
-    fixture->http.replica.failure = REPLICA_ENOLEADER; /* This server becomes a follower. */
+    /* With this error set, the fake replica acts as a follower. */
+    fixture->http.replica.failure = REPLICA_ENOLEADER;
     fixture->http.replica.leader_id = fixture->membership.members[0].id;
     fixture->membership.count = 1;
     look_at_servers(fixture);
@@ -388,7 +401,8 @@ static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
     assert_int_equal(failed_ids.size, UUID_BYTES);
     assert_memory_equal(failed_ids.data, fixture->membership.members[1].id.bytes, UUID_BYTES);
 
-    /* The report ends when the member appears, and the time starts again if it is forgotten. */
+    /* The follower withdraws its failure report when gossip learns of the member. If gossip then
+     * forgets the member, the waiting time before a new report starts from zero. */
     fixture->membership.count = 2;
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, 0);
@@ -396,7 +410,8 @@ static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, 0);
 
-    /* A server whose gossip does not even know the leader reports nobody. */
+    /* If the follower's gossip does not even know the leader, its member list cannot be trusted, so
+     * it reports no failures. */
     fixture->http.replica.leader_id = fixture->membership.members[1].id;
     age_orphans(&fixture->reconcile.surveyed, RECONCILE_UNSEEN_MS);
     look_at_servers(fixture);
@@ -407,8 +422,10 @@ static void members_are_judged_by_what_is_known(void **state)
 {
     static const struct {
         const char *name;
-        /* The inputs to the decision, in this order: gossip status, time in that status, reporters,
-         * voters, unsynced, grace period and leave_ends_sessions. */
+        /* The inputs to reconcile_judge(), in this order: the member's gossip status, the time in
+         * that status, the number of voters that report it as failed, the total number of voters,
+         * whether its agent has yet to sync its services, session_check_grace_ms and
+         * leave_ends_sessions. */
         struct reconcile_evidence known;
         struct reconcile_verdict verdict;
     } rows[] = {

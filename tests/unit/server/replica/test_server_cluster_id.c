@@ -34,12 +34,13 @@ static void a_hello_carries_the_id_and_may_end_before_it(void **state)
     assert_true(uuid_equal(&heard.cluster_id, &speaker.cluster_id));
     assert_string_equal(heard.name, speaker.name);
     assert_int_equal(heard.server_port, speaker.server_port);
-    /* An older version sends no cluster ID. */
+    /* A hello from an older version ends before the cluster ID, and must be accepted. */
     assert_true(hello_get(slice_from(hello.data, hello.size - UUID_BYTES), &heard));
     assert_false(heard.has_cluster_id);
     assert_true(uuid_is_zero(&heard.cluster_id));
     assert_false(hello_get(slice_from(hello.data, hello.size - UUID_BYTES - 1), &heard));
-    buffer_append_char(&hello, 0); /* A newer version may append fields. */
+    /* A hello from a newer version may have additional fields, which must be ignored. */
+    buffer_append_char(&hello, 0);
     assert_true(hello_get(buffer_slice(&hello), &heard));
     assert_true(uuid_equal(&heard.cluster_id, &speaker.cluster_id));
     buffer_deinit(&hello);
@@ -98,8 +99,9 @@ static void wipe_state(struct cluster *cluster, int which)
     assert_int_equal(system(command), 0);
 }
 
-/* A machine crash discards the state store. A restarted server must know its cluster ID even before
- * it has applied any log entry. */
+/* A restarted server must know its cluster ID before it has applied any log entry, even if a
+ * machine crash has cost it the state store. The ID is therefore also saved in a file of its
+ * own. */
 static void the_id_outlives_all_processes_and_the_state(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -166,7 +168,8 @@ static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
             assert_true(uuid_is_zero(cluster_id_of(cluster, i)));
         }
     }
-    cluster_run(cluster, 1000); /* No ID may be assigned during this time. */
+    /* One server is down, so the leader must not assign a cluster ID during this second. */
+    cluster_run(cluster, 1000);
     assert_true(uuid_is_zero(cluster_id_of(cluster, (away + 1) % 3)));
     assert_true(uuid_is_zero(cluster_id_of(cluster, (away + 2) % 3)));
     cluster_start(cluster, away);
@@ -185,9 +188,10 @@ static bool target_knows_somebody(struct cluster *cluster)
     return membership_count(cluster->servers[cluster->target].membership) > 1;
 }
 
-/* Regression test: a server was restarted to join another cluster, and that cluster added it
- * together with its old log. The server had no leader at that point, so nothing showed that it
- * belonged to a different cluster. */
+/* A server that still has the data of one cluster must not be able to join another. Regression
+ * test: such a server was restarted with the other cluster's join addresses and was added together
+ * with its old log. It had no leader at that point, so nothing showed that it belonged to a
+ * different cluster. */
 static void a_server_without_a_leader_does_not_get_into_another_cluster(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -206,7 +210,8 @@ static void a_server_without_a_leader_does_not_get_into_another_cluster(void **s
     cluster->servers[target].join_count = 3;
     wipe_state(cluster, target);
     cluster_start(cluster, target);
-    cluster_run(cluster, 2000); /* The server must not join during this time. */
+    /* The server still has its old cluster ID, so it must not manage to join during this time. */
+    cluster_run(cluster, 2000);
     assert_false(target_knows_somebody(cluster));
     for (int i = 0; i < target; i++) {
         assert_int_equal(membership_count(cluster->servers[i].membership), 3);

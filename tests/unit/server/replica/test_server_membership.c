@@ -56,7 +56,9 @@ static void one_server_too_many_does_not_make_a_second_cluster(void **state)
         const size_t voters = voters_of(cluster, i, ids);
 
         if (voters == 0) {
-            continue; /* The extra server has no configuration until it is added. */
+            /* This is the sixth server, which has no Raft configuration until the other five add
+             * it. */
+            continue;
         }
         assert_int_equal(voters, 5);
         if (count++ == 0) {
@@ -76,9 +78,10 @@ static bool other_has_heard_choice_8(struct cluster *cluster)
     return peer_status != NULL && peer_status->said.choice == 8;
 }
 
-/* Each server announces which server it has chosen to bootstrap the cluster. After withdrawing that
- * choice, it must wait before it announces another. Otherwise two servers could both count on its
- * support, and each would create an initial configuration. */
+/* Before a cluster exists, each server announces which server it has chosen to create the initial
+ * Raft configuration. After withdrawing that choice, it must wait before it announces another.
+ * Otherwise two servers could both count on its support, and each would create an initial
+ * configuration. */
 static void a_choice_is_given_up_long_before_the_next_one(void **state)
 {
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 2, .expect = 3});
@@ -121,8 +124,9 @@ static bool all_have_heard_the_target(struct cluster *cluster)
     return true;
 }
 
-/* If two servers shared a node ID, that ID could vote twice, so the second server is ignored.
- * Starting or stopping the second server must not be mistaken for a failure of the first. */
+/* A second server starts with the node ID of an existing one. The cluster must ignore it, because
+ * otherwise that ID could vote twice. Starting or stopping the second server must not be mistaken
+ * for a failure of the first. */
 static void a_second_server_with_a_node_id_is_ignored(void **state)
 {
     struct cluster *cluster = cluster_new_as(
@@ -134,7 +138,7 @@ static void a_second_server_with_a_node_id_is_ignored(void **state)
     (void)state;
     cluster_wait(cluster, all_expected_are_configured);
     while (has_vote(cluster, twin)) {
-        twin++; /* Find the extra server, which has no vote. */
+        twin++; /* Only three of the four servers are voters. Find the fourth. */
     }
     first = (twin + 1) % 4;
     cluster->target = first;
@@ -173,9 +177,9 @@ static bool target_is_known_to_all(struct cluster *cluster)
     return true;
 }
 
-/* Regression test: a copied configuration gave two servers the same node name. Both became members
- * and shared one catalog node. After a pause, the cluster forgot one of the two although it was
- * alive. */
+/* A server must not be admitted under the node name of another live server. Regression test: a
+ * copied configuration gave two servers the same name. Both became members and shared one catalog
+ * node. After a pause, the cluster forgot one of the two although it was alive. */
 static void a_second_server_with_a_node_name_is_refused(void **state)
 {
     struct cluster *cluster = cluster_new_as(
@@ -186,7 +190,7 @@ static void a_second_server_with_a_node_name_is_refused(void **state)
     (void)state;
     cluster_wait(cluster, all_expected_are_configured);
     while (has_vote(cluster, twin)) {
-        twin++; /* Find the extra server, which has no vote. */
+        twin++; /* Only three of the four servers are voters. Find the fourth. */
     }
     cluster->target = (twin + 1) % 4;
     cluster_wait(cluster, all_have_heard_the_target);
@@ -214,7 +218,7 @@ static void a_second_server_with_a_node_name_is_refused(void **state)
 
 struct operation {
     struct cluster *cluster;
-    char failure[256]; /* empty on success */
+    char failure[256]; /* the error message, or empty if the operation succeeded */
     struct replica_health health;
 };
 
@@ -258,8 +262,8 @@ static void a_server_that_joins_gets_a_vote_once_it_is_stable(void **state)
     assert_string_equal(asked.failure, "");
     assert_int_equal(asked.health.count, 4);
     cluster_wait(cluster, all_stores_equal);
-    /* The replicated state includes the autopilot configuration, which the first leader initialized
-     * from its own settings. */
+    /* Every server, including the new one, must have the autopilot configuration that the first
+     * leader wrote to the replicated state from its own settings. */
     for (int i = 0; i < 4; i++) {
         struct autopilot_config config;
         struct store_txn txn;
@@ -294,8 +298,9 @@ static bool two_clusters_have_met(struct cluster *cluster)
     return met;
 }
 
-/* Keeps the cluster of the server `cluster->target` from getting an ID, as in a version that
- * predates cluster IDs. If it had an ID, the other servers would refuse to talk to that server. */
+/* Keeps the server `cluster->target`, which leads a cluster of its own, from assigning a cluster
+ * ID, like a version that predates those IDs. With an ID, the servers of the main cluster would
+ * refuse to talk to it, and the test would prove nothing. */
 static void target_gets_no_id(struct cluster *cluster)
 {
     cluster->servers[cluster->target].replica->cluster.term = UINT64_MAX;
@@ -327,7 +332,9 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster->target = cluster_grow(cluster);
     target_gets_no_id(cluster);
     cluster_wait(cluster, two_clusters_have_met);
-    cluster_run(cluster, 5000); /* This is longer than the time given to find a leader. */
+    /* Wait longer than the time that the leader gives a server with a non-empty log to find its own
+     * leader. The server must still not have been added. */
+    cluster_run(cluster, 5000);
     check_newcomers(cluster);
 
     /* Restart the server with its existing data, configured to join instead of to bootstrap. */
@@ -339,7 +346,8 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster_run(cluster, 5000);
     check_newcomers(cluster);
 
-    /* Empty the data directory, as the leader's log message advises. */
+    /* Empty the server's data directory, as the leader's log message advises. The server can then
+     * join. */
     cluster_stop(cluster, cluster->target);
     cluster_wipe(cluster, cluster->target);
     cluster_start(cluster, cluster->target);
@@ -366,7 +374,8 @@ static bool lost_by_the_way(const char *failure)
     return false;
 }
 
-/* Maximum number of retries after such a failure. */
+/* Maximum number of times that a test retries an operation after an unplanned election has
+ * disturbed it. */
 enum { ROUNDS_MAX = 20 };
 
 /* Like operate(), but retries after transient failures. */
@@ -382,8 +391,9 @@ static struct operation operate_in_the_end(struct cluster *cluster, int which,
     return operation;
 }
 
-/* Asks server `via` to transfer leadership to the next server. Retries because a busy machine may
- * elect the third server in the meantime. */
+/* Asks server `via` to transfer leadership to the server that follows the current leader in the
+ * array. Retries if necessary, because on a busy machine the third server may win the election
+ * instead. */
 static void move_leadership(struct cluster *cluster, int via)
 {
     for (int round = 0; round < ROUNDS_MAX; round++) {
@@ -401,10 +411,10 @@ static void move_leadership(struct cluster *cluster, int via)
     fail_msg("leadership was not moved in %d rounds", ROUNDS_MAX);
 }
 
-/* Removes one follower by sending a request to the other follower. Then restarts the removed server
- * and gives it time to disrupt the cluster. Returns false if the leader changed meanwhile, because
- * a new leader does not know about the removal request. Such a change can happen on a busy
- * machine. */
+/* Removes a follower from a three-server cluster by sending the request to the other follower. Then
+ * restarts the removed server and waits, to give it a chance to disrupt the cluster. Returns false
+ * if the leader or term changed meanwhile, as can happen on a busy machine. The caller must then
+ * start over, because a new leader does not know that the server was deliberately removed. */
 static bool removed_in_peace(struct cluster *cluster)
 {
     const int leader = cluster_leader(cluster);
@@ -438,9 +448,9 @@ static bool target_is_not_configured(struct cluster *cluster)
     return leader_of(cluster) >= 0 && !target_is_configured(cluster);
 }
 
-/* Regression test: a server that had left or been removed had no leader for a minute after its
- * restart. The cluster waits before it adds a removed server again, and that wait wrongly applied
- * to a restarted server too. */
+/* A server that has left or been removed must be added again promptly once it is restarted.
+ * Regression test: the leader waits a minute (REPLICA_BAN_MS) before it adds a removed server
+ * again, and that wait wrongly applied to a restarted server too. */
 static void who_was_taken_out_comes_back_when_it_is_started_again(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -529,8 +539,9 @@ static void a_dead_server_is_given_up_while_min_quorum_allows(void **state)
     set_min_quorum(cluster, 2);
     cluster_wait(cluster, target_is_out);
 
-    /* Autopilot removes only a minority of the voters, so it does not remove one of two. Otherwise
-     * the remaining server would form a quorum alone. */
+    /* Stop one of the two remaining voters. Autopilot only ever removes a minority of the voters,
+     * so it must not remove this one, which would let the survivor form a quorum alone. The cluster
+     * loses its leader instead. */
     cluster->target = 3 - cluster->target - cluster_leader(cluster);
     cluster_stop(cluster, cluster->target);
     cluster_wait(cluster, nobody_leads);

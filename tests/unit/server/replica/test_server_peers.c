@@ -110,7 +110,7 @@ static void listen_for_peers(struct fixture *fixture)
     struct errmsg err = {""};
     int rc = -1;
 
-    /* Another process may take the port first. */
+    /* Retry with a new port if another process takes the free one before we can bind it. */
     for (int attempt = 0; attempt < 20 && rc != 0; attempt++) {
         fixture->port = free_port();
         rc = peers_new(&fixture->loop, "127.0.0.1", fixture->port, &self, &peer_handlers,
@@ -180,13 +180,15 @@ static void who_has_no_ip_address_is_not_let_in(void **state)
     assert_int_equal(fixture->ups, 0);
 }
 
-/* Regression test: anyone who could reach the server port could send Raft messages and depose the
+/* Raft messages are accepted only from a known peer or from a server with this cluster's ID.
+ * Regression test: anyone who could reach the server port could send Raft messages and depose the
  * leader. */
 static void only_servers_of_the_cluster_are_heard(void **state)
 {
     static const struct {
         const char *name;
-        uint8_t cluster; /* the speaker's cluster ID; the listener's is 7 */
+        /* the cluster ID of the connecting server, or 0 for none; the listening server's ID is 7 */
+        uint8_t cluster;
         bool dialled;
         unsigned frames;
     } cases[] = {
@@ -210,7 +212,9 @@ static void only_servers_of_the_cluster_are_heard(void **state)
         wait_for(fixture, &fixture->ups);
         assert_true(link_send(fixture->link, PING, SLICE_LITERAL("vote for me")));
         link_flush(fixture->link);
-        link_free(fixture->link); /* The listener sees the close only after the frame. */
+        /* Close the connection. The listener sees the close only after the frame, so once it
+         * reports the peer as down, it has either delivered or dropped that frame. */
+        link_free(fixture->link);
         fixture->link = NULL;
         wait_for(fixture, &fixture->peer_downs);
         if (fixture->frames != cases[i].frames) {
@@ -229,6 +233,6 @@ int main(void)
         TEST(only_servers_of_the_cluster_are_heard),
     };
 #undef TEST
-    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
+    (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -29,7 +29,7 @@ static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
     (void)state;
     cluster_stop(cluster, wiped);
     cluster_wipe(cluster, wiped);
-    /* The node ID was stored in the wiped directory. */
+    /* The wiped data directory held the node ID, so the server restarts with a new one. */
     random_bytes(cluster->servers[wiped].self.id.bytes, UUID_BYTES);
     cluster_start(cluster, wiped);
     /* The cluster removes the server's old ID and then adds the server as a non-voter. If the old
@@ -88,8 +88,8 @@ static bool target_has_caught_up(struct cluster *cluster)
 }
 
 /* Sets `cluster->target` to a follower of the current leader. Returns true once that follower has
- * acknowledged the whole log. Wiping the follower then makes the leader's match index for it wrong,
- * which is what the test needs. */
+ * acknowledged the whole log. If the test wipes the follower after that, the leader's match index
+ * for it is too high, which is the situation under test. */
 static bool target_has_acknowledged(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
@@ -102,7 +102,8 @@ static bool target_has_acknowledged(struct cluster *cluster)
            progress.match_index == raft_last_index(cluster->servers[leader].replica->raft);
 }
 
-/* The leader and its term at the time when the follower was wiped. */
+/* The server that was leader when the test wiped a follower, and (in wiped_term) its term at that
+ * time. */
 static int wiped_under;
 static raft_term wiped_term;
 
@@ -115,9 +116,9 @@ static bool target_is_out_or_another_leads(struct cluster *cluster)
             (leader != wiped_under || cluster->servers[leader].replica->term != wiped_term));
 }
 
-/* The leader assumes that the wiped server still has the entries that it once acknowledged. The
- * wiped server must therefore be removed and added again. The removal is unnecessary if a new
- * leader is elected meanwhile, as can happen on a busy machine. */
+/* A follower loses its log but keeps its node ID. The leader assumes that the follower still has
+ * the entries that it once acknowledged, so it must remove the follower and add it again. The
+ * removal is unnecessary if a new leader is elected meanwhile, as can happen on a busy machine. */
 static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -138,9 +139,10 @@ static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
 
 /* --- servers that are catching up --- */
 
-/* A server that has not caught up may still vote for the server that it chose to bootstrap the
- * cluster, even after a restart. Otherwise a new cluster whose servers restart during bootstrapping
- * could never elect a leader. */
+/* A server that starts with an empty log normally may not vote until it has caught up with a
+ * leader. It must still vote for the server that it chose to bootstrap the cluster, even after a
+ * restart. Otherwise a new cluster whose servers restart during bootstrapping could never elect a
+ * leader. */
 static void whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart(void **state)
 {
     static const struct {
@@ -163,8 +165,8 @@ static void whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart(void 
     assert_true(cluster->servers[0].replica->fresh.active);
     replica_fresh_chose(cluster->servers[0].replica, 7);
     replica_fresh_chose(cluster->servers[0].replica, 8);
-    /* The log is still empty after the second start, so the server accepts the same messages
-     * again. */
+    /* Restart the server twice and run all cases each time. Its log is still empty at the second
+     * restart, so it must accept and reject the same messages as after the first. */
     for (int start = 1; start <= 2; start++) {
         cluster_stop(cluster, 0);
         cluster_start(cluster, 0);
@@ -199,7 +201,8 @@ static void write_catching_up(struct cluster *cluster, int which, const char *te
     assert_int_equal(fclose(file), 0);
 }
 
-/* Returns true if no running server has the marker file. */
+/* Returns true if no running server has the "catching-up" marker file, which keeps a server from
+ * voting until it has caught up with a leader. */
 static bool all_have_caught_up(struct cluster *cluster)
 {
     for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
@@ -213,8 +216,10 @@ static bool all_have_caught_up(struct cluster *cluster)
     return true;
 }
 
-/* A server that voted during bootstrapping counts as caught up once its log has an entry. Otherwise
- * all the founding servers would wait to catch up with a leader, and no leader could be elected. */
+/* All three servers restart with a "catching-up" marker file, which would keep them from voting.
+ * The files say that they voted during bootstrapping, and their logs are not empty, so they must
+ * count as caught up. Otherwise all of them would wait to catch up with a leader, and no leader
+ * could be elected. */
 static void who_voted_to_begin_with_goes_on_voting_once_it_has_an_entry(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -252,9 +257,10 @@ static void write_peers(struct cluster *cluster, int which, int count)
     assert_int_equal(fclose(file), 0);
 }
 
-/* Regression test: a server crashed before it removed peers.json. At the next start it appended the
- * configuration again, in a term far ahead of the other servers' terms. It then became leader
- * although its log was behind, and the entries that only the other servers had were lost. */
+/* The same peers.json must not be applied twice. Regression test: a server crashed after applying
+ * the file but before removing it. At the next start it appended the configuration again, in a term
+ * far ahead of the other servers' terms. It then became leader although its log was behind, and the
+ * entries that only the other servers had were lost. */
 static void a_recovery_that_was_cut_short_is_not_made_twice(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -269,7 +275,8 @@ static void a_recovery_that_was_cut_short_is_not_made_twice(void **state)
     last = raft_last_index(cluster->servers[0].replica->raft);
     term = raft_last_term(cluster->servers[0].replica->raft);
     cluster_stop(cluster, 0);
-    write_peers(cluster, 0, 2); /* Pretend that the file was not removed. */
+    /* Write the same file again, as if the server had crashed before removing it. */
+    write_peers(cluster, 0, 2);
     cluster_start(cluster, 0);
     assert_int_equal(raft_last_index(cluster->servers[0].replica->raft), last);
     assert_int_equal(raft_last_term(cluster->servers[0].replica->raft), term);
@@ -323,8 +330,8 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     cluster_start(cluster, 0);
     replica = cluster->servers[0].replica;
     assert_int_equal(raft_last_index(replica->raft), message.prev_index + 2);
-    /* Simulate an append from the other server, which won the election because its log has entries
-     * of a later term. */
+    /* Simulate that server 1 has won the election, because its log has entries of a later term. It
+     * sends an entry that replaces the configuration change that only server 0 has. */
     message.from = peers_id(&cluster->servers[1].self.id);
     message.to = replica->id;
     message.term = raft_term_now(replica->raft) + 1;
@@ -338,9 +345,9 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     cluster_free(cluster);
 }
 
-/* Regression test: some servers were still catching up when the other servers were lost. Without a
- * leader they could not finish catching up, so they never voted, although peers.json listed
- * them. */
+/* A server that peers.json lists must vote even if it has not caught up with a leader. Regression
+ * test: some servers were still catching up when the others were lost. Without a leader they could
+ * not finish, so they never voted, and the recovery failed. */
 static void whom_peers_json_names_votes_though_it_has_not_caught_up(void **state)
 {
     struct cluster *cluster = cluster_new(3);

@@ -102,7 +102,8 @@ static void the_rest_goes_on_without_the_leader_and_it_catches_up(void **state)
     cluster_written(cluster);
     leader = cluster_leader(cluster);
     cluster_stop(cluster, leader);
-    /* The write does not fail. It waits until there is a new leader. */
+    /* A write that is sent while there is no leader must wait for the new leader instead of
+     * failing. */
     cluster_put(cluster, (leader + 1) % SERVERS, "after", "2");
     cluster_written(cluster);
     cluster_start(cluster, leader);
@@ -192,7 +193,9 @@ static void a_stopped_leader_does_not_answer_by_the_lease_of_before(void **state
 
     (void)state;
     cluster_wait(cluster, a_lease_answers);
-    (void)usleep((REPLICA_LEASE_MS + 200) * 1000); /* The loop's cached time does not advance. */
+    /* Pause for longer than the lease. The event loop does not run, so its cached time does not
+     * advance. */
+    (void)usleep((REPLICA_LEASE_MS + 200) * 1000);
     assert_false(lease_answers(cluster));
     cluster_wait(cluster, a_lease_answers);
     cluster_free(cluster);
@@ -244,8 +247,8 @@ static struct uuid create_session(struct cluster *cluster)
     return session.id;
 }
 
-/* Runs several event loop iterations without blocking. The server needs about that many to process
- * a renewal that has arrived on a socket. */
+/* Runs 20 event loop iterations without blocking, which is about as long as the server would need
+ * to process a session renewal that is waiting on a socket. */
 static void turn(struct cluster *cluster)
 {
     for (int pass = 0; pass < 20; pass++) {
@@ -253,9 +256,10 @@ static void turn(struct cluster *cluster)
     }
 }
 
-/* Regression test: the leader of a single-server cluster, which never steps down, was paused until
- * a session's timer expired. The leader then ended the session before it read the renewals that
- * were sent during the pause. */
+/* A pause of the leader's process must not expire sessions, because renewals may be waiting in its
+ * sockets. Regression test: the leader of a single-server cluster, which never steps down, was
+ * paused until a session's timer expired. It then ended the session before it read the renewals
+ * that were sent during the pause. */
 static void a_pause_of_the_server_ends_no_session(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -263,14 +267,16 @@ static void a_pause_of_the_server_ends_no_session(void **state)
 
     (void)state;
     id = create_session(cluster);
-    (void)usleep(2500 * 1000); /* This is more than twice the TTL. */
+    /* Pause for more than twice the session's TTL, after which it would normally expire. */
+    (void)usleep(2500 * 1000);
     turn(cluster);
     assert_true(renew(cluster, &id));
     cluster_free(cluster);
 }
 
-/* Regression test: a renewal waits until the state is up to date, and a full store keeps the state
- * from catching up. As soon as the store had free space again, every session expired. */
+/* Sessions must not expire because the state store was full. A full store keeps the server from
+ * applying log entries, and renewals wait until those are applied. Regression test: as soon as the
+ * store had free space again, every session expired. */
 static void a_full_store_ends_no_session(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -289,8 +295,9 @@ static void a_full_store_ends_no_session(void **state)
     cluster_free(cluster);
 }
 
-/* Regression test: a session was renewed while its expiry was already being committed. The client
- * was told that the session was alive, but the session ended a moment later. */
+/* A renewal that arrives while the session's expiry is being committed must wait for the outcome.
+ * Regression test: the client was told that the session was alive, but the session ended a moment
+ * later. */
 static void a_session_that_is_about_to_end_is_not_renewed(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -300,13 +307,15 @@ static void a_session_that_is_about_to_end_is_not_renewed(void **state)
 
     (void)state;
     id = create_session(cluster);
-    session_timers_remove(replica->sessions.timers, &id); /* Expiry starts by removing the timer. */
+    /* Simulate an expiry in progress. Its first step is to remove the session's timer. */
+    session_timers_remove(replica->sessions.timers, &id);
     cluster->open++;
     replica_session_renew(replica, &id, NULL, on_renewed, &renewal);
     cluster_run(cluster, 500);
     assert_int_equal(cluster->open, 1);
 
-    /* Pretend that the expiry failed, so the session survives. */
+    /* Pretend that the expiry could not be committed. The session survives, so the waiting renewal
+     * must succeed. */
     assert_int_equal(session_timers_retry(replica->sessions.timers, &id, UINT64_MAX), 0);
     cluster_wait(cluster, all_is_answered);
     assert_true(renewal.found);
@@ -323,9 +332,9 @@ static bool server_0_has_applied_all(struct cluster *cluster)
            replica->apply.index == raft_last_index(replica->raft);
 }
 
-/* Regression test: the leader limits how much it appends to the log per event loop iteration. If a
- * forwarded batch exceeded the rest of that limit, the excess commands were dropped, but the whole
- * batch was reported as appended. */
+/* Followers forward their writes to the leader in batches, and the leader limits how many commands
+ * it appends to its log per event loop iteration. Regression test: if a batch did not fit within
+ * that limit, the leader dropped the excess commands but reported the whole batch as appended. */
 static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
 {
     static const uint32_t counts[] = {REPLICA_TURN_COMMANDS_MAX, MESSAGE_COMMANDS_MAX, 1, 2000,
@@ -337,7 +346,9 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
     struct store_txn txn;
 
     (void)state;
-    replica->writes.start_pending = true; /* Simulate the first iteration of a new term. */
+    /* Simulate the start of a new term, when the leader also has to append its own LEADER_START
+     * command. */
+    replica->writes.start_pending = true;
     for (size_t batch = 0; batch < sizeof(counts) / sizeof(counts[0]); batch++) {
         struct buffer payload = {0};
         struct buffer command = {0};

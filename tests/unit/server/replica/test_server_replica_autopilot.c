@@ -31,9 +31,10 @@ static bool leader_has_watched_all_four(struct cluster *cluster)
     return true;
 }
 
-/* Pretends that server `id` has been catching up for `fresh_ms`, runs autopilot, and returns the
- * server that autopilot would remove. All servers are treated as healthy, so that their current
- * status does not affect the result. */
+/* Runs autopilot on the leader `replica` and returns the server that it would remove, or 0. If
+ * autopilot suspects server `id` of having lost its log, the function pretends that this has lasted
+ * for `fresh_ms`. All servers are treated as healthy, so that their actual health does not affect
+ * the result. */
 static raft_id removal_after(struct replica *replica, raft_id id, uint64_t fresh_ms)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -53,9 +54,10 @@ static raft_id removal_after(struct replica *replica, raft_id id, uint64_t fresh
     return replica_autopilot_removal(replica, now_ms);
 }
 
-/* Regression test: autopilot learned of a joining server before that server had sent its own
- * status, and assumed that its log was complete. If the server then took more than ten seconds to
- * catch up, autopilot treated it as wiped and removed it. */
+/* A new server may take any time to catch up, whereas one that has lost its log is removed after
+ * ten seconds. Regression test: autopilot learned of a joining server before that server had
+ * reported its status, and assumed that its log was complete. When the server then reported that it
+ * was catching up, autopilot took that for a lost log and removed it. */
 static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
 {
     struct cluster *cluster =
@@ -71,10 +73,13 @@ static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
         (struct replica_peer_status *)(uintptr_t)replica_peer_status_of(replica, id);
 
     memset(&replica->autopilot.servers, 0, sizeof(replica->autopilot.servers));
-    replica->autopilot.count = 0; /* Autopilot sees the server for the first time. */
-    peer_status->id = 0;          /* The server has not sent its status yet. */
+    /* Clear autopilot's records, so that it sees the new server for the first time. */
+    replica->autopilot.count = 0;
+    peer_status->id = 0; /* Hide the new server's status message, as if it had not arrived yet. */
     assert_int_equal(removal_after(replica, id, 0), 0);
-    peer_status->id = id; /* The server now reports that it is catching up. */
+    /* The new server's status now arrives and says that it is catching up. However long that takes,
+     * it must not be removed. */
+    peer_status->id = id;
     peer_status->said.fresh = true;
     assert_int_equal(removal_after(replica, id, 2 * REPLICA_WIPED_MS), 0);
 

@@ -20,7 +20,7 @@ enum { MANY = 100, TRIES = 50 };
 struct count {
     struct store *store;
     enum store_table table;
-    uint64_t records; /* UINT64_MAX if the table could not be read */
+    uint64_t records; /* number of records in the table, or UINT64_MAX if it could not be read */
 };
 
 static void *count_records(void *argument)
@@ -56,8 +56,9 @@ static bool is_committed(struct cluster *cluster)
     return !cluster->servers[0].replica->apply.batch.open;
 }
 
-/* Writes new keys until one is acknowledged but not yet committed to the store, and returns the
- * number of keys. This can take several tries, because the server's own reads force a commit. */
+/* Writes new keys until one has been acknowledged while the store transaction that contains it is
+ * still uncommitted. Returns the total number of keys. This can take several tries, because any
+ * read by the server itself commits that transaction. */
 static uint64_t put_uncommitted(struct cluster *cluster)
 {
     uint64_t keys = records(cluster, STORE_KV, false);
@@ -117,7 +118,8 @@ struct reading {
     struct replica_read read;
     struct cluster *cluster;
     enum replica_error error;
-    uint64_t keys; /* number of keys visible to another thread */
+    /* number of keys that another thread could see in the store when the read completed */
+    uint64_t keys;
 };
 
 static void on_read(void *context, enum replica_error error,
@@ -157,8 +159,9 @@ static void an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it
     cluster_free(cluster);
 }
 
-/* Several reads share one check with the leader. A read that arrives while such a check is pending
- * must wait for the next check. */
+/* Before a read, a server checks with the leader that its state is current, and concurrent reads
+ * share one such check. A read that arrives while a check is pending must wait for the next one, so
+ * that it sees all earlier writes. */
 static void reads_that_gather_see_all_earlier_writes(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -190,9 +193,10 @@ static bool follower_has_all(struct cluster *cluster)
     return all_is_answered(cluster) && all_stores_equal(cluster);
 }
 
-/* Regression test: the Raft core asked the log how many entries fit into a message, but did so
- * before those entries were in the log. Each entry was therefore sent alone, and at most
- * REPLICA_INFLIGHT_MAX writes were in flight to a follower. */
+/* The leader must replicate a batch of writes in a few messages. Regression test: the Raft core
+ * asked the log how many entries fit into a message, but did so before those entries were in the
+ * log. Each entry was therefore sent alone, and at most REPLICA_INFLIGHT_MAX writes were in flight
+ * to a follower. */
 static void a_batch_of_writes_is_one_message(void **state)
 {
     struct cluster *cluster =
@@ -203,8 +207,9 @@ static void a_batch_of_writes_is_one_message(void **state)
     (void)state;
     cluster_put(cluster, leader, "key", "first");
     cluster_wait(cluster, follower_has_all);
-    const uint64_t before =
-        atomic_load(&follower->log.durable_sequence); /* The sequence advances once per message. */
+    /* The follower's durable_sequence counts its log writes. It makes one per append message, so
+     * the increase gives the number of messages. */
+    const uint64_t before = atomic_load(&follower->log.durable_sequence);
 
     for (size_t i = 0; i < MANY; i++) {
         cluster_put(cluster, leader, "key", "x");
@@ -272,7 +277,9 @@ static void ask_again_later_in_the_turn(void *context, enum replica_error error,
     while (replica_clock_ms(replica) == turn_ms) {
         (void)sched_yield();
     }
-    replica->loop.last_sweep_ms = 0; /* Make this iteration check for timeouts. */
+    /* Force a check for timed-out requests in this event loop iteration. The requests below are
+     * newer than the iteration's cached time, and must not be mistaken for timed out. */
+    replica->loop.last_sweep_ms = 0;
     cluster_put(cluster, 0, "late", "x");
     replica_session_renew(replica, &(struct uuid){{1}}, NULL, on_renewed, cluster);
     replica_operate(replica, REPLICA_HEALTH, SLICE_EMPTY, on_health, cluster);

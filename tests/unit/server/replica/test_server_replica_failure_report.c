@@ -69,7 +69,8 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     assert_int_equal(reporters(cluster, 2, 3), 0);
     assert_int_equal(told, 2);
 
-    /* A restarted server receives the reports again when the others reconnect. */
+    /* A restarted server has lost the others' failure reports, so they must send them again when
+     * they reconnect. */
     cluster_stop(cluster, 2);
     cluster_start(cluster, 2);
     cluster_wait(cluster, all_hear_two_against_the_first);
@@ -80,8 +81,9 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     cluster_free(cluster);
 }
 
-/* The failure reports of a server that has gone silent do not count. Otherwise an old report from a
- * dead server and a report from a server with a bad link could form a majority. */
+/* The failure reports of a server that has not been heard from recently do not count. Otherwise an
+ * old report from a dead server and a report from a server with a bad link could form a
+ * majority. */
 static void the_word_of_a_silent_server_does_not_count(void **state)
 {
     struct cluster *cluster = cluster_new(3);

@@ -20,9 +20,11 @@ enum { KEYS = REPLICA_TURN_RECORDS_MAX + 100 };
 
 static const struct uuid session_id = {{1, 2, 3}};
 
-/* The progress of a command on server 0: whether it went to a worker (`held`), and its result. */
+/* What run() observes about a command on server 0: whether a worker thread applied it (`held`),
+ * whether it woke the watch, and its result. */
 struct work {
-    struct watch watch; /* must be first, because on_wake() casts it */
+    /* must be the first member, because on_wake() casts its address to `struct work` */
+    struct watch watch;
     bool held;
     bool done;
     bool ok;
@@ -45,9 +47,10 @@ static void on_done(void *context, enum replica_error error, const struct comman
     work->answer_bytes = command_answer(result).size;
 }
 
-/* Runs the command on server 0 while `key` is watched. The function checks after every event loop
- * iteration whether a worker thread has the command. It cannot miss the worker, because a worker
- * never finishes in the iteration in which it started. */
+/* Proposes `command` on server 0 with a watch on `key`, waits for the result, and records the
+ * outcome in `work`. After every event loop iteration, the function checks whether a worker thread
+ * is applying the command. It cannot miss that, because a worker never finishes in the iteration in
+ * which it started. */
 static void run(struct cluster *cluster, struct work *work, struct buffer *command, const char *key)
 {
     struct cluster_server *server = &cluster->servers[0];
@@ -125,7 +128,8 @@ static void a_large_tree_is_deleted_beside_the_loop(void **state)
     assert_true(work.woken);
     assert_int_equal(count(cluster, STORE_KV), 0);
 
-    /* A small tree is deleted on the loop thread. */
+    /* Deleting only a few keys is quick, so it is done on the event loop without a worker
+     * thread. */
     cluster_put(cluster, 0, "tree/1", "v");
     cluster_written(cluster);
     command_encode_kv(&command, COMMAND_KV_DELETE_PREFIX, SLICE_LITERAL("tree/"), SLICE_EMPTY, 0, 0,
@@ -159,7 +163,8 @@ static void a_transaction_that_goes_through_a_large_tree_is_answered(void **stat
     command_encode_txn(&command, buffer_slice(&encoded));
     run(cluster, &work, &command, "tree/77");
     assert_true(work.held);
-    /* The "get" operation finds its key deleted, so the transaction rolls back. */
+    /* The transaction's "get" reads a key that its "delete-tree" has just deleted, so the
+     * transaction fails and rolls back. */
     assert_false(work.ok);
     assert_false(work.woken);
     assert_true(work.answer_bytes > 0);

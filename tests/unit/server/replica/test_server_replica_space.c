@@ -15,7 +15,8 @@
 #include "kv/kv.h"
 #include "tests/unit/support/replica_fixture.h"
 
-/* Sets or clears the flag by which the log reports that it cannot create another segment. */
+/* Simulates that the disk of server `which` is full, or no longer full, by setting the flag with
+ * which the Raft log reports that it cannot grow. */
 static void fill(struct cluster *cluster, int which, bool full)
 {
     atomic_store(&cluster->servers[which].replica->log.full, full);
@@ -52,8 +53,9 @@ static void followers_of(struct cluster *cluster, int leader, int *first, int *s
     }
 }
 
-/* Writes a key, with retries. On a busy machine a server without space may be elected, and it
- * rejects writes until it has transferred leadership. */
+/* Writes a key through server `which`, and retries while the write fails for lack of disk space. On
+ * a busy machine, a server with a full disk may win an unplanned election, and it rejects writes
+ * until it has transferred leadership. */
 static void put_in_the_end(struct cluster *cluster, int which, const char *key)
 {
     for (int round = 0; round < 600; round++) {
@@ -117,9 +119,10 @@ static bool neighbour_counts_on_target(struct cluster *cluster)
     return !neighbour_does_not_count_on_target(cluster);
 }
 
-/* A server's view of a peer's free space can be wrong in two ways. The peer's last update may have
- * been lost. Or the connection may have broken without the peer noticing, so that the peer does not
- * resend its status. In both cases the view must correct itself. */
+/* Servers tell each other whether they are short of disk space. A server can forget a peer's
+ * shortage when their connection breaks, and the peer may not notice that it has to send it again.
+ * A server can also keep assuming a shortage because the peer's last update was lost. Both errors
+ * must correct themselves. */
 static void what_is_known_of_anothers_space_comes_right_again(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -146,8 +149,8 @@ static bool leader_counts_on_nobody(struct cluster *cluster)
     return leader >= 0 && cluster->servers[leader].replica->space.short_count == 2;
 }
 
-/* Returns true if every server knows that both others are short of space, so that no leader would
- * try a transfer. */
+/* Returns true if every server knows that both others are short of disk space, so that whichever
+ * server leads will not try to transfer leadership. */
 static bool each_counts_on_nobody(struct cluster *cluster)
 {
     for (int i = 0; i < 3; i++) {
@@ -179,7 +182,9 @@ static void where_nobody_has_space_the_leader_stays_and_takes_writes_when_it_has
     for (int i = 0; i < 3; i++) {
         tries[i] = cluster->servers[i].replica->space.tries;
     }
-    cluster_run(cluster, 3000); /* This is several times the retry interval. */
+    /* Wait for several times the interval between attempts to transfer leadership. No attempt may
+     * be made. */
+    cluster_run(cluster, 3000);
     for (int i = 0; i < 3; i++) {
         assert_int_equal(cluster->servers[i].replica->space.tries, tries[i]);
         fill(cluster, i, false);
@@ -218,7 +223,9 @@ static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **st
     cluster->servers[0].options.state_bytes_max = REPLICA_STATE_RESERVE_BYTES;
     cluster_start(cluster, 0);
     cluster->plan.expect = 3; /* Keep the next server from bootstrapping its own cluster. */
-    cluster->target = cluster_grow(cluster); /* The new server has space but no vote. */
+    /* Add a follower. Its store has free space, but it is a non-voter, so the leader cannot
+     * transfer leadership to it. */
+    cluster->target = cluster_grow(cluster);
     cluster_wait(cluster, target_follows_a_full_leader);
 
     struct replica *follower = cluster->servers[cluster->target].replica;
@@ -232,7 +239,8 @@ static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **st
     cluster_propose(cluster, cluster->target, &command);
     buffer_deinit(&command);
     cluster_wait(cluster, all_is_answered);
-    /* The four commands were sent as a batch, then one by one. */
+    /* The follower has sent at least five requests: the batch of four commands, and then each
+     * command alone after the leader rejected the batch. */
     assert_true(follower->last_request >= asked + 1 + 4);
     assert_int_equal(cluster->writes_failed, 2);
     assert_non_null(strstr(cluster->write_failure, "no space left for the state"));
@@ -263,8 +271,9 @@ static void on_handed_over(void *context)
     cluster->open--;
 }
 
-/* The follower has lost its log, although the log was complete when the follower last acknowledged
- * an entry. This follower would not start an election if the leader asked it to take over. */
+/* The leader must not transfer leadership to a follower that has lost its log, even though that
+ * follower's last acknowledgement covered the whole log. Such a follower would not start an
+ * election when asked to take over. */
 static void who_has_lost_its_log_is_not_handed_leadership(void **state)
 {
     struct cluster *cluster =
@@ -280,7 +289,8 @@ static void who_has_lost_its_log_is_not_handed_leadership(void **state)
     followers_of(cluster, leader, &first, &second);
     struct replica *fresh = cluster->servers[first].replica;
 
-    fresh->fresh.active = true; /* The follower has not caught up with this leader yet. */
+    /* Pretend that the follower has lost its log and has not yet caught up with the leader. */
+    fresh->fresh.active = true;
     fresh->fresh.term = fresh->term;
     fresh->fresh.index = UINT64_MAX;
     cluster->target = first;

@@ -19,7 +19,8 @@
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
 
-/* The longest that a test waits for the server, and the most stderr output that it captures. */
+/* WAIT_MS_MAX is the longest that a test waits for the server. TEXT_BYTES_MAX is the size of the
+ * buffer for the server's stderr output. */
 enum { WAIT_MS_MAX = 120000, TEXT_BYTES_MAX = 8192 };
 
 /* A single-server cluster. */
@@ -104,7 +105,7 @@ static void alone_remove(struct alone *alone)
 /* The result of a write, for which alone_write() waits. */
 struct write {
     bool done;
-    char failure[ERRMSG_BYTES_MAX]; /* empty on success */
+    char failure[ERRMSG_BYTES_MAX]; /* the error message, or empty if the write succeeded */
 };
 
 static void on_written(void *context, enum replica_error error, const struct command_result *result)
@@ -162,7 +163,8 @@ static uint64_t alone_applied(const struct alone *alone, const char *key, bool *
     uint64_t term, index;
     bool wiped;
 
-    /* Without the right boot ID, the store would be wiped. */
+    /* Pass the kernel's current boot ID. With a different one, the store would assume a machine
+     * crash and wipe itself. */
     FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
     assert_non_null(file);
     assert_non_null(fgets(boot_id, sizeof(boot_id), file));
@@ -300,7 +302,8 @@ static void a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_kno
         assert_true(found);
     }
 
-    /* Simulate an upgrade by replacing the entry with a known command. */
+    /* Simulate an upgrade that teaches the server the unknown command, by replacing that log entry
+     * with a command that it knows. */
     buffer_clear(&command);
     command_encode_kv(&command, COMMAND_KV_SET, SLICE_LITERAL("after"), SLICE_EMPTY, 0, 0, NULL);
     assert_int_equal(alone_append(&alone, buffer_slice(&command), index), index);
@@ -314,8 +317,8 @@ static void a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_kno
     alone_remove(&alone);
 }
 
-/* A malformed command must not enter the log. Otherwise a single client could stop all servers
- * permanently. */
+/* A malformed command must not enter the Raft log. A server stops at any entry that it cannot
+ * decode, so a single client could otherwise stop all servers permanently. */
 static void what_is_no_command_does_not_get_into_the_log(void **state)
 {
     struct alone alone;

@@ -19,7 +19,9 @@ struct fixture {
     struct upstream *upstream;
     struct client_catalog catalog;
     struct agent *agent; /* NULL unless the test starts one */
-    char said[1024];     /* the callbacks so far, one per line */
+    /* a transcript of the catalog callbacks so far, one per line, which the tests compare with the
+     * expected text */
+    char said[1024];
 };
 
 static void say(struct fixture *fixture, const char *format, ...)
@@ -168,7 +170,8 @@ static const char *write_service(struct fixture *fixture, const char *address)
 {
     fixture->said[0] = '\0';
     send_service(fixture, address, "web");
-    assert_string_equal(fixture->said, ""); /* The callback never runs before the call returns. */
+    /* The result callback must not run before send_service() has returned. */
+    assert_string_equal(fixture->said, "");
     turn_until(&fixture->http, fixture->said[0] != '\0');
     return fixture->said;
 }
@@ -190,8 +193,9 @@ static void what_is_written_is_read_again(void **state)
     assert_string_equal(fetch(fixture, "agent1"), "node Agent1 10.0.0.1\ndone \n");
 }
 
-/* The agent must be able to distinguish a write that failed from one that the servers refused. It
- * resends a failed write, but reads the catalog after a refused one. */
+/* The agent must be able to distinguish a catalog write that failed (for example without a leader)
+ * from one that the servers refused as invalid. It resends a failed write, whereas after a refusal
+ * it reads the catalog again. */
 static void a_refusal_is_no_failure(void **state)
 {
     struct fixture *fixture = *state;
@@ -253,7 +257,8 @@ static bool is_repaired(struct fixture *fixture)
     return fake_service_says(&fixture->http.replica, "node1", "foreign")[0] == '\0';
 }
 
-/* Runs the loop until the watch pauses, and returns the length of the pause. */
+/* The agent watches its node in the catalog with a blocking query, and pauses between queries. Runs
+ * the loop until such a pause begins, and returns its length in milliseconds. */
 static uint64_t await_pause(struct fixture *fixture)
 {
     turn_until(&fixture->http, fixture->catalog.watch == NULL);
@@ -267,7 +272,8 @@ static void end_pause(struct fixture *fixture)
     }
 }
 
-/* Ends any pause, and returns whether the watch is waiting for the next change. */
+/* Ends any pause between the agent's blocking queries on its catalog node. Returns true once the
+ * agent has read that node and is waiting for its next change. */
 static bool watch_waits(struct fixture *fixture)
 {
     end_pause(fixture);
@@ -285,14 +291,18 @@ static void start_agent(struct fixture *fixture)
 
     fixture->http.config.advertise_addr = address;
     assert_int_equal(agent_new(&options, &fixture->agent, &err), AGENT_OK);
-    agent_cluster_size(fixture->agent, 1000000); /* No periodic comparison may help the watch. */
+    /* A huge cluster size makes the agent's periodic full sync so rare that only its blocking query
+     * can notice catalog changes during the test. */
+    agent_cluster_size(fixture->agent, 1000000);
     turn_until(&fixture->http, agent_is_settled(fixture->agent));
     client_catalog_watch(&fixture->catalog, fixture->agent, "node1");
     turn_until(&fixture->http, watch_waits(fixture));
 }
 
-/* Regression test: changes of other nodes doubled the pause of the watch up to a minute, so that
- * the agent missed a restore for that long. Only a fight for the node may lengthen the pause. */
+/* The agent watches its node in the catalog with blocking queries. The pause between them may grow
+ * only when another writer keeps changing that node and the agent keeps repairing it. Regression
+ * test: changes to other nodes also doubled the pause, up to a minute, so the agent took that long
+ * to notice a snapshot restore. */
 static void the_watch_backs_off_only_from_repeated_repairs(void **state)
 {
     struct fixture *fixture = *state;
@@ -319,8 +329,10 @@ static void the_watch_backs_off_only_from_repeated_repairs(void **state)
     assert_true(pause_ms > 2000);
 }
 
-/* Regression test: the blocking query moved to the rebuilt cluster with an index that was too high
- * for it, and the agent did not notice that its services were gone. */
+/* On a new server connection, the agent's blocking query on its catalog node must start again
+ * without an index. Regression test: the query was resent to a rebuilt cluster with an index that
+ * was too high for that cluster, so it never returned, and the agent did not notice that its
+ * services were gone. */
 static void the_watch_starts_again_on_a_new_connection(void **state)
 {
     struct fixture *fixture = *state;

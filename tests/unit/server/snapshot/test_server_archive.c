@@ -141,8 +141,9 @@ static void what_is_no_whole_archive_is_refused_with_a_reason(void **state)
     for (size_t cut = 1; cut < bytes.size; cut += bytes.size / 50) {
         refused(fixture.dir, slice_from(bytes.data, cut), 1 << 20, "fail");
     }
-    /* Flip bits only within the large, incompressible value. Elsewhere a changed bit may still
-     * decompress to the same bytes. */
+    /* An archive with a flipped bit must be rejected. Flip bits only in the middle, which holds a
+     * large incompressible value. Elsewhere a changed bit may still decompress to the same
+     * bytes. */
     for (size_t at = 4096; at + 8192 < bytes.size; at += bytes.size / 200) {
         bytes.data[at] ^= 0x10;
         refused(fixture.dir, buffer_slice(&bytes), 1 << 20, "fail");
@@ -190,7 +191,8 @@ static void little_may_follow_the_end(void **state)
     (void)state;
     fixture_open(&fixture);
     save(&fixture, &bytes);
-    pack_with_tail(buffer_slice(&bytes), 10240, &packed); /* tar(1) pads archives like this. */
+    /* tar(1) pads archives with this many zero bytes, so they must be accepted. */
+    pack_with_tail(buffer_slice(&bytes), 10240, &packed);
     assert_int_equal(open_bytes(buffer_slice(&packed), fixture.dir, 1 << 20, &archive, &err), 0);
     archive_free(archive);
     pack_with_tail(buffer_slice(&bytes), 4 << 20, &packed);

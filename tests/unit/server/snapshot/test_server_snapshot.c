@@ -77,7 +77,7 @@ static void test_what_is_loaded_is_what_was_written(void **state)
         assert_int_equal(latest.configuration.count, 2);
 
         fixture_init(&other);
-        /* Loading the snapshot must remove these records. */
+        /* Put unrelated records into the target store. Loading the snapshot must remove them. */
         snapshot_fill(other.store, 77, 60, false, 1, 1);
         check_snapshot(&fixture, snapshot_load(fixture.dir, &meta, other.store, NULL, &fixture.err),
                        SNAPSHOT_OK);
@@ -116,7 +116,8 @@ static void test_equal_states_give_equal_bytes(void **state)
 
     fixture_deinit(&fixture.store);
     fixture_init(&fixture.store);
-    /* Reach the same state by a different history. */
+    /* Reach the same state by a different history: write other records, delete them all, and then
+     * write the original ones. */
     snapshot_fill(fixture.store.store, 6, 350, false, 1, 20);
     struct store_txn txn;
     check_ok(store_write_begin(fixture.store.store, &txn));
@@ -234,7 +235,8 @@ static void test_a_full_store_can_still_be_replaced(void **state)
     }
     check_rc(rc, STORE_EFULL);
     store_write_abort(&txn);
-    /* This reader keeps the old pages from being reused. */
+    /* Keep a read transaction open during the load, so that the store cannot reuse the pages of the
+     * old state. */
     check_ok(store_read_begin(other.store, &txn));
     snapshot_fill(fixture.store.store, 5, 300, false, 2, 50);
     const struct snapshot_meta meta = take();
@@ -249,7 +251,8 @@ static void test_a_full_store_can_still_be_replaced(void **state)
 /* A snapshot job for a worker thread. As in a server, the main thread keeps writing while a
  * snapshot is saved, and keeps reading while one is loaded. */
 struct work {
-    struct snapshot_writer *writer; /* NULL to load instead of write */
+    /* the writer of the snapshot to save, or NULL if the job loads a snapshot instead */
+    struct snapshot_writer *writer;
     struct store *store;
     struct snapshot_meta meta;
     struct errmsg err;
@@ -431,7 +434,8 @@ static void test_names_are_read_as_they_are_written(void **state)
         {"3-17.snapshot", SNAPSHOT_NAME_WHOLE},
         {"3-17.snapshot.new", SNAPSHOT_NAME_NEW},
         {"3-17-500-0000beef.partial", SNAPSHOT_NAME_PARTIAL},
-        {"18446744073709551614-1.snapshot", SNAPSHOT_NAME_OTHER}, /* The term is too large. */
+        /* The term (the first number) is too large to be valid. */
+        {"18446744073709551614-1.snapshot", SNAPSHOT_NAME_OTHER},
         {"03-17.snapshot", SNAPSHOT_NAME_OTHER},
         {"3-17.snapshot~", SNAPSHOT_NAME_OTHER},
         {"3-.snapshot", SNAPSHOT_NAME_OTHER},

@@ -13,10 +13,11 @@
 
 static struct snapshot_fixture fixture;
 
-/* Fault injection that makes the Nth system call fail. To simulate a crash, all later calls fail
- * too. */
+/* The state of the fault injection, which makes the Nth file system call of the snapshot code fail.
+ * To simulate a crash, all later calls fail too. */
 static struct {
-    int countdown; /* calls until the fault; 0 if disabled */
+    /* number of calls up to and including the one that fails, or 0 if no fault is pending */
+    int countdown;
     int error;
     bool dead; /* the crash has happened, so every call fails */
     bool crash;
@@ -139,7 +140,8 @@ static void every_step(int error, bool crash)
         } else {
             assert_int_equal(rc, error == ENOSPC ? SNAPSHOT_EFULL : SNAPSHOT_EIO);
             assert_true(fixture.err.text[0] != '\0');
-            /* The previous snapshot is the latest, unless only the final directory sync failed. */
+            /* Writing the new snapshot (index 20) failed, so the previous one (index 11) must still
+             * be the latest, unless only the final directory sync failed. */
             assert_true(found.index == 11 || found.index == 20);
         }
         if (!crash && !dead && rc != SNAPSHOT_OK) {
@@ -268,7 +270,8 @@ static void test_a_snapshot_in_pieces_arrives_whole_across_restarts(void **state
     free(bytes.data);
 }
 
-/* Only the new part of an overlapping chunk is stored. */
+/* Each received chunk overlaps the previous one by 500 bytes. The receiver must store only the new
+ * part, so that the result is a valid snapshot. */
 static void test_overlapping_pieces_are_joined(void **state)
 {
     (void)state;
@@ -296,8 +299,8 @@ static void test_what_was_not_offered_replaces_nothing(void **state)
     struct snapshot_meta meta;
     struct file_bytes bytes = offered(&offer);
 
-    /* Rows 0 and 1 flip a bit in the contents. Rows 2 to 4 offer an index, term or checksum that
-     * does not match the contents. */
+    /* A received snapshot that does not match the sender's offer must be discarded. Iterations 0
+     * and 1 flip a bit in the contents. Iterations 2 to 4 offer a wrong index, term or checksum. */
     for (int row = 0; row < 5; row++) {
         struct snapshot_meta claimed = offer;
         struct file_bytes sent = bytes;

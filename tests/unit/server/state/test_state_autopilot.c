@@ -11,7 +11,9 @@ static const struct {
     uint64_t cas;
     uint64_t max_trailing_logs;
     bool done;
-    uint64_t kept_logs, create_index, modify_index; /* expected values after the command */
+    /* the max_trailing_logs value and the indexes that the stored configuration must have after the
+     * command */
+    uint64_t kept_logs, create_index, modify_index;
 } story[] = {
     {"cas before there is one", AUTOPILOT_SET_CAS, 0, 1, false, 0, 0, 0},
     {"the first leader's", AUTOPILOT_SET_INITIAL, 0, 2, true, 2, 2, 2},

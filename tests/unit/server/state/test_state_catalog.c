@@ -19,15 +19,17 @@ struct step {
     char op; /* '+' to register, '-' to deregister */
     const char *node, *node_id, *address;
     bool skip_node_update;
-    const char *service_id, *service; /* "" is present but empty; NULL is absent */
+    /* The service's ID and name. If both are NULL, the step has no service; "" gives it a service
+     * with that field empty. */
+    const char *service_id, *service;
     const char *tag;
     uint32_t port;
     const char *check, *check_service, *status, *output;
-    /* The indexes that the step must advance, one letter each. N, S and C are the node, service and
-     * check tables. w and a are the services "web" and "api", and x is a service that has never
-     * existed. */
+    /* The blocking-query indexes that the step must advance, one letter each. N, S and C are the
+     * indexes of the node, service and check tables. w and a are those of the services "web" and
+     * "api", and x is that of a service that has never existed. */
     const char *moved;
-    const char *error; /* NULL if the step must succeed */
+    const char *error; /* the expected error message, or NULL if the step must succeed */
 };
 
 static struct strings pack(struct buffer *buffer, size_t count, ...)
@@ -162,19 +164,23 @@ static void test_indexes_move_as_recorded(void **state)
         {"same service", '+', N1, .service_id = "w1", .service = "web", .moved = ""},
         {"other service", '+', N1, .service_id = "w2", .service = "api", .moved = "Sax"},
         {"node check", '+', N1, .check = "c", .status = "passing", .moved = "Cwax"},
-        /* Consul 1.8 advances C and x here. */
+        /* Consul 1.8 differs in the next step: it advances the index of the check table and that of
+         * nonexistent services, although nothing changes. */
         {"same check", '+', N1, .check = "c", .status = "passing", .moved = ""},
         {"output", '+', N1, .check = "c", .status = "passing", .output = "o", .moved = "Cwax"},
         {"service check", '+', N1, .check = "sc", .check_service = "w1", .moved = "Cwx"},
         {"same", '+', N1, .check = "sc", .check_service = "w1", .moved = ""},
         {"becomes the node's", '+', N1, .check = "sc", .moved = "Cwax"},
-        /* Consul 1.8 does not advance w, although the node check also applied to "web". */
+        /* Consul 1.8 differs in the next step: it does not advance the index of "web" (w), although
+         * the check applied to "web" while it was a node check. */
         {"becomes api's", '+', N1, .check = "sc", .check_service = "w2", .moved = "Cwax"},
-        /* Consul 1.8 does not advance a. */
+        /* Consul 1.8 differs in the next step: it does not advance the index of "api" (a), which
+         * loses the check. */
         {"goes back", '+', N1, .check = "sc", .check_service = "w1", .moved = "Cwax"},
         {"tags", '+', N1, .service_id = "w1", .service = "web", .tag = "t", .moved = "Swx"},
         {"check takes the tags", '+', N1, .check = "sc", .check_service = "w1", .moved = "Cwx"},
-        /* Consul 1.8 neither advances w nor wakes the blocking queries on "web". */
+        /* Consul 1.8 differs in the next step: when the instance is renamed from "web" to "new", it
+         * neither advances the index of "web" (w) nor wakes the blocking queries on it. */
         {"another name", '+', N1, .service_id = "w1", .service = "new", .tag = "t", .moved = "Swx"},
         {"its name again", '+', N1, .service_id = "w1", .service = "web", .tag = "t",
          .moved = "Swx"},
@@ -473,7 +479,8 @@ static void test_instances_join_service_and_node_in_order(void **state)
     fixture_commit(&fixture);
 
     assert_int_equal(store_read_begin(fixture.store, &read), 0);
-    for (int round = 0; round < 2; round++) { /* A scan can be reused. */
+    /* Run the scan twice, to check that the same `scan` struct can be reused. */
+    for (int round = 0; round < 2; round++) {
         buffer_clear(&seen);
         assert_int_equal(catalog_instances_begin(&scan, &read, SLICE_LITERAL("WEB")), 0);
         while (catalog_instances_next(&scan, &service, &node) == 0) {
@@ -522,13 +529,15 @@ static void test_checks_take_name_and_tags_when_they_are_registered(void **state
     assert_slice(check.node, "n1");
     assert_slice(check.service_name, "web");
     assert_true(strings_contain(check.service_tags, text("a")));
-    assert_true(catalog_check_is_critical(&check)); /* The default status is critical. */
+    /* A check that is registered without a status is critical. */
+    assert_true(catalog_check_is_critical(&check));
     assert_int_equal(check.create_index, 2);
 
     do_step(&fixture, 3,
             &(struct step){"", '+', N1, .service_id = "w1", .service = "new", .tag = "b"});
     assert_int_equal(catalog_check_get(&fixture.txn, text("n1"), text("c"), &check), 0);
-    assert_slice(check.service_name, "web"); /* As in Consul, the check keeps the old name. */
+    /* As in Consul, the check keeps the old service name until it is registered again. */
+    assert_slice(check.service_name, "web");
     assert_int_equal(check.modify_index, 2);
     do_step(&fixture, 4, &check_step);
     assert_int_equal(catalog_check_get(&fixture.txn, text("n1"), text("c"), &check), 0);
@@ -620,8 +629,8 @@ static void test_waiters_are_noted(void **state)
 {
     static const struct {
         struct step step;
-        /* The expected notifications, one letter each. `notes` below maps each letter to a topic
-         * and key. */
+        /* The watch notifications that the step must cause, one letter each. The `notes` table
+         * below maps each letter to a topic and key. */
         const char *expected;
     } cases[] = {
         {{"service", '+', N1, .service_id = "w1", .service = "Web"}, "NSwi"},
@@ -679,7 +688,9 @@ static void test_sessions_end_with_what_they_depend_on(void **state)
 {
     static const struct {
         struct step step;
-        const char *cause; /* NULL if the session must survive */
+        /* the expected reason for the end of the session, or NULL if the session must survive the
+         * step */
+        const char *cause;
     } cases[] = {
         {{"other check", '+', N1, .check = "other", .status = "critical"}, NULL},
         {{"warning", '+', N1, .check = "C", .status = "warning"}, NULL},
@@ -725,7 +736,9 @@ static void test_sessions_end_with_what_they_depend_on(void **state)
             (over && !slice_equal(cause, text(cases[i].cause)))) {
             fail_msg("%s: '%.*s'", cases[i].step.name, (int)cause.size, cause.data);
         }
-        assert_true(reader_done(&it)); /* The session must be reported only once. */
+        /* The list of ended sessions must have no further entry, so no session is reported
+         * twice. */
+        assert_true(reader_done(&it));
         assert_int_equal(session_get(&fixture.txn, &session.id, &session),
                          over ? STORE_ENOTFOUND : 0);
         buffer_deinit(&checks);
@@ -759,10 +772,10 @@ static void expect_ended(struct reader *it, uint8_t expected_id, const char *exp
     assert_slice(cause, expected_cause);
 }
 
-/* Regression test: a command scanned all sessions of the node once per check. That took ten seconds
- * for 255 checks and 10,000 sessions. Now a single scan covers all checks, so the sessions end in
- * the order of their IDs. Each session must name its own check as the cause. Sessions on other
- * nodes must not end. */
+/* Removing several checks at once must scan the node's sessions only once, so the dependent
+ * sessions end in the order of their IDs, not that of their checks. Each must name its own check as
+ * the cause, and sessions on other nodes must not end. Regression test: a command scanned the
+ * sessions once per check, which took ten seconds for 255 checks and 10,000 sessions. */
 static void test_sessions_are_looked_at_once_for_all_checks(void **state)
 {
     struct fixture fixture;

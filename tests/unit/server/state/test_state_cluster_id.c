@@ -68,7 +68,9 @@ static void a_restore_leaves_it(void **state)
 
     (void)state;
     fixture_open(&fixture);
-    assert_false(restore_takes(STORE_SETTING)); /* A restore never includes another cluster's ID. */
+    /* A restore skips the settings table, which holds the cluster ID, so it cannot bring in another
+     * cluster's ID. */
+    assert_false(restore_takes(STORE_SETTING));
     assert_true(apply_id(&fixture, 2, &first));
     command_encode_kv(&command, COMMAND_KV_SET, text("k"), text("v"), 0, 0, NULL);
     assert_true(apply(&fixture, 3, &command));

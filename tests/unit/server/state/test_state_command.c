@@ -185,7 +185,9 @@ static void test_each_command_does_its_work(void **state)
     runner_apply(&r, "critical", true, NULL, "-1 check 'c' critical; ");
     assert_int_equal(kv_get(&r.fixture.txn, text("l"), &entry), 0);
     assert_true(uuid_is_zero(&entry.session));
-    run_kv(&r, COMMAND_KV_LOCK, "l", 0, &sid2, false, NULL); /* The lock-delay is in force. */
+    /* The key is free, but locking it fails because the ended session's lock-delay is still in
+     * force. */
+    run_kv(&r, COMMAND_KV_LOCK, "l", 0, &sid2, false, NULL);
     r.now_ms += 16000;
     command_encode_reap(&r.command, 0);
     runner_apply(&r, "reap", true, NULL, "");
@@ -207,8 +209,8 @@ static void test_each_command_does_its_work(void **state)
     runner_close(&r);
 }
 
-/* The clocks of two leaders cannot be compared, so a new leader restarts every lock-delay at its
- * full length. */
+/* A lock-delay's deadline is measured on the leader's clock, and the clocks of two leaders cannot
+ * be compared. A new leader therefore restarts every lock-delay at its full length. */
 static void test_leader_start_runs_lock_delays_anew(void **state)
 {
     struct runner r;
@@ -342,7 +344,7 @@ static void test_commands_beyond_their_bounds_are_refused(void **state)
     buffer_clear(&bytes);
     command_encode_session_destroy(&bytes, &sid1, slice_from(long_key, sizeof(long_key)));
     assert_true(command_valid(buffer_slice(&bytes)));
-    /* An unknown version or command type is rejected. */
+    /* A command is invalid if its version (byte 0) or its type (byte 1) is unknown. */
     for (size_t at = 0; at < 2; at++) {
         buffer_clear(&bytes);
         command_encode_leader_start(&bytes);
@@ -398,13 +400,14 @@ static void encode_random(struct buffer *out, uint64_t *seed)
     }
     assert_false(out->failed);
     (void)command_stamp(out->data, out->size, random_next(seed) % 100000);
-    if (random_next(seed) % 8 == 0 && out->size > 10) { /* Occasionally flip a bit. */
+    /* Corrupt about one command in eight by flipping a random bit. */
+    if (random_next(seed) % 8 == 0 && out->size > 10) {
         out->data[random_next(seed) % out->size] ^= (char)(1 << random_next(seed) % 8);
     }
 }
 
-/* Each server commits in batches of a different size, which must not affect the state or the
- * results. */
+/* Two simulated servers apply the same random log, but commit their store transactions after
+ * different numbers of commands. Their states and results must be identical. */
 static void test_equal_logs_give_equal_states_and_results(void **state)
 {
     enum { COMMANDS = 3000, SERVERS = 2 };

@@ -136,7 +136,8 @@ static void put_session(struct buffer *out, const char *node, const char *kind, 
 static void step_encode(struct buffer *out, const char *step, uint8_t number)
 {
     char verb[16], first[16] = "", second[16] = "";
-    const struct uuid last = {{(uint8_t)(number - 2)}}; /* the session created two steps earlier */
+    /* the ID of the session that an "end" step destroys, which was created two steps earlier */
+    const struct uuid last = {{(uint8_t)(number - 2)}};
 
     assert_true(sscanf(step, "%15s %15s %15s", verb, first, second) >= 1);
     const char *id = first[0] == 'A' ? A : first[0] == 'B' ? B : NULL;

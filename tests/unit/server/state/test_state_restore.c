@@ -153,9 +153,12 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
 
     assert_int_equal(store_read_begin(fixture.store, &txn), 0);
     assert_true(slice_equal(entry(&txn, "a").value, text("old")));
-    assert_int_equal(entry(&txn, "a").modify_index, 32); /* "a" changed after the snapshot. */
+    /* "a" changed after the snapshot was saved, so the restore gives it the restore's own log
+     * index. */
+    assert_int_equal(entry(&txn, "a").modify_index, 32);
     assert_int_equal(entry(&txn, "a").create_index, 4);
-    assert_int_equal(entry(&txn, "lock").modify_index, 6); /* "lock" did not change. */
+    /* "lock" has not changed since the snapshot was saved, so it keeps its index. */
+    assert_int_equal(entry(&txn, "lock").modify_index, 6);
     assert_int_equal(entry(&txn, "lock").flags, 42);
     const struct kv_entry locked = entry(&txn, "lock");
     assert_true(uuid_equal(&locked.session, &session_id));
@@ -175,7 +178,8 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
     assert_int_equal(coordinate_get(&txn, text("n1"), &coordinate), 0);
     assert_true(coordinate.height == 0.5);
     assert_int_equal(store_table_count(&txn, STORE_STAGED, &count), 0);
-    /* The restore's header record remains, so that a repeated finish command is recognized. */
+    /* The staging table, which collected the snapshot's records, retains only the restore's header,
+     * so that a repeated finish command is recognized. */
     assert_int_equal(count, 1);
     store_read_end(&txn);
 
@@ -247,7 +251,7 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     assert_string_equal(result.error.text,
                         "part of the snapshot did not reach the servers; run the restore again");
 
-    /* Restore a service without its node. */
+    /* A snapshot that contains a service without its node must be rejected. */
     (void)step(&fixture, 32, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&only_service), NULL);
     result = step(&fixture, 33, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &service_sum);
     assert_int_equal(result.status, COMMAND_REFUSED);
@@ -258,7 +262,8 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     assert_int_equal(result.status, COMMAND_REFUSED);
     assert_string_equal(result.error.text,
                         "the restore was cancelled because another restore has started");
-    /* An abort applies only to the restore with the same ID. */
+    /* An abort command affects only the restore whose ID it names. Aborting the cancelled first
+     * restore does nothing, and aborting the second makes its finish command fail. */
     (void)step(&fixture, 36, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, NULL);
     (void)step(&fixture, 37, COMMAND_RESTORE_ADD, &other_id, buffer_slice(&records), NULL);
     (void)step(&fixture, 38, COMMAND_RESTORE_ABORT, &other_id, SLICE_EMPTY, NULL);
@@ -273,8 +278,8 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     fixture_close(&fixture);
 }
 
-/* A node ID maps to a single node. If two nodes had the same ID, no server could deregister the
- * second one. */
+/* A snapshot in which two nodes have the same ID must be rejected. The catalog maps each ID to a
+ * single node, so no server could deregister the second one. */
 static void two_nodes_of_one_id_are_refused(void **state)
 {
     static const char id[] = "6c0d1a5e-0000-4000-8000-000000000001";
@@ -315,8 +320,8 @@ static void two_nodes_of_one_id_are_refused(void **state)
     fixture_close(&fixture);
 }
 
-/* If the leader fails, the outcome of its last command is unknown and the command is sent again.
- * Each step must therefore be idempotent. */
+/* Each command of a restore (begin, add, finish) must be idempotent. If the leader fails, the
+ * outcome of the last command is unknown, so it is sent again. */
 static void steps_may_come_twice(void **state)
 {
     struct fixture fixture;
@@ -405,9 +410,9 @@ static void malformed_records_are_no_command(void **state)
     buffer_deinit(&command);
 }
 
-/* Regression test: a restore rejected the archive if a node check's service name field held an
- * invalid name. For a node check, that field is never part of a store key, so any value is
- * allowed. */
+/* Regression test: a restore rejected an archive in which a node check had an overlong service
+ * name. Such a name is invalid only where it becomes part of a store key. The service name of a
+ * node check never does, so any value must be allowed. */
 static void names_that_are_no_keys_can_be_restored(void **state)
 {
     static char long_name[CATALOG_NAME_BYTES_MAX + 1];

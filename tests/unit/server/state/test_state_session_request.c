@@ -87,8 +87,9 @@ static void one_list_of_checks_counts(void **state)
     static const struct {
         const char *old, *new, *old_after, *new_after;
     } lists[] = {
-        {"serfHealth", "serfHealth", "-", "serfHealth"}, /* the defaults */
-        {"", "serfHealth", "-", ""},                     /* "Checks": [], as Patroni sends it */
+        /* Both Checks (`old`) and NodeChecks (`new`) have their default value. */
+        {"serfHealth", "serfHealth", "-", "serfHealth"},
+        {"", "serfHealth", "-", ""}, /* "Checks": [], as Patroni sends it */
         {"-", "web", "-", ""},
         {"web", "serfHealth", "web", "serfHealth"},
         {"serfHealth", "web", "-", "web"},

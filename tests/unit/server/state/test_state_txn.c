@@ -200,8 +200,8 @@ static void ended(void *context, const struct uuid *id, struct slice cause)
     ++*(unsigned *)context;
 }
 
-/* If a transaction ends a session and is then rolled back, the session is still alive. The observer
- * must not be told that it ended. */
+/* A transaction deletes a node, which ends the node's session, but then fails and is rolled back.
+ * The session must survive, and the session_ended callback must not be called. */
 static void an_undone_node_delete_ends_no_session(void **state)
 {
     struct txn_op node = {.kind = TXN_NODE, .verb = TXN_DELETE, .node = {.name = text("n")}};

@@ -71,7 +71,8 @@ static void put_json(struct http_fixture *fixture, const char *json)
     buffer_deinit(&out);
 }
 
-/* Applies all commands in a response and returns their number. */
+/* Applies the registration commands in `answer`, the body of a response from an internal endpoint,
+ * to the catalog of `fixture`. Returns the number of commands. */
 static unsigned apply_all(struct http_fixture *fixture, const struct buffer *answer)
 {
     struct reader it = reader_from(buffer_slice(answer));
@@ -146,8 +147,9 @@ static void add_records(struct http_fixture *fixture)
                       "\"Service\":{\"Service\":\"patroni\",\"Tags\":[\"replica\"]}}");
 }
 
-/* Applying the commands in a response must reproduce the server's catalog records. The agent relies
- * on this for catalog sync and for DNS. */
+/* The internal read endpoints respond with registration commands. Applying those to another store
+ * must reproduce the server's catalog records. Client agents rely on this for catalog sync and for
+ * DNS. */
 static void registrations_rebuild_what_they_tell(void **state)
 {
     static const struct {
@@ -160,7 +162,8 @@ static void registrations_rebuild_what_they_tell(void **state)
         {"/v1/internal/node/absent", 0, {"/v1/catalog/node/absent"}},
         {"/v1/internal/service/patroni", 2, {"/v1/health/service/patroni"}},
         {"/v1/internal/service/absent", 0, {"/v1/health/service/absent"}},
-        {"/v1/internal/addresses", 4, {NULL}}, /* three nodes and one service */
+        /* three nodes, and one service that has its own address */
+        {"/v1/internal/addresses", 4, {NULL}},
     };
     struct http_fixture *fixture = *state;
     struct buffer answer = {0};
@@ -182,7 +185,8 @@ static void registrations_rebuild_what_they_tell(void **state)
     buffer_deinit(&answer);
 }
 
-/* The node has more services than fit into one chunk of a listing. */
+/* The responses must be complete for a node that has more service instances than the server reads
+ * from the store in one step. */
 static void a_large_node_comes_whole(void **state)
 {
     struct http_fixture *fixture = *state;

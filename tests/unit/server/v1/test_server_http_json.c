@@ -14,9 +14,9 @@
 struct body_case {
     const char *name;
     const char *body;
-    size_t size; /* 0 if `body` is NUL-terminated */
-    int session; /* status of PUT /v1/session/create */
-    int txn;     /* status of PUT /v1/txn */
+    size_t size; /* length of `body`, or 0 to use strlen() */
+    int session; /* expected HTTP status when the body is sent to PUT /v1/session/create */
+    int txn;     /* expected HTTP status when the body is sent to PUT /v1/txn */
 };
 
 static const struct body_case cases[] = {
@@ -68,7 +68,8 @@ static void send_body(struct http_fixture *fixture, struct client *client, const
     client_send(fixture, client, head);
     client_send_bytes(fixture, client, body, size);
     client_send(fixture, client, "GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n");
-    client_expect(fixture, client, "\"127.0.0.1:8300\"", 1); /* The connection is still usable. */
+    /* The second request gets its response, so the connection is still usable. */
+    client_expect(fixture, client, "\"127.0.0.1:8300\"", 1);
 }
 
 static void check_body(struct http_fixture *fixture, const char *path, const char *name,
@@ -86,7 +87,7 @@ static void check_body(struct http_fixture *fixture, const char *path, const cha
     }
     if (status == 400) {
         assert_int_equal(count_text(&client, "Content-Type: text/plain; charset=utf-8\r\n"), 1);
-        /* The body explains the error. */
+        /* A 400 response must have a body that explains the error. */
         assert_int_equal(count_text(&client, "Content-Length: 0\r\n"), 0);
     }
     client_close(&client);
@@ -109,7 +110,8 @@ static void each_kind_of_body_has_consuls_status(void **state)
 static void what_is_no_unicode_is_replaced_as_in_go(void **state)
 {
     static const struct {
-        const char *name, *in, *out; /* `out` is NULL if the text needs no repair */
+        /* `out` is what json_repair() must make of `in`, or NULL if `in` needs no repair */
+        const char *name, *in, *out;
     } texts[] = {
         {"ASCII", "\"abc\"", NULL},
         {"UTF-8 of two, three and four bytes", "\"\xc3\xa4\xe2\x82\xac\xf0\x9f\x98\x80\"", NULL},

@@ -169,8 +169,9 @@ static void a_piece_in_which_nothing_is_listed_does_not_end_the_answer(void **st
     struct buffer body = {0};
     char node[32];
 
-    /* Add enough matching checks for a chunked response. Then add whole chunks of checks that do
-     * not match, and finally one more check that matches. */
+    /* First add enough matching checks for the response to be sent in chunks. Then add so many
+     * checks that do not match that a whole read step of the listing finds nothing. The one
+     * matching check after them must still be listed. */
     add_nodes(fixture, "a");
     for (int i = 0; i < 2 * LISTING_PIECE_COUNT_MAX; i++) {
         (void)snprintf(node, sizeof(node), "o%05d", i);
@@ -281,7 +282,8 @@ static void nearest_nodes_come_first_over_all_pieces(void **state)
     char node[32];
 
     add_nodes(fixture, "web");
-    /* Later nodes are nearer. The remaining nodes have no coordinate. */
+    /* Give every 20th node a coordinate, such that nodes with higher numbers are nearer to n01980.
+     * The other nodes have no coordinate and must be listed last, by name. */
     for (int i = 0; i < 100; i++) {
         (void)snprintf(node, sizeof(node), "n%05d", i * 20);
         put_coordinate(&batch, node, (100 - i) * 1e-3);
@@ -325,7 +327,8 @@ static void names_of_services_come_sorted_by_their_bytes(void **state)
     json_t *tags;
 
     assert_int_equal(json_object_size(names), NODES);
-    json_object_foreach(names, key, tags) /* iterates in the order of the JSON text */
+    /* visits the names in the order in which the response listed them */
+    json_object_foreach(names, key, tags)
     {
         assert_true(strcmp(before, key) < 0);
         assert_int_equal(json_array_size(tags), 0);
@@ -348,7 +351,8 @@ static void assert_usage(struct http_fixture *fixture, const char *member, json_
     buffer_deinit(&body);
 }
 
-/* A service name that ends one chunk and also starts the next must be counted only once. */
+/* /v1/operator/usage reads the service instances from the store in chunks. A service whose
+ * instances span two chunks must be counted only once. */
 static void usage_counts_each_name_once_over_all_pieces(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -451,8 +455,9 @@ static void a_long_listing_that_is_waited_for_comes_whole_when_it_changes(void *
     buffer_deinit(&body);
 }
 
-/* The response for the first URL is encoded once and shared by all waiting clients. The response
- * for the second URL is sent to each client in chunks. */
+/* One change wakes many blocking queries, and each must get the complete new listing. The two URLs
+ * cover both ways of responding: the smaller listing (nodes) is encoded once and shared by its
+ * clients, and the larger one (checks) is streamed to each client in chunks. */
 static void all_who_wait_for_a_listing_get_it_whole_and_new(void **state)
 {
     enum { WAITERS = 20 };
@@ -473,7 +478,8 @@ static void all_who_wait_for_a_listing_get_it_whole_and_new(void **state)
         client_send(fixture, &clients[i], request);
         assert_int_equal(run_until(fixture, true)->private.phase, HTTP_PHASE_PARKED);
     }
-    add(fixture, "x", "web", "web", "passing"); /* This changes both listings. */
+    /* Registering a new node with a check changes both listings, so it wakes all the queries. */
+    add(fixture, "x", "web", "web", "passing");
     for (int i = 0; i < WAITERS; i++) {
         client_expect_close(fixture, &clients[i]);
         take_body(&clients[i], &body);
@@ -504,9 +510,9 @@ static void run_until_all_are_parked(struct http_fixture *fixture, size_t count)
     fail_msg("it did not come to that");
 }
 
-/* Regression test: when two blocking queries woke together, one received the other's X-Cache
- * header. Such queries share the response body but not the headers. Each header must appear only
- * once, even if the handler ran several times. */
+/* Identical blocking queries that wake together share one response body, but each must get its own
+ * headers. Each header must appear only once, even if the request's handler ran several times.
+ * Regression test: one query received the X-Cache header of another. */
 static void waiters_for_the_same_have_heads_of_their_own(void **state)
 {
     enum { WAITERS = 3 };
@@ -577,8 +583,9 @@ static void a_client_that_does_not_read_costs_a_piece_and_no_snapshot(void **sta
     turn_until(fixture, fixture->server.http->stream_snapshots == 0);
     assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_STREAM_COPY_BYTES_MAX);
 
-    /* Reading byte by byte does not extend the deadline. When the deadline expires, all memory is
-     * released. */
+    /* A client that reads only a byte at a time must not extend its write timeout. When that
+     * timeout expires, the server closes the connection and frees its in-memory copy of the
+     * listing. */
     const uint64_t deadline_ms = conn->deadline_ms;
     char byte;
 
@@ -596,8 +603,8 @@ static void a_client_that_does_not_read_costs_a_piece_and_no_snapshot(void **sta
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-/* Regression test: a change to any check woke the queries that waited for the checks of one service
- * or node. */
+/* A blocking query for one service or node must not be woken by unrelated changes. Regression test:
+ * a change to any check woke such queries. */
 static void a_waiter_is_woken_by_what_it_asked_for(void **state)
 {
     static const struct {

@@ -18,8 +18,10 @@
 
 enum {
     LINE_BYTES = 900,
-    ROUNDS_MAX = 4000, /* rounds of 50 lines; enough to overflow any socket buffer */
-    /* The most output that the server may queue for its log clients. */
+    /* maximum number of rounds of 50 log lines that a test writes; enough to overflow any socket
+     * buffer */
+    ROUNDS_MAX = 4000,
+    /* The most unsent output that the server may hold for the clients of /v1/agent/monitor. */
     UNSENT_BYTES_MAX = 512 * 1024,
 };
 
@@ -104,7 +106,8 @@ static void who_does_not_read_is_cut_off_and_others_follow_on(void **state)
     log_write(LOG_DEBUG, "test", "to the end");
     client_expect(fixture, &reader, "to the end\n", 1);
     assert_false(reader.closed);
-    /* The missing final chunk shows the client that the log was cut off. */
+    /* The server closes the stalled client's connection without the final HTTP chunk, which shows
+     * that client that its log stream is incomplete. */
     client_expect_close(fixture, &stalled);
     assert_null(strstr(stalled.data, "\r\n0\r\n\r\n"));
     client_close(&reader);
@@ -122,7 +125,9 @@ static void clients_may_go_while_they_are_told(void **state)
     }
     wait_for_followers(fixture, 8);
     for (size_t i = 0; i < 8; i++) {
-        write_lines(); /* Closing with unread data resets the connection. */
+        /* The clients never read these lines, so closing a client that has received some resets its
+         * connection. */
+        write_lines();
         if (i % 2 == 0) {
             loop_turn(fixture);
         }
@@ -133,7 +138,9 @@ static void clients_may_go_while_they_are_told(void **state)
     turn_until(fixture, unsent_bytes(fixture) == 0);
 }
 
-/* The client closes its sending side while the server is still sending an earlier response. */
+/* A client pipelines a monitor request behind a large read, and closes its sending side while the
+ * first response is still being sent. It must receive that response in full, and the server must
+ * then close the connection instead of streaming the log to it. */
 static void who_has_ended_its_side_does_not_follow(void **state)
 {
     enum { BIG_BYTES = 16 * 1024 * 1024 }; /* more than the socket buffers hold */
@@ -152,7 +159,8 @@ static void who_has_ended_its_side_does_not_follow(void **state)
     client_send(fixture, &client, FOLLOW);
     assert_int_equal(shutdown(client.fd, SHUT_WR), 0);
     turns(fixture, 50);
-    /* The server has not reached the monitor request yet. */
+    /* The server is still sending the first response, so it has not started on the monitor
+     * request. */
     assert_int_equal(monitor_count(fixture->server.v1.monitor), 0);
     client_expect_close(fixture, &client);
     assert_in_range(client.size, (size_t)BIG_BYTES, SIZE_MAX);
@@ -199,12 +207,14 @@ static void what_an_untrusted_peer_wrote_stays_within_its_line(void **state)
     wait_for_followers(fixture, 0);
 }
 
-/* The key=value fields at the end of a log format become JSON members, sorted by name. The contents
- * of a value never affect how the line is split. */
+/* With ?logjson, the key=value fields at the end of a log call's format string become JSON members,
+ * sorted by name, and the rest becomes "@message". Only the format string decides how the line is
+ * split, so a value cannot forge a field. */
 static void in_json_fields_are_members_and_all_else_is_the_message(void **state)
 {
     static const struct {
-        const char *format, *value; /* the format's arguments are `value` and 7 */
+        /* `format` is passed to log_write() with two arguments: `value` and the number 7 */
+        const char *format, *value;
         const char *message, *members;
     } cases[] = {
         {"leader elected: name=%s term=%llu", "pg1", "leader elected",
@@ -282,8 +292,8 @@ static void stream(struct http_fixture *fixture, struct client *client, const ch
     client_send(fixture, client, request);
 }
 
-/* Registers the maximum number of metrics, so that one line of the stream exceeds the limit on
- * unsent data. */
+/* Registers the maximum number of metrics, so that a single JSON line of /v1/agent/metrics/stream
+ * exceeds the limit on a client's unsent data. */
 static void with_many_metrics(struct http_fixture *fixture)
 {
     const struct metrics_options options = {

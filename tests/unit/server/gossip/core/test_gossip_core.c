@@ -14,8 +14,8 @@
 
 #define START_US ((uint64_t)1000 * SECOND)
 
-/* A member named "me" that communicates only with the test. The messages it sends and the events it
- * reports are recorded as text in `said`. */
+/* The test fixture: a gossip member named "me" that communicates only with the test. The messages
+ * that it sends and the events that it reports are recorded as text in `said`. */
 struct story {
     struct gossip *core;
     uint64_t now_us;
@@ -128,7 +128,8 @@ static void story_deinit(struct story *story)
     buffer_deinit(&story->called);
 }
 
-/* Asserts that the text recorded since the last call equals `said`. */
+/* Asserts that `said` equals the transcript of the messages sent and events reported by the member
+ * under test, and then clears the transcript. */
 static void expect(struct story *story, const char *said)
 {
     buffer_append_char(&story->said, '\0');
@@ -154,8 +155,8 @@ static void hear(struct story *story, enum message_type type, const struct messa
     buffer_deinit(&packet);
 }
 
-/* Delivers an alive message. It has only the tags `dc` and `id`, which are the ones that gossip
- * checks. */
+/* Delivers an alive message for the member `name` at the address 192.0.2.`last`. The message has
+ * only the tags `dc` and `id`, because gossip checks no others. */
 static void hear_alive(struct story *story, const char *name, uint8_t last, uint32_t incarnation,
                        const char *dc, const char *id)
 {
@@ -179,7 +180,8 @@ static void hear_alive(struct story *story, const char *name, uint8_t last, uint
     buffer_deinit(&meta);
 }
 
-/* Delivers a ping from a member. The ack to a known member carries pending broadcasts. */
+/* Delivers a ping from the member `name` at the address 192.0.2.`last`. If that member is known,
+ * the ack that it gets also carries the pending broadcasts. */
 static void hear_ping(struct story *story, const char *name, uint8_t last)
 {
     const struct gossip_address from = address(last);
@@ -201,7 +203,8 @@ static void hear_of(struct story *story, enum message_type type, const char *nam
                            .from = slice_from_text(from)});
 }
 
-/* Advances the clock without any other member responding. */
+/* Advances the simulated clock by `ms` and runs the timers that fall due. No other member responds
+ * during that time. */
 static void elapse(struct story *story, uint64_t ms)
 {
     const uint64_t end_us = story->now_us + ms * MS;
@@ -277,9 +280,9 @@ static void test_a_member_refutes_what_is_said_of_it(void **state)
     story_deinit(&story);
 }
 
-/* Regression test: after many members had died, new members took half a minute to learn of each
- * other. Each broadcast is sent only a limited number of times, and every copy went out with a
- * probe of a dead member. */
+/* Broadcasts must not be sent to dead members, because each broadcast is sent only a limited number
+ * of times. Regression test: after many members had died, every copy was piggybacked on a probe of
+ * a dead member, so new members took half a minute to learn of each other. */
 static void test_news_is_for_the_living(void **state)
 {
     struct story story;
@@ -333,8 +336,9 @@ static void test_one_forged_packet_does_no_lasting_harm(void **state)
     (void)state;
     story_init(&story);
     hear_alive(&story, "a", 2, 1, "dc1", "id-a");
-    /* A member whose incarnation number was raised to the maximum could never refute anything
-     * again, so such jumps are ignored. The same applies to Lamport clocks. */
+    /* A message that raises an incarnation number almost to the maximum is ignored. A member
+     * refutes a report of its death with a higher number, so at the maximum it could never refute
+     * one again. Similar jumps of Lamport clocks are ignored too. */
     hear_of(&story, MESSAGE_DEAD, "me", UINT32_MAX - 1, "a");
     assert_int_equal(member(&story, "me")->incarnation, 1);
     hear_of(&story, MESSAGE_DEAD, "me", INT32_MAX, "a");
@@ -349,8 +353,8 @@ static void test_one_forged_packet_does_no_lasting_harm(void **state)
     /* A name with a newline is rejected, because it could forge log lines. */
     hear_alive(&story, "b\nc", 3, 1, "dc1", "id-b");
     assert_int_equal(gossip_count(story.core), 2);
-    /* The reply to an unknown sender is no larger than the request, because the sender's address
-     * may be spoofed. */
+    /* A ping that claims to be from "a" but has another address gets a bare ack without piggybacked
+     * broadcasts. The address may be spoofed, so the reply must be no larger than the request. */
     forget(&story);
     hear_ping(&story, "a", 9);
     expect(&story, ">9 ack\n");
@@ -376,7 +380,8 @@ static void test_new_members_come_at_a_bounded_rate(void **state)
     story_deinit(&story);
 }
 
-/* Each rejected member is reported at most once a minute, however many packets it sends. */
+/* A member that is refused admission, here because it is in another datacenter, causes at most one
+ * "refused" event a minute, however many packets it sends. */
 static void test_refused_newcomers_are_told_of_once(void **state)
 {
     struct story story;
@@ -434,7 +439,8 @@ static void test_a_silent_member_is_suspected_then_dead(void **state)
     for (int i = 0; i < 200 && a->state == STATE_ALIVE; i++) {
         elapse(&story, 10);
     }
-    assert_int_equal(a->state, STATE_SUSPECT); /* The first probe has failed within 2 s. */
+    /* Member "a" never responds, so its first probe has failed within 2 s. */
+    assert_int_equal(a->state, STATE_SUSPECT);
     elapse(&story, 3980);
     assert_int_equal(member(&story, "a")->status, GOSSIP_ALIVE);
     elapse(&story, 20);
@@ -442,9 +448,9 @@ static void test_a_silent_member_is_suspected_then_dead(void **state)
     story_deinit(&story);
 }
 
-/* A stalled process must not declare other members dead. After a 40 s stall, Consul 1.8.7
- * considered a healthy member dead until the agent had read the packets that arrived during the
- * stall. */
+/* A process that has been stalled must not declare other members dead, because their messages may
+ * still be waiting in its socket. After a 40 s stall, Consul 1.8.7 considered a healthy member dead
+ * until the agent had read the packets that arrived during the stall. */
 static void test_who_stood_still_reports_nobody(void **state)
 {
     struct story story;
@@ -459,7 +465,8 @@ static void test_who_stood_still_reports_nobody(void **state)
     gossip_tick(story.core, story.now_us);
     assert_int_equal(member(&story, "a")->status, GOSSIP_ALIVE);
     assert_int_equal(gossip_member_find(story.core, SLICE_LITERAL("b"))->state, STATE_ALIVE);
-    hear_alive(&story, "a", 2, 2, "dc1", "id-a"); /* This message arrived during the stall. */
+    /* Deliver the refutation that "a" sent during the stall. */
+    hear_alive(&story, "a", 2, 2, "dc1", "id-a");
     assert_int_equal(gossip_member_find(story.core, SLICE_LITERAL("a"))->state, STATE_ALIVE);
     hear_of(&story, MESSAGE_SUSPECT, "b", 1, "a");
     elapse(&story, 4100);
@@ -467,7 +474,8 @@ static void test_who_stood_still_reports_nobody(void **state)
     story_deinit(&story);
 }
 
-/* A firewall or a full queue may drop UDP packets while TCP still works. */
+/* A member that responds only to TCP pings must stay alive, because a firewall or a full queue may
+ * drop UDP packets while TCP still works. */
 static void test_who_answers_over_tcp_is_alive(void **state)
 {
     struct story story;
@@ -495,9 +503,10 @@ static void test_who_answers_over_tcp_is_alive(void **state)
     story_deinit(&story);
 }
 
-/* One member with a bad link can convince all others that a node is dead, so a server probes
- * suspected members itself. The result of that probe is ready before the shortest suspicion timeout
- * expires. The first ack from the suspected member reverses a negative result. */
+/* One member with a bad link can convince all others that a node is dead, so a server (which sets
+ * the `observe` option) pings suspected members itself. It marks a member as `silent` after 2.5 s
+ * without an ack, which is before the shortest suspicion timeout expires. The first ack from that
+ * member clears the mark. */
 static void test_an_observer_asks_whoever_is_suspected(void **state)
 {
     struct story story;
@@ -510,7 +519,8 @@ static void test_an_observer_asks_whoever_is_suspected(void **state)
     forget(&story);
     hear_of(&story, MESSAGE_SUSPECT, "a", 1, "b");
     elapse(&story, 0);
-    static const char asked[] = ">2 suspect:a/1 ping:a"; /* Broadcasts may follow. */
+    /* Only the start of the packet is compared, because piggybacked broadcasts may follow. */
+    static const char asked[] = ">2 suspect:a/1 ping:a";
     assert_memory_equal(story.said.data, asked, sizeof(asked) - 1);
     const struct message ack = {.seq_no = story.ping_number};
     elapse(&story, 2499);
@@ -524,7 +534,8 @@ static void test_an_observer_asks_whoever_is_suspected(void **state)
     hear(&story, MESSAGE_ACK, &ack);
     expect(&story, "observed a\n");
     assert_false(member(&story, "a")->silent);
-    /* The gossip status stays "failed", because other members may still be unable to reach "a". */
+    /* The ack has cleared `silent`, but the gossip status stays "failed", because other members may
+     * still be unable to reach "a". */
     assert_int_equal(member(&story, "a")->status, GOSSIP_FAILED);
     elapse(&story, 3000);
     assert_true(member(&story, "a")->silent);
@@ -533,8 +544,9 @@ static void test_an_observer_asks_whoever_is_suspected(void **state)
     story_deinit(&story);
 }
 
-/* Checks Lifeguard's suspicion timeout. The timeout depends on the size of the pool and on the
- * number of members that report the suspicion. */
+/* Checks how long a member stays suspected before it is declared dead. As in memberlist's Lifeguard
+ * extension, this timeout grows with the number of members and shrinks as more of them confirm the
+ * suspicion. */
 static void test_confirmed_suspicions_are_shorter(void **state)
 {
     static const struct {
@@ -561,7 +573,8 @@ static void test_confirmed_suspicions_are_shorter(void **state)
             char name[16];
             (void)snprintf(name, sizeof(name), "m%u", 2 + k);
             hear_of(&story, MESSAGE_SUSPECT, "m1", 1, name);
-            hear_of(&story, MESSAGE_SUSPECT, "m1", 1, name); /* A repeated report does not count. */
+            /* A second report from the same member does not count as a confirmation. */
+            hear_of(&story, MESSAGE_SUSPECT, "m1", 1, name);
         }
         const struct suspicion *suspicion =
             &gossip_member_find(story.core, SLICE_LITERAL("m1"))->suspicion;
@@ -641,16 +654,19 @@ static void test_a_member_denies_that_it_leaves(void **state)
     assert_int_equal(member(&story, "me")->status, GOSSIP_ALIVE);
     hear_ping(&story, "a", 2);
     expect(&story, "joined a\n>2 ack alive:me/1 alive:a/1 join:me\n");
-    /* This leave intent has the same Lamport time as the refutation. Any member that receives the
-     * intent first accepts it. The refutation must therefore be repeated with a later time. */
+    /* The member has refuted the false claim that it is leaving by broadcasting a join intent. Now
+     * deliver a second leave intent with the same Lamport time as that join. Other members keep
+     * whichever of the two they receive first, so the member must broadcast another join with a
+     * later time. */
     const uint64_t denied = story.core->self->ltime;
     hear(&story, MESSAGE_LEAVE, &(struct message){.node = SLICE_LITERAL("me"), .ltime = denied});
     assert_true(story.core->self->ltime > denied);
     story_deinit(&story);
 }
 
-/* A node that was cut off marks all other members dead, and must not spread that false view when it
- * reconnects. It sends only pings until the first ack shows that it is connected again. */
+/* A member that is cut off from the network marks all others as dead, and must not spread that
+ * false view when it reconnects. It sends only pings until the first ack shows that it is connected
+ * again. */
 static void test_who_was_cut_off_reports_nobody(void **state)
 {
     struct story story;
@@ -672,7 +688,8 @@ static void test_who_was_cut_off_reports_nobody(void **state)
     hear(&story, MESSAGE_ACK, &(struct message){.seq_no = story.ping_number});
     assert_int_equal(gossip_alive(story.core), 2);
     elapse(&story, 5);
-    /* The member starts a push/pull to learn about the other members. */
+    /* Now that it is connected again, the member starts a push/pull to learn the true state of the
+     * others. */
     assert_int_equal(story.called.data[0], MESSAGE_PUSH_PULL);
     story_deinit(&story);
 }
@@ -695,8 +712,9 @@ static void test_a_user_event_is_told_once(void **state)
     story_deinit(&story);
 }
 
-/* When an event drops out of the list of recent events, all events that are at least as old count
- * as seen. This ensures that no event is delivered twice. */
+/* Duplicate user events are detected with a list of the last RECENT_MAX events. When an event drops
+ * out of that list, all events that are at least as old must count as seen, so that none is
+ * delivered twice. */
 static void test_no_event_is_told_again_after_hundreds_of_others(void **state)
 {
     struct story story;
@@ -732,15 +750,16 @@ static void test_the_name_query_is_answered(void **state)
     hear(&story, MESSAGE_QUERY, &query);
     expect(&story, ">9 response\n");
     query.id = 2;
-    /* A member does not respond to a query about its own name. */
+    /* A member does not respond to a name-conflict query about its own name. */
     query.payload = SLICE_LITERAL("me");
     hear(&story, MESSAGE_QUERY, &query);
     expect(&story, "");
     story_deinit(&story);
 }
 
-/* A keyring query goes to hundreds of members over UDP. With a relay factor, the querying member
- * receives each response over several paths. */
+/* A keyring query goes to hundreds of members over UDP, which may lose responses. If the query has
+ * a relay factor, each member therefore also sends its response through other members. The querying
+ * member must count the duplicates only once. */
 static void test_a_response_goes_through_others_and_counts_once(void **state)
 {
     const struct gossip_address asker = address(9);
@@ -835,15 +854,16 @@ static void test_a_push_pull_that_overtakes_a_goodbye_makes_no_failure_of_it(voi
     hear_alive(&other, "a", 2, 1, "dc1", "id-a");
     hear(&other, MESSAGE_LEAVE, &leave);
     gossip_leave(other.core, other.now_us);
-    /* Both `story` and `other` are named "me". A leaving member does not refute messages about its
-     * own name. */
+    /* The two test instances, `story` and `other`, are both named "me". Make `story` leave as well,
+     * so that it does not refute what `other` says about "me". */
     gossip_leave(story.core, story.now_us);
     gossip_join(other.core, &request);
     gossip_serve(story.core, story.now_us, &from, buffer_slice(&request), &answer);
     hear(&story, MESSAGE_LEAVE, &leave);
     hear_of(&story, MESSAGE_DEAD, "a", 1, "a");
     assert_int_equal(member(&story, "a")->status, GOSSIP_LEFT);
-    /* `story` has not adopted the Lamport time at which `other` left, either. */
+    /* The push/pull has not made `story` adopt the Lamport time of the leave intent that `other`
+     * issued for "me". */
     assert_true(story.core->self->ltime < other.core->self->ltime);
     buffer_deinit(&request);
     buffer_deinit(&answer);

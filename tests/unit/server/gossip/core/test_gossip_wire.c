@@ -13,7 +13,8 @@
 
 #include "server/gossip/core/gossip_internal.h"
 
-/* The number of recorded packets, and the maximum size of a decompressed packet in bytes. */
+/* VECTORS is the number of recorded Consul packets. INFLATED_MAX is the maximum size of a
+ * decompressed packet in bytes. */
 enum { VECTORS = 101, INFLATED_MAX = 1024 * 1024 };
 
 static size_t bytes_from_hex(const char *hex, char *out, size_t out_bytes)
@@ -243,7 +244,8 @@ static void test_what_is_no_message_is_refused(void **state)
         {"compressed without an end", "0982a4416c676f00a3427566a2ffff"},
         {"a code that the table does not have yet", "0982a4416c676f00a3427566a3040300"},
         {"compressed twice",
-         /* the content decompresses to "09 80" */ "0982a4416c676f00a3427566a409000405"},
+         /* decompresses to the bytes 09 80, which start another compressed message */
+         "0982a4416c676f00a3427566a409000405"},
     };
 
     (void)state;
@@ -260,8 +262,9 @@ static void test_what_is_no_message_is_refused(void **state)
     }
 }
 
-/* "aaaa..." is the worst case for LZW, because each code expands to one byte more than the previous
- * code. */
+/* A small packet that decompresses to more than the size limit must be rejected. The test builds
+ * the LZW codes for "aaaa...", the input with the greatest expansion: each code yields one byte
+ * more than the previous one. */
 static void test_little_that_inflates_to_much_is_refused(void **state)
 {
     char codes[4096];

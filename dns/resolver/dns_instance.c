@@ -190,10 +190,12 @@ static enum dns_check_state check_state(const struct catalog_check *check)
     return catalog_check_is_critical(check) ? DNS_CHECK_CRITICAL : DNS_CHECK_ODD;
 }
 
-/* Reads a node's health checks and returns the worst state among the node-level ones. Non-passing
- * service checks are stored in r->bad_checks; those that do not fit there count as node-level
- * checks. `flags` is 0, or the primary_flags of an instance that is tied to a Patroni leader key,
- * for which some checks are ignored (see kv/catalog/primary.h). */
+/* Returns the worst state among a node's own health checks. The node's service checks that are not
+ * passing are stored in r->bad_checks. If that array is full, the remaining ones count as checks of
+ * the node.
+ *
+ * `flags` is the result of primary_flags for a Patroni instance, and 0 otherwise. The flags can
+ * exempt an instance from some checks (kv/catalog/primary.h). */
 static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slice node,
                                              unsigned flags)
 {

@@ -1,5 +1,6 @@
-/* Fuzzes gossip's TCP messages. If an incremental scan finds a message complete, a single scan of
- * all the bytes must agree. The response must be a complete message or empty. */
+/* Fuzzes the gossip messages that arrive over TCP. The code that looks for the end of a message
+ * must give the same result whether the bytes arrive in parts or all at once. The member under test
+ * must respond with a complete message or with nothing. */
 
 #include "tests/fuzz/gossip_member.h"
 

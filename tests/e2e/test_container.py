@@ -7,7 +7,6 @@ import contextlib
 import json
 import os
 import pathlib
-import resource
 import shutil
 import signal
 import subprocess
@@ -79,8 +78,7 @@ def build_image(tmp_path_factory):
         # Run the documented build command, but with buildah and the local base image.
         _, build, *arguments = blocks("how-to/container.md")["build"].split()
         # Newer versions of buildah try to raise these limits, which fails without CAP_SYS_RESOURCE.
-        limits = ["--ulimit={0}={1}:{1}".format(name, resource.getrlimit(limit)[1])
-                  for name, limit in (("nofile", resource.RLIMIT_NOFILE), ("nproc", resource.RLIMIT_NPROC))]
+        limits = ["--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096"]
         print(buildah(build, *limits, "--pull-never", "--build-arg", "BASE=localhost/base",
                       "--build-arg", "BUILD_TYPE=" + os.environ.get("IMAGE_BUILD_TYPE", "None"), *arguments))
         root = buildah("mount", buildah("from", "--pull-never", "proconsul"))

@@ -143,8 +143,11 @@ bool gossip_set_tags(struct gossip *gossip, uint64_t now_us, const struct gossip
     if (!tags_store(&gossip->self->shown, tags, tag_count)) {
         return false;
     }
-    gossip->self->shown.incarnation++;
-    gossip_announce(gossip);
+    /* An alive message with a new incarnation would bring a leaving member back into the pool. */
+    if (gossip->leave == LEAVE_NONE) {
+        gossip->self->shown.incarnation++;
+        gossip_announce(gossip);
+    }
     return true;
 }
 

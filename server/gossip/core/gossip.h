@@ -226,7 +226,8 @@ void gossip_leave(struct gossip *gossip, uint64_t now_us);
  * forgotten. Returns false if the name is unknown or is this member's own. */
 bool gossip_force_leave(struct gossip *gossip, uint64_t now_us, struct slice name, bool prune);
 /* Replaces this member's tags with a copy of `tags` and broadcasts them. Returns false and changes
- * nothing if they exceed GOSSIP_META_BYTES_MAX or memory runs out. */
+ * nothing if they exceed GOSSIP_META_BYTES_MAX or memory runs out. A member that is leaving does
+ * not announce the change. */
 bool gossip_set_tags(struct gossip *gossip, uint64_t now_us, const struct gossip_tag *tags,
                      size_t tag_count);
 /* Sends a user event to all members, including this one. Returns false if `name` and `payload`

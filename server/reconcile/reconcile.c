@@ -108,8 +108,8 @@ static void reconcile_on_difference(void *context, enum catalog_member_status st
         [CATALOG_MEMBER_ALIVE] = "alive, marking health passing",
         [CATALOG_MEMBER_FAILED] = "failed, marking health critical",
         [CATALOG_MEMBER_GONE] = "gone, removing its services and checks",
-        [CATALOG_MEMBER_SILENT] = "failed, marking health critical; session_check_grace delays the "
-                                  "invalidation of its sessions",
+        [CATALOG_MEMBER_SILENT] =
+            "failed, marking health critical; its sessions last for session_check_grace",
         [CATALOG_MEMBER_REMOVED] = "gone, removing its node and invalidating its sessions",
     };
 

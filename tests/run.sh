@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs what the tests need (Debian 12 or 13), then builds and runs them:
-#   sh tests/run.sh           everything; needs root and about 30 minutes on two cores
+#   sh tests/run.sh           everything; needs root and about 35 minutes on two cores
 #   sh tests/run.sh --quick   static checks, unit tests and simulator; two minutes once built
 # Each step prints its name, time and result, and writes a log to build/test-logs. A failed test
 # that uses sockets or processes is run again alone. If it passes then, it is listed as unsteady
@@ -45,9 +45,9 @@ other_release=trixie
 [ "$release" != trixie ] || other_release=bookworm
 
 # Seconds that the long foreground steps take on two cores, starting from an empty build directory.
-estimates="build-release=200 unit-release=120"
-[ $quick = yes ] || estimates="$estimates conformance=120 differ=30 e2e=900 $other_release-unit=40
-$other_release-e2e=90 unit-asan=120 unit-tsan=120 fuzz=130"
+estimates="build-release=140 unit-release=110"
+[ $quick = yes ] || estimates="$estimates conformance=140 differ=5 e2e=700 $other_release-unit=40
+$other_release-e2e=90 unit-asan=220 unit-tsan=260 fuzz=135"
 
 # Stops at once if the machine lacks something that the tests need, and names it.
 prepare_machine() {

@@ -218,3 +218,17 @@ def test_one_server_turns_the_rule_off_and_existing_clusters_follow_it_again(clu
     pg.expect([1, 2])
     restart(True)
     pg.expect([2])
+
+
+def test_the_rule_applies_to_a_cluster_that_comes_from_consul(cluster):
+    """A migration restores a snapshot in Consul's format, which has no ties."""
+    pg = Patroni(cluster, "migrated")
+    pg.lead(2)
+    status, _, backup = pg.server.request("GET", "/v1/snapshot?format=consul")
+    assert status == 200
+    for member in (1, 2):
+        put(pg.server, "/v1/catalog/deregister", {"Node": "migrated-n%d" % member})
+    pg.expect([])
+    assert pg.server.request("PUT", "/v1/snapshot", backup)[0] == 200
+    pg.expect([1, 2], tag="")
+    pg.expect([2])

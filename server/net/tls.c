@@ -4,7 +4,7 @@
 
 #include <arpa/inet.h>
 #include <assert.h>
-#include <dirent.h>
+#include <fts.h>
 #include <limits.h>
 #include <openssl/err.h>
 #include <openssl/hmac.h>
@@ -46,26 +46,67 @@ static int tls_context_fail(struct errmsg *err, const char *what, const char *pa
     return errmsg_set(err, -1, "%s %s: %s", what, path, reason == NULL ? "failed" : reason);
 }
 
-/* Loads each CA file in a directory explicitly, because OpenSSL's directory lookup finds only
- * hash-named files. */
-static int tls_believe_folder(X509_STORE *store, const char *path, struct errmsg *err)
+/* Loads each CA file in a directory and its subdirectories explicitly, because OpenSSL's directory
+ * lookup finds only hash-named files. Hidden files and directories are skipped. */
+static int tls_trust_directory(X509_STORE *store, const char *path, struct errmsg *err)
 {
-    char name[PATH_MAX];
-    struct dirent *entry;
-    DIR *folder = opendir(path);
+    char root[PATH_MAX];
+    char *const roots[] = {root, NULL};
     int rc = 0;
 
-    if (folder == NULL) {
+    (void)snprintf(root, sizeof(root), "%s", path);
+    FTS *tree = fts_open(roots, FTS_LOGICAL, NULL);
+
+    if (tree == NULL) {
         return errmsg_set_errno(err, -1, "cannot open the CA directory %s", path);
     }
-    while (rc == 0 && (entry = readdir(folder)) != NULL) {
-        (void)snprintf(name, sizeof(name), "%s/%s", path, entry->d_name);
-        if (entry->d_name[0] != '.' && X509_STORE_load_file(store, name) != 1) {
-            rc = tls_context_fail(err, "cannot load CA certificates from", name);
+    for (FTSENT *entry; rc == 0 && (entry = fts_read(tree)) != NULL;) {
+        if (entry->fts_level > FTS_ROOTLEVEL && entry->fts_name[0] == '.') {
+            (void)fts_set(tree, entry, FTS_SKIP); /* Fails only for an unknown instruction. */
+        } else if (entry->fts_info == FTS_DNR || entry->fts_info == FTS_NS ||
+                   entry->fts_info == FTS_ERR) {
+            rc = errmsg_set(err, -1, "cannot open the CA directory %s: %s", entry->fts_path,
+                            strerror(entry->fts_errno));
+        } else if ((entry->fts_info == FTS_F || entry->fts_info == FTS_SLNONE) &&
+                   X509_STORE_load_file(store, entry->fts_path) != 1) {
+            rc = tls_context_fail(err, "cannot load CA certificates from", entry->fts_path);
         }
     }
-    (void)closedir(folder); /* The directory was only read, so errors do not matter. */
+    (void)fts_close(tree); /* The directories were only read, so errors do not matter. */
     return rc;
+}
+
+/* Accepts an RSA client certificate whose key usage is keyEncipherment without digitalSignature.
+ * Go ignores the key usage, so Consul sites have such certificates. The extended key usage must
+ * still allow client authentication. Every other verification error is final. */
+static int tls_on_verify_step(int verified, X509_STORE_CTX *store)
+{
+    X509 *certificate = X509_STORE_CTX_get_current_cert(store);
+    const SSL *ssl = X509_STORE_CTX_get_ex_data(store, SSL_get_ex_data_X509_STORE_CTX_idx());
+
+    if (verified == 0 && X509_STORE_CTX_get_error(store) == X509_V_ERR_INVALID_PURPOSE &&
+        X509_STORE_CTX_get_error_depth(store) == 0 && SSL_is_server(ssl) == 1 &&
+        EVP_PKEY_is_a(X509_get0_pubkey(certificate), "RSA") == 1 &&
+        (X509_get_key_usage(certificate) & KU_KEY_ENCIPHERMENT) != 0 &&
+        (X509_get_extended_key_usage(certificate) & XKU_SSL_CLIENT) != 0) {
+        X509_STORE_CTX_set_error(store, X509_V_OK);
+        return 1;
+    }
+    return verified;
+}
+
+/* Verifies the peer's chain and stops at the first error, which stays the session's result. A
+ * server that only requests a certificate continues the handshake after an error, and tls_peer_is
+ * then returns false. */
+static int tls_verify_chain(X509_STORE_CTX *store, void *context)
+{
+    const SSL *ssl = X509_STORE_CTX_get_ex_data(store, SSL_get_ex_data_X509_STORE_CTX_idx());
+
+    (void)context;
+    X509_STORE_CTX_set_verify_cb(store, tls_on_verify_step);
+    return X509_verify_cert(store) == 1 ||
+           (SSL_is_server(ssl) == 1 &&
+            (SSL_get_verify_mode(ssl) & SSL_VERIFY_FAIL_IF_NO_PEER_CERT) == 0);
 }
 
 static int tls_context_limit(SSL_CTX *ssl, const struct tls_options *options, struct errmsg *err)
@@ -128,6 +169,9 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
     const char *key = options->key_file;
 
     SSL_CTX_set_default_passwd_cb(ssl, tls_no_password);
+    SSL_CTX_set_cert_verify_callback(ssl, tls_verify_chain, NULL);
+    /* As in Go, every configured certificate is a trust anchor, even if it is not self-signed. */
+    (void)X509_VERIFY_PARAM_set_flags(SSL_CTX_get0_param(ssl), X509_V_FLAG_PARTIAL_CHAIN);
     if (tls_context_limit(ssl, options, err) != 0) {
         return -1;
     }
@@ -149,7 +193,7 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
     }
     return options->ca_folder == NULL
                ? 0
-               : tls_believe_folder(SSL_CTX_get_cert_store(ssl), options->ca_folder, err);
+               : tls_trust_directory(SSL_CTX_get_cert_store(ssl), options->ca_folder, err);
 }
 
 int tls_context_new(const struct tls_options *options, struct tls_context **out, struct errmsg *err)
@@ -285,15 +329,6 @@ struct tls *tls_client_new(struct tls_context *context, const char *server_name,
     return tls;
 }
 
-/* A certificate verification callback that accepts everything, so that the handshake continues
- * despite an invalid certificate. tls_peer_is still returns false for such a certificate. */
-static int tls_overlook(int verified, X509_STORE_CTX *store)
-{
-    (void)verified;
-    (void)store;
-    return 1;
-}
-
 struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers)
 {
     struct tls *tls = tls_new(context);
@@ -302,8 +337,7 @@ struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers
         static const int modes[] = {SSL_VERIFY_NONE, SSL_VERIFY_PEER,
                                     SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT};
 
-        SSL_set_verify(tls->ssl, modes[callers],
-                       callers == TLS_CALLERS_ASKED ? tls_overlook : NULL);
+        SSL_set_verify(tls->ssl, modes[callers], NULL);
         SSL_set_accept_state(tls->ssl);
     }
     return tls;

@@ -20,8 +20,8 @@ struct tls; /* The TLS session of one connection. */
 /* Options for tls_context_new. The files are in PEM format, and each pointer may be NULL. */
 struct tls_options {
     const char *ca_file; /* File with the trusted CAs. */
-    /* A directory in which every file is a trusted CA. If both this field and ca_file are NULL, the
-     * system's CAs are used. */
+    /* A directory in which every file, at any depth, is a trusted CA. If both this field and
+     * ca_file are NULL, the system's CAs are used. */
     const char *ca_folder;
     /* This side's certificate chain. A server needs one, and a client may be asked for one. */
     const char *certificate_file;

@@ -257,3 +257,32 @@ def test_a_running_cluster_is_switched_over_by_reloads(ours):
                 for other in (agent, *cluster.servers):
                     other.store("a", member.name)
         assert forgotten.request("GET", "/v1/kv/a")[0] == 500
+
+
+# --- certificates from other CAs than `proconsul tls` ---
+
+def issue(folder, name, issuer=None, extensions=(), key="ec -pkeyopt ec_paramgen_curve:P-256"):
+    subprocess.run(["openssl", "req", "-x509", "-newkey", *key.split(), "-nodes", "-subj", "/CN=" + name, "-keyout", name + ".key", "-out", name + ".pem",
+                    *(["-CA", issuer + ".pem", "-CAkey", issuer + ".key"] if issuer else []),
+                    *(word for extension in extensions for word in ("-addext", extension))], cwd=folder, check=True, capture_output=True)
+    return {"cert_file": str(folder / (name + ".pem")), "key_file": str(folder / (name + ".key"))}
+
+
+def test_an_intermediate_ca_in_a_subdirectory_and_rsa_for_key_encipherment(ours, tmp_path):
+    encipher = ["basicConstraints=CA:FALSE", "keyUsage=critical,keyEncipherment"]
+    issue(tmp_path, "root")
+    issue(tmp_path, "issuing", "root")
+    good = issue(tmp_path, "good", "issuing", encipher, "rsa:2048")
+    bad = [issue(tmp_path, "sibling", "root", encipher, "rsa:2048"), issue(tmp_path, "elliptic", "issuing", encipher),
+           issue(tmp_path, "web", "issuing", [*encipher, "extendedKeyUsage=serverAuth"], "rsa:2048")]
+    (tmp_path / "cas/a/b").mkdir(parents=True)
+    (tmp_path / "cas/a/loop").symlink_to("..")
+    (tmp_path / "cas/.hidden").mkdir()
+    shutil.copy(tmp_path / "root.pem", tmp_path / "cas/.hidden")
+    shutil.copy(tmp_path / "issuing.pem", tmp_path / "cas/a/b")
+    with Cluster(1, {"ca_path": str(tmp_path / "cas"), **good, "verify_incoming": True, "verify_outgoing": True}) as cluster:
+        cluster.start_agent().store("a", "1")
+        for files in (good, *bad):
+            context = ours.context(files)
+            context.verify_mode = ssl.CERT_NONE
+            assert (b"200 OK" in knock(cluster.servers[0], context, as_agent(b"GET /v1/status/leader"), until=b"\r\n\r\n")) == (files is good)

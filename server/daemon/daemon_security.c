@@ -346,6 +346,11 @@ void daemon_security_report(const struct daemon *daemon)
         report_port(&open, "RPC", config->bind_addr, config->server_port,
                     config->rpc_allowed.count > 0 ? "rpc_allowed_cidrs may act as servers"
                                                   : "anybody may act as a server");
+    } else if (config->server && !daemon->trust.key_incoming &&
+               !daemon->trust.verify_server_hostname &&
+               !tls_context_is_for(daemon->trust.certified, daemon->trust.server_name)) {
+        report_port(&open, "RPC", config->bind_addr, config->server_port,
+                    "any certificate may act as a server");
     }
     if (open.size > 0 && !open.failed) {
         log_write(LOG_INFO, "agent", "Open ports, see docs/how-to/security.md: %.*s",

@@ -99,6 +99,10 @@ enum {
     HTTP_STREAM_COPIES_BYTES_MAX = 256 * 1024 * 1024,
 };
 
+/* The header with which a client agent marks the requests of its clients. A server does not let
+ * such requests reach the endpoints that exist only for agents (http_route.agents_only). */
+#define HTTP_RELAYED_HEADER "X-Proconsul-Relayed"
+
 /* The processing stage of a request. */
 enum http_phase {
     HTTP_PHASE_BODY,    /* The body is incomplete, so the handler has not been called yet. */

@@ -206,8 +206,9 @@ static bool relay_is_repeatable(const struct http_request *request)
             slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")));
 }
 
-/* Appends the original request head to `out`, adding this agent's default token if the client sent
- * none. */
+/* Appends the original request head to `out`. Marks the request as relayed, and adds this agent's
+ * default token if the client sent none. The mark comes first, because a server reads the first
+ * header of a name. */
 static void relay_put_head(const struct http_request *request, struct buffer *out)
 {
     const struct http_conn *conn = request->conn;
@@ -217,6 +218,7 @@ static void relay_put_head(const struct http_request *request, struct buffer *ou
 
     assert(line != NULL);
     buffer_append(out, conn->in.data, line_bytes);
+    buffer_append_text(out, HTTP_RELAYED_HEADER ": 1\r\n");
     if (token[0] != '\0' && http_token_sent(request).size == 0) {
         buffer_printf(out, "X-Consul-Token: %s\r\n", token);
     }

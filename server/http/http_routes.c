@@ -244,6 +244,19 @@ static bool route_is_blocked(const struct http_request *request)
     return false;
 }
 
+/* Returns true if the endpoint does not exist for this request. The server port has no agent-local
+ * endpoints, and only an agent's own requests reach the endpoints for agents. The decision depends
+ * on the route, so the spelling of the path does not matter. */
+static bool route_is_hidden(const struct http_request *request, const struct http_route *route)
+{
+    const bool from_agent = request->conn->agent != NULL;
+
+    if (route != NULL && route->agents_only) {
+        return !from_agent || http_header(request, HTTP_RELAYED_HEADER).size > 0;
+    }
+    return from_agent && http_is_local(request->path);
+}
+
 bool http_route_check(struct http_request *request)
 {
     if (request->method == HTTP_METHOD_OPTIONS && slice_equal(request->path, SLICE_LITERAL("*"))) {
@@ -282,8 +295,7 @@ bool http_route_check(struct http_request *request)
     }
     const struct http_route *route = http_route_find(request->conn->http, request->path);
 
-    if (request->conn->agent != NULL ? http_is_local(request->path)
-                                     : route != NULL && route->agents_only) {
+    if (route_is_hidden(request, route)) {
         http_reply_empty(request, 404);
         return false;
     }

@@ -530,9 +530,14 @@ static void link_greet(struct link *link)
 static void link_on_connect(struct stream *stream, int status)
 {
     struct link *link = link_from(stream->context);
+    const struct trust *trust = link->handlers->trust;
+    /* The peer's address came from gossip, so the gossip key vouches for it if gossip needs one. */
+    const char *problem = status < 0      ? stream_strerror(stream, status)
+                          : trust == NULL ? NULL
+                                          : port_link_objection(trust, stream, trust->key_incoming);
 
-    if (status < 0) {
-        link_fail(link, stream_strerror(stream, status));
+    if (problem != NULL) {
+        link_fail(link, problem);
     } else {
         link_greet(link);
     }

@@ -5,6 +5,7 @@
 
 #include <assert.h>
 #include <netinet/in.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>
@@ -259,6 +260,32 @@ static void guest_secure(struct port_guest *guest, bool by_key)
     }
 }
 
+/* Returns true if the peer's certificate was issued for a client agent or the command line. */
+static bool peer_is_client(const struct trust *trust, const struct tls *tls)
+{
+    const char *domain = trust->server_name + strcspn(trust->server_name, ".");
+    char client[sizeof(trust->server_name) + sizeof("client")], cli[sizeof(client)];
+
+    (void)snprintf(client, sizeof(client), "client%s", domain);
+    (void)snprintf(cli, sizeof(cli), "cli%s", domain);
+    return tls_peer_is(tls, client) || tls_peer_is(tls, cli);
+}
+
+const char *port_link_objection(const struct trust *trust, const struct stream *stream, bool keyed)
+{
+    if (!tls_peer_is(stream->tls, NULL) || tls_peer_is(stream->tls, trust->server_name)) {
+        return NULL;
+    }
+    /* Some sites give all hosts certificates without a role. Only this server's own certificate
+     * shows whether the other servers can be expected to have the server name. */
+    const bool named = tls_context_is_for(trust->certified, trust->server_name);
+
+    return trust->verify_server_hostname || (named && ((trust->verify_incoming && !keyed) ||
+                                                       peer_is_client(trust, stream->tls)))
+               ? "the peer connects as a server, but its certificate is not a server certificate"
+               : NULL;
+}
+
 /* Returns the reason why the connection may not use this protocol, or NULL if it may. */
 static const char *guest_objection(const struct port_guest *guest, uint8_t protocol)
 {
@@ -268,7 +295,13 @@ static const char *guest_objection(const struct port_guest *guest, uint8_t proto
     if (trust->verify_incoming && !certified) {
         return "Non-TLS connection attempted with VerifyIncoming set";
     }
-    if (!trust->verify_incoming && trust->key_incoming && !guest->keyed) {
+    /* A required certificate replaces the gossip key for Consul's protocols, which cannot prove the
+     * key. For Proconsul's own protocols, only a server's certificate does. */
+    const bool own = protocol == PORT_BYTE_LINK || protocol == PORT_BYTE_AGENT;
+    const bool vouched =
+        trust->verify_incoming && (!own || tls_peer_is(guest->stream.tls, trust->server_name));
+
+    if (trust->key_incoming && !guest->keyed && !vouched) {
         struct sockaddr_storage from;
 
         if (protocol > PORT_BYTE_SNAPSHOT) {
@@ -280,11 +313,8 @@ static const char *guest_objection(const struct port_guest *guest, uint8_t proto
                    "in consul_agent_cidrs";
         }
     }
-    if (protocol == PORT_BYTE_LINK && trust->verify_server_hostname && certified &&
-        !tls_peer_is(guest->stream.tls, trust->server_name)) {
-        return "the peer connects as a server, but its certificate is not a server certificate";
-    }
-    return NULL;
+    return protocol == PORT_BYTE_LINK ? port_link_objection(trust, &guest->stream, guest->keyed)
+                                      : NULL;
 }
 
 static void guest_hand_over(struct port_guest *guest, uint8_t protocol)

@@ -54,8 +54,8 @@ struct trust {
      * certificate (tls_keyed_new). NULL if there is no gossip key. */
     struct tls_context *keyed;
     struct tls_keys keys;
-    /* Incoming connections must authenticate with the gossip key. This does not apply if
-     * verify_incoming is set. */
+    /* Incoming connections must authenticate with the gossip key. If verify_incoming is set, this
+     * applies neither to Consul's protocols nor to peers with a server's certificate. */
     bool key_incoming;
     bool key_outgoing;        /* Outgoing connections authenticate with the gossip key. */
     struct cidr_list allowed; /* Networks that may connect. */
@@ -74,6 +74,11 @@ struct trust {
 int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
                  const struct sockaddr *address, const struct stream_handlers *handlers,
                  void *context);
+
+/* Returns why the certificate of the peer on `stream` rules out a link between servers, as a static
+ * string. Returns NULL if it does not, or if the peer has no certificate. `keyed` says that the
+ * gossip key also authenticates the peer. */
+const char *port_link_objection(const struct trust *trust, const struct stream *stream, bool keyed);
 
 struct port;
 

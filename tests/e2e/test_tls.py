@@ -245,6 +245,38 @@ def test_a_clients_certificate_makes_no_server(strict, ours, theirs):
     assert len(leader.get_json("/v1/operator/raft/configuration")["Servers"]) == 3 and "adding a server" not in leader.log()
 
 
+@pytest.mark.parametrize("key", [{}, {"encrypt": KEY}], ids=["no key", "key"])
+def test_a_clients_certificate_opens_no_link_without_verify_server_hostname(ours, key):
+    with Cluster(1, {**ours.files("server"), "verify_incoming": True, "verify_outgoing": True, **key}) as cluster:
+        server = cluster.servers[0]
+        for kind in ("cli", "client", "server"):
+            assert bool(knock(server, ours.context(ours.files(kind)), as_server(str(uuid.uuid4())))) == (kind == "server")
+        assert bool(knock(server, ours.context(ours.files("cli")), as_agent(b"GET /v1/status/leader"))) == (not key)
+        cluster.start_agent(ours.files("client")).store("a", "1")
+        # This server has the gossip key. Neither its own connections nor the leader's become links.
+        impostor = Server(cluster, 50)
+        config = {**impostor.config(), **ours.files("client")}
+        impostor.config = lambda: config
+        cluster.agents.append(impostor)
+        before = len(server.log())
+        impostor.start()
+        wait_for("the refusal", lambda: "not a server certificate" in server.log()[before:], 60)
+        assert len(server.get_json("/v1/operator/raft/configuration")["Servers"]) == 1
+
+
+def test_a_client_cannot_reach_the_endpoints_for_agents():
+    with Cluster(1) as cluster:
+        agent = cluster.start_agent()
+        agent.store("a", "1")
+        assert b"200 OK" in knock(cluster.servers[0], None, as_agent(b"GET /v1/internal/addresses"), until=b"\r\n\r\n")
+        for line in (b"GET /v1/internal/addresses", b"GET /v1/%69nternal%2faddresses", b"GET http://localhost/v1/internal/rights",
+                     b"GET /v1/internal/node/x", b"GET /v1/internal/acl/policies/", b"PUT /v1/internal/catalog", b"PUT /v1/internal/note"):
+            for header in (b"", b"X-Proconsul-Relayed:\r\n", b"Connection: X-Proconsul-Relayed\r\n"):
+                with socket.create_connection((agent.address, 8500), 30) as client:
+                    client.sendall(line + b" HTTP/1.1\r\n" + header + b"Host: localhost\r\nContent-Length: 0\r\n\r\n")
+                    assert client.recv(4096).startswith(b"HTTP/1.1 404 "), line
+
+
 def test_a_running_cluster_is_switched_over_by_reloads(ours):
     with Cluster(3, dict(PATIENT)) as cluster:
         agent, forgotten = cluster.start_agent(), cluster.start_agent()

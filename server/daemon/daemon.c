@@ -313,6 +313,10 @@ void daemon_drain(struct daemon *daemon)
     /* End the log streams first, because they never finish and would delay the drain. */
     daemon_stop_monitor(daemon);
     http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_on_drained, daemon);
+    /* End the blocking queries that the agent serves itself, such as /v1/event/list. */
+    if (daemon->agent != NULL) {
+        agent_wake_soon(daemon->agent);
+    }
 }
 
 /* Handles a signal that arrives when shutdown is already in progress. */

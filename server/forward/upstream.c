@@ -27,15 +27,19 @@ enum {
     UPSTREAM_RETRY_MS_MIN = 50,
     /* Maximum delay before a failed server is tried again. */
     UPSTREAM_RETRY_MS_MAX = 1000,
-    UPSTREAM_LEFT_MS = 3000,     /* Retry delay for a server that is stopping or has no leader. */
+    /* An agent without a server looks for a fit one for this long before it accepts any. */
+    UPSTREAM_SEARCH_MS = 500,
+    /* Servers become fit at about the same time after an election. An agent gives its own server
+     * this long to follow another, so that not all agents move to the first one. */
+    UPSTREAM_RECOVERY_MS = 300,
     UPSTREAM_REFUSED_MS = 30000, /* Retry delay for a server that has rejected this agent. */
     /* After this time plus up to 50% jitter, the agent picks a server at random again, to spread
      * the load. */
     UPSTREAM_REBALANCE_MS = 120 * 1000,
     /* Maximum number of retries of a request whose attempts keep failing within a second. */
     UPSTREAM_TRIES_MAX = 8,
-    /* Interval of the upstream's timer while requests are waiting for a server or a server is being
-     * dialed. */
+    /* Interval of the upstream's timer while requests are waiting for a server, or while the agent
+     * is looking for a fit server. */
     UPSTREAM_STEP_MS = 50,
     /* Interval of the upstream's timer while no request is waiting, but the agent has no server or
      * still has a replaced connection to close. */
@@ -68,6 +72,9 @@ struct line {
     /* This connection was dialed to spread the load over the servers, so it replaces the current
      * connection as soon as it is established. */
     bool preferred;
+    bool unfit;         /* The server has reported that it cannot serve requests. */
+    bool retired;       /* The connection only finishes its requests, and gets no new ones. */
+    uint64_t usable_ms; /* The connection does not become the current one before this time. */
 };
 
 enum exchange_state {
@@ -78,6 +85,7 @@ enum exchange_state {
 
 struct upstream_exchange {
     TAILQ_ENTRY(upstream_exchange) entry; /* Entry in upstream->waiting. */
+    LIST_ENTRY(upstream_exchange) member; /* Entry in upstream->exchanges. */
     struct upstream *upstream;
     const struct upstream_handlers *handlers;
     void *context;
@@ -88,7 +96,8 @@ struct upstream_exchange {
      * wait for the on_room callback before it sends more. */
     bool paused, crowded;
     bool writing;
-    bool closed; /* The caller has closed the exchange or has received on_end. */
+    bool hurried; /* The blocking query must not wait any more (upstream_hurry). */
+    bool closed;  /* The caller has closed the exchange or has received on_end. */
     struct uuid server;
     unsigned tries;
     uint64_t begin_ms;     /* The time from which the ?wait of a blocking query is measured. */
@@ -114,11 +123,10 @@ struct upstream {
     LIST_HEAD(, line) lines;
     struct line *line; /* The connection for new requests, or NULL if none is up. */
     TAILQ_HEAD(, upstream_exchange) waiting;
+    LIST_HEAD(, upstream_exchange) exchanges;
     LIST_HEAD(, upstream_call) calls;
     uv_timer_t timer;
     uint64_t dialled_ms;
-    /* The server that last sent this agent away, or zero if another server has been used since. */
-    struct uuid dismissed_by;
     uint64_t rebalance_ms;
     /* Called when the agent connects to a server after having had no connection. Set by
      * upstream_watch. */
@@ -180,9 +188,7 @@ static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t
         LIST_FOREACH(line, &upstream->lines, entry)
         {
             /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): line_free has unlinked what it freed. */
-            const bool current = !line->up || line == upstream->line;
-
-            dialled = dialled || (current && uuid_equal(&line->server, &server->id));
+            dialled = dialled || (!line->retired && uuid_equal(&line->server, &server->id));
         }
         if (!dialled && server->retry_ms <= now_ms && upstream_random(++count) == 0) {
             chosen = server;
@@ -219,41 +225,150 @@ static void line_end(struct upstream *upstream, struct line *line)
 
 static void exchange_start(struct upstream_exchange *exchange);
 
-static void line_on_up(struct mux_conn *mux_conn)
+/* Stops using the current connection for new requests. */
+static void upstream_retire(struct upstream *upstream)
 {
-    struct line *line = mux_conn_context(mux_conn);
-    struct upstream *upstream = line->upstream;
-    struct upstream_peer *server = upstream_find(upstream, &line->server);
-    const bool reconnected = upstream->line == NULL;
+    if (upstream->line != NULL) {
+        upstream->line->retired = true;
+        upstream->line = NULL;
+    }
+}
+
+static bool upstream_has_fit_server(const struct upstream *upstream)
+{
+    return upstream->line != NULL && !upstream->line->unfit;
+}
+
+/* Returns the connection that should replace the current one, or NULL. A fit server replaces an
+ * unfit one. An unfit server is better only than none, because it still serves stale reads. */
+static struct line *upstream_better_line(const struct upstream *upstream, uint64_t now_ms)
+{
+    struct line *fallback = NULL;
+    struct line *line;
+    size_t unfit_count = 0;
+    bool searched = false;
+
+    LIST_FOREACH(line, &upstream->lines, entry)
+    {
+        if (!line->up || line->retired || line == upstream->line) {
+            continue;
+        }
+        if (line->unfit) {
+            fallback = line;
+            unfit_count++;
+            searched = searched || now_ms >= line->usable_ms;
+        } else if (upstream->line == NULL || line->preferred ||
+                   (upstream->line->unfit && now_ms >= line->usable_ms)) {
+            return line;
+        }
+    }
+    searched = searched || unfit_count == upstream->server_count;
+    return upstream->line == NULL && searched ? fallback : NULL;
+}
+
+/* Moves the requests that wait on unfit servers to the current server, if that is fit. A request
+ * that is not safe to repeat stays, because its server may still execute it. */
+static void upstream_recall(struct upstream *upstream)
+{
     struct upstream_exchange *exchange;
+    const struct line *line;
+
+    LIST_FOREACH(line, &upstream->lines, entry)
+    {
+        if (!line->unfit || !upstream_has_fit_server(upstream)) {
+            continue;
+        }
+        LIST_FOREACH(exchange, &upstream->exchanges, member)
+        {
+            if (exchange->state == EXCHANGE_SENT && exchange->repeatable && !exchange->open_ended &&
+                exchange->stream.open && exchange->stream.mux_conn == line->mux_conn) {
+                stream_close(&exchange->stream); /* exchange_on_close resends the request. */
+            }
+        }
+    }
+}
+
+static void upstream_report_connected(const struct upstream *upstream)
+{
+    if (upstream->on_connected != NULL) {
+        upstream->on_connected(upstream->on_connected_context);
+    }
+}
+
+/* Switches to a better connection if there is one. */
+static void upstream_select(struct upstream *upstream)
+{
+    const uint64_t now_ms = uv_now(upstream->options.loop);
+    struct line *line = upstream_better_line(upstream, now_ms);
+    const bool reconnected = !upstream_has_fit_server(upstream);
+    struct upstream_exchange *exchange;
+
+    if (line == NULL) {
+        return;
+    }
+    const struct upstream_peer *server = upstream_find(upstream, &line->server);
 
     /* The server must still be in the list, because upstream_set_servers closes the connection to
      * any server that it removes. */
     assert(server != NULL);
-    line->up = true;
-    server->pause_ms = UPSTREAM_RETRY_MS_MIN;
-    if (upstream->line != NULL && !line->preferred) {
-        /* Servers are dialed in parallel, and another connection was established first, so this one
-         * is not needed. */
-        line_end(upstream, line);
-        return;
-    }
     log_write(LOG_INFO, LOG_MODULE, "using server: name=%s address=%s:%u", server->name,
               server->address, server->port);
+    upstream_retire(upstream);
     upstream->line = line;
-    if (!uuid_equal(&upstream->dismissed_by, &line->server)) {
-        upstream->dismissed_by = (struct uuid){{0}};
+    upstream->rebalance_ms =
+        now_ms + UPSTREAM_REBALANCE_MS + upstream_random(UPSTREAM_REBALANCE_MS / 2);
+    if (reconnected) {
+        upstream_report_connected(upstream);
     }
-    upstream->rebalance_ms = uv_now(upstream->options.loop) + UPSTREAM_REBALANCE_MS +
-                             upstream_random(UPSTREAM_REBALANCE_MS / 2);
-    upstream_look(upstream, UPSTREAM_IDLE_MS);
-    if (reconnected && upstream->on_connected != NULL) {
-        upstream->on_connected(upstream->on_connected_context);
-    }
+    upstream_recall(upstream);
     while (upstream->line == line && (exchange = TAILQ_FIRST(&upstream->waiting)) != NULL) {
         TAILQ_REMOVE(&upstream->waiting, exchange, entry);
         exchange_start(exchange);
     }
+}
+
+static void line_on_up(struct mux_conn *mux_conn)
+{
+    struct line *line = mux_conn_context(mux_conn);
+    struct upstream *upstream = line->upstream;
+    const uint64_t half_hold_ms = upstream->options.hold_ms / 2;
+
+    line->up = true;
+    upstream_find(upstream, &line->server)->pause_ms = UPSTREAM_RETRY_MS_MIN;
+    if (line->unfit) {
+        line->usable_ms = uv_now(upstream->options.loop) +
+                          (half_hold_ms < UPSTREAM_SEARCH_MS ? half_hold_ms : UPSTREAM_SEARCH_MS);
+        upstream->dialled_ms = 0; /* Dial another server immediately. */
+    }
+    upstream_select(upstream);
+    line->preferred = false;
+    upstream_look(upstream, 0);
+}
+
+static void line_on_status(struct mux_conn *mux_conn, uint32_t status)
+{
+    struct line *line = mux_conn_context(mux_conn);
+    struct upstream *upstream = line->upstream;
+    const bool unfit = (status & HELLO_SERVER_UNFIT) != 0;
+
+    if (unfit == line->unfit) {
+        return;
+    }
+    line->unfit = unfit;
+    if (line == upstream->line) {
+        log_write(unfit ? LOG_WARN : LOG_INFO, LOG_MODULE, "%s: name=%s",
+                  unfit ? "the server cannot serve requests, looking for another one"
+                        : "the server can serve requests again",
+                  upstream_name(upstream, &line->server));
+    }
+    if (!unfit) {
+        line->usable_ms = uv_now(upstream->options.loop) + UPSTREAM_RECOVERY_MS;
+    }
+    if (!unfit && line == upstream->line) {
+        upstream_report_connected(upstream);
+    }
+    upstream_recall(upstream);
+    upstream_look(upstream, 0);
 }
 
 static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
@@ -263,9 +378,9 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
     struct upstream_peer *server = upstream_find(upstream, &line->server);
     const uint64_t now_ms = uv_now(upstream->options.loop);
 
+    /* A stopping server still completes the requests that it already has. */
+    line->retired = true;
     if (upstream->line == line) {
-        /* Send no new requests on this connection. A stopping server still completes the requests
-         * that it already has. */
         upstream->line = NULL;
     }
     if (server != NULL && reason != MUX_STOPPING) {
@@ -275,15 +390,9 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
                   reason == MUX_OTHER_DATACENTER ? "the server is in another datacenter"
                                                  : "the server did not accept the handshake");
     }
-    if (server != NULL && reason == MUX_STOPPING) {
-        /* An agent that came back to this server has reached no other. A long pause would then
-         * delay its clients until Patroni's requests time out. */
-        const bool came_back = uuid_equal(&upstream->dismissed_by, &server->id);
-
-        server->retry_ms = now_ms + (came_back ? UPSTREAM_RETRY_MS_MAX : UPSTREAM_LEFT_MS);
-        upstream->dismissed_by = server->id;
-    } else if (server != NULL) {
-        server->retry_ms = now_ms + UPSTREAM_REFUSED_MS;
+    if (server != NULL) {
+        server->retry_ms =
+            now_ms + (reason == MUX_STOPPING ? UPSTREAM_RETRY_MS_MAX : UPSTREAM_REFUSED_MS);
     }
     if (reason != MUX_STOPPING) {
         line_end(upstream, line);
@@ -314,6 +423,7 @@ static void line_on_down(struct mux_conn *mux_conn, const char *reason)
 
 static const struct mux_conn_handlers line_handlers = {
     .on_up = line_on_up,
+    .on_status = line_on_status,
     .on_go_away = line_on_go_away,
     .on_down = line_on_down,
 };
@@ -356,6 +466,7 @@ static const char *upstream_problem(const struct upstream *upstream, char *out, 
 static void exchange_free(struct upstream_exchange *exchange)
 {
     if (!exchange->stream.open && !exchange->stream.closing) {
+        LIST_REMOVE(exchange, member);
         buffer_deinit(&exchange->request);
         buffer_deinit(&exchange->more);
         free(exchange);
@@ -385,21 +496,45 @@ static void exchange_wait(struct upstream_exchange *exchange)
     upstream_look(upstream, 0);
 }
 
+/* Replaces `size` bytes at `at` in the request with a ?wait of `wait_ms`, between `prefix` and
+ * `suffix`. If memory runs out, the request stays as it is. */
+static void exchange_put_wait(struct upstream_exchange *exchange, const char *at, size_t size,
+                              const char *prefix, uint64_t wait_ms, const char *suffix)
+{
+    struct buffer *request = &exchange->request;
+    struct buffer changed = {0};
+
+    buffer_append(&changed, request->data, (size_t)(at - request->data));
+    buffer_printf(&changed, "%s%llums%s", prefix, (unsigned long long)wait_ms, suffix);
+    buffer_append(&changed, at + size, request->size - (size_t)(at + size - request->data));
+    if (changed.failed) {
+        buffer_deinit(&changed);
+        return;
+    }
+    buffer_deinit(request);
+    *request = changed;
+    exchange->begin_ms = uv_now(exchange->upstream->options.loop);
+}
+
 /* Subtracts the elapsed time from a blocking query's ?wait, so that the retried query ends when its
  * client expects. */
 static void exchange_shorten_wait(struct upstream_exchange *exchange)
 {
-    struct buffer *request = &exchange->request;
+    const struct buffer *request = &exchange->request;
     const char *line = request->data + exchange->request_at;
     const size_t left = request->size - exchange->request_at;
     const char *line_end = memchr(line, '\n', left);
     const char *at = memchr(line, '?', left);
     const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
     const uint64_t passed_ms = duration_since_ms(exchange->begin_ms, now_ms);
-    struct buffer changed = {0};
     struct errmsg err;
     int64_t ns;
 
+    if (exchange->hurried && at != NULL && line_end != NULL && at < line_end) {
+        /* The first ?wait counts, so this one overrides the client's own and the default. */
+        exchange_put_wait(exchange, at + 1, 0, "wait=", 1, "&");
+        return;
+    }
     while (at != NULL && line_end != NULL && at + 6 < line_end && memcmp(at + 1, "wait=", 5) != 0) {
         at = memchr(at + 1, '&', (size_t)(line_end - at - 1));
     }
@@ -414,17 +549,7 @@ static void exchange_shorten_wait(struct upstream_exchange *exchange)
     }
     const uint64_t wait_ms = (uint64_t)ns / NS_PER_MS;
 
-    buffer_append(&changed, request->data, (size_t)(at - request->data));
-    buffer_printf(&changed, "%llums",
-                  (unsigned long long)(wait_ms > passed_ms ? wait_ms - passed_ms : 1));
-    buffer_append(&changed, at + size, request->size - (size_t)(at + size - request->data));
-    if (changed.failed) {
-        buffer_deinit(&changed);
-        return;
-    }
-    buffer_deinit(request);
-    *request = changed;
-    exchange->begin_ms = now_ms;
+    exchange_put_wait(exchange, at, size, "", wait_ms > passed_ms ? wait_ms - passed_ms : 1, "");
 }
 
 /* Handles a channel that ended without a complete response, by retrying or failing the request. */
@@ -451,25 +576,6 @@ static uv_buf_t exchange_on_alloc(struct stream *stream)
     return uv_buf_init(upstream_input, sizeof(upstream_input));
 }
 
-/* Inspects the start of a server's response. If it is the error "No cluster leader", later requests
- * go to another server. A server sends that error only after waiting for a leader for its whole
- * rpc_hold_timeout, so it may be cut off from the other servers. */
-static void exchange_judge(struct upstream_exchange *exchange, struct slice answer)
-{
-    static const struct slice text = SLICE_LITERAL("\r\n\r\nNo cluster leader");
-    struct upstream *upstream = exchange->upstream;
-    struct upstream_peer *server = upstream_find(upstream, &exchange->server);
-
-    if (slice_starts_with(answer, SLICE_LITERAL("HTTP/1.1 500")) && server != NULL &&
-        upstream->server_count > 1 && upstream->line != NULL &&
-        uuid_equal(&upstream->line->server, &server->id) &&
-        memmem(answer.data, answer.size, text.data, text.size) != NULL) {
-        server->retry_ms = uv_now(upstream->options.loop) + UPSTREAM_LEFT_MS;
-        upstream->line = NULL;
-        upstream_look(upstream, 0);
-    }
-}
-
 static void exchange_on_read(struct stream *stream, ssize_t count)
 {
     struct upstream_exchange *exchange = stream->context;
@@ -477,7 +583,6 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
     if (count > 0) {
         if (exchange->state == EXCHANGE_SENT) {
             exchange->state = EXCHANGE_ANSWERED;
-            exchange_judge(exchange, slice_from(upstream_input, (size_t)count));
             if (!exchange->writing && !exchange->open_ended) {
                 buffer_deinit(&exchange->request);
             }
@@ -560,7 +665,7 @@ static void exchange_start(struct upstream_exchange *exchange)
         !mux_conn_open(line->mux_conn, &exchange->stream, &exchange_stream_handlers, exchange)) {
         /* Either there is no current connection, or it has no free channel. In both cases, queue
          * the request until a new connection has been dialed. */
-        exchange->upstream->line = NULL;
+        upstream_retire(exchange->upstream);
         exchange_wait(exchange);
         return;
     }
@@ -594,6 +699,7 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
         return NULL;
     }
     buffer_deinit(request);
+    LIST_INSERT_HEAD(&upstream->exchanges, exchange, member);
     exchange->upstream = upstream;
     exchange->handlers = handlers;
     exchange->context = context;
@@ -624,11 +730,14 @@ bool upstream_send(struct upstream_exchange *exchange, struct slice bytes)
 
 void upstream_hurry(struct upstream_exchange *exchange)
 {
-    if (exchange->waits && exchange->state == EXCHANGE_SENT && !exchange->closed) {
-        /* Pretend that the query began long ago, so that its ?wait is used up. Closing the channel
-         * makes exchange_on_close resend the query, which then returns at once. */
-        exchange->begin_ms = 0;
-        stream_close(&exchange->stream);
+    if (!exchange->waits || exchange->hurried || exchange->closed || exchange->open_ended) {
+        return;
+    }
+    exchange->hurried = true;
+    if (exchange->state == EXCHANGE_WAITING) {
+        exchange_shorten_wait(exchange);
+    } else if (exchange->state == EXCHANGE_SENT) {
+        stream_close(&exchange->stream); /* exchange_on_close resends the query. */
     }
 }
 
@@ -696,8 +805,9 @@ static void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
     /* NOLINTEND(clang-analyzer-unix.Malloc) */
 }
 
-/* Closes the connections that have been replaced and have no requests left. Returns true if any
- * connection other than the current one remains. */
+/* Closes the connections that are not needed and have no requests left. Connections to unfit
+ * servers stay open while the agent has no fit server, so that it learns at once when one recovers.
+ * Returns true if any connection other than the current one remains. */
 static bool upstream_end_old(struct upstream *upstream)
 {
     struct line *next;
@@ -705,7 +815,9 @@ static bool upstream_end_old(struct upstream *upstream)
 
     for (struct line *line = LIST_FIRST(&upstream->lines); line != NULL; line = next) {
         next = LIST_NEXT(line, entry);
-        if (line->up && line != upstream->line && mux_conn_channel_count(line->mux_conn) == 0) {
+        if (line->up && line != upstream->line &&
+            (line->retired || upstream_has_fit_server(upstream)) &&
+            mux_conn_channel_count(line->mux_conn) == 0) {
             line_end(upstream, line);
         } else {
             remain = remain || line != upstream->line;
@@ -719,9 +831,11 @@ static void upstream_on_timer(uv_timer_t *timer)
     struct upstream *upstream = timer->data;
     const uint64_t now_ms = uv_now(upstream->options.loop);
 
+    upstream_select(upstream);
     upstream_give_up(upstream, now_ms);
     const bool others = upstream_end_old(upstream);
-    const bool rebalances = upstream->line != NULL && now_ms >= upstream->rebalance_ms;
+    const bool searches = !upstream_has_fit_server(upstream);
+    const bool rebalances = !searches && now_ms >= upstream->rebalance_ms;
     struct upstream_peer *server = NULL;
 
     if (rebalances) {
@@ -732,16 +846,15 @@ static void upstream_on_timer(uv_timer_t *timer)
             upstream->server_count < 2 || upstream_random((uint32_t)upstream->server_count) == 0
                 ? NULL
                 : upstream_choose(upstream, now_ms);
-    } else if (upstream->line == NULL &&
-               duration_since_ms(upstream->dialled_ms, now_ms) >= UPSTREAM_RACE_MS) {
+    } else if (searches && duration_since_ms(upstream->dialled_ms, now_ms) >= UPSTREAM_RACE_MS) {
         server = upstream_choose(upstream, now_ms);
     }
     if (server != NULL) {
         upstream_dial(upstream, server, rebalances);
     }
-    if (!TAILQ_EMPTY(&upstream->waiting) || (upstream->line == NULL && server != NULL)) {
+    if (!TAILQ_EMPTY(&upstream->waiting) || (searches && (others || server != NULL))) {
         upstream_look(upstream, UPSTREAM_STEP_MS);
-    } else if (others || (upstream->line == NULL && upstream->server_count > 0)) {
+    } else if (others || (searches && upstream->server_count > 0)) {
         upstream_look(upstream, UPSTREAM_IDLE_MS);
     } else if (upstream->line != NULL) {
         upstream_look(upstream, upstream->rebalance_ms - now_ms);

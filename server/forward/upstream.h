@@ -7,6 +7,10 @@
  * The agent switches to another server when the current one fails, leaves or stops responding. The
  * caller supplies the list of servers, which comes from gossip.
  *
+ * Each server reports whether it is fit to serve (replica_fitness). While the current server is
+ * unfit, the agent connects to the others. It moves to the first that is fit, and takes along all
+ * waiting requests that are safe to repeat. If no server is fit, the agent uses an unfit one.
+ *
  * If no server is available, a request waits for up to rpc_hold_timeout. A failed request is
  * retried on the next server if both of these conditions hold:
  * - No part of the response has arrived.
@@ -77,11 +81,11 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
  * healthy, the function closes all connections and dials again without delay. Requests that are
  * safe to repeat move to the new connection. Any other request that was already sent fails. */
 void upstream_reconnect(struct upstream *upstream);
-/* Sets a callback that runs when the agent connects to a server after having had no connection. The
- * callback does not run when the agent merely changes servers for load balancing. It must assume
- * that the agent was disconnected for any length of time, and that the cluster may have been
- * rebuilt meanwhile. The callback may use upstream_call and upstream_cancel. Pass NULL to remove
- * the callback. */
+/* Sets a callback that runs when the agent connects to a server after having had no connection, or
+ * gets a fit server after an unfit one. The callback does not run when the agent merely changes
+ * servers for load balancing. It must assume that the agent was disconnected for any length of
+ * time, and that the cluster may have been rebuilt meanwhile. The callback may use upstream_call
+ * and upstream_cancel. Pass NULL to remove the callback. */
 void upstream_watch(struct upstream *upstream, void (*on_connected)(void *context), void *context);
 /* Returns the name of the current server, or NULL if none is connected. The string is valid until
  * the next event loop iteration. */

@@ -7,7 +7,10 @@
  * Each channel carries one request and its response. The request is preceded by the address of the
  * original client, as a u8 length and 4 or 16 bytes. The response ends when the channel ends. If
  * the server closes a channel without responding, the agent retries the request on another server
- * if that is safe. */
+ * if that is safe.
+ *
+ * The server reports on the connection whether it is fit to serve (replica_fitness), and the agent
+ * chooses its server accordingly. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -21,13 +24,10 @@
 #define LOG_MODULE "agent.server"
 
 enum {
-    AGENTS_TICK_MS = 1000,
-    /* After this many seconds without a leader, client agents are told to use another server. A
-     * normal election takes less time. */
-    AGENTS_LEADERLESS_S = 3,
-    /* If a write to this follower's Raft log hangs for this long, client agents are told to use
-     * another server. */
-    AGENTS_DISK_WAIT_MS = 3000,
+    AGENTS_TICK_MS = 100, /* How often the server checks whether it is fit to serve agents. */
+    /* A server without a leader sends client agents of version 0.3.0 away after it has been unfit
+     * for this long. They do not return for 3 s, so a normal election must not trigger this. */
+    AGENTS_LEADERLESS_MS = 2000,
 };
 
 struct http_agent {
@@ -40,6 +40,7 @@ struct http_agent {
     /* Reference count: one for the multiplexed connection and one for each http_conn. */
     size_t references;
     char node[256];
+    bool reads_status; /* The agent leaves an unfit server by itself. */
     /* Translates the agent's protocol, such as Consul's RPC, to HTTP. NULL for a Proconsul agent,
      * which sends HTTP. */
     const struct http_adapter *adapter;
@@ -159,6 +160,12 @@ static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
     }
 }
 
+static void agent_report_fitness(struct http_agent *agent, enum replica_fitness fitness)
+{
+    agent->http->unfit_reported |= fitness != REPLICA_FIT;
+    mux_conn_set_status(agent->mux_conn, fitness == REPLICA_FIT ? 0 : HELLO_SERVER_UNFIT);
+}
+
 static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
 {
     struct http_agent *agent = mux_conn_context(mux_conn);
@@ -183,6 +190,10 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
     /* The copy cannot fail. The hello stores the name's length in one byte, and the buffer has
      * 256. */
     (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node));
+    agent->reads_status = hello.reads_status;
+    if (agent->reads_status) {
+        agent_report_fitness(agent, replica_fitness(agent->http->options.replica));
+    }
     return size;
 }
 
@@ -274,61 +285,65 @@ static void agents_take(void *context, struct stream *stream)
     http_server_take(context, stream, NULL, NULL);
 }
 
-/* Tells Proconsul agents to use another server. Consul agents are skipped, because they would just
- * reconnect. A Consul agent changes servers only after an error response. */
-static void agents_go_away(struct http_server *http)
+/* Makes the agents that do not read the server's status use another server. A Proconsul agent gets
+ * a go-away frame, and repeats the reads that are closed here. A Consul agent changes servers only
+ * after an error response, which server_rpc.c gives to its next call. Its waiting reads end now, so
+ * that it makes that call. `proconsul` and `consul` select the kinds of agent. */
+static void agents_dismiss(struct http_server *http, bool proconsul, bool consul)
 {
     struct http_agent *agent;
+    struct http_conn *next;
 
     LIST_FOREACH(agent, &http->agents, entry)
     {
-        if (agent->adapter == NULL) {
+        if (proconsul && agent->adapter == NULL && !agent->reads_status) {
             mux_conn_go_away(agent->mux_conn);
         }
     }
-}
-
-/* Tells the client agents to use another server. Also closes their waiting requests, so that the
- * agents retry those requests on the other server. */
-static void agents_dismiss(struct http_server *http)
-{
-    struct http_conn *next;
-
-    agents_go_away(http);
     for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
         next = conn->next;
-        if (conn->agent != NULL && conn->call == NULL &&
-            (http_conn_sleeps(conn) || conn->private.phase == HTTP_PHASE_READ)) {
+        if (conn->agent == NULL || conn->agent->reads_status || conn->state != HTTP_CONN_BUSY) {
+            continue;
+        }
+        if (conn->call != NULL && consul) {
+            http_read_abandon(&conn->request);
+        } else if (conn->call == NULL && proconsul &&
+                   (http_conn_sleeps(conn) || conn->private.phase == HTTP_PHASE_READ)) {
             http_conn_close(conn);
         }
     }
 }
 
-/* Runs once a second, and tells the client agents to use another server in two cases. The first is
- * that this server has had no leader for AGENTS_LEADERLESS_S. It may be cut off from the other
- * servers, and the agents' requests would then wait in vain. The agents are told only once per
- * outage, because an agent that comes back has found no better server. The second case is that this
- * server is a follower that cannot write to its disk. It applies no more changes but still hears
- * from the leader, so nothing else would end the agents' blocking queries. The agents are told
- * repeatedly for as long as that lasts. The leader never sends them away for this reason, so they
- * always have a server to go to. */
+/* Reports changes of this server's fitness to its agents. */
 static void agents_on_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;
-    struct replica_freshness freshness;
+    const enum replica_fitness fitness = replica_fitness(http->options.replica);
+    const bool changed = fitness != http->fitness;
+    struct http_agent *agent;
 
-    replica_freshness(http->options.replica, &freshness);
-    http->leaderless_s = freshness.known_leader ? 0 : http->leaderless_s + 1;
-    if (http->leaderless_s == AGENTS_LEADERLESS_S && !LIST_EMPTY(&http->agents)) {
-        log_write(LOG_WARN, LOG_MODULE,
-                  "no cluster leader, redirecting client agents to other servers");
-        agents_dismiss(http);
-    } else if (freshness.known_leader && !replica_is_leader(http->options.replica) &&
-               replica_disk_fails(http->options.replica, AGENTS_DISK_WAIT_MS) &&
-               !LIST_EMPTY(&http->agents)) {
-        log_write(LOG_WARN, LOG_MODULE,
-                  "the disk is full or not responding, redirecting client agents to other servers");
-        agents_dismiss(http);
+    http->fitness = fitness;
+    http->fitness_ticks = changed ? 0 : http->fitness_ticks + 1;
+    if (fitness == REPLICA_FIT && !http->unfit_reported) {
+        return;
+    }
+    http->unfit_reported = false;
+    LIST_FOREACH(agent, &http->agents, entry)
+    {
+        if (agent->reads_status) {
+            agent_report_fitness(agent, fitness);
+        }
+    }
+    /* Without a leader, agents are dismissed only once. An agent that comes back has found no
+     * better server, and still needs stale reads. */
+    if (fitness == REPLICA_UNFIT_OTHERS_FIT) {
+        agents_dismiss(http, true, true);
+    } else if (fitness == REPLICA_UNFIT_LEADERLESS) {
+        const bool lasts = http->fitness_ticks == AGENTS_LEADERLESS_MS / AGENTS_TICK_MS;
+
+        if (changed || lasts) {
+            agents_dismiss(http, lasts, changed);
+        }
     }
 }
 
@@ -348,6 +363,8 @@ void http_server_serve_agents(struct http_server *http, struct port *port)
 
 void http_agents_drain(struct http_server *http)
 {
+    struct http_agent *agent;
+
     if (http->serves_agents) {
         (void)uv_timer_stop(&http->agents_timer);
     }
@@ -356,7 +373,13 @@ void http_agents_drain(struct http_server *http)
         port_serve(http->port, PORT_BYTE_AGENT, NULL, NULL);
         http->port = NULL;
     }
-    agents_go_away(http);
+    /* Consul agents would just reconnect. They change servers only after an error response. */
+    LIST_FOREACH(agent, &http->agents, entry)
+    {
+        if (agent->adapter == NULL) {
+            mux_conn_go_away(agent->mux_conn);
+        }
+    }
 }
 
 void http_agents_hang_up(struct http_server *http)

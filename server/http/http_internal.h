@@ -420,7 +420,9 @@ struct http_server {
     /* State for serving the client agents that connect to the server port (http_agents.c). */
     bool serves_agents;
     uv_timer_t agents_timer;
-    unsigned leaderless_s; /* Seconds for which this server has not known a leader. */
+    enum replica_fitness fitness; /* The server's fitness at the last tick of agents_timer. */
+    uint64_t fitness_ticks;       /* Number of ticks since `fitness` changed. */
+    bool unfit_reported;          /* Some agent was last told that this server is unfit. */
     /* The server port on which client agents are accepted. NULL if they are not being accepted. */
     struct port *port;
     struct mux_conns mux_conns;
@@ -428,7 +430,8 @@ struct http_server {
 
     bool draining;
     uint64_t drain_deadline_ms;
-    uint64_t drain_idle_ms; /* The time at which a draining server closes idle connections. */
+    uint64_t drain_idle_ms;  /* The time at which a draining server closes idle connections. */
+    uint64_t drain_waits_ms; /* The time at which it fails the remaining blocking queries. */
     uv_timer_t drain_timer;
     void (*drain_done)(void *context);
     void *drain_context;
@@ -605,6 +608,10 @@ void http_read_cancel(struct http_request *request);
 /* Ends the wait of a blocking query and responds with the current result, because its wait time has
  * expired or the server is shutting down. */
 void http_read_expire(struct http_request *request);
+/* Ends a read that is waiting, and does nothing to any other request. A blocking query responds
+ * with the local result, which was current when the query began. A read that is still waiting for
+ * the leader fails with "No cluster leader". */
+void http_read_abandon(struct http_request *request);
 
 /* Registers the watches that wake this blocking query when its keys in the store change. Returns
  * false if memory runs out. */
@@ -683,8 +690,9 @@ void http_relay_step(struct http_conn *conn);
 void http_relay_end(struct http_conn *conn);
 /* Called when the forwarded response bytes have been written to the client. */
 void http_relay_sent(struct http_conn *conn);
-/* Makes a forwarded blocking query return promptly, because this agent is shutting down. */
-void http_relay_hurry(struct http_conn *conn);
+/* Makes a forwarded blocking query return its current result. If `overdue` is true, fails it
+ * instead. Does nothing to any other request, or once the response has begun. */
+void http_relay_hurry(struct http_conn *conn, bool overdue);
 
 /* --- http_agents.c --- */
 /* Removes the original client's address from the start of a channel's input. Returns false if more

@@ -579,7 +579,8 @@ void http_read_woken(struct http_request *request)
     http_conn_leave(conn);
 }
 
-void http_read_expire(struct http_request *request)
+/* Ends the wait of a blocking query. If `local` is true, the leader is not consulted again. */
+static void read_end_wait(struct http_request *request, bool local)
 {
     struct http_request_private *private = request->private;
     struct http_conn *conn = request->conn;
@@ -589,7 +590,7 @@ void http_read_expire(struct http_request *request)
     assert(private->phase == HTTP_PHASE_PARKED);
     http_read_unwatch(request);
     private->timed_out = true;
-    if (conn->http->draining || private->consistency == REPLICA_STALE) {
+    if (local || private->consistency == REPLICA_STALE) {
         private->phase = HTTP_PHASE_HANDLER;
         replica_freshness(request->conn->http->options.replica, &freshness);
         read_run(request, &freshness, false);
@@ -599,6 +600,23 @@ void http_read_expire(struct http_request *request)
                      private->consistency, read_on_fresh, request);
     }
     http_conn_leave(conn);
+}
+
+void http_read_expire(struct http_request *request)
+{
+    read_end_wait(request, request->conn->http->draining);
+}
+
+void http_read_abandon(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+
+    if (private->phase == HTTP_PHASE_PARKED) {
+        read_end_wait(request, true);
+    } else if (private->phase == HTTP_PHASE_READ) {
+        replica_read_cancel(request->conn->http->options.replica, &private->wait.read);
+        read_on_fresh(request, REPLICA_ENOLEADER, &(struct replica_freshness){0});
+    }
 }
 
 void http_read_cancel(struct http_request *request)

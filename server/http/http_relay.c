@@ -309,10 +309,18 @@ void http_relay_end(struct http_conn *conn)
     }
 }
 
-void http_relay_hurry(struct http_conn *conn)
+void http_relay_hurry(struct http_conn *conn, bool overdue)
 {
-    if (conn->private.relay->exchange != NULL) {
-        upstream_hurry(conn->private.relay->exchange);
+    struct http_relay *relay = conn->private.relay;
+
+    if (relay->exchange == NULL || relay->headed || !conn->request.sleeps) {
+        return;
+    }
+    if (overdue) {
+        upstream_close(relay->exchange);
+        relay_on_end(relay, "the agent is shutting down");
+    } else {
+        upstream_hurry(relay->exchange);
     }
 }
 

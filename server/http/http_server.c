@@ -21,6 +21,9 @@ enum {
     /* At shutdown, idle connections stay open this long, because a request may already be on its
      * way. */
     DRAIN_IDLE_MS = 50,
+    /* During a graceful shutdown, a blocking query fails if its last result has not arrived from a
+     * server or been confirmed by the leader within this time. */
+    DRAIN_WAITS_MS = 1000,
     /* Maximum number of file descriptors that HTTP clients must leave free for other uses. If the
      * open file limit is below 4096, a quarter of it is reserved. */
     HTTP_DESCRIPTORS_RESERVED_MAX = 1024,
@@ -622,10 +625,33 @@ static void server_close_idle(struct http_server *http)
     }
 }
 
+/* During a graceful shutdown, ends the blocking queries, including any that have arrived since it
+ * began. */
+static void server_end_waits(struct http_server *http)
+{
+    const bool overdue = uv_now(http->loop) >= http->drain_waits_ms;
+    struct http_conn *next;
+
+    for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
+        next = conn->next;
+        if (conn->private.relay != NULL) {
+            http_relay_hurry(conn, overdue);
+        } else if (conn->agent != NULL && conn->call == NULL && http_conn_sleeps(conn)) {
+            /* Close a blocking query that a client agent has forwarded. The agent retries it on
+             * another server, so its client keeps waiting undisturbed. */
+            http_conn_close(conn);
+        } else if (conn->state == HTTP_CONN_BUSY && (conn->private.phase == HTTP_PHASE_PARKED ||
+                                                     (overdue && conn->private.min_index > 0))) {
+            http_read_abandon(&conn->request);
+        }
+    }
+}
+
 static void server_on_drain_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;
 
+    server_end_waits(http);
     if (uv_now(http->loop) >= http->drain_idle_ms) {
         server_close_idle(http);
     }
@@ -646,28 +672,16 @@ static void server_on_drain_timer(uv_timer_t *timer)
 void http_server_drain(struct http_server *http, uint64_t timeout_ms, void (*done)(void *context),
                        void *context)
 {
-    struct http_conn *next;
-
     http->draining = true;
     http->drain_done = done;
     http->drain_context = context;
     http->drain_deadline_ms = uv_now(http->loop) + timeout_ms;
+    http->drain_waits_ms = uv_now(http->loop) + DRAIN_WAITS_MS;
     http->drain_idle_ms = uv_now(http->loop) + DRAIN_IDLE_MS;
     server_close_listeners(http);
     http_agents_drain(http);
     http_follow_end_all(http);
-    for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
-        next = conn->next;
-        if (conn->private.relay != NULL) {
-            http_relay_hurry(conn);
-        } else if (conn->agent != NULL && conn->call == NULL && http_conn_sleeps(conn)) {
-            /* Close a blocking query that a client agent has forwarded. The agent retries it on
-             * another server, so its client keeps waiting undisturbed. */
-            http_conn_close(conn);
-        } else if (conn->state == HTTP_CONN_BUSY && conn->private.phase == HTTP_PHASE_PARKED) {
-            http_read_expire(&conn->request);
-        }
-    }
+    server_end_waits(http);
     (void)uv_timer_start(&http->drain_timer, server_on_drain_timer, 0, DRAIN_POLL_MS);
 }
 

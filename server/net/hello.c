@@ -79,7 +79,8 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
     return false;
 }
 
-enum { HELLO_AGENT_VERSION = 1 };
+/* Version 2 has the format of version 1, and announces that the agent reads the server's status. */
+enum { HELLO_AGENT_VERSION = 2 };
 
 static void hello_put_text(struct buffer *out, const char *text)
 {
@@ -115,6 +116,7 @@ int hello_agent_get(struct slice bytes, struct hello_agent *out)
     if (version == 0 && !reader.failed) {
         return -1;
     }
+    out->reads_status = version >= 2;
     out->datacenter = reader_bytes(&reader, reader_u8(&reader));
     out->node = reader_bytes(&reader, reader_u8(&reader));
     if (reader.failed) {

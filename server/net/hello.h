@@ -33,7 +33,11 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
  * the text. */
 struct hello_agent {
     struct slice datacenter, node; /* Borrowed from the input of hello_agent_get. */
+    bool reads_status;             /* The agent acts on HELLO_SERVER_UNFIT. */
 };
+/* A bit in the status that a server sends to a client agent (mux_conn_set_status). It is set while
+ * the server is not REPLICA_FIT. */
+enum { HELLO_SERVER_UNFIT = 1 };
 /* Appends a client agent's hello to `out`. Each name is truncated to 255 bytes. */
 void hello_agent_put(struct buffer *out, const char *datacenter, const char *node);
 /* Decodes a client agent's hello from untrusted input. Returns its size in bytes, 0 if more input

@@ -238,9 +238,9 @@ void mux_close(struct mux *mux, struct mux_channel *channel)
     mux_forget(mux, channel);
 }
 
-void mux_ping(struct mux *mux)
+void mux_ping(struct mux *mux, uint32_t value)
 {
-    mux_put_frame(mux, FRAME_PING, FLAG_SYN, 0, 0);
+    mux_put_frame(mux, FRAME_PING, FLAG_SYN, 0, value);
 }
 
 void mux_go_away(struct mux *mux, enum mux_reason reason)
@@ -373,6 +373,9 @@ static bool mux_take_frame(struct mux *mux)
     case FRAME_PING:
         if ((frame.flags & FLAG_SYN) != 0) {
             mux_put_frame(mux, FRAME_PING, FLAG_ACK, 0, frame.length);
+            if (mux->handlers->on_ping != NULL) {
+                mux->handlers->on_ping(mux->context, frame.length);
+            }
         }
         return true;
     case FRAME_GO_AWAY:

@@ -66,6 +66,8 @@ struct mux_handlers {
     void (*on_window)(void *context, struct mux_channel *channel);
     void (*on_end)(void *context, struct mux_channel *channel, enum mux_end end);
     void (*on_go_away)(void *context, uint32_t reason);
+    /* The peer has sent a ping with `value`. The reply is already queued. May be NULL. */
+    void (*on_ping)(void *context, uint32_t value);
 };
 
 struct mux {
@@ -129,8 +131,9 @@ void mux_finish(struct mux *mux, struct mux_channel *channel);
  * receives a reset. */
 void mux_close(struct mux *mux, struct mux_channel *channel);
 
-/* Queues a ping. Any data from the peer can be treated as the reply. */
-void mux_ping(struct mux *mux);
+/* Queues a ping that carries `value`, which yamux leaves to the sender. Any data from the peer can
+ * be treated as the reply. */
+void mux_ping(struct mux *mux, uint32_t value);
 /* Refuses new channels from now on, and queues a go-away frame with `reason`. */
 void mux_go_away(struct mux *mux, enum mux_reason reason);
 /* Call this when the connection is lost. It calls on_end with MUX_RESET for each channel and then

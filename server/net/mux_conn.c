@@ -55,6 +55,7 @@ struct mux_conn {
     size_t stream_count;        /* Number of channels whose on_close is still to be called. */
     /* Total size of the input that is buffered for channels whose owners have stopped reading. */
     size_t held_bytes;
+    uint32_t status;   /* The value that every ping carries; see mux_conn_set_status. */
     uint64_t since_ms; /* When the current state was entered. */
     uint64_t heard_ms; /* When data last arrived. */
     uint64_t asked_ms; /* When the unanswered ping was sent, or 0 if there is none. */
@@ -620,7 +621,17 @@ static void mux_conn_on_go_away(void *context, uint32_t reason)
     }
 }
 
+static void mux_conn_on_ping(void *context, uint32_t value)
+{
+    struct mux_conn *conn = context;
+
+    if (conn->handlers != NULL && conn->handlers->on_status != NULL) {
+        conn->handlers->on_status(conn, value);
+    }
+}
+
 static const struct mux_handlers mux_conn_mux_handlers = {
+    .on_ping = mux_conn_on_ping,
     .on_open = mux_conn_on_open,
     .on_data = mux_conn_on_data,
     .on_window = mux_conn_on_window,
@@ -661,7 +672,8 @@ static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice byte
     } else if (rc > 0) {
         assert((size_t)rc <= conn->hello.size);
         mux_conn_set_state(conn, MUX_CONN_UP);
-        mux_ping(&conn->mux); /* The ping tells the peer that its hello was accepted. */
+        /* The ping tells the peer that its hello was accepted. */
+        mux_ping(&conn->mux, conn->status);
         /* The hello was incomplete until `bytes` arrived, so whatever follows the hello is the tail
          * of `bytes`. Return that tail, which holds the first frames. */
         const size_t left = conn->hello.size - (size_t)rc;
@@ -877,6 +889,15 @@ void mux_conn_accept(struct mux_conn *conn, struct stream *stream,
     conn->accepted = stream;
 }
 
+void mux_conn_set_status(struct mux_conn *conn, uint32_t status)
+{
+    if (conn->state == MUX_CONN_UP && status != conn->status) {
+        mux_ping(&conn->mux, status);
+        mux_conn_set_due(conn);
+    }
+    conn->status = status;
+}
+
 void mux_conn_go_away(struct mux_conn *conn)
 {
     if (conn->state == MUX_CONN_UP) {
@@ -923,7 +944,7 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
                 mux_conn_fail(conn, "no response to ping");
             }
         } else if (conn->mux.opens && duration_since_ms(conn->heard_ms, now_ms) >= silent_ms) {
-            mux_ping(&conn->mux);
+            mux_ping(&conn->mux, conn->status);
             conn->asked_ms = now_ms;
             mux_conn_set_due(conn);
         }

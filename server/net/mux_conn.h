@@ -78,6 +78,9 @@ struct mux_conn_handlers {
     /* Called when the peer announces with a go-away frame that it accepts no new channels. `reason`
      * is an enum mux_reason. */
     void (*on_go_away)(struct mux_conn *conn, uint32_t reason);
+    /* Reports the peer's status (mux_conn_set_status), which need not have changed. The first call
+     * normally precedes on_up. May be NULL. */
+    void (*on_status)(struct mux_conn *conn, uint32_t status);
     /* The connection was lost or could not be established, and its channels fail. The connection
      * frees itself. */
     void (*on_down)(struct mux_conn *conn, const char *reason);
@@ -124,6 +127,10 @@ bool mux_conn_open(struct mux_conn *conn, struct stream *stream,
  * from on_channel. Cannot fail. */
 void mux_conn_accept(struct mux_conn *conn, struct stream *stream,
                      const struct stream_handlers *handlers, void *context);
+/* Sets a number that the peer receives through on_status, with the acceptance of its hello and
+ * whenever the number changes. It is 0 initially. It travels in pings, so a peer that does not
+ * expect it is not disturbed. */
+void mux_conn_set_status(struct mux_conn *conn, uint32_t status);
 /* Refuses new channels from now on, and notifies the peer. Open channels continue. */
 void mux_conn_go_away(struct mux_conn *conn);
 /* Closes the connection without calling on_down. The connection then frees itself. Its channels

@@ -44,6 +44,9 @@ enum message_type {
      * the leader after each MESSAGE_PEER_STATUS. Its arrival also tells the leader that the
      * sender's version can apply the log commands of that feature. */
     MESSAGE_PRIMARY,
+    /* One byte that asks whether the receiver is fit to serve client agents, or replies that the
+     * sender is (replica_fitness.c). */
+    MESSAGE_FITNESS,
 };
 
 enum {

@@ -494,6 +494,7 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
                   (int)message.type, (unsigned long long)message.term);
     } else if (rc == RAFT_OK) {
         replica_fresh_heard(replica, &message);
+        replica_fitness_heard(replica, &message);
     }
     if (raft_last_index(replica->raft) > 0) {
         membership_bootstrapped(replica->membership);
@@ -534,6 +535,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_OPERATED:
         replica_on_operated(replica, from, payload);
+        break;
+    case MESSAGE_FITNESS:
+        replica_on_fitness(replica, from, payload);
         break;
     case MESSAGE_SPACE:
         replica_on_space(replica, from, payload);

@@ -212,9 +212,18 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
  * this server has no disk space to rebuild it from a snapshot or the log. In that case, a record
  * that is missing from the store may still exist in the cluster. */
 bool replica_has_state(const struct replica *replica);
-/* Returns whether this server has a disk problem: the Raft log or the store is out of space, or a
- * write to the log has been waiting for the disk for at least `wait_ms` milliseconds. */
-bool replica_disk_fails(const struct replica *replica, uint64_t wait_ms);
+
+/* Whether this server can serve client agents and, if not, what it knows about the others. */
+enum replica_fitness {
+    /* It has a leader, applies what is committed, and can write its log and its state. */
+    REPLICA_FIT,
+    REPLICA_UNFIT,            /* It has a leader, and knows of no server that is fit. */
+    REPLICA_UNFIT_LEADERLESS, /* It may be cut off, so servers that it cannot reach may be fit. */
+    REPLICA_UNFIT_OTHERS_FIT, /* Another server has just reported that it is fit. */
+};
+/* Evaluates and returns this server's fitness, and logs a change. The result rests on earlier
+ * evaluations, so call this function several times a second. */
+enum replica_fitness replica_fitness(struct replica *replica);
 
 /* --- sessions --- */
 

@@ -50,12 +50,6 @@ void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size
     slow->sum_us = 0;
 }
 
-bool replica_disk_fails(const struct replica *replica, uint64_t wait_ms)
-{
-    return atomic_load(&replica->log.full) || replica->apply.failed ||
-           wal_oldest_us(replica->wal) / 1000 >= wait_ms;
-}
-
 /* Starts a leadership transfer, at most once per election timeout. */
 static void disk_hand_over(struct replica *replica, uint64_t now_ms)
 {

@@ -326,6 +326,18 @@ struct replica_disk {
     uint64_t retry_ms;       /* when to try another leadership transfer */
 };
 
+/* The inputs and the last result of replica_fitness. */
+struct replica_fitness_state {
+    raft_index leader_index; /* the commit index that the leader last sent */
+    raft_index goal_index;   /* the leader's commit index at goal_ms */
+    uint64_t goal_ms;
+    uint64_t current_ms; /* everything committed by this time has been applied; 0 if unknown */
+    uint64_t asked_ms;   /* when the other servers were last asked whether they are fit */
+    uint64_t replied_ms; /* when one of them last replied that it is, or 0 */
+    bool fit;
+    bool warned; /* a loss of fitness has been logged */
+};
+
 /* What another server last reported about itself: whether it is catching up, whether it has a
  * leader, and its health data. replica_peer_status.c exchanges these reports. */
 struct replica_peer_status {
@@ -703,6 +715,7 @@ struct replica {
     struct replica_snapshots snapshots;             /* replica_snapshot.c */
     struct replica_pace pace;                       /* replica_pace.c */
     struct replica_disk disk;                       /* replica_disk.c */
+    struct replica_fitness_state fitness;           /* replica_fitness.c */
     struct replica_space space;                     /* replica_space.c */
     struct replica_fresh fresh;                     /* replica_fresh.c */
     struct replica_recovery recovery;               /* replica_recover.c */
@@ -859,6 +872,11 @@ uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message 
 
 /* replica_disk.c */
 void replica_disk_turn(struct replica *replica, uint64_t now_ms);
+
+/* replica_fitness.c */
+/* Notes the leader's commit index from a message that the Raft core has accepted. */
+void replica_fitness_heard(struct replica *replica, const struct raft_message *message);
+void replica_on_fitness(struct replica *replica, raft_id from, struct slice payload);
 
 /* replica_snapshot.c */
 void replica_snapshot_deinit(struct replica *replica);

@@ -11,6 +11,7 @@ static void replica_metrics_wal(struct replica *replica, struct metrics *metrics
     metrics_gauge(metrics, METRIC_WAL_FSYNC_MAX, (double)stats.sync_us_max / 1000);
     metrics_gauge(metrics, METRIC_WAL_PENDING_BYTES, (double)wal_pending_bytes(replica->wal));
     metrics_gauge(metrics, METRIC_WAL_BYTES, (double)wal_disk_bytes(replica->wal));
+    metrics_gauge(metrics, METRIC_SERVER_FIT, replica->fitness.fit ? 1 : 0);
     metrics_gauge(metrics, METRIC_WAL_FULL, atomic_load(&replica->log.full) ? 1 : 0);
 }
 

@@ -17,10 +17,6 @@ enum {
      * one has left, it serves stale reads, such as DNS lookups, from the state that it imported
      * from Consul. */
     RPC_HANDOVER_MS = 30 * 1000,
-    /* Once this server has had no leader for this long, it serves only stale reads to Consul
-     * agents, so that they try another server that may know a leader. A normal election takes less
-     * time. */
-    RPC_LEADERLESS_MS = 3000,
 };
 
 static void rpc_count_consul_servers(struct server *server)
@@ -75,7 +71,6 @@ static bool rpc_has_fresh_copy(const struct server *server)
 static enum rpc_service rpc_service(void *context)
 {
     struct server *server = context;
-    struct replica_freshness freshness;
 
     if (server->daemon.stopping) {
         return RPC_SERVES_NO_MORE;
@@ -86,15 +81,20 @@ static enum rpc_service rpc_service(void *context)
     if (server->consul_servers.any) {
         return rpc_has_fresh_copy(server) ? RPC_SERVES_STALE : RPC_SERVES_NONE;
     }
-    replica_freshness(server->replica, &freshness);
-    if (freshness.known_leader) {
-        return RPC_SERVES_ALL;
+    /* A Consul agent cannot be told to prefer another server, but it tries one after an error. The
+     * server therefore refuses the calls that another server may handle better. */
+    switch (replica_fitness(server->replica)) {
+    case REPLICA_FIT:
+    case REPLICA_UNFIT:
+        break;
+    case REPLICA_UNFIT_LEADERLESS:
+        /* As in Consul, a server that has never known a leader serves only status requests, because
+         * its state may be empty. */
+        return server->was_led ? RPC_SERVES_STALE : RPC_SERVES_STATUS;
+    case REPLICA_UNFIT_OTHERS_FIT:
+        return RPC_SERVES_STATUS;
     }
-    /* There is no leader. As in Consul, a server that has never known one serves only status
-     * requests, because its state may be empty. */
-    return !server->was_led                             ? RPC_SERVES_STATUS
-           : server->leaderless_ms >= RPC_LEADERLESS_MS ? RPC_SERVES_STALE
-                                                        : RPC_SERVES_ALL;
+    return RPC_SERVES_ALL;
 }
 
 static void rpc_freshness(void *context, struct replica_freshness *out)

@@ -190,7 +190,7 @@ static void agent_service_reply(struct agent_request *wait)
         !http_may(request, RESOURCE_SERVICE, agent_service_record(service)->name, ACCESS_READ)) {
         return;
     }
-    if (wait->blocks && agent_service_hash(service) == wait->hash &&
+    if (wait->blocks && agent_service_hash(service) == wait->hash && !http_is_draining(request) &&
         uv_now(v1_of(request)->loop) < wait->waiter.deadline_ms &&
         agent_wait(agent, &wait->waiter)) {
         return;

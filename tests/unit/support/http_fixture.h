@@ -55,6 +55,7 @@ struct replica {
     uv_timer_t expiry;
     struct session_timers *timers;
     enum replica_error failure; /* if not REPLICA_OK, requests fail with this error */
+    enum replica_fitness fitness;
     /* The error text with which replica_operate fails, or NULL for success. That function ignores
      * `failure`. */
     const char *operate_failure;
@@ -347,11 +348,9 @@ bool replica_is_leader(const struct replica *replica)
     return replica->failure == REPLICA_OK;
 }
 
-bool replica_disk_fails(const struct replica *replica, uint64_t wait_ms)
+enum replica_fitness replica_fitness(struct replica *replica)
 {
-    (void)replica;
-    (void)wait_ms;
-    return false;
+    return replica->fitness;
 }
 
 void replica_leader_address(const struct replica *replica, char *out, size_t out_bytes)

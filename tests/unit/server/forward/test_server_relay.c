@@ -325,68 +325,54 @@ static void test_requests_wait_for_a_server(void **state)
 }
 
 /* An agent that is stopping fetches the current result for each pending blocking query and sends it
- * to the client. */
+ * to the client, however the query states its wait time. */
 static void test_stopping_agent_answers_waiting_queries(void **state)
+{
+    static const char *const requests[] = {
+        GET("/v1/kv/a?wait=60s&index=1000"),   GET("/v1/kv/a?consistent=&index=1000"),
+        GET("/v1/kv/a?index=1000&wait=0s"),    GET("/v1/kv/a?index=1000&wait="),
+        GET("/v1/kv/a?index=1000&wait=%360s"), GET("/v1/kv/a?index=1000&wait=99999h"),
+    };
+    enum { COUNT = sizeof(requests) / sizeof(requests[0]) };
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client clients[COUNT], late;
+    bool drained = false;
+
+    http_fixture_put(fixture, "a", "1", 1);
+    client_open(fixture, &late);
+    client_send(fixture, &late, "GET /v1/kv/a?index=1000");
+    for (size_t i = 0; i < COUNT; i++) {
+        client_open(fixture, &clients[i]);
+        client_send(fixture, &clients[i], requests[i]);
+    }
+    turn_until(fixture, watch_table_count(fixture->server.watches) == COUNT);
+    http_server_drain(relay->agent, 60000, on_drained, &drained);
+    client_send(fixture, &late, HEAD_END "\r\n");
+    client_expect(fixture, &late, "\"Value\":\"MQ==\"", 1);
+    client_close(&late);
+    for (size_t i = 0; i < COUNT; i++) {
+        client_expect(fixture, &clients[i], "\"Value\":\"MQ==\"", 1);
+        client_close(&clients[i]);
+    }
+    turn_until(fixture, drained);
+}
+
+static void test_stopping_agent_does_not_wait_for_a_server_that_has_no_result(void **state)
 {
     struct relay *relay = *state;
     struct http_fixture *fixture = &relay->fixture;
     struct client client;
     bool drained = false;
 
-    http_fixture_put(fixture, "a", "1", 1);
     client_open(fixture, &client);
-    client_send(fixture, &client, GET("/v1/kv/a?wait=60s&index=1000"));
+    client_send(fixture, &client, GET("/v1/kv/a?index=1000"));
     turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    fixture->replica.hold = true;
     http_server_drain(relay->agent, 60000, on_drained, &drained);
-    client_expect(fixture, &client, "\"Value\":\"MQ==\"", 1);
+    client_expect(fixture, &client, "\r\n\r\nthe agent is shutting down", 1);
     turn_until(fixture, drained);
     client_close(&client);
-}
-
-/* When its server has lost contact with the leader, the agent moves its blocking query to the other
- * server and stays there. Both servers share the fixture's single fake replica, so the simulated
- * failure affects both. The test therefore clears it as soon as the query has left the first
- * server. */
-static void test_server_without_a_leader_is_left(void **state)
-{
-    struct relay *relay = *state;
-    struct http_fixture *fixture = &relay->fixture;
-    struct client client;
-
-    http_fixture_put(fixture, "a", "1", 1);
-    client_open(fixture, &client);
-    client_send(fixture, &client, GET("/v1/kv/a?index=1000&wait=60s"));
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
-    struct relay_server *used = relay_used(relay);
-
-    fixture->replica.failure = REPLICA_ENOLEADER;
-    /* Pretend that the server has already been without a leader for 2 s, so that the test finishes
-     * sooner. */
-    used->http->leaderless_s = 2;
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 0);
-    fixture->replica.failure = REPLICA_OK;
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
-    assert_ptr_not_equal(relay_used(relay), used);
-    assert_int_equal(client.size, 0);
-    client_close(&client);
-}
-
-/* An agent avoids a server that has sent it away. If that server is the only one in reach and sends
- * the agent away again, the pause must be short. */
-static void test_the_only_reachable_server_is_avoided_only_briefly(void **state)
-{
-    struct relay *relay = *state;
-    struct upstream *upstream = relay->upstream;
-
-    relay_know(relay, 0, 1);
-    for (int round = 0; round < 2; round++) {
-        upstream->servers[0].retry_ms = 0;
-        upstream_look(upstream, 0);
-        turn_until(&relay->fixture, upstream->line != NULL);
-        line_on_go_away(upstream->line->mux_conn, MUX_STOPPING);
-        assert_int_equal(upstream->servers[0].retry_ms - uv_now(upstream->options.loop),
-                         round == 0 ? UPSTREAM_LEFT_MS : UPSTREAM_RETRY_MS_MAX);
-    }
 }
 
 static size_t line_count(const struct upstream *upstream)
@@ -399,6 +385,13 @@ static size_t line_count(const struct upstream *upstream)
         count++;
     }
     return count;
+}
+
+static void rebalance(struct relay *relay)
+{
+    relay->upstream->rebalance_ms = 0;
+    upstream_look(relay->upstream, 0);
+    loop_turn(&relay->fixture);
 }
 
 /* An agent periodically picks a server at random, so that a server that was down gets its share of
@@ -418,9 +411,7 @@ static void test_agents_spread_anew_now_and_then(void **state)
 
     /* Rebalancing picks a server at random, so repeat it until it picks the other one. */
     while (relay_used(relay) == used) {
-        relay->upstream->rebalance_ms = 0;
-        upstream_look(relay->upstream, 0);
-        loop_turn(fixture);
+        rebalance(relay);
     }
     assert_int_equal(line_count(relay->upstream), 2);
     fixture->replica.index = 2000;
@@ -429,6 +420,126 @@ static void test_agents_spread_anew_now_and_then(void **state)
     upstream_look(relay->upstream, 0);
     turn_until(fixture, line_count(relay->upstream) == 1);
     assert_ptr_not_equal(relay_used(relay), used);
+    client_close(&client);
+}
+
+/* Gives each server a fake replica of its own, so that the test can set their fitness separately.
+ */
+static struct replica *own_replica(struct relay *relay, const struct relay_server *server)
+{
+    static struct replica replicas[RELAY_SERVERS];
+    struct replica *replica = &replicas[server - relay->servers];
+
+    if (server->http->options.replica != replica) {
+        *replica = (struct replica){.server = relay->fixture.replica.server};
+        server->http->options.replica = replica;
+    }
+    return replica;
+}
+
+static struct relay_server *other_server(struct relay *relay, const struct relay_server *server)
+{
+    return &relay->servers[server == &relay->servers[0]];
+}
+
+/* Returns the number of requests that the agent has open on `server`. */
+static size_t requests_on(const struct relay_server *server)
+{
+    size_t count = 0;
+
+    for (const struct http_conn *conn = server->http->conns; conn != NULL; conn = conn->next) {
+        count += conn->state == HTTP_CONN_BUSY;
+    }
+    return count;
+}
+
+/* The agent stays while no server is fit, and moves with its blocking query once one is. */
+static void test_the_agent_follows_the_fit_server(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct relay_server *first = relay_used(relay), *second = other_server(relay, first);
+    struct client waiting, reading;
+
+    http_fixture_put(fixture, "a", "1", 1);
+    client_open(fixture, &waiting);
+    client_open(fixture, &reading);
+    client_send(fixture, &waiting, GET("/v1/kv/a?index=1000"));
+    turn_until(fixture, requests_on(first) == 1);
+    own_replica(relay, first)->fitness = REPLICA_UNFIT_LEADERLESS;
+    own_replica(relay, second)->fitness = REPLICA_UNFIT_LEADERLESS;
+    turn_until(fixture,
+               line_count(relay->upstream) == 2 && LIST_FIRST(&relay->upstream->lines)->up);
+    client_send(fixture, &reading, GET("/v1/kv/a?stale"));
+    client_expect(fixture, &reading, "\"Value\":\"MQ==\"", 1);
+    assert_ptr_equal(relay_used(relay), first);
+
+    own_replica(relay, second)->fitness = REPLICA_FIT;
+    turn_until(fixture, requests_on(first) == 0 && requests_on(second) == 1);
+    assert_ptr_equal(relay_used(relay), second);
+    turn_until(fixture, line_count(relay->upstream) == 1);
+    assert_int_equal(waiting.size, 0);
+    client_close(&waiting);
+    client_close(&reading);
+}
+
+static void test_an_unfit_server_is_not_chosen_at_the_start_or_for_balance(void **state)
+{
+    struct relay *relay = *state;
+
+    own_replica(relay, &relay->servers[0])->fitness = REPLICA_UNFIT_OTHERS_FIT;
+    for (int i = 0; i < 20; i++) {
+        relay_know(relay, 0, 0);
+        relay_know(relay, 0, RELAY_SERVERS);
+        upstream_reconnect(relay->upstream);
+        assert_ptr_equal(relay_used(relay), &relay->servers[1]);
+        turn_until(&relay->fixture, line_count(relay->upstream) == 1);
+        rebalance(relay);
+        turn_until(&relay->fixture, line_count(relay->upstream) == 1);
+        assert_ptr_equal(relay_used(relay), &relay->servers[1]);
+    }
+    /* When the fit server is lost, the unfit one is better than none. */
+    relay_kill(&relay->servers[1]);
+    turn_until(&relay->fixture, relay_used(relay) == &relay->servers[0]);
+}
+
+/* A blocking query stays on the former server after a rebalance, but only while that one is fit. */
+static void test_a_query_left_behind_moves_when_its_server_becomes_unfit(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct relay_server *first = relay_used(relay);
+    struct client client;
+
+    client_open(fixture, &client);
+    client_send(fixture, &client, GET("/v1/kv/a?index=1000"));
+    turn_until(fixture, requests_on(first) == 1);
+    while (relay_used(relay) == first) {
+        rebalance(relay);
+    }
+    assert_int_equal(requests_on(first), 1);
+    own_replica(relay, first)->fitness = REPLICA_UNFIT;
+    turn_until(fixture, requests_on(first) == 0 && requests_on(other_server(relay, first)) == 1);
+    assert_int_equal(client.size, 0);
+    client_close(&client);
+}
+
+/* An agent of version 0.3.0 ignores the server's status, so the server must send it away. */
+static void test_an_old_agent_is_sent_away_if_another_server_is_fit(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client client;
+
+    relay->upstream->hello.data[1] = 1; /* The hello's version follows the port's first byte. */
+    struct relay_server *first = relay_used(relay);
+
+    client_open(fixture, &client);
+    client_send(fixture, &client, GET("/v1/kv/a?index=1000"));
+    turn_until(fixture, requests_on(first) == 1);
+    own_replica(relay, first)->fitness = REPLICA_UNFIT_OTHERS_FIT;
+    turn_until(fixture, requests_on(first) == 0 && requests_on(other_server(relay, first)) == 1);
+    assert_int_equal(client.size, 0);
     client_close(&client);
 }
 
@@ -572,8 +683,11 @@ int main(void)
         RELAY_TEST(test_write_of_unknown_outcome_is_an_error),
         RELAY_TEST(test_requests_wait_for_a_server),
         RELAY_TEST(test_stopping_agent_answers_waiting_queries),
-        RELAY_TEST(test_server_without_a_leader_is_left),
-        RELAY_TEST(test_the_only_reachable_server_is_avoided_only_briefly),
+        RELAY_TEST(test_stopping_agent_does_not_wait_for_a_server_that_has_no_result),
+        RELAY_TEST(test_the_agent_follows_the_fit_server),
+        RELAY_TEST(test_an_unfit_server_is_not_chosen_at_the_start_or_for_balance),
+        RELAY_TEST(test_a_query_left_behind_moves_when_its_server_becomes_unfit),
+        RELAY_TEST(test_an_old_agent_is_sent_away_if_another_server_is_fit),
         RELAY_TEST(test_agents_spread_anew_now_and_then),
         RELAY_TEST(test_only_a_stalled_connection_is_replaced_after_an_outage),
         RELAY_TEST(test_a_body_is_told_to_come_by_the_server),

@@ -210,7 +210,7 @@ static void replay(const char *file, const char *role, uint32_t id, size_t befor
             if (data) {
                 side_write(&side, 0, length);
             } else if (strcmp(type, "ping") == 0 && (flags & 1) != 0) {
-                mux_ping(&side.mux);
+                mux_ping(&side.mux, 0);
             } else if ((flags & 1) != 0) {
                 assert_true(mux_open(&side.mux, &side.channels[0]));
             } else if ((flags & 4) != 0) {

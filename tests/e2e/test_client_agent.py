@@ -1,13 +1,15 @@
 """Tests that a client agent responds as a server does, including while servers fail."""
+import contextlib
 import json
 import os
+import select
 import socket
 import threading
 import time
 
 import pytest
 
-from cluster import PATIENT, SERF_PORT, Cluster, wait_for
+from cluster import HTTP_PORT, PATIENT, SERF_PORT, Cluster, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -233,6 +235,27 @@ def test_it_starts_at_once(cluster, agent):
         with open("/proc/%d/schedstat" % agent.process.pid, encoding="ascii") as file:
             best = min(best, took - int(file.read().split()[1]) / 1e9)
     assert best < 0.1
+
+
+@pytest.mark.parametrize("kind", ["agent", "server"])
+def test_blocking_queries_do_not_delay_a_stop(cluster, agent, kind):
+    """Regression test: a query without ?wait, or one that the agent serves itself, held the stop
+    for 5 s and then lost its connection."""
+    node = agent if kind == "agent" else next(one for one in cluster.servers if one.address not in one.leader())
+    put(node, "/v1/agent/service/register", {"Name": "held"})
+    node.store("held", "1")
+    paths = ["/v1/kv/held?consistent=&index=999999999", "/v1/health/service/held?index=999999999",
+             "/v1/event/list?index=" + node.request("GET", "/v1/event/list")[1]["X-Consul-Index"],
+             "/v1/agent/service/held?hash=" + node.get_json("/v1/agent/service/held")["ContentHash"]]
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(socket.create_connection((node.address, HTTP_PORT), 60)) for _ in paths]
+        for client, path in zip(clients, paths):
+            client.sendall(b"GET %s HTTP/1.1\r\nHost: a\r\n\r\n" % path.encode())
+        node.store("unrelated", "1")  # By now the node has read the queries.
+        assert not select.select(clients, [], [], 0)[0]
+        node.process.terminate()
+        assert [client.recv(12) for client in clients] == [b"HTTP/1.1 200"] * len(paths)
+    node.process.wait(60)
 
 
 def test_only_who_leaves_is_gone(cluster):

@@ -15,6 +15,7 @@ import dns.rcode
 import pytest
 
 from cluster import DNS_PORT, PATIENT, Cluster, Server, wait_for
+from wire import Caller, Refused
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 # Long Raft timeouts ensure that only the disk causes leader changes, not a busy machine. Unlike
@@ -106,6 +107,37 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
         cluster.wait_leader(60)
         cluster.wait_equal(60)
         wait_for("the recovery message in the log", lambda: "disk of the Raft log is responding again" in leader.log(), 60)
+
+
+def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
+    """A Consul agent changes servers only after an error. A stale blocking query gave it none, so
+    its DNS stayed with a server that applied nothing."""
+    with shimmed(shim, 3, performance={"raft_multiplier": 5, "disk_stall_timeout": "0s"}) as cluster:
+        leader = cluster.wait_leader()
+        stuck, other = others_of(cluster, leader)
+        stuck.store("k", "1")
+
+        def refusal():
+            try:
+                Caller(stuck)("KVS.Get", Key="k", AllowStale=True)
+                return None
+            except Refused as error:
+                return str(error)
+        wait_for("the server to serve", lambda: refusal() is None, 60)
+        waiting = Caller(stuck)
+        waiting.begin("KVS.Get", Key="k", AllowStale=True, MinQueryIndex=10**9)
+        stuck.disk("stall")
+        leader.store("k", "2")
+        assert waiting.reply()["Entries"][0]["Value"] == "1"
+        assert refusal() == "No cluster leader"
+
+        other.disk("stall")
+        leader.disk("stall")
+        Caller(leader).begin("KVS.Apply", Op="set", DirEnt={"Key": "k"})
+        wait_for("stale reads while no server is fit", lambda: refusal() is None, 60)
+        for server in cluster.servers:
+            server.disk(None)
+        wait_for("the recovery message", lambda: "can serve requests again" in stuck.log(), 60)
 
 
 def test_a_leader_whose_disk_hangs_keeps_its_place_when_told_to(shim):

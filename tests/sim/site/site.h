@@ -10,6 +10,10 @@
 
 #define SCOPE "pg"
 #define LEADER_KEY "service/" SCOPE "/leader"
+/* A client agent that has been able to reach healthy servers for this long is treated as being in
+ * contact with them, whatever the state of its connections. The time is long enough for TCP's
+ * timeouts and the agent's own to expire. */
+#define CONTACT_TIME_MAX (12 * SECOND)
 
 enum { DATABASES = 3, APPLICATIONS = 2, BURST_NAMES = 150 };
 
@@ -133,6 +137,8 @@ const char *check_unsettled(void);
  * at "web<first>". Reports a violation unless each query returns an address. Blocks the calling
  * thread. */
 void check_burst(const struct node *node, unsigned first);
+/* Records the outcome of a write through the first application's agent. */
+void check_write(uint64_t began_at, bool failed);
 /* Prints the longest time for which each check was violated. */
 void check_print_survey(void);
 /* Returns whether `name` is a check. */

@@ -17,10 +17,6 @@
 #define TICK (50 * MS)
 #define QUERY_INTERVAL (250 * MS)
 #define CONVERGENCE (2 * SECOND)
-/* A client agent that has been able to reach healthy servers for this long is treated as being in
- * contact with them, whatever the state of its connections. The time is long enough for TCP's
- * timeouts and the agent's own to expire. */
-#define CONTACT_TIME_MAX (12 * SECOND)
 
 enum {
     FOLLOWER_CONTACT_MS = 300, /* A healthy follower has heard from the leader within this time. */
@@ -43,6 +39,7 @@ enum check {
     CHECK_RETURN,
     CHECK_DEAD,
     CHECK_WRITES,
+    CHECK_MOVE,
     CHECK_BURST,
     CHECK_EXIT,
     CHECKS
@@ -61,6 +58,7 @@ static struct {
     [CHECK_RETURN] = {.name = "return"},
     [CHECK_DEAD] = {.name = "dead", .allowed = 45 * SECOND},
     [CHECK_WRITES] = {.name = "writes", .allowed = 5 * SECOND},
+    [CHECK_MOVE] = {.name = "move", .allowed = 2 * SECOND},
     [CHECK_BURST] = {.name = "burst"},
     [CHECK_EXIT] = {.name = "exit"},
 };
@@ -80,6 +78,12 @@ struct view {
     /* Since when the node's agent has been running without being able to reach the server port of
      * any server. */
     uint64_t cut_off_since;
+    /* Since when each server has been running within reach of the node's host. */
+    uint64_t server_since[HOSTS_MAX];
+    /* Since when the node has been a client agent whose connections work and that knows a healthy
+     * server. Such an agent has no reason to depend on a server that cannot serve. */
+    uint64_t free_since;
+    uint64_t stuck_since[NAMES];
     unsigned answers[NAMES];
     uint64_t wrong_since[NAMES];
     /* The node's health and role according to the leader's catalog. */
@@ -264,6 +268,27 @@ static void find_contact(const struct node *node)
     }
     (void)lasting(cut_off, &view->cut_off_since);
     view->started_in_reach &= reachable == (1U << site.server_count) - 1;
+}
+
+static void find_freedom(const struct node *node)
+{
+    struct view *view = view_of(node);
+    bool stalled = false;
+    const unsigned used = !node->server && node_runs(node) && node->wanted
+                              ? net_servers_of(node->agent, &stalled)
+                              : 0;
+    unsigned known = 0;
+
+    for (const struct node *server = site.nodes; server < site.databases; server++) {
+        const bool in_reach =
+            node_runs(server) && net_passes(node->host, server->host, TRAFFIC_ALL);
+
+        if (lasting(in_reach, &view->server_since[server->host->index]) > CONTACT_TIME_MAX) {
+            known |= bit_of(server);
+        }
+        stalled |= (used & bit_of(server)) != 0 && !in_reach;
+    }
+    (void)lasting(used != 0 && !stalled && (known & healthy) != 0, &view->free_since);
 }
 
 /* --- the catalog --- */
@@ -458,6 +483,13 @@ static void check_answer(const struct node *node, enum name name)
     if (view->wrong_since[name] < catalog_answered_at[name]) {
         view->wrong_since[name] = 0;
     }
+    if (view->stuck_since[name] < catalog_answered_at[name]) {
+        view->stuck_since[name] = 0;
+    }
+    if (exceeds(CHECK_MOVE, lasting(wrong && view->free_since != 0, &view->stuck_since[name]))) {
+        fail("move: %s answers %s with %s, although it can reach a healthy server",
+             node->host->name, names[name], answer_text(answer, text));
+    }
     if (exceeds(CHECK_DNS, lasting(wrong && view->contact_since != 0, &view->wrong_since[name]))) {
         fail("dns: %s answers %s with %s, and the leader with %s", node->host->name, names[name],
              answer_text(answer, text), answer_text(catalog_answers[name], other));
@@ -499,6 +531,22 @@ void check_burst(const struct node *node, unsigned first)
     }
 }
 
+void check_write(uint64_t began_at, bool failed)
+{
+    static uint64_t first_failed_at;
+    const uint64_t free_since = view_of(site.applications)->free_since;
+
+    site.write_failed = failed;
+    if (!failed || free_since == 0 || free_since > began_at) {
+        first_failed_at = 0;
+    } else if (first_failed_at == 0 || first_failed_at < free_since) {
+        first_failed_at = began_at;
+    } else if (exceeds(CHECK_MOVE, began_at - first_failed_at)) {
+        fail("move: writes through %s fail, although it can reach a healthy server",
+             site.applications->host->name);
+    }
+}
+
 const char *check_unsettled(void)
 {
     const unsigned databases = ((1U << DATABASES) - 1) << site.server_count;
@@ -536,6 +584,7 @@ static void find_contacts(void)
     read_catalog();
     for (size_t i = 0; i < site.node_count; i++) {
         find_contact(&site.nodes[i]);
+        find_freedom(&site.nodes[i]);
     }
 }
 

@@ -18,6 +18,7 @@ enum {
 #define SETTLE_TIME_MAX (90 * SECOND)
 #define OPERATOR_TIMEOUT (10 * SECOND)
 #define LONG_OUTAGE (60 * SECOND)
+#define REBALANCE_TIME (180 * SECOND) /* Every client agent rebalances within this time. */
 
 static unsigned faults_running;
 static unsigned web_services; /* number of "web" services registered so far */
@@ -306,6 +307,71 @@ static void fault_hang(void)
     fault_disk(true);
 }
 
+enum defect { DEFECT_FULL, DEFECT_HANG, DEFECT_CUT_OFF, DEFECT_LEADER_LINK, DEFECTS };
+
+/* Gives a server a defect that leaves it within reach of the client agents, or repairs it. */
+static void set_defect(struct node *node, enum defect defect, bool on)
+{
+    static const char *const texts[DEFECTS] = {"has a full disk", "has a hanging disk",
+                                               "is cut off from the other servers",
+                                               "is cut off from the leader"};
+    const struct node *leader = check_leader();
+    struct host *host = node->host;
+
+    trace("%s %s", host->name, on ? texts[defect] : "is repaired");
+    host->disk_full = on && defect == DEFECT_FULL;
+    host->disk_hangs = on && defect == DEFECT_HANG;
+    for (const struct node *other = site.nodes; other < site.databases; other++) {
+        const bool cut =
+            defect == DEFECT_CUT_OFF || (defect == DEFECT_LEADER_LINK && other == leader);
+
+        if (other != node && (cut || !on)) {
+            host->blocked[other->host->index] = on ? TRAFFIC_SERVER : 0;
+            other->host->blocked[host->index] = on ? TRAFFIC_SERVER : 0;
+        }
+    }
+}
+
+static void crash_and_restart(void *context)
+{
+    node_kill(context, false);
+    kernel_at(now + pick(MS, SECOND), restart, context);
+}
+
+/* Makes servers unable to serve while agents start, lose their server or rebalance. */
+static void fault_unfit(void)
+{
+    const enum defect defect = (enum defect)pick(0, DEFECTS - 1);
+    const bool rebalances = one_in(8), before = one_in(2);
+
+    /* Blocking queries stay on the former server after a rebalance. */
+    thread_sleep(rebalances && before ? REBALANCE_TIME : CONTACT_TIME_MAX);
+    bool stalled = false;
+    const unsigned used = net_servers_of(site.applications->agent, &stalled);
+    const unsigned servers =
+        one_in(3) || used == 0 ? (unsigned)pick(1, (1U << site.server_count) - 1) : used;
+    const uint64_t duration =
+        rebalances && !before ? REBALANCE_TIME : pick(5 * SECOND, 20 * SECOND);
+
+    for (size_t i = 0; i < site.node_count; i++) {
+        if ((servers >> i & 1) != 0) {
+            set_defect(&site.nodes[i], defect, true);
+        }
+        if (!rebalances && one_in(4)) {
+            kernel_at(now + pick(0, 3 * SECOND), crash_and_restart, &site.nodes[i]);
+        }
+    }
+    if (defect == DEFECT_FULL) {
+        (void)thread_start(write_bulk, NULL);
+    }
+    endure(duration);
+    for (size_t i = 0; i < site.server_count; i++) {
+        if ((servers >> i & 1) != 0) {
+            set_defect(&site.nodes[i], defect, false);
+        }
+    }
+}
+
 static void fault_freeze(void)
 {
     const struct node *node = primary_or_first();
@@ -371,6 +437,7 @@ static struct fault faults[] = {
     {"rebuild", fault_rebuild, KIND_ALONE},
     {"full", fault_full, KIND_DISK},
     {"hang", fault_hang, KIND_DISK},
+    {"unfit", fault_unfit, KIND_ALONE},
     {"freeze", fault_freeze, KIND_PATRONI},
     {"burst", fault_burst, KIND_ALONE},
     {"overflow", fault_overflow, KIND_ALONE},
@@ -454,8 +521,10 @@ static void writer_main(void *context)
                        "{\"Node\":\"batch\",\"Address\":\"10.1.0.2\",\"Service\":"
                        "{\"Service\":\"batch\",\"Tags\":[\"run%u\"]}}",
                        count);
-        site.write_failed = http_call(site.applications->host, "PUT", "/v1/catalog/register",
-                                      slice_from_text(body), 2 * SECOND, NULL) != 200;
+        const uint64_t began_at = now;
+
+        check_write(began_at, http_call(site.applications->host, "PUT", "/v1/catalog/register",
+                                        slice_from_text(body), 2 * SECOND, NULL) != 200);
         thread_sleep(500 * MS);
     }
 }

@@ -210,6 +210,8 @@ struct http_adapter {
     /* Frees what `state` holds for the call whose response has just been sent. If `all` is true,
      * the connection is closing and everything else that `state` owns must be freed as well. */
     void (*forget)(void *context, void *state, bool all);
+    /* Returns the bytes that `state` owns. They count towards the peer's memory budget. */
+    size_t (*cost)(const void *state);
 };
 /* Takes over a connection to the server port and serves it through `adapter`. Call it from a
  * port_take callback, after http_server_serve_agents. `adapter` and `context` are borrowed until
@@ -416,6 +418,7 @@ struct http_piece {
     bool done;          /* The read is complete. */
     /* Set together with `done` if there is nothing to list. The status is then 404. */
     bool missing;
+    int status; /* If not 0, the status of a response that the first chunk has completed. */
     /* The output is complete, but more entries must still be read from the store to compute
      * X-Consul-Index. */
     bool listed;
@@ -426,6 +429,11 @@ struct http_piece {
     void *state;    /* State that the handler keeps between chunks. on_free releases it. */
     void (*on_free)(void *state);
 };
+/* Returns the status of a listing that is complete. */
+static inline int http_piece_status(const struct http_piece *piece)
+{
+    return piece->status != 0 ? piece->status : piece->missing ? 404 : 200;
+}
 /* Frees everything that `piece` owns and zeroes the struct. `piece->out` is not owned and is not
  * freed. */
 void http_piece_deinit(struct http_piece *piece);

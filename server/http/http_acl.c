@@ -407,6 +407,13 @@ static bool leader_is_needed(const struct http_request *request)
     return freshness.known_leader || !leader_is_optional(request);
 }
 
+static void leader_resume(struct http_conn *conn)
+{
+    http_conn_enter(conn);
+    dispatch_now(&conn->request);
+    http_conn_leave(conn);
+}
+
 static void leader_on_answer(void *context, enum replica_error error,
                              const struct replica_freshness *freshness)
 {
@@ -417,7 +424,7 @@ static void leader_on_answer(void *context, enum replica_error error,
     http_conn_enter(conn);
     request->private->phase = HTTP_PHASE_HANDLER;
     if (error == REPLICA_OK || leader_is_optional(request)) {
-        dispatch_now(request);
+        http_request_run(request, leader_resume);
     } else {
         http_reply_failure(request, 0, replica_strerror(error));
     }

@@ -44,12 +44,14 @@ struct http_agent {
     /* Translates the agent's protocol, such as Consul's RPC, to HTTP. NULL for a Proconsul agent,
      * which sends HTTP. */
     const struct http_adapter *adapter;
-    void *context; /* The adapter's context. */
+    void *context;               /* The adapter's context. */
+    struct budget_charge charge; /* Keeps the peer's budget alive for the channels. */
 };
 
 static void agent_release(struct http_agent *agent)
 {
     if (--agent->references == 0) {
+        budget_release(&agent->charge);
         free(agent);
     }
 }
@@ -135,8 +137,16 @@ struct http_body *http_call_say(struct http_conn *conn, struct slice head,
     buffer_deinit(&reply);
     if (said == NULL) {
         http_conn_close(conn);
+    } else if (!http_conn_charge(conn)) {
+        http_body_unref(said);
+        said = NULL;
     }
     return said;
+}
+
+size_t http_call_cost(const struct http_conn *conn)
+{
+    return conn->agent->adapter->state_bytes + conn->agent->adapter->cost(conn->call);
 }
 
 void http_call_answered(struct http_conn *conn)
@@ -150,12 +160,13 @@ static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
     agent->references++;
     agent->client.count++;
     conn->agent = agent;
+    budget_attach(&conn->charge, agent->charge.budget);
     conn->client = &agent->client;
     memcpy(conn->request.caller.address, agent->client.address, sizeof(agent->client.address));
     if ((agent->adapter != NULL && (conn->call = calloc(1, agent->adapter->state_bytes)) == NULL) ||
         stream_read_start(&conn->stream) != 0) {
         http_conn_close(conn);
-    } else {
+    } else if (http_conn_charge(conn)) {
         http_conn_set_deadline(conn, HTTP_HEADER_TIMEOUT_MS);
     }
 }
@@ -259,6 +270,7 @@ void http_server_take(struct http_server *http, struct stream *stream,
      * the agent and must not be freed that way, so its count starts at 1. */
     *agent = (struct http_agent){
         .http = http, .references = 1, .client.count = 1, .adapter = adapter, .context = context};
+    budget_attach(&agent->charge, stream_budget(stream));
     if (adapter != NULL && stream_peer(stream, &from) == 0) {
         stream_address_bytes(&from, agent->client.address);
     }

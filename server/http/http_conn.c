@@ -70,6 +70,7 @@ void http_conn_maybe_free(struct http_conn *conn)
     buffer_deinit(&conn->ahead);
     free(conn->private.text);
     http_agent_forget(conn);
+    budget_release(&conn->charge);
     conn->magic = 0;
     free(conn);
     http->conn_count--;
@@ -116,6 +117,7 @@ void http_conn_close(struct http_conn *conn)
     }
     conn->state = HTTP_CONN_CLOSED;
     http_deadline_remove(conn->http, conn);
+    http_defer_cancel(conn);
     conn_cancel_request(conn);
     http_client_put(conn->http, conn->client);
     conn->client = NULL;
@@ -124,6 +126,7 @@ void http_conn_close(struct http_conn *conn)
     conn->file = NULL;
     buffer_deinit(&conn->in);
     buffer_deinit(&conn->ahead);
+    budget_force(&conn->charge, http_conn_cost(conn));
     /* The stream's close callback lets `conn` be freed. A connection that never had a socket gets
      * no callback, and http_conn_discard frees it. */
     stream_close(&conn->stream);
@@ -203,6 +206,7 @@ struct pending_write {
     struct http_conn *conn;
     struct buffer head;
     struct http_body *body;
+    struct budget_charge charge; /* The memory of `head`, and of what TLS has queued. */
 };
 
 struct http_body *http_body_new(struct buffer *bytes)
@@ -234,6 +238,7 @@ void http_body_unref(struct http_body *body)
             return;
         }
         buffer_deinit(&body->bytes);
+        budget_release(&body->charge);
         free(body);
         body = packed;
     }
@@ -316,6 +321,7 @@ void http_conn_next(struct http_conn *conn)
     conn->end = 0;
     conn->complete = false;
     conn->state = HTTP_CONN_HEAD;
+    budget_force(&conn->charge, http_conn_cost(conn));
     if (conn->in.failed || (conn->http->draining && conn->in.size == 0 && conn->call == NULL)) {
         http_conn_close(conn);
         return;
@@ -387,6 +393,7 @@ static void pending_free(struct pending_write *pending)
 {
     buffer_deinit(&pending->head);
     http_body_unref(pending->body);
+    budget_release(&pending->charge);
     free(pending);
 }
 
@@ -433,6 +440,12 @@ static int conn_send_rest(struct http_conn *conn, struct slice head, struct http
     if (body != NULL && body->bytes.size > sent) {
         pending->body = http_body_ref(body);
         bufs[count++] = uv_buf_init(body->bytes.data + sent, (unsigned)(body->bytes.size - sent));
+    }
+    budget_attach(&pending->charge, conn->charge.budget);
+    if (!budget_set(&pending->charge, pending->head.capacity + stream_queue_bytes(&conn->stream)) ||
+        (pending->body != NULL && !http_body_charge(body, conn))) {
+        pending_free(pending);
+        return UV_ENOBUFS;
     }
     conn->state = HTTP_CONN_WRITE;
     const int rc = stream_write(&conn->stream, &pending->write, bufs, count);
@@ -548,7 +561,7 @@ bool http_conn_sleeps(const struct http_conn *conn)
     const enum http_phase phase = conn->private.phase;
 
     return conn->state == HTTP_CONN_BUSY &&
-           (phase == HTTP_PHASE_PARKED || (phase == HTTP_PHASE_WOKEN && !conn->private.put_off) ||
+           (phase == HTTP_PHASE_PARKED || phase == HTTP_PHASE_WOKEN ||
             (phase == HTTP_PHASE_HANDLER && conn->request.sleeps));
 }
 
@@ -576,26 +589,23 @@ static void conn_on_eof(struct http_conn *conn)
     }
 }
 
-static void conn_on_read(struct stream *stream, ssize_t count)
+/* Processes the last `count` bytes of the input, or its end if `count` is 0. */
+static void conn_take_input(struct http_conn *conn, size_t count)
 {
-    struct http_conn *conn = stream->context;
-    struct buffer *input = conn_input(conn);
-
-    assert(conn->magic == HTTP_CONN_MAGIC);
-    if (count > 0) {
-        input->size += (size_t)count;
-        if (conn->call != NULL
-                ? http_call_hear(conn, input, (size_t)count)
-                : conn->agent == NULL || conn->addressed || http_agent_take_address(conn)) {
-            conn_on_input(conn, (size_t)count);
-        }
-    } else if (count == UV_EOF) {
-        if (conn->call == NULL || http_call_hear(conn, input, 0)) {
-            conn_on_eof(conn);
-        }
-    } else if (count < 0) {
-        http_conn_close(conn);
+    if (conn->call != NULL && !http_call_hear(conn, conn_input(conn), count)) {
+        return;
     }
+    if (count == 0) {
+        conn_on_eof(conn);
+    } else if (conn->call != NULL || conn->agent == NULL || conn->addressed ||
+               http_agent_take_address(conn)) {
+        conn_on_input(conn, count);
+    }
+}
+
+/* Returns empty input buffers to the pool, and charges the others to the peer. */
+static void conn_settle(struct http_conn *conn)
+{
     if (conn->state == HTTP_CONN_CLOSED) {
         return;
     }
@@ -605,6 +615,63 @@ static void conn_on_read(struct stream *stream, ssize_t count)
     if (conn->ahead.size == 0 && conn->ahead.capacity > 0) {
         http_spare_give(conn->http, &conn->ahead);
     }
+    /* The request may have taken effect by now, so it can no longer be refused. */
+    budget_force(&conn->charge, http_conn_cost(conn));
+}
+
+static void conn_take_deferred_input(struct http_conn *conn)
+{
+    const size_t count = conn->unread_bytes;
+
+    conn->unread_bytes = 0;
+    /* Apply the budget afresh, because the requests ahead in the queue may have used it up. */
+    budget_force(&conn->charge, 0);
+    http_conn_resume(conn);
+    if (conn->state != HTTP_CONN_CLOSED && http_conn_charge(conn)) {
+        conn_take_input(conn, count);
+    }
+    if (conn->unread_eof && conn->state != HTTP_CONN_CLOSED) {
+        conn_take_input(conn, 0);
+    }
+    conn_settle(conn);
+}
+
+/* Returns true if new input can start work, and if nothing but input changes the connection's
+ * state. A body that is spooled or forwarded has flow control of its own. */
+static bool conn_can_defer_input(const struct http_conn *conn)
+{
+    return conn->state == HTTP_CONN_HEAD ||
+           (conn->state == HTTP_CONN_BODY && conn->spool == NULL && conn->private.relay == NULL);
+}
+
+static void conn_on_read(struct stream *stream, ssize_t count)
+{
+    struct http_conn *conn = stream->context;
+
+    assert(conn->magic == HTTP_CONN_MAGIC);
+    if (count > 0) {
+        conn_input(conn)->size += (size_t)count;
+        if (!http_conn_charge(conn)) {
+            return;
+        }
+        if (conn->unread_bytes > 0) {
+            /* Stop only at the second read, because most requests arrive in one. */
+            conn->unread_bytes += (size_t)count;
+            conn->paused = true;
+            stream_read_stop(stream);
+        } else if (conn_can_defer_input(conn) && http_defer(conn, conn_take_deferred_input)) {
+            conn->unread_bytes = (size_t)count;
+        } else {
+            conn_take_input(conn, (size_t)count);
+        }
+    } else if (count == UV_EOF && conn->unread_bytes > 0) {
+        conn->unread_eof = true;
+    } else if (count == UV_EOF) {
+        conn_take_input(conn, 0);
+    } else if (count < 0) {
+        http_conn_close(conn);
+    }
+    conn_settle(conn);
 }
 
 static void conn_on_secure(struct stream *stream, int status)

@@ -11,6 +11,7 @@
 
 #include "server/http/http.h"
 #include "server/http/http_gzip.h"
+#include "server/net/budget.h"
 #include "server/net/mux_conn.h"
 #include "server/net/stream.h"
 
@@ -67,6 +68,9 @@ enum {
     /* Time budget per event loop iteration, in microseconds, for responding to blocking queries
      * that a change has woken and for encoding long listings. */
     HTTP_TURN_US_MAX = 2000,
+    /* Time budget per event loop iteration, in microseconds, for parsing and handling new requests.
+     * Further requests wait for a later iteration. */
+    HTTP_WORK_US_MAX = 5000,
     /* When a change wakes a blocking query for a listing, it may read for up to this many
      * microseconds in one go. If that completes the response, identical queries that the same
      * change woke can share it. */
@@ -111,10 +115,12 @@ enum http_phase {
      * (replica_read). */
     HTTP_PHASE_READ,
     HTTP_PHASE_PARKED, /* A blocking query waits for a change or for its timeout. */
-    /* The request is queued to run its read again, usually because a change has woken its blocking
-     * query. */
+    /* The request is queued to run its read again, because a change has woken its blocking query.
+     */
     HTTP_PHASE_WOKEN,
-    HTTP_PHASE_STREAM, /* A long listing is being encoded and sent in chunks. */
+    HTTP_PHASE_DEFERRED, /* The request waits for time in a later event loop iteration (http_defer).
+                          */
+    HTTP_PHASE_STREAM,   /* A long listing is being encoded and sent in chunks. */
     /* The request waits for a call that cannot be cancelled (http_request_hold). */
     HTTP_PHASE_HELD,
     HTTP_PHASE_ANSWERED,
@@ -131,6 +137,7 @@ struct http_body {
     struct buffer bytes;
     /* Reference to the gzip-compressed form, or NULL if it has not been created. */
     struct http_body *packed;
+    struct budget_charge charge; /* Paid by the first peer that does not read the body at once. */
 };
 
 struct http_conn;
@@ -173,10 +180,6 @@ struct http_request_private {
     bool parsed;    /* http_parse_common has succeeded. */
     bool timed_out; /* The wait time has expired, so the current result must be sent. */
     bool changed;   /* A watched key changed while the listing was being read. */
-    /* The request is in the queue of woken requests although no change has woken it. It was
-     * deferred (read_put_off) because the event loop iteration had used up its time for
-     * listings. */
-    bool put_off;
     /* The state of a response that is sent in chunks (http_stream.c), or NULL. Owned by the
      * request. */
     struct http_stream *stream;
@@ -206,6 +209,7 @@ struct http_client {
     /* Number of store snapshots (read transactions) that this client's listings hold open. */
     unsigned stream_snapshots;
     uint64_t stream_copied_bytes;
+    void *queue; /* The client's deferred work (http_budget.c), or NULL. */
     /* The client's IP address. An IPv4 address occupies the first four bytes. */
     unsigned char address[16];
 };
@@ -225,6 +229,12 @@ struct http_conn {
     /* If the peer is a Consul agent that makes RPC calls, the state of the protocol adapter that
      * translates them to HTTP. It lasts across requests. NULL if the peer speaks HTTP. */
     void *call;
+    struct budget_charge charge; /* The memory of a connection on the server port. */
+    /* The work that http_defer has put into the peer's queue, or NULL. */
+    void (*resume)(struct http_conn *conn);
+    TAILQ_ENTRY(http_conn) deferred;
+    size_t unread_bytes; /* Bytes at the end of `in` whose processing has been deferred. */
+    bool unread_eof;     /* The end of the input follows those bytes. */
 
     /* Input buffers. `in` starts at the first byte of the current request. Bytes that arrive while
      * the request is being handled go to `ahead`, because growing `in` would invalidate the
@@ -369,10 +379,10 @@ struct http_server {
     uint64_t gzip_turn_ms;
     /* Time spent compressing responses in the iteration that gzip_turn_ms identifies. */
     uint64_t gzip_turn_ns;
-    /* Identifies, by its uv_now, the last event loop iteration that started a listing. */
-    uint64_t listing_turn_ms;
-    /* Time spent starting listings in the iteration that listing_turn_ms identifies. */
-    uint64_t listing_turn_ns;
+    /* When this event loop iteration's time for requests ends (uv_hrtime), or 0 before the first
+     * request. */
+    uint64_t work_until_ns;
+    uv_prepare_t work_prepare; /* Resets work_until_ns before the loop polls again. */
     unsigned archives; /* Number of snapshot uploads in progress, up to HTTP_ARCHIVES_MAX. */
     /* Number of snapshot files being created or downloaded, up to HTTP_SAVES_MAX. */
     unsigned saves;
@@ -400,6 +410,8 @@ struct http_server {
      * long listings have work to do (http_turn.c). */
     uv_idle_t idle;
     struct http_conn_list woken;
+    TAILQ_HEAD(, http_queue) queues; /* The peers that have deferred work, in order of service. */
+    struct http_conn *resuming;      /* The connection whose deferred work is running, or NULL. */
     struct http_shared shared;
     struct http_stream_list streams;        /* Listings that are being read or sent. */
     struct http_stream_list streams_queued; /* Listings that wait for a store snapshot. */
@@ -497,6 +509,25 @@ void http_conn_resume(struct http_conn *conn);
 void http_conn_shift(struct http_conn *conn, size_t cut);
 /* Stream handlers for stream_accept. Their context is the http_conn. */
 extern const struct stream_handlers http_stream_handlers;
+
+/* --- http_budget.c --- */
+/* Returns the memory that the connection holds, apart from its response. */
+size_t http_conn_cost(const struct http_conn *conn);
+/* Charges that memory to the peer. If it exceeds the budget, rejects the request, closes the
+ * connection and returns false. */
+bool http_conn_charge(struct http_conn *conn);
+/* Charges a response body to the connection's peer until the body is freed. A shared body is
+ * charged only once. Returns false if it exceeds the budget. */
+bool http_body_charge(struct http_body *body, const struct http_conn *conn);
+/* Returns false if the caller may work on the connection now. Otherwise queues `resume`, which is
+ * called in a later event loop iteration unless the connection closes first. */
+bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn));
+/* Removes the connection from its peer's queue, if it is in it. */
+void http_defer_cancel(struct http_conn *conn);
+/* Runs deferred work for up to HTTP_WORK_US_MAX. */
+void http_defer_turn(struct http_server *http);
+/* Continues a request in HTTP_PHASE_HANDLER by calling `run`, now or through http_defer. */
+void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn));
 
 /* --- http_parse.c --- */
 /* Parses and handles requests until one has to wait or more input is needed. */
@@ -752,6 +783,8 @@ struct http_body *http_call_say(struct http_conn *conn, struct slice head,
 /* Closes the multiplexed connections of Consul agents at the end of a graceful shutdown. If their
  * channels were reset one by one instead, each channel would cause one failed call on the agent. */
 void http_agents_hang_up(struct http_server *http);
+/* Returns the memory that the adapter holds for the connection. */
+size_t http_call_cost(const struct http_conn *conn);
 /* Tells the adapter that the response has been sent. */
 void http_call_answered(struct http_conn *conn);
 

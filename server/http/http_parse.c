@@ -246,7 +246,6 @@ static void conn_begin_request(struct http_conn *conn)
     private->parsed = false;
     private->timed_out = false;
     private->changed = false;
-    private->put_off = false;
     private->min_index = 0;
     private->wait_ms = 0;
     conn->request.cancelled = false;
@@ -486,6 +485,9 @@ static bool conn_step_body(struct http_conn *conn)
 
 static bool conn_step(struct http_conn *conn)
 {
+    if (conn->unread_bytes > 0) {
+        return false;
+    }
     switch (conn->state) {
     case HTTP_CONN_HEAD:
         return conn_step_head(conn);
@@ -569,4 +571,5 @@ void http_conn_shrink(struct http_conn *conn)
     conn->head_bytes = 0;
     conn->body_bytes = 0;
     conn->end = 0;
+    budget_force(&conn->charge, http_conn_cost(conn));
 }

@@ -392,7 +392,7 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     } while (woken && rc == 0 && !piece.done && result->body.size <= HTTP_WHOLE_BYTES_MAX &&
              uv_hrtime() < until_ns);
     *whole = piece.done;
-    result->status = piece.missing ? 404 : 200;
+    result->status = http_piece_status(&piece);
     result->index = piece.index;
     http_piece_deinit(&piece);
     return rc;
@@ -472,43 +472,16 @@ static void read_run(struct http_request *request, const struct replica_freshnes
     }
 }
 
-/* Limits the time spent on starting listings (responses with many entries) in one event loop
- * iteration. If the budget is used up, defers the request to a later iteration, through the queue
- * of woken requests, and returns true. The delay does not weaken consistency, because the store can
- * only become more current. */
-static bool read_put_off(struct http_request *request)
+/* Runs a read that may have been deferred. The delay does not weaken consistency, because the store
+ * can only become more current. */
+static void read_resume(struct http_conn *conn)
 {
-    struct http_server *http = request->conn->http;
-    const uint64_t now_ms = uv_now(http->loop);
+    struct replica_freshness freshness;
 
-    if (request->private->spec.piece == NULL) {
-        return false;
-    }
-    /* uv_now is constant within an event loop iteration, so a new value starts a new time
-     * budget. */
-    if (http->listing_turn_ms != now_ms) {
-        http->listing_turn_ms = now_ms;
-        http->listing_turn_ns = 0;
-    }
-    if (http->listing_turn_ns < (uint64_t)HTTP_TURN_US_MAX * NS_PER_US) {
-        return false;
-    }
-    request->private->put_off = true;
-    http_wake_add(request);
-    return true;
-}
-
-static void read_run_timed(struct http_request *request, const struct replica_freshness *freshness)
-{
-    struct http_server *http = request->conn->http;
-    const bool listing = request->private->spec.piece != NULL;
-    const uint64_t began_ns = listing ? uv_hrtime() : 0;
-
-    /* The request must not be used after this call, which may respond and free it. */
-    read_run(request, freshness, false);
-    if (listing) {
-        http->listing_turn_ns += uv_hrtime() - began_ns;
-    }
+    http_conn_enter(conn);
+    replica_freshness(conn->http->options.replica, &freshness);
+    read_run(&conn->request, &freshness, false);
+    http_conn_leave(conn);
 }
 
 static void read_on_fresh(void *context, enum replica_error error,
@@ -524,8 +497,10 @@ static void read_on_fresh(void *context, enum replica_error error,
         metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST_ERROR, 1);
         metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
         http_reply_failure(request, request->private->spec.flags, replica_strerror(error));
-    } else if (!read_put_off(request)) {
-        read_run_timed(request, freshness);
+    } else if (http_defer(conn, read_resume)) {
+        request->private->phase = HTTP_PHASE_DEFERRED;
+    } else {
+        read_run(request, freshness, false);
     }
     http_conn_leave(conn);
 }
@@ -555,7 +530,6 @@ void http_read_woken(struct http_request *request)
     http_conn_enter(conn);
     assert(request->private->phase == HTTP_PHASE_WOKEN);
     request->private->phase = HTTP_PHASE_HANDLER;
-    request->private->put_off = false;
     if (!http_judge_again(request)) {
         http_conn_leave(conn);
         return;
@@ -584,7 +558,6 @@ static void read_end_wait(struct http_request *request, bool local)
 {
     struct http_request_private *private = request->private;
     struct http_conn *conn = request->conn;
-    struct replica_freshness freshness;
 
     http_conn_enter(conn);
     assert(private->phase == HTTP_PHASE_PARKED);
@@ -592,8 +565,7 @@ static void read_end_wait(struct http_request *request, bool local)
     private->timed_out = true;
     if (local || private->consistency == REPLICA_STALE) {
         private->phase = HTTP_PHASE_HANDLER;
-        replica_freshness(request->conn->http->options.replica, &freshness);
-        read_run(request, &freshness, false);
+        http_request_run(request, read_resume);
     } else {
         private->phase = HTTP_PHASE_READ;
         replica_read(request->conn->http->options.replica, &private->wait.read,
@@ -638,6 +610,7 @@ void http_read_cancel(struct http_request *request)
         break;
     case HTTP_PHASE_BODY:
     case HTTP_PHASE_HANDLER:
+    case HTTP_PHASE_DEFERRED:
     case HTTP_PHASE_HELD:
     case HTTP_PHASE_ANSWERED:
         assert(false && "nothing of a read is under way");

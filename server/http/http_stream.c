@@ -210,7 +210,7 @@ static void listing_answer_whole(struct http_stream *stream)
     struct http_conn *conn = request->conn;
     const struct replica_freshness freshness = stream->freshness;
     struct http_read_result result = {
-        .status = stream->piece.missing ? 404 : 200,
+        .status = http_piece_status(&stream->piece),
         .content_type = "application/json",
         .index = stream->piece.index,
         .body = stream->body,
@@ -332,7 +332,7 @@ bool http_stream_pack(struct http_request *request, int status, const char *cont
 
     assert(request->private->phase == HTTP_PHASE_HANDLER);
     assert(request->private->stream == NULL);
-    if (conn->no_body || conn->state == HTTP_CONN_CLOSED) {
+    if (conn->no_body || conn->state == HTTP_CONN_CLOSED || !http_body_charge(body, conn)) {
         return false;
     }
     struct http_stream *stream = calloc(1, sizeof(*stream));

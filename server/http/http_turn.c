@@ -202,7 +202,8 @@ static void turn_on_idle(uv_idle_t *idle)
     if (streams_can_step(http)) {
         streams_turn(http, until_ns);
     }
-    if (TAILQ_EMPTY(&http->woken) && !streams_can_step(http)) {
+    http_defer_turn(http);
+    if (TAILQ_EMPTY(&http->woken) && TAILQ_EMPTY(&http->queues) && !streams_can_step(http)) {
         (void)uv_idle_stop(idle);
     }
     if (TAILQ_EMPTY(&http->streams) && TAILQ_EMPTY(&http->streams_queued)) {
@@ -239,22 +240,27 @@ void http_turn_tick(struct http_server *http)
 void http_turn_init(struct http_server *http)
 {
     TAILQ_INIT(&http->woken);
+    TAILQ_INIT(&http->queues);
     TAILQ_INIT(&http->streams);
     TAILQ_INIT(&http->streams_queued);
     TAILQ_INIT(&http->follows);
-    (void)uv_idle_init(http->loop, &http->idle); /* Neither of these calls can fail. */
+    (void)uv_idle_init(http->loop, &http->idle); /* None of these calls can fail. */
+    (void)uv_prepare_init(http->loop, &http->work_prepare);
     (void)uv_timer_init(http->loop, &http->stream_timer);
     http->idle.data = http;
     http->stream_timer.data = http;
-    http->handles += 2;
+    http->work_prepare.data = http;
+    http->handles += 3;
 }
 
 void http_turn_close(struct http_server *http, uv_close_cb closed)
 {
     assert(TAILQ_EMPTY(&http->woken));
+    assert(TAILQ_EMPTY(&http->queues));
     shared_drop(&http->shared);
     assert(TAILQ_EMPTY(&http->streams));
     assert(TAILQ_EMPTY(&http->streams_queued));
     uv_close((uv_handle_t *)&http->idle, closed);
+    uv_close((uv_handle_t *)&http->work_prepare, closed);
     uv_close((uv_handle_t *)&http->stream_timer, closed);
 }

@@ -10,6 +10,7 @@
 #include "kv/store.h"
 #include "raft/crc32c.h"
 #include "server/net/address.h"
+#include "server/net/budget.h"
 #include "server/net/hello.h"
 #include "server/net/port.h"
 #include "server/net/stream.h"
@@ -63,6 +64,7 @@ struct link {
     /* The frames that are being written to the socket. The stream uses this buffer while `writing`
      * is true. */
     struct buffer sending;
+    struct budget_charge charge; /* The buffers of an incoming link. */
 };
 
 struct link_listener {
@@ -110,6 +112,7 @@ static void link_unref(struct link *link)
     buffer_deinit(&link->in);
     buffer_deinit(&link->out);
     buffer_deinit(&link->sending);
+    budget_release(&link->charge);
     link->magic = 0;
     free(link);
 }
@@ -456,6 +459,13 @@ static void link_on_read(struct stream *stream, ssize_t count)
     }
     link->in.size += (size_t)count;
     link_parse(link);
+    /* The input buffer grows by doubling, so at least half of it has been used. */
+    const size_t in_bytes =
+        link->in.size > link->in.capacity / 2 ? link->in.size : link->in.capacity / 2;
+
+    if (!budget_set(&link->charge, in_bytes + link->out.size + link->sending.size)) {
+        link_fail(link, "the peer's links hold too much memory");
+    }
 }
 
 /* --- lifecycle --- */
@@ -746,6 +756,7 @@ static void link_take(void *context, struct stream *stream)
     struct link *link = link_new_incoming(listener);
 
     if (link != NULL) {
+        budget_attach(&link->charge, stream->lease->link_budget);
         link_admit(link, stream_take(&link->stream, stream, &link_stream_handlers, link));
     }
 }

@@ -8,10 +8,14 @@
 
 #include "server/base/duration.h"
 #include "server/base/random.h"
+#include "server/net/budget.h"
 #include "server/net/port.h"
 
 enum {
     MUX_CONN_READ_BYTES = 64 * 1024,
+    /* An incoming connection is not read any further in an event loop iteration that has already
+     * read this much from it. */
+    MUX_CONN_TURN_BYTES = 128 * 1024,
     MUX_CONN_KEEP_BYTES = 4096, /* An idle connection frees an output buffer larger than this. */
     /* The connection fails if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT).
      * Links between servers use the same value. */
@@ -55,7 +59,10 @@ struct mux_conn {
     size_t stream_count;        /* Number of channels whose on_close is still to be called. */
     /* Total size of the input that is buffered for channels whose owners have stopped reading. */
     size_t held_bytes;
-    uint32_t status;   /* The value that every ping carries; see mux_conn_set_status. */
+    uint32_t status; /* The value that every ping carries; see mux_conn_set_status. */
+    struct budget_charge held_charge; /* The capacity of the buffers that held_bytes counts. */
+    struct budget_charge out_charge;  /* The unsent output. */
+    size_t turn_bytes; /* Bytes read since the connection's deferred work last ran. */
     uint64_t since_ms; /* When the current state was entered. */
     uint64_t heard_ms; /* When data last arrived. */
     uint64_t asked_ms; /* When the unanswered ping was sent, or 0 if there is none. */
@@ -125,7 +132,10 @@ static void channel_init(struct mux_conn *conn, struct stream *stream,
 static void channel_free_held(struct stream *stream, struct buffer *held)
 {
     if (held != NULL) {
+        struct budget_charge *charge = &stream->mux_conn->held_charge;
+
         stream->mux_conn->held_bytes -= held->size;
+        budget_force(charge, charge->bytes - held->capacity);
         buffer_deinit(held);
         free(held);
     }
@@ -249,6 +259,17 @@ static void channel_feed(struct stream *stream, struct slice *bytes)
     }
 }
 
+/* Makes room for `size` more bytes in a channel's input buffer. Returns false if memory runs out or
+ * a limit is reached. */
+static bool mux_conn_reserve(struct mux_conn *conn, struct buffer *held, size_t size)
+{
+    const size_t others = conn->held_charge.bytes - held->capacity;
+
+    return conn->held_bytes + size <= MUX_CONN_HELD_BYTES_MAX &&
+           buffer_reserve(held, size) != NULL &&
+           budget_set(&conn->held_charge, others + held->capacity);
+}
+
 /* Buffers input that the channel's owner is not reading now. Flow control limits the amount to the
  * size of the receive window. */
 static void channel_hold(struct stream *stream, struct slice bytes)
@@ -258,9 +279,7 @@ static void channel_hold(struct stream *stream, struct slice bytes)
     if (channel->held == NULL) {
         channel->held = calloc(1, sizeof(*channel->held));
     }
-    if (channel->held == NULL ||
-        stream->mux_conn->held_bytes + bytes.size > MUX_CONN_HELD_BYTES_MAX ||
-        buffer_reserve(channel->held, bytes.size) == NULL) {
+    if (channel->held == NULL || !mux_conn_reserve(stream->mux_conn, channel->held, bytes.size)) {
         mux_close(&stream->mux_conn->mux, &channel->mux);
         channel_break(stream, UV_ENOMEM);
         return;
@@ -497,7 +516,11 @@ static void mux_conn_flush(struct mux_conn *conn)
 {
     struct buffer *out = &conn->mux.out;
 
-    if (out->size > MUX_CONN_QUEUE_BYTES_MAX + MUX_CONN_CONTROL_BYTES_MAX) {
+    /* Responses fill the queue only up to its limit, so only control frames can go far beyond. An
+     * exhausted budget must not end a connection that is merely busy. */
+    if (out->size > MUX_CONN_QUEUE_BYTES_MAX + MUX_CONN_CONTROL_BYTES_MAX ||
+        (!budget_set(&conn->out_charge, out->size + conn->flying.size) && conn->writing &&
+         out->size > 2 * (size_t)MUX_CONN_QUEUE_BYTES_MAX)) {
         mux_conn_fail(conn, "the peer is not reading from the connection");
     }
     if (conn->writing || out->size == 0 || conn->state == MUX_CONN_CONNECTING ||
@@ -515,6 +538,7 @@ static void mux_conn_flush(struct mux_conn *conn)
     conn->wrote = true;
     if (rc == (int)out->size) {
         buffer_clear(out);
+        budget_force(&conn->out_charge, 0);
         return;
     }
     if (rc >= 0 || rc == UV_EAGAIN) {
@@ -539,6 +563,11 @@ static void mux_conn_take_turn(struct mux_conn *conn)
     if (conn->failure != NULL) {
         mux_conn_fail(conn, conn->failure);
     }
+    if (conn->turn_bytes >= MUX_CONN_TURN_BYTES && conn->state == MUX_CONN_UP &&
+        stream_read_start(&conn->stream) != 0) {
+        mux_conn_fail(conn, "cannot read from the connection");
+    }
+    conn->turn_bytes = 0;
     do {
         while ((stream = TAILQ_FIRST(&conn->turns)) != NULL) {
             channel_leave_list(stream);
@@ -714,6 +743,11 @@ static void mux_conn_on_read(struct stream *stream, ssize_t count)
     if (greeted && conn->handlers != NULL && !conn->mux.leaves) {
         conn->handlers->on_up(conn);
     }
+    /* libuv would read up to 32 buffers from each connection before it runs any timer. */
+    conn->turn_bytes += conn->mux.opens ? 0 : (size_t)count;
+    if (conn->turn_bytes >= MUX_CONN_TURN_BYTES && conn->state == MUX_CONN_UP) {
+        stream_read_stop(stream);
+    }
     /* Processing the input may have queued frames, such as ping replies, so schedule a flush. */
     mux_conn_set_due(conn);
 }
@@ -793,6 +827,8 @@ static void mux_conn_maybe_free(struct mux_conn *conn)
     mux_deinit(&conn->mux);
     buffer_deinit(&conn->hello);
     buffer_deinit(&conn->flying);
+    budget_release(&conn->held_charge);
+    budget_release(&conn->out_charge);
     free(conn);
     if (LIST_EMPTY(&conns->all)) {
         (void)uv_timer_stop(&conns->timer);
@@ -829,6 +865,8 @@ struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
         stream_close(from);
         return NULL;
     }
+    budget_attach(&conn->held_charge, stream_budget(from));
+    budget_attach(&conn->out_charge, stream_budget(from));
     int rc = stream_take(&conn->stream, from, &mux_conn_stream_handlers, conn);
 
     mux_conn_set_state(conn, handlers->on_hello == NULL ? MUX_CONN_UP : MUX_CONN_HELLO);

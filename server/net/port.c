@@ -13,6 +13,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/rate.h"
+#include "server/net/budget.h"
 
 #define LOG_MODULE "agent.server"
 
@@ -61,6 +62,7 @@ struct port {
     size_t silent_count;
     LIST_HEAD(, port_client) clients[PORT_BUCKETS];
     uint32_t per_address_max;
+    struct budget *total, *link_total; /* The totals of the budgets in the leases. */
     const struct trust *trust;
     struct rate_bucket refusals; /* Limits the rate at which refusals are logged. */
     struct {
@@ -76,6 +78,8 @@ static void port_release(struct port *port)
 {
     assert(port->references > 0);
     if (--port->references == 0) {
+        budget_unref(port->total);
+        budget_unref(port->link_total);
         free(port);
     }
 }
@@ -114,6 +118,8 @@ static void client_on_end(struct stream_lease *lease)
     static_assert(offsetof(struct port_client, lease) == 0, "the cast above");
     if (--client->count == 0) {
         LIST_REMOVE(client, entry);
+        budget_unref(lease->budget);
+        budget_unref(lease->link_budget);
         port_release(client->port);
         free(client);
     }
@@ -146,6 +152,12 @@ static struct port_client *port_count(struct port *port, const struct sockaddr_s
         memcpy(client->address, address, sizeof(address));
         LIST_INSERT_HEAD(&port->clients[hash % PORT_BUCKETS], client, entry);
         port->references++;
+        client->lease.budget = budget_new(port->total, address);
+        client->lease.link_budget = budget_new(port->link_total, address);
+        if (client->lease.budget == NULL || client->lease.link_budget == NULL) {
+            client_on_end(&client->lease);
+            return NULL;
+        }
     }
     return client;
 }
@@ -436,6 +448,13 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     struct port *port = calloc(1, sizeof(*port));
 
     if (port == NULL) {
+        return errmsg_set(err, UV_ENOMEM, "out of memory");
+    }
+    port->total = budget_new(NULL, NULL);
+    port->link_total = budget_new(NULL, NULL);
+    if (port->total == NULL || port->link_total == NULL) {
+        port->references = 1;
+        port_release(port);
         return errmsg_set(err, UV_ENOMEM, "out of memory");
     }
     port->loop = loop;

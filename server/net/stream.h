@@ -22,6 +22,7 @@
 
 enum { STREAM_PARTS_MAX = 4 }; /* Maximum number of buffers in one write to a channel. */
 
+struct budget;
 struct stream;
 struct tls;
 struct mux_conn;
@@ -89,6 +90,9 @@ struct stream_lease {
     void (*on_end)(struct stream_lease *lease);
     /* Returns true if the connection is still authorized. If not, on_read receives UV_EACCES. */
     bool (*holds)(const struct stream_lease *lease, const struct stream *stream);
+    struct budget *budget; /* The peer's memory budget (budget.h). */
+    /* A separate budget for links between servers, so that agents cannot starve Raft. */
+    struct budget *link_budget;
 };
 
 struct stream {
@@ -120,6 +124,13 @@ struct stream {
         struct stream_channel channel;
     } uv;
 };
+
+/* Returns the memory budget of the peer of a connection to the server port, or NULL for any other
+ * stream. The budget is valid until the stream closes. */
+static inline struct budget *stream_budget(const struct stream *stream)
+{
+    return stream->lease != NULL ? stream->lease->budget : NULL;
+}
 
 /* The size of a stream that is only ever used as a channel. Leaving out the socket handle saves
  * memory when there are many channels. */

@@ -131,10 +131,12 @@ void server_rpc_start(struct server *server)
 {
     struct port *port = replica_port(server->replica);
 
-    server->rpc = (struct rpc){.datacenter = server->daemon.config->datacenter,
-                               .context = server,
-                               .service = rpc_service,
-                               .freshness = rpc_freshness};
+    server->rpc =
+        (struct rpc){.datacenter = server->daemon.config->datacenter,
+                     .context = server,
+                     .service = rpc_service,
+                     .freshness = rpc_freshness,
+                     .value_bytes_max = &server->daemon.config->reloadable.txn_request_bytes_max};
     port_serve(port, PORT_BYTE_CALLS, rpc_take_calls, server);
     port_serve(port, PORT_BYTE_YAMUX, rpc_take_yamux, server);
     port_serve(port, PORT_BYTE_SNAPSHOT, rpc_take_snapshot, server);

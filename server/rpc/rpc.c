@@ -18,9 +18,7 @@
 #define RPC_IDLE_REQUEST "GET / HTTP/1.1\r\nHost: rpc\r\n"
 
 enum {
-    /* Calls and replies up to this size are accepted even if all calls together exceed the memory
-     * limit RPC_HELD_BYTES_MAX. */
-    RPC_SMALL_BYTES = 16 * 1024,
+    RPC_HEADER_BYTES_MAX = 1024, /* Maximum size of the header that precedes a call's body. */
     /* Maximum number of entries in a reply to the RPC method Intention.Match. */
     RPC_MATCHES_MAX = 1024,
     NS_PER_MS = 1000000
@@ -32,9 +30,6 @@ struct call {
     size_t scanned;
     /* the number of MessagePack values that must still arrive to complete the call */
     uint64_t values;
-    /* the memory that this call counts towards the limit on all calls, whose total is
-     * rpc->held_bytes */
-    size_t held_bytes;
     uint64_t sequence;
     char name[48];
     const struct rpc_method *method;
@@ -48,11 +43,12 @@ struct call {
     bool told;
 };
 
-static bool call_hold(struct rpc *rpc, struct call *call, size_t bytes)
+static size_t call_cost(const void *state)
 {
-    rpc->held_bytes += bytes - call->held_bytes;
-    call->held_bytes = bytes;
-    return bytes <= RPC_SMALL_BYTES || rpc->held_bytes <= RPC_HELD_BYTES_MAX;
+    const struct call *call = state;
+
+    return call->in.size + call->error.size +
+           (call->answer != NULL ? sizeof(*call->answer) + answer_body(call->answer).size : 0);
 }
 
 static void call_drop_answer(struct call *call)
@@ -69,25 +65,24 @@ static void call_forget(void *context, void *state, bool all)
 {
     struct call *call = state;
 
+    (void)context;
     if (all) {
         buffer_deinit(&call->in);
         call_drop_answer(call);
     }
-    (void)call_hold(context, call, call->in.size);
 }
 
 /* Appends `bytes` to a partly received call. `values` is the number of MessagePack values in a
- * complete call. call->values reaches 0 when the call is complete. Returns false if a memory limit
- * is exceeded. */
-static bool call_gather(struct rpc *rpc, struct call *call, struct slice bytes, uint64_t values)
+ * complete call. call->values reaches 0 when the call is complete. Returns false if the call is
+ * too large or memory runs out. */
+static bool call_gather(struct call *call, struct slice bytes, uint64_t values)
 {
     if (call->in.size == 0) {
         call->scanned = 0;
         call->values = values;
     }
     buffer_append_slice(&call->in, bytes);
-    if (call->in.failed || call->in.size > RPC_CALL_BYTES_MAX ||
-        !call_hold(rpc, call, call->held_bytes + bytes.size)) {
+    if (call->in.failed || call->in.size > RPC_CALL_BYTES_MAX) {
         return false;
     }
     struct reader it =
@@ -99,12 +94,13 @@ static bool call_gather(struct rpc *rpc, struct call *call, struct slice bytes, 
 }
 
 /* Returns whether this server can handle the call now. If not, writes the reason to call->error. */
-static bool call_admit(const struct rpc *rpc, struct call *call, struct slice body, bool local)
+static bool call_admit(const struct rpc *rpc, struct call *call, const struct rpc_body *body,
+                       bool local)
 {
-    const struct slice datacenter = pack_text(body, "Datacenter");
-    const enum rpc_service needed = local                                  ? RPC_SERVES_STATUS
-                                    : pack_number(body, "AllowStale") != 0 ? RPC_SERVES_STALE
-                                                                           : RPC_SERVES_ALL;
+    const struct slice datacenter = rpc_text(body, "Datacenter");
+    const enum rpc_service needed = local                                 ? RPC_SERVES_STATUS
+                                    : rpc_number(body, "AllowStale") != 0 ? RPC_SERVES_STALE
+                                                                          : RPC_SERVES_ALL;
     const enum rpc_service service = rpc->service(rpc->context);
 
     if (service < needed) {
@@ -123,6 +119,29 @@ static bool call_admit(const struct rpc *rpc, struct call *call, struct slice bo
     return false;
 }
 
+/* Translates a complete call into an HTTP request, or sets call->error. */
+static void call_translate(const struct rpc *rpc, struct call *call, struct slice name,
+                           struct slice bytes, struct buffer *request)
+{
+    struct rpc_body body;
+
+    call->method = NULL;
+    if (!rpc_body_index(&body, bytes, rpc_method_bytes_max(name, *rpc->value_bytes_max),
+                        &call->error) ||
+        (call->method = rpc_method_find(name, &body, &call->error)) == NULL) {
+        return;
+    }
+    if (call_admit(rpc, call, &body, (call->method->flags & RPC_LOCAL) != 0)) {
+        rpc_put_request(request, call->method, &body, &call->error);
+    }
+    if ((call->method->flags & RPC_MATCHES) != 0) {
+        struct reader entries = reader_from(rpc_find(&body, "Match.Entries"));
+        const uint64_t count = pack_read_head(&entries, PACK_LIST);
+
+        call->matches = count < RPC_MATCHES_MAX ? (uint16_t)count : RPC_MATCHES_MAX;
+    }
+}
+
 static bool call_hear(void *context, void *state, struct slice bytes, struct buffer *request)
 {
     struct call *call = state;
@@ -130,15 +149,20 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
     if (bytes.size == 0) {
         return true;
     }
-    if (call->asked || !call_gather(context, call, bytes, 2)) {
+    if (call->asked || !call_gather(call, bytes, 2)) {
         return false;
     }
     if (call->values > 0) {
         return true;
     }
-    struct reader it = reader_from(buffer_slice(&call->in));
+    struct reader it = reader_from(slice_from(call->in.data, call->in.size < RPC_HEADER_BYTES_MAX
+                                                                 ? call->in.size
+                                                                 : RPC_HEADER_BYTES_MAX));
     const struct slice header = pack_read_encoded(&it);
-    const struct slice body = pack_read_encoded(&it);
+
+    if (it.failed || call->scanned != call->in.size) {
+        return false;
+    }
     const struct slice name = pack_text(header, "ServiceMethod");
 
     call->asked = true;
@@ -147,25 +171,14 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
     /* A name that is too long to copy cannot be that of a known method, so the failure is
      * ignored. */
     (void)slice_copy_text(name, call->name, sizeof(call->name));
-    call->method = rpc_method_find(name, body, &call->error);
-    if (call->method != NULL &&
-        call_admit(context, call, body, (call->method->flags & RPC_LOCAL) != 0)) {
-        rpc_put_request(request, call->method, body, &call->error);
-    }
-    if (call->method != NULL && (call->method->flags & RPC_MATCHES) != 0) {
-        struct reader entries = reader_from(pack_find(body, "Match.Entries"));
-        const uint64_t count = pack_read_head(&entries, PACK_LIST);
-
-        call->matches = count < RPC_MATCHES_MAX ? (uint16_t)count : RPC_MATCHES_MAX;
-    }
+    call_translate(context, call, name,
+                   slice_from(call->in.data + header.size, call->in.size - header.size), request);
     if (call->error.size > 0) {
         buffer_clear(request);
         buffer_append_text(request, RPC_IDLE_REQUEST "\r\n");
     }
-    const bool ok = reader_done(&it) && !call->error.failed;
-
     buffer_deinit(&call->in);
-    return ok;
+    return !call->error.failed;
 }
 
 /* --- Replies --- */
@@ -296,7 +309,7 @@ static bool call_say(void *context, void *state, struct slice bytes, struct buff
     }
     const size_t size = answer_body(call->answer).size;
 
-    if ((!call_hold(context, call, size) || size > RPC_ANSWER_BYTES_MAX) && call->error.size == 0) {
+    if (size > RPC_ANSWER_BYTES_MAX && call->error.size == 0) {
         buffer_append_text(
             &call->error, "Result too large: narrow the query, or send it to a server's HTTP port");
     }
@@ -313,9 +326,10 @@ static bool call_say(void *context, void *state, struct slice bytes, struct buff
     return ok;
 }
 
-const struct http_adapter rpc_calls = {false, sizeof(struct call), call_hear, call_say,
-                                       call_forget};
-const struct http_adapter rpc_yamux = {true, sizeof(struct call), call_hear, call_say, call_forget};
+const struct http_adapter rpc_calls = {false,    sizeof(struct call), call_hear,
+                                       call_say, call_forget,         call_cost};
+const struct http_adapter rpc_yamux = {true,     sizeof(struct call), call_hear,
+                                       call_say, call_forget,         call_cost};
 
 /* --- Snapshots --- */
 
@@ -336,26 +350,29 @@ static bool snapshot_hear(void *context, void *state, struct slice bytes, struct
     if (call->asked || bytes.size == 0) {
         return true;
     }
-    if (!call_gather(context, call, bytes, 1)) {
+    if (!call_gather(call, bytes, 1)) {
         return false;
     }
     if (call->values > 0) {
         return true;
     }
-    const struct slice body = slice_from(call->in.data, call->scanned);
+    struct rpc_body body;
     bool ok = true;
 
     call->asked = true;
-    if (call_admit(context, call, body, false)) {
-        call->uploads = pack_number(body, "Op") == 1;
-        ok = rpc_put_head(request, call->uploads ? "PUT /v1/snapshot" : "GET /v1/snapshot", body);
+    if (rpc_body_index(&body, slice_from(call->in.data, call->scanned), RPC_ARGUMENTS_BYTES_MAX,
+                       &call->error) &&
+        call_admit(context, call, &body, false)) {
+        call->uploads = rpc_number(&body, "Op") == 1;
+        ok = rpc_put_head(request, call->uploads ? "PUT /v1/snapshot" : "GET /v1/snapshot", &body);
     } else {
         buffer_append_text(request, RPC_IDLE_REQUEST);
     }
     buffer_printf(request, "%sConnection: close\r\n\r\n",
                   call->uploads ? "Transfer-Encoding: chunked\r\n" : "");
-    if (call->uploads && call->in.size > body.size) {
-        put_chunk(request, slice_from(body.data + body.size, call->in.size - body.size));
+    if (call->uploads && call->in.size > call->scanned) {
+        put_chunk(request,
+                  slice_from(call->in.data + call->scanned, call->in.size - call->scanned));
     }
     buffer_deinit(&call->in);
     return ok;
@@ -386,5 +403,5 @@ static bool snapshot_say(void *context, void *state, struct slice bytes, struct 
     return true;
 }
 
-const struct http_adapter rpc_snapshots = {false, sizeof(struct call), snapshot_hear, snapshot_say,
-                                           call_forget};
+const struct http_adapter rpc_snapshots = {false,        sizeof(struct call), snapshot_hear,
+                                           snapshot_say, call_forget,         call_cost};

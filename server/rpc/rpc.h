@@ -9,15 +9,14 @@
 #include "server/http/http.h"
 
 enum {
-    /* Maximum size of one RPC call from a Consul agent. The HTTP endpoints that serve the calls
-     * have lower limits of their own. */
+    /* Maximum size of one RPC call from a Consul agent. A larger one closes the channel. Each
+       method has a lower limit of its own. */
     RPC_CALL_BYTES_MAX = 16 * 1024 * 1024,
+    /* Maximum size of an RPC call apart from the record, value or operations that it writes. */
+    RPC_ARGUMENTS_BYTES_MAX = 128 * 1024,
     /* Maximum size of the JSON response from which one RPC reply is built. That response is
      * buffered in full. */
     RPC_ANSWER_BYTES_MAX = 64 * 1024 * 1024,
-    /* Maximum memory for all calls and replies in progress. Above this limit, only small calls and
-     * replies are accepted. */
-    RPC_HELD_BYTES_MAX = 256 * 1024 * 1024,
 };
 
 /* Says which calls this server can currently serve. Other calls fail with "No cluster leader". That
@@ -37,8 +36,9 @@ struct rpc {
     void *context;
     enum rpc_service (*service)(void *context);
     void (*freshness)(void *context, struct replica_freshness *out);
-    /* Memory held by all calls and replies in progress. Private to rpc.c, and must start at 0. */
-    size_t held_bytes;
+    /* Points to the largest body of a KV write or transaction (limits.txn_max_req_len), which a
+     * reload can change. */
+    const uint64_t *value_bytes_max;
 };
 
 /* The protocol adapters for Consul's plain RPC, RPC over yamux, and snapshot protocol,

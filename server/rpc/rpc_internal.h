@@ -5,6 +5,32 @@
 
 #include "kv/util/buffer.h"
 
+enum {
+    /* Maximum number of members in the body of an RPC call. Consul's largest has about 30. */
+    RPC_MEMBERS_MAX = 128,
+    /* Maximum size of the record in an RPC call, which equals the limit on an HTTP body. */
+    RPC_RECORD_BYTES_MAX = 1024 * 1024,
+};
+
+/* The body of a call with an index of its members, so that a lookup does not scan the body. All
+ * slices borrow from the call. */
+struct rpc_body {
+    struct slice all;
+    size_t count;
+    struct {
+        struct slice name, value;
+    } members[RPC_MEMBERS_MAX];
+};
+
+/* Indexes the MessagePack value `bytes`. A value that is not a map has no members. If it is larger
+ * than `bytes_max` or has too many members, appends the reason to `error` and returns false. */
+bool rpc_body_index(struct rpc_body *body, struct slice bytes, uint64_t bytes_max,
+                    struct buffer *error);
+/* These functions are pack_find, pack_text and pack_number for an indexed body. */
+struct slice rpc_find(const struct rpc_body *body, const char *path);
+struct slice rpc_text(const struct rpc_body *body, const char *path);
+uint64_t rpc_number(const struct rpc_body *body, const char *path);
+
 enum rpc_flags {
     /* Any server can serve the method without a leader, and the call need not name a datacenter. */
     RPC_LOCAL = 1 << 0,
@@ -53,15 +79,18 @@ struct rpc_method {
     unsigned flags;
 };
 
+/* Returns the size of the largest call body that the method `name` can use. `value_bytes_max` is
+ * the limit on KV values and transactions. */
+uint64_t rpc_method_bytes_max(struct slice name, uint64_t value_bytes_max);
 /* Returns the first row that matches the method `name` and the call body `call`. If none matches,
  * appends Go's error message to `error` and returns NULL. */
-const struct rpc_method *rpc_method_find(struct slice name, struct slice call,
+const struct rpc_method *rpc_method_find(struct slice name, const struct rpc_body *call,
                                          struct buffer *error);
 /* Appends the HTTP request line and a Host header. Returns false if a member of the call has the
  * wrong type. */
-bool rpc_put_head(struct buffer *out, const char *request, struct slice call);
+bool rpc_put_head(struct buffer *out, const char *request, const struct rpc_body *call);
 /* Appends the complete HTTP request to `out`. On failure, appends the reason to `error`. */
-void rpc_put_request(struct buffer *out, const struct rpc_method *method, struct slice call,
-                     struct buffer *error);
+void rpc_put_request(struct buffer *out, const struct rpc_method *method,
+                     const struct rpc_body *call, struct buffer *error);
 
 #endif

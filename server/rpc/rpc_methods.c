@@ -5,6 +5,7 @@
 #include "server/base/pack.h"
 #include "server/http/http.h"
 #include "server/json/record_pack.h"
+#include "server/rpc/rpc.h"
 #include "server/rpc/rpc_internal.h"
 
 /* clang-format off */
@@ -146,17 +147,31 @@ static const char *path_take(const char *text, char end, char path[RPC_PATH_BYTE
     return rest;
 }
 
-static bool holds(const char *when, struct slice call)
+static bool holds(const char *when, const struct rpc_body *call)
 {
     char path[RPC_PATH_BYTES];
     const char *rest = path_take(when, '=', path);
-    const struct slice text = pack_text(call, path);
+    const struct slice text = rpc_text(call, path);
 
     return *rest == '=' ? slice_equal(text, slice_from_text(rest + 1))
-                        : text.size > 0 || pack_number(call, path) != 0;
+                        : text.size > 0 || rpc_number(call, path) != 0;
 }
 
-const struct rpc_method *rpc_method_find(struct slice name, struct slice call, struct buffer *error)
+uint64_t rpc_method_bytes_max(struct slice name, uint64_t value_bytes_max)
+{
+    for (size_t i = 0; i < sizeof(methods) / sizeof(methods[0]); i++) {
+        if (methods[i].body != NULL && slice_equal(name, slice_from_text(methods[i].name))) {
+            const bool values =
+                slice_equal(name, SLICE_LITERAL("KVS.Apply")) || (methods[i].flags & RPC_TXN) != 0;
+
+            return RPC_ARGUMENTS_BYTES_MAX + (values ? value_bytes_max : RPC_RECORD_BYTES_MAX);
+        }
+    }
+    return RPC_ARGUMENTS_BYTES_MAX;
+}
+
+const struct rpc_method *rpc_method_find(struct slice name, const struct rpc_body *call,
+                                         struct buffer *error)
 {
     bool service = false;
 
@@ -180,7 +195,7 @@ const struct rpc_method *rpc_method_find(struct slice name, struct slice call, s
 
 /* Appends `template` to `out`, replacing each placeholder in braces with the URL-escaped value of
  * that member of the RPC call. Returns false if a member has the wrong type. */
-static bool put_template(struct buffer *out, const char *template, struct slice call)
+static bool put_template(struct buffer *out, const char *template, const struct rpc_body *call)
 {
     void (*escape)(struct buffer *, struct slice) = http_path_escape;
     char path[RPC_PATH_BYTES] = "";
@@ -192,7 +207,7 @@ static bool put_template(struct buffer *out, const char *template, struct slice 
             continue;
         }
         at = path_take(at + 1, '}', path);
-        struct reader it = reader_from(pack_find(call, path + strspn(path, "#,")));
+        struct reader it = reader_from(rpc_find(call, path + strspn(path, "#,")));
 
         if (path[0] == '#') {
             json_put_u64(out, pack_read_head(&it, PACK_NUMBER));
@@ -219,41 +234,41 @@ static void put_param(struct buffer *out, const char *before, struct slice value
 }
 
 /* Appends the query parameters that filter and sort a listing: node-meta, tag, filter and near. */
-static bool put_selection(struct buffer *out, struct slice call)
+static bool put_selection(struct buffer *out, const struct rpc_body *call)
 {
-    struct reader it = reader_from(pack_find(call, "NodeMetaFilters"));
+    struct reader it = reader_from(rpc_find(call, "NodeMetaFilters"));
 
     for (uint64_t left = pack_read_head(&it, PACK_MAP); left > 0 && !it.failed; left--) {
         buffer_append_text(out, "&node-meta=");
         http_query_escape(out, pack_read_raw(&it));
         put_param(out, ":", pack_read_raw(&it));
     }
-    if (!it.failed && pack_number(call, "TagFilter") != 0) {
-        put_param(out, "&tag=", pack_text(call, "ServiceTag"));
-        it = reader_from(pack_find(call, "ServiceTags"));
+    if (!it.failed && rpc_number(call, "TagFilter") != 0) {
+        put_param(out, "&tag=", rpc_text(call, "ServiceTag"));
+        it = reader_from(rpc_find(call, "ServiceTags"));
         for (uint64_t left = pack_read_head(&it, PACK_LIST); left > 0 && !it.failed; left--) {
             buffer_append_text(out, "&tag=");
             http_query_escape(out, pack_read_raw(&it));
         }
     }
-    put_param(out, "&filter=", pack_text(call, "Filter"));
-    put_param(out, "&near=", pack_text(call, "Source.Node"));
+    put_param(out, "&filter=", rpc_text(call, "Filter"));
+    put_param(out, "&near=", rpc_text(call, "Source.Node"));
     return !it.failed;
 }
 
-bool rpc_put_head(struct buffer *out, const char *request, struct slice call)
+bool rpc_put_head(struct buffer *out, const char *request, const struct rpc_body *call)
 {
-    const uint64_t index = pack_number(call, "MinQueryIndex");
+    const uint64_t index = rpc_number(call, "MinQueryIndex");
     bool ok = put_template(out, request, call);
 
     buffer_append_text(out, strchr(request, '?') == NULL ? "?" : "");
-    put_param(out, "&token=", pack_text(call, "Token"));
-    buffer_append_text(out, pack_number(call, "RequireConsistent") != 0 ? "&consistent"
-                            : pack_number(call, "AllowStale") != 0      ? "&stale"
-                                                                        : "");
+    put_param(out, "&token=", rpc_text(call, "Token"));
+    buffer_append_text(out, rpc_number(call, "RequireConsistent") != 0 ? "&consistent"
+                            : rpc_number(call, "AllowStale") != 0      ? "&stale"
+                                                                       : "");
     if (index > 0) {
         buffer_printf(out, "&index=%" PRIu64 "&wait=%" PRId64 "ns", index,
-                      (int64_t)pack_number(call, "MaxQueryTime"));
+                      (int64_t)rpc_number(call, "MaxQueryTime"));
     }
     ok = ok && (strstr(request, "/kv/") != NULL || put_selection(out, call));
     buffer_append_text(out, " HTTP/1.1\r\nHost: rpc\r\n");
@@ -292,11 +307,11 @@ static bool put_operations(struct buffer *out, struct slice operations)
     return !it.failed && !out->failed;
 }
 
-void rpc_put_request(struct buffer *out, const struct rpc_method *method, struct slice call,
-                     struct buffer *error)
+void rpc_put_request(struct buffer *out, const struct rpc_method *method,
+                     const struct rpc_body *call, struct buffer *error)
 {
     struct buffer json = {0};
-    struct slice body = method->body == NULL ? SLICE_EMPTY : pack_find(call, method->body);
+    struct slice body = method->body == NULL ? SLICE_EMPTY : rpc_find(call, method->body);
 
     if (method->error != NULL) {
         (void)put_template(error, method->error, call);

@@ -24,7 +24,11 @@ static void fuzz_freshness(void *context, struct replica_freshness *out)
 
 static void fuzz_adapter(const struct http_adapter *adapter, struct slice bytes)
 {
-    struct rpc rpc = {.datacenter = "dc1", .service = fuzz_service, .freshness = fuzz_freshness};
+    static const uint64_t value_bytes_max = 4096;
+    struct rpc rpc = {.value_bytes_max = &value_bytes_max,
+                      .datacenter = "dc1",
+                      .service = fuzz_service,
+                      .freshness = fuzz_freshness};
     struct buffer request = {0}, reply = {0};
     void *state = calloc(1, adapter->state_bytes);
     const size_t half = bytes.size / 2;
@@ -43,7 +47,7 @@ static void fuzz_adapter(const struct http_adapter *adapter, struct slice bytes)
                reply.size > 0);
     }
     adapter->forget(&rpc, state, true);
-    assert(rpc.held_bytes == 0);
+    assert(adapter->cost(state) == 0);
     free(state);
     buffer_deinit(&request);
     buffer_deinit(&reply);

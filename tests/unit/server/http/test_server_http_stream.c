@@ -680,7 +680,7 @@ static void listings_asked_for_at_once_are_begun_over_several_turns(void **state
         assert_int_equal(shutdown(clients[i].fd, SHUT_WR), 0);
     }
     /* Verify that the server has deferred some listings to a later event loop iteration. */
-    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->woken));
+    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->queues));
     for (size_t i = 0; i < CLIENTS; i++) {
         client_expect(fixture, &clients[i], "HTTP/1.1 200 OK", 1);
         client_close(&clients[i]);

@@ -1,0 +1,63 @@
+#ifndef SERVER_NET_BUDGET_H
+#define SERVER_NET_BUDGET_H
+
+/* Bounds the memory that the peers of the server port can make a server hold. Each peer, which is
+ * an IP address, has one budget for all its connections, and the budgets of all peers have a common
+ * total. An object that holds memory for a peer embeds a struct budget_charge and keeps it up to
+ * date.
+ *
+ * Large charges are refused earlier than small ones, and a peer that holds little is never refused.
+ * A flood of large requests therefore does not stop session renewals, and one peer does not lock
+ * out another. All code runs on the event loop thread. */
+
+#include <stdbool.h>
+#include <stddef.h>
+
+enum {
+    /* Maximum memory that a server holds for the requests and responses of one IP address. */
+    BUDGET_PEER_BYTES_MAX = 96 * 1024 * 1024,
+    /* Maximum memory that a server holds for the requests and responses of all IP addresses. */
+    BUDGET_TOTAL_BYTES_MAX = 192 * 1024 * 1024,
+    /* A request or response up to this size counts as small. */
+    BUDGET_SMALL_BYTES = 64 * 1024,
+    /* Small requests and responses may exceed the limits for one and for all addresses by this
+     * much. */
+    BUDGET_SMALL_EXTRA_BYTES = 32 * 1024 * 1024,
+    /* Memory that an IP address may always use, even if the total is exhausted. */
+    BUDGET_RESERVED_BYTES = 2 * 1024 * 1024,
+};
+
+struct budget;
+
+/* The memory that one object holds for a peer. It starts zeroed, and must end with
+ * budget_release. */
+struct budget_charge {
+    struct budget *budget; /* A reference, or NULL if the object is not charged to anybody. */
+    size_t bytes;
+};
+
+/* Creates the budget of the peer with the 16-byte `address` (see stream_address_bytes) within
+ * `total`, or creates a total if both are NULL. Returns one reference, or NULL if memory runs
+ * out. */
+struct budget *budget_new(struct budget *total, const unsigned char *address);
+/* Drops a reference. Accepts NULL. */
+void budget_unref(struct budget *budget);
+/* Returns the bytes that are charged to a peer or to a total. */
+size_t budget_bytes(const struct budget *budget);
+/* Returns the location in which the HTTP server keeps the peer's queue of deferred work. It starts
+ * as NULL, and is valid as long as the budget. */
+void **budget_queue(struct budget *budget);
+
+/* Ties an unused `charge` to the peer's `budget`, and takes a reference to it. If `budget` is NULL,
+ * the charge is never refused. */
+void budget_attach(struct budget_charge *charge, struct budget *budget);
+/* Records that the object now holds `bytes`. Returns false, and logs a rate-limited warning, if the
+ * charge has grown beyond a limit. The caller must then free the memory, normally by ending the
+ * request. The size is recorded in either case. */
+bool budget_set(struct budget_charge *charge, size_t bytes);
+/* Like budget_set, for memory that the caller cannot give up. Later charges are refused instead. */
+void budget_force(struct budget_charge *charge, size_t bytes);
+/* Returns the bytes and the reference, and zeroes `charge`. Accepts a zeroed charge. */
+void budget_release(struct budget_charge *charge);
+
+#endif

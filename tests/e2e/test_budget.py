@@ -1,0 +1,126 @@
+"""Tests that one peer can take neither unlimited memory nor all the time of a server."""
+import contextlib
+import json
+import socket
+import struct
+import threading
+
+import pytest
+
+import wire
+from cluster import SERVER_PORT, Cluster, wait_for
+from test_tls import as_server, crc32c
+
+HELLO = b"A\x01\x03dc1\x05flood"
+PEER_MIB, TOTAL_MIB = 128, 224  # BUDGET_PEER_BYTES_MAX and BUDGET_TOTAL_BYTES_MAX, each with BUDGET_SMALL_EXTRA_BYTES
+REFUSAL = "they hold too much memory"
+
+
+def channel(number, data):
+    return struct.pack(">BBHII", 0, 0, 1, 2 * number + 1, len(data)) + data
+
+
+def request(line, length=0):
+    return b"\x04\x7f\0\0\1" + line + b" HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % length
+
+
+class Peer:
+    """A connection to the server port from the address 127.0.200.`host`. It reads everything, but never opens a channel's window."""
+
+    def __init__(self, server, first, host=1):
+        self.socket = socket.create_connection((server.address, SERVER_PORT), 60, ("127.0.200.%d" % host, 0))
+        self.socket.sendall(first)
+        self.answered, self.ponged = 0, threading.Event()
+        self.reader = threading.Thread(target=self.read, daemon=True)
+        self.reader.start()
+
+    def read(self):
+        with contextlib.suppress(OSError):
+            while data := self.socket.recv(1 << 20):
+                self.answered += data.count(b"HTTP/1.1 200 OK")
+                if struct.pack(">BBHII", 0, 2, 2, 0, 77) in data:
+                    self.ponged.set()
+        self.ponged.set()
+
+    def send(self, count, data):
+        """Sends `data` on each of `count` channels, and waits until the server has read it."""
+        for number in range(count):
+            self.socket.sendall(channel(number, data))
+        wait_for("the reply to a ping", lambda: self.socket.sendall(struct.pack(">BBHII", 0, 2, 1, 0, 77)) or self.ponged.wait(1), 60)
+
+    def close(self):
+        with contextlib.suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)
+        self.reader.join()
+        self.socket.close()
+
+
+def peak_mib(server):
+    with open("/proc/%d/status" % server.process.pid, encoding="ascii") as file:
+        status = dict(line.split(":") for line in file)
+    with open("/proc/%d/maps" % server.process.pid, encoding="ascii") as file:
+        # AddressSanitizer keeps freed memory in quarantine, so only the refusals can be checked.
+        return 0 if "asan" in file.read() else int(status["VmHWM"].split()[0]) // 1024
+
+
+CALL = wire.rpc.encode({"Seq": 1, "ServiceMethod": "KVS.Apply"}, {"DirEnt": {"Value": "x" * 500_000}})
+FLOODS = {"bodies": (HELLO, request(b"PUT /v1/kv/a", 500_000) + bytes(250_000), 300),
+          "calls": (b"\4", CALL[:250_000], 300),
+          "responses": (HELLO, request(b"GET /v1/kv/large?raw"), 200),
+          "pipelined": (HELLO, request(b"GET /v1/kv/large?index=99999") + bytes(250_000), 300)}
+
+
+@pytest.mark.parametrize("kind, hosts", [*((kind, (1, 1, 1, 1)) for kind in FLOODS), ("bodies", (1, 2, 3, 4, 5, 6))])
+def test_a_flood_holds_bounded_memory_and_locks_nobody_out(kind, hosts):
+    first, data, count = FLOODS[kind]
+    with Cluster(1) as cluster, contextlib.ExitStack() as stack:
+        server, agent = cluster.servers[0], cluster.start_agent()
+        agent.store("large", "x" * 500_000)
+        before = peak_mib(server)
+        for host in hosts:
+            stack.enter_context(contextlib.closing(Peer(server, first, host))).send(count, data)
+        wait_for("the refusal", lambda: REFUSAL in server.log(), 60)
+        # Another address can still write a large value, and the flooding address a small one.
+        assert agent.request("PUT", "/v1/kv/other", "x" * 500_000)[0] == 200
+        small = stack.enter_context(contextlib.closing(Peer(server, HELLO)))
+        small.send(1, request(b"PUT /v1/kv/small"))
+        wait_for("the small write", lambda: small.answered, 60)
+        assert peak_mib(server) - before < 1.3 * (PEER_MIB if len(set(hosts)) == 1 else TOTAL_MIB)
+
+
+def test_links_hold_bounded_memory():
+    head = struct.pack("<IBBHI", 60 << 20, 1, 16, 0, 0)
+    with Cluster(1) as cluster, contextlib.ExitStack() as stack:
+        server = cluster.servers[0]
+        before = peak_mib(server)
+        for number in range(6):
+            peer = stack.enter_context(contextlib.closing(Peer(server, as_server("00000000-0000-4000-8000-00000000000%d" % (number + 1)))))
+            with contextlib.suppress(OSError):
+                peer.socket.sendall(head + struct.pack("<I", crc32c(head)) + bytes(50 << 20))
+        assert REFUSAL in server.log() and peak_mib(server) - before < 1.3 * PEER_MIB
+
+
+def test_a_call_is_no_larger_than_its_method_needs():
+    with Cluster(1) as cluster:
+        call = wire.Caller(cluster.servers[0])
+        for method, size in (("KVS.Get", 200_000), ("KVS.Apply", 700_000), ("Catalog.Register", 1_200_000)):
+            with pytest.raises(wire.Refused, match="too large"):
+                call(method, Key="a", Padding="x" * size)
+        with pytest.raises(wire.Refused, match="more than 128 members"):
+            call("KVS.Get", Key="a", **{"Padding%d" % number: 0 for number in range(200)})
+        assert call("KVS.Get", Key="a")["Entries"] is None
+
+
+def test_a_peer_with_many_costly_requests_does_not_delay_another():
+    body = json.dumps([{"KV": {"Verb": "get", "Key": "a", "Namespace": [[]] * 10_000}}]).encode()
+    with Cluster(1) as cluster, contextlib.closing(Peer(cluster.servers[0], HELLO)) as peer:
+        server, count = cluster.servers[0], 1000
+        server.store("a", "1")
+        # All requests become complete at the same moment.
+        peer.send(count, request(b"PUT /v1/txn", len(body)) + body[:-1])
+        peer.socket.sendall(b"".join(struct.pack(">BBHII", 0, 0, 0, 2 * number + 1, 1) + b"]" for number in range(count)))
+        wait_for("the first response", lambda: peer.answered, 120)
+        assert server.request("GET", "/v1/kv/a")[0] == 200
+        overtaken = peer.answered
+        wait_for("all responses", lambda: peer.answered == count, 120)
+        assert overtaken < count / 2

@@ -117,6 +117,12 @@ enum {
     /* A new snapshot is postponed while the previous snapshot is more than this many times as large
      * as the Raft log. This avoids rewriting a large state to trim a small log. */
     REPLICA_SNAPSHOT_PER_LOG = 4,
+    /* Maximum size of the entries that stay in the Raft log although a snapshot contains them. If
+     * the snapshot is larger than this, its size is the limit. */
+    REPLICA_TRAILING_BYTES_MAX = 64 * 1024 * 1024,
+    /* A snapshot is taken, however few entries are new, once the Raft log takes this much more disk
+     * space than those entries may. It covers the segments that trimming cannot remove. */
+    REPLICA_LOG_GROWTH_BYTES_MAX = 256 * 1024 * 1024,
     /* Most session expirations that may be in progress at once. The limit exists because other
      * writes have to queue behind the expirations. */
     REPLICA_EXPIRIES_MAX = 256,

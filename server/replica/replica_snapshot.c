@@ -139,7 +139,41 @@ bool replica_configuration(const struct replica *replica, struct raft_configurat
 
 /* --- taking --- */
 
-/* Drops the log entries that the newest snapshot contains. The last trailing_logs of them are kept,
+/* Returns how many bytes of entries may stay in the log after a snapshot. A follower that lacks
+ * more catches up faster with the snapshot. */
+static uint64_t snapshot_trailing_bytes(const struct replica *replica)
+{
+    const uint64_t bytes = replica->snapshots.newest.bytes;
+
+    return bytes > REPLICA_TRAILING_BYTES_MAX ? bytes : REPLICA_TRAILING_BYTES_MAX;
+}
+
+/* Returns the lowest index, at least `low`, after which the entries up to the newest snapshot fit
+ * in snapshot_trailing_bytes. */
+static raft_index snapshot_trim_index(struct replica *replica, raft_index low)
+{
+    const raft_index last = replica->snapshots.newest.index;
+    const size_t bytes_max = (size_t)snapshot_trailing_bytes(replica);
+    raft_index high = last;
+
+    if (last > wal_last_index(replica->wal)) {
+        return low;
+    }
+    while (low < high) {
+        const raft_index middle = low + (high - low) / 2;
+        const raft_index first = wal_first_index(replica->wal);
+
+        if (first > last || wal_batch_end(replica->wal, middle < first ? first : middle + 1, last,
+                                          bytes_max) == last) {
+            high = middle;
+        } else {
+            low = middle + 1;
+        }
+    }
+    return low;
+}
+
+/* Drops the log entries that the newest snapshot contains. Up to trailing_logs of them are kept,
  * so that a lagging follower can catch up without a snapshot. */
 static void snapshot_trim_log(struct replica *replica)
 {
@@ -149,10 +183,10 @@ static void snapshot_trim_log(struct replica *replica)
 
     wal_snapshot_synced(replica->wal, replica->snapshots.newest.index,
                         replica->snapshots.newest.term);
-    if (keep <= trailing) {
+    keep = snapshot_trim_index(replica, keep > trailing ? keep - trailing : 0);
+    if (keep == 0) {
         return;
     }
-    keep -= trailing;
     if (raft_compact(replica->raft, keep) != RAFT_OK) {
         return; /* The log is not durable up to that index yet. Trim it after the next snapshot. */
     }
@@ -193,7 +227,11 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
         return;
     }
     replica->snapshots.next_ms = now_ms + limits->snapshot_interval_ms;
-    if (replica->apply.index < replica->snapshots.newest.index + limits->snapshot_threshold) {
+    const bool large = wal_disk_bytes(replica->wal) >
+                       snapshot_trailing_bytes(replica) + REPLICA_LOG_GROWTH_BYTES_MAX;
+
+    if (replica->apply.index <
+        replica->snapshots.newest.index + (large ? 1 : limits->snapshot_threshold)) {
         return;
     }
     /* Do not rewrite a large state just to trim a small log. Otherwise the cost per write would

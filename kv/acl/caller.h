@@ -82,6 +82,7 @@ struct caller {
     /* The permissions of the request's token; borrowed. NULL if the token is unknown. */
     const struct rights *rights;
     bool unrestricted;         /* True if ACLs are disabled. */
+    bool key_list;             /* Listing keys needs ACCESS_LIST (acl.enable_key_list_policy). */
     unsigned char address[16]; /* The client's IP address; IPv4 uses the first four bytes. */
 };
 

@@ -261,6 +261,7 @@ void http_acl_identify(struct http_request *request)
     const struct acl_settings *acl = conn->http->options.acl;
 
     request->caller.unrestricted = !acl->enabled;
+    request->caller.key_list = acl->key_list;
     if (acl->enabled) {
         const struct slice sent = http_token_sent(request);
 

@@ -112,6 +112,11 @@ int caller_authorize_register(const struct caller *caller, struct store_txn *txn
                  ? authorize_check(caller, txn, node, &check, service, err)
                  : CALLER_EDENIED;
     }
+    /* A registration of an unchanged node has needed no permission so far. It would still add an
+     * entry to the Raft log. */
+    if (service == NULL && registration->check_count == 0 && !may_write_node(caller, txn, node)) {
+        return CALLER_EDENIED;
+    }
     return rc;
 }
 
@@ -151,8 +156,11 @@ static bool may_run_op(const struct caller *caller, struct store_txn *txn, const
     struct errmsg ignored;
     int rc;
 
-    if (op->verb == TXN_GET || op->verb == TXN_GET_TREE || op->verb == TXN_GET_OR_EMPTY) {
-        return true;
+    if (op->verb == TXN_GET_TREE) {
+        return !caller->key_list || caller_may(caller, RESOURCE_KEY, op->key, ACCESS_LIST);
+    }
+    if (op->verb == TXN_GET || op->verb == TXN_GET_OR_EMPTY) {
+        return true; /* As in Consul, caller_sees_result filters the result instead. */
     }
     switch (op->kind) {
     case TXN_KV:
@@ -190,10 +198,7 @@ bool caller_authorize_txn(const struct caller *caller, struct store_txn *txn, st
             buffer_put_u8(answer, false);
         }
         may = false;
-        buffer_put_u32(answer, i);
-        buffer_put_u8(answer, 1);
-        buffer_put_u8(answer, TXN_PART_PLAIN);
-        buffer_put_string(answer, slice_from_text(caller_refusal(caller)));
+        txn_error_put(answer, i, slice_from_text(caller_refusal(caller)));
     }
     return may;
 }

@@ -52,24 +52,38 @@ static int txn_run_pass(struct txn_run_state *run, struct slice ops,
     return 0;
 }
 
+static int txn_run_both(struct txn_run_state *run, struct slice ops, struct buffer *answer,
+                        bool *ok)
+{
+    int rc = txn_run_pass(run, ops, txn_op_verify);
+
+    if (rc == 0 && !run->failed) {
+        rc = txn_run_pass(run, ops, txn_op_run);
+    }
+    if (rc == 0 && (run->results.failed || run->errors.failed)) {
+        rc = STORE_ENOMEM;
+    }
+    if (rc == 0) {
+        *ok = !run->failed;
+        buffer_put_u8(answer, run->failed ? 0 : 1);
+        buffer_append_slice(answer, buffer_slice(run->failed ? &run->errors : &run->results));
+    }
+    buffer_deinit(&run->results);
+    buffer_deinit(&run->errors);
+    return rc;
+}
+
 int txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
             struct buffer *ended, struct buffer *answer, bool *ok)
 {
     struct txn_run_state run = {.txn = txn, .index = index, .stamp = stamp, .ended = ended};
-    int rc = txn_run_pass(&run, ops, txn_op_verify);
 
-    if (rc == 0 && !run.failed) {
-        rc = txn_run_pass(&run, ops, txn_op_run);
-    }
-    if (rc == 0 && (run.results.failed || run.errors.failed)) {
-        rc = STORE_ENOMEM;
-    }
-    if (rc == 0) {
-        *ok = !run.failed;
-        buffer_put_u8(answer, run.failed ? 0 : 1);
-        buffer_append_slice(answer, buffer_slice(run.failed ? &run.errors : &run.results));
-    }
-    buffer_deinit(&run.results);
-    buffer_deinit(&run.errors);
-    return rc;
+    return txn_run_both(&run, ops, answer, ok);
+}
+
+int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *answer, bool *ok)
+{
+    struct txn_run_state run = {.txn = txn, .dry = true};
+
+    return txn_run_both(&run, ops, answer, ok);
 }

@@ -19,7 +19,10 @@ enum {
     TXN_OPS_MAX = 64, /* Maximum number of operations in a transaction. */
     /* Maximum length of a session ID or unknown verb, as sent by the client. */
     TXN_TEXT_BYTES_MAX = 512,
-    /* Maximum size of the results that get-tree may collect. */
+    /* Maximum size of the trees that a writing transaction reads with get-tree. Every server reads
+     * them in one step when it applies the transaction. */
+    TXN_WRITE_TREES_BYTES_MAX = 8 * 1024 * 1024,
+    /* Maximum size of the results that get-tree may collect while a transaction is applied. */
     TXN_ANSWER_BYTES_MAX = 64 * 1024 * 1024,
 };
 
@@ -92,6 +95,8 @@ struct txn_result {
 /* Reads the next result from a response, after its `ok` byte. `out` borrows from the response.
  * Returns false at the end or on malformed input. */
 bool txn_result_next(struct reader *it, struct txn_result *out);
+/* Appends an error of the operation at position `op` to a response. */
+void txn_error_put(struct buffer *answer, uint32_t op, struct slice text);
 /* Reads the header of the next error in a response: the position of the operation (u32) and the
  * number of message parts (u8). Returns false at the end or on malformed input. */
 bool txn_error_next(struct reader *it, uint32_t *op, uint8_t *part_count);
@@ -111,5 +116,12 @@ bool txn_error_part(struct reader *it, enum txn_part *part, struct slice *text);
  * 0 or a store error, after which the caller must abort the transaction. */
 int txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
             struct buffer *ended, struct buffer *answer, bool *ok);
+/* Like txn_run for operations that only read, but skips get-tree and leaves out all values. It
+ * finds every error in a time that does not depend on the size of the results. */
+int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *answer, bool *ok);
+/* Sets `*fit` to whether the get-tree operations would read at most TXN_WRITE_TREES_BYTES_MAX. If
+ * not, appends a response with the error to `answer`. Call it before proposing a transaction, and
+ * never while applying one. Returns 0 or a store error. */
+int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *answer, bool *fit);
 
 #endif

@@ -15,6 +15,7 @@ struct txn_run_state {
     struct buffer results;
     struct buffer errors;
     uint32_t op; /* Position of the current operation. */
+    bool dry;    /* Only the errors are wanted, so values and trees are not read. */
     bool failed; /* An operation has been rejected. */
 };
 

@@ -6,6 +6,10 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#define TXN_TOO_LARGE "Result too large: use a longer prefix"
+
+enum { TXN_ENTRY_BYTES = 128 }; /* The approximate size of an entry's JSON without key and value. */
+
 int txn_kv_verify(struct txn_run_state *run, const struct txn_op *op)
 {
     bool delayed = false;
@@ -100,7 +104,7 @@ static int txn_kv_get(struct txn_run_state *run, const struct txn_op *op)
     if (rc == STORE_ENOTFOUND) {
         return TXN_REFUSE(run, {"key ", op->key}, {" doesn't exist", TXN_NO_NAME});
     }
-    return rc != 0 ? rc : txn_result_put_entry(run, &entry, true);
+    return rc != 0 ? rc : txn_result_put_entry(run, &entry, !run->dry);
 }
 
 static int txn_kv_get_tree(struct txn_run_state *run, const struct txn_op *op)
@@ -120,7 +124,7 @@ static int txn_kv_get_tree(struct txn_run_state *run, const struct txn_op *op)
     }
     kv_scan_end(&scan);
     if (rc == 0) {
-        return txn_refuse_text(run, "Result too large: use a longer prefix");
+        return txn_refuse_text(run, TXN_TOO_LARGE);
     }
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
@@ -214,6 +218,41 @@ static int txn_kv_delete(struct txn_run_state *run, const struct txn_op *op)
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
+int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *answer, bool *fit)
+{
+    struct reader it = reader_from(ops);
+    struct txn_op op;
+    size_t bytes = 0;
+
+    *fit = true;
+    for (uint32_t i = 0; txn_op_next(&it, &op); i++) {
+        struct kv_scan scan;
+        struct kv_entry entry;
+
+        if (op.verb != TXN_GET_TREE) {
+            continue;
+        }
+        int rc = kv_scan_begin(&scan, txn, op.key);
+
+        if (rc != 0) {
+            return rc;
+        }
+        while (bytes <= TXN_WRITE_TREES_BYTES_MAX && (rc = kv_scan_next(&scan, &entry)) == 0) {
+            bytes += TXN_ENTRY_BYTES + entry.key.size + entry.value.size;
+        }
+        kv_scan_end(&scan);
+        if (rc == 0) {
+            *fit = false;
+            buffer_put_u8(answer, false);
+            txn_error_put(answer, i, slice_from_text(TXN_TOO_LARGE));
+        }
+        if (rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+    }
+    return 0;
+}
+
 int txn_kv_run(struct txn_run_state *run, const struct txn_op *op)
 {
     switch (op->verb) {
@@ -224,7 +263,7 @@ int txn_kv_run(struct txn_run_state *run, const struct txn_op *op)
     case TXN_GET_OR_EMPTY:
         return txn_kv_get(run, op);
     case TXN_GET_TREE:
-        return txn_kv_get_tree(run, op);
+        return run->dry ? 0 : txn_kv_get_tree(run, op);
     case TXN_LOCK:
         return txn_kv_lock(run, op);
     case TXN_UNLOCK:

@@ -115,7 +115,7 @@ static bool kv_may_read(const struct http_request *request, struct slice key)
 static int kv_begin_list(struct kv_list *list, const struct http_request *request,
                          struct store_txn *txn, struct http_piece *piece)
 {
-    if (v1_of(request)->config->acl.key_list &&
+    if (request->caller.key_list &&
         !caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_LIST)) {
         return CALLER_EDENIED;
     }

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/list.h"
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
@@ -119,6 +120,12 @@ static void txn_put_op(struct txn_read *read, struct txn_op *op, struct slice ve
     struct uuid session;
 
     op->verb = txn_verb_from(op->kind, verb);
+    /* The result of a "get" without permission is filtered out, as in Consul. Its failure must not
+     * reveal that the key is missing. */
+    if (op->kind == TXN_KV && op->verb == TXN_GET &&
+        !caller_may(&read->request->caller, RESOURCE_KEY, op->key, ACCESS_READ)) {
+        op->verb = TXN_GET_OR_EMPTY;
+    }
     if (op->verb == TXN_LOCK && uuid_parse(op->session, &session)) {
         op->index = v1_lock_trust(read->request, op->key, &session);
     }
@@ -348,37 +355,46 @@ static bool txn_read_all(struct http_request *request, const json_t *list, struc
 
 /* --- The response --- */
 
+/* Appends a result to the list, unless the caller may not see it. `*begun` says whether the list
+ * already has an element, which may have been sent in an earlier chunk. */
+static void txn_put_result(struct buffer *out, const struct txn_result *result,
+                           const struct http_request *request, bool *begun)
+{
+    if (!caller_sees_result(&request->caller, result)) {
+        return;
+    }
+    buffer_append_text(out, *begun ? ",{" : "{");
+    *begun = true;
+    switch (result->kind) {
+    case TXN_KV:
+        json_member(out, "KV");
+        v1_put_kv_entry(out, &result->entry);
+        break;
+    case TXN_NODE:
+        json_member(out, "Node");
+        catalog_json_node(out, &result->node, v1_of(request)->config->datacenter);
+        break;
+    case TXN_SERVICE:
+        json_member(out, "Service");
+        catalog_json_service_stored(out, &result->service);
+        break;
+    case TXN_CHECK:
+        json_member(out, "Check");
+        catalog_json_check_stored(out, &result->check);
+        break;
+    }
+    buffer_append_char(out, '}');
+}
+
 static void txn_put_results(struct buffer *out, struct reader *it,
                             const struct http_request *request)
 {
-    const char *datacenter = v1_of(request)->config->datacenter;
     struct txn_result result;
+    bool begun = false;
 
     json_open(out, '[');
     while (txn_result_next(it, &result)) {
-        if (!caller_sees_result(&request->caller, &result)) {
-            continue;
-        }
-        json_open(out, '{');
-        switch (result.kind) {
-        case TXN_KV:
-            json_member(out, "KV");
-            v1_put_kv_entry(out, &result.entry);
-            break;
-        case TXN_NODE:
-            json_member(out, "Node");
-            catalog_json_node(out, &result.node, datacenter);
-            break;
-        case TXN_SERVICE:
-            json_member(out, "Service");
-            catalog_json_service_stored(out, &result.service);
-            break;
-        case TXN_CHECK:
-            json_member(out, "Check");
-            catalog_json_check_stored(out, &result.check);
-            break;
-        }
-        buffer_append_char(out, '}');
+        txn_put_result(out, &result, request, &begun);
     }
     buffer_append_char(out, ']');
 }
@@ -469,39 +485,123 @@ static void txn_free_ops(struct http_request *request)
     request->state = NULL;
 }
 
-static int txn_run_read(struct http_request *request, struct store_txn *txn,
-                        struct http_read_result *result)
+/* Completes the response to a read-only transaction. */
+static void txn_piece_end(const struct http_request *request, struct http_piece *piece)
 {
-    const struct buffer *ops = request->state;
-    const struct session_stamp never = {0};
     struct replica_freshness freshness;
-    struct buffer answer = {0};
-    struct buffer none = {0};
-    bool ok;
+
+    replica_freshness(v1_of(request)->replica, &freshness);
+    json_member_u64(piece->out, "Index", 0);
+    json_member_u64(piece->out, "LastContact", freshness.last_contact_ms * 1000000);
+    json_member_bool(piece->out, "KnownLeader", freshness.known_leader);
+    json_member_text(piece->out, "ConsistencyLevel", "");
+    buffer_append_char(piece->out, '}');
+    piece->done = true;
+}
+
+/* Authorizes the operations and looks for errors before any result is written, because an error
+ * changes the status. On success, piece->state is a reader over the operations still to run. */
+static int txn_piece_begin(struct http_request *request, struct store_txn *txn,
+                           struct http_piece *piece)
+{
+    const struct slice ops = buffer_slice(request->state);
     const uint64_t start_ns = uv_hrtime();
-    const int rc = caller_authorize_txn(&request->caller, txn, buffer_slice(ops), &answer)
-                       ? txn_run(txn, 0, never, buffer_slice(ops), &none, &answer, &ok)
-                       : STORE_OK;
+    struct buffer answer = {0};
+    bool ok = false;
+    int rc = caller_authorize_txn(&request->caller, txn, ops, &answer)
+                 ? txn_run_dry(txn, ops, &answer, &ok)
+                 : STORE_OK;
 
     metrics_time_ns(v1_of(request)->metrics, METRIC_TXN_READ, uv_hrtime() - start_ns);
-
-    if (rc == 0 && !answer.failed) {
-        replica_freshness(v1_of(request)->replica, &freshness);
-        result->status = txn_put_answer(&result->body, buffer_slice(&answer), request);
-        json_member_u64(&result->body, "Index", 0);
-        json_member_u64(&result->body, "LastContact", freshness.last_contact_ms * 1000000);
-        json_member_bool(&result->body, "KnownLeader", freshness.known_leader);
-        json_member_text(&result->body, "ConsistencyLevel", "");
-        buffer_append_char(&result->body, '}');
+    piece->indexed = true;
+    if (rc == 0 &&
+        (answer.failed || (ok && (piece->state = malloc(sizeof(struct reader))) == NULL))) {
+        rc = STORE_ENOMEM;
+    } else if (rc == 0 && ok) {
+        *(struct reader *)piece->state = reader_from(ops);
+        piece->on_free = free;
+        buffer_append_text(piece->out, "{\"Results\":[");
+    } else if (rc == 0) {
+        piece->status = txn_put_answer(piece->out, buffer_slice(&answer), request);
+        txn_piece_end(request, piece);
     }
     buffer_deinit(&answer);
-    buffer_deinit(&none);
+    return rc;
+}
+
+/* Continues a get-tree until the output has `end_bytes` or the step has read enough entries. Sets
+ * `*listed` at the end of the tree. */
+static int txn_piece_tree(const struct http_request *request, struct store_txn *txn,
+                          struct http_piece *piece, struct slice prefix, size_t end_bytes,
+                          bool *listed)
+{
+    struct txn_result result = {.kind = TXN_KV};
+    struct kv_list list;
+    int rc = kv_list_begin(&list, txn, prefix, &piece->last);
+
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = kv_list_next(&list, &result.entry, &piece->index)) == 0) {
+        txn_put_result(piece->out, &result, request, &piece->begun);
+        if (kv_list_full(&list) || piece->out->size >= end_bytes) {
+            break;
+        }
+    }
+    return kv_list_end(&list, rc, &piece->last, listed);
+}
+
+/* Runs the single encoded operation `op`, which txn_piece_begin has found to succeed. */
+static int txn_piece_op(const struct http_request *request, struct store_txn *txn,
+                        struct http_piece *piece, struct slice op)
+{
+    struct buffer answer = {0};
+    struct txn_result result;
+    bool ok;
+    const int rc = txn_run(txn, 0, (struct session_stamp){0}, op, NULL, &answer, &ok);
+    struct reader it = reader_from(buffer_slice(&answer));
+
+    if (rc == 0 && reader_u8(&it) != 0 && txn_result_next(&it, &result)) {
+        txn_put_result(piece->out, &result, request, &piece->begun);
+    }
+    piece->out->failed |= answer.failed;
+    buffer_deinit(&answer);
+    return rc;
+}
+
+/* Serves a read-only transaction as a listing, so that a large tree does not block the event loop.
+ * All chunks come from one store snapshot. */
+static int txn_piece(struct http_request *request, struct store_txn *txn, struct http_piece *piece)
+{
+    const size_t end_bytes = piece->out->size + HTTP_PIECE_BYTES;
+    int rc = piece->state == NULL ? txn_piece_begin(request, txn, piece) : 0;
+    bool complete = true;
+
+    while (rc == 0 && !piece->done && complete && piece->out->size < end_bytes) {
+        struct reader *rest = piece->state;
+        struct reader after = *rest;
+        struct txn_op op;
+
+        if (!txn_op_next(&after, &op)) {
+            buffer_append_text(piece->out, "],\"Errors\":null");
+            txn_piece_end(request, piece);
+            break;
+        }
+        complete = op.verb != TXN_GET_TREE;
+        rc = complete ? txn_piece_op(request, txn, piece,
+                                     slice_from(rest->at, (size_t)(after.at - rest->at)))
+                      : txn_piece_tree(request, txn, piece, op.key, end_bytes, &complete);
+        if (complete) {
+            *rest = after;
+            buffer_clear(&piece->last);
+        }
+    }
     return rc;
 }
 
 static void txn_start_read(struct http_request *request, struct buffer *ops)
 {
-    const struct http_read_spec spec = {.flags = HTTP_READ_LEADER_HEADERS, .run = txn_run_read};
+    const struct http_read_spec spec = {.flags = HTTP_READ_LEADER_HEADERS, .piece = txn_piece};
     struct buffer *kept = malloc(sizeof(*kept));
 
     if (kept == NULL) {
@@ -517,16 +617,20 @@ static void txn_start_read(struct http_request *request, struct buffer *ops)
 
 /* Checks the caller's ACL permissions for each operation of a writing transaction. http_write_start
  * checks them again, but cannot list the denied operations in the response, as this function does.
- * If any operation is denied, sends the response and returns false. */
+ * Also checks the size of the trees that it reads. If any operation is rejected, sends the response
+ * and returns false. */
 static bool txn_check_caller(struct http_request *request, struct slice ops)
 {
     struct buffer answer = {0};
     struct store_txn txn;
     bool may = true;
 
-    if (!request->caller.unrestricted &&
-        store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
+    if (store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
         may = caller_authorize_txn(&request->caller, &txn, ops, &answer);
+        if (may) {
+            /* A store error leaves `may` set, and is reported when the transaction is applied. */
+            (void)txn_trees_fit(&txn, ops, &answer, &may);
+        }
         store_read_end(&txn);
     }
     if (!may) {

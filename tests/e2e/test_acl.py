@@ -129,6 +129,36 @@ def test_a_service_takes_nobodys_check(one):
         assert status(one, "/v1/catalog/register", web, "PUT", json.dumps(body)) == 403
 
 
+def test_a_caller_without_write_permission_adds_nothing_to_the_log(one):
+    def last_index():
+        return one.get_json("/v1/agent/self")["Stats"]["raft"]["last_log_index"]
+
+    node = {"Node": "unchanged", "Address": "10.0.0.3"}
+    put(one, "/v1/catalog/register", node)
+    writer = grant(one, 'node "unchanged" { policy = "write" }')
+    before = int(last_index())
+    for body in [node, {**node, "SkipNodeUpdate": True}] * 10:
+        assert status(one, "/v1/catalog/register", "", "PUT", json.dumps(body)) == 403
+    assert int(last_index()) < before + 10
+    assert status(one, "/v1/catalog/register", writer, "PUT", json.dumps(node)) == 200
+
+
+def test_reads_in_a_transaction_follow_the_rules_for_keys():
+    with Cluster(1, {"acl": {"enabled": True, "default_policy": "deny", "enable_key_list_policy": True,
+                             "tokens": {"initial_management": MASTER}}}) as cluster:
+        server = cluster.servers[0]
+        for key in ("listed/a", "read/a", "secret"):
+            wait_for("a write", lambda key=key: status(server, "/v1/kv/" + key, MASTER, "PUT", "1") == 200, 60)
+        policy = server.request("PUT", "/v1/acl/policy", json.dumps({"Name": "p", "Rules": """key "own" { policy = "write" }
+            key_prefix "listed/" { policy = "list" } key_prefix "read/" { policy = "read" }"""}), token=MASTER)[2]
+        token = json.loads(server.request("PUT", "/v1/acl/token", json.dumps({"Policies": [{"ID": json.loads(policy)["ID"]}]}), token=MASTER)[2])["SecretID"]
+        for more in ([], [{"KV": {"Verb": "delete", "Key": "own"}}]):
+            for verb, key, expected in (("get-tree", "listed/", (200, 1)), ("get-tree", "read/", (409, 0)), ("get", "read/a", (200, 1)),
+                                        ("get", "read/absent", (409, 0)), ("get", "secret", (200, 0)), ("get", "absent", (200, 0))):
+                code, _, text = server.request("PUT", "/v1/txn", json.dumps([{"KV": {"Verb": verb, "Key": key}}, *more]), token=token)
+                assert (code, len(json.loads(text)["Results"] or [])) == expected, (verb, key)
+
+
 def test_writes_come_from_the_named_networks_alone():
     with Cluster(1, {"http_config": {"allow_write_http_from": ["10.0.0.0/8"]}}) as cluster:
         for member in (cluster.servers[0], cluster.start_agent()):

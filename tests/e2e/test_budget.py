@@ -1,6 +1,7 @@
 """Tests that one peer can take neither unlimited memory nor all the time of a server."""
 import contextlib
 import json
+import pathlib
 import socket
 import struct
 import threading
@@ -124,3 +125,40 @@ def test_a_peer_with_many_costly_requests_does_not_delay_another():
         overtaken = peer.answered
         wait_for("all responses", lambda: peer.answered == count, 120)
         assert overtaken < count / 2
+
+
+def test_a_large_tree_in_a_transaction_is_streamed_or_not_proposed():
+    def txn(*operations):
+        code, headers, text = server.request("PUT", "/v1/txn", json.dumps([{"KV": {"Verb": verb, "Key": key}} for verb, key in operations]))
+        return code, headers, json.loads(text)
+
+    with Cluster(1) as cluster:
+        server = cluster.servers[0]
+        keys = ["large/%02d" % number for number in range(20)]
+        for key in keys:
+            server.store(key, "x" * 500_000)
+        code, headers, body = txn(("get", keys[3]), ("get-tree", "large/"), ("check-not-exists", "a"), ("get-tree", "none/"), ("get-tree", "large/1"))
+        assert (code, headers["Transfer-Encoding"], body["Errors"], body["KnownLeader"]) == (200, "chunked", None, True)
+        assert [result["KV"]["Key"] for result in body["Results"]] == [keys[3], *keys, *keys[10:]]
+        code, _, body = txn(("get-tree", "large/"), ("get", "a"))
+        assert (code, body["Results"], body["Errors"][0]["OpIndex"]) == (409, None, 1)
+        code, _, body = txn(("set", "a"), ("get-tree", "large/"))
+        assert (code, body["Errors"]) == (409, [{"OpIndex": 1, "What": "Result too large: use a longer prefix"}])
+        assert server.get_json("/v1/kv/a") is None and txn(("set", "a"), ("get-tree", "large/1"))[0] == 200
+
+
+def test_a_few_large_writes_do_not_fill_the_disk():
+    def segments():
+        return {path.name for path in pathlib.Path(server.config()["data_dir"]).rglob("*") if path.is_file() and path.stat().st_size >= 60 << 20}
+
+    with Cluster(1, {"raft_snapshot_interval": "5s", "limits": {"kv_max_value_size": 4 << 20}}) as cluster:
+        server = cluster.servers[0]
+        server.store("a", "1")
+        first = min(wait_for("a segment", segments, 60))
+        for number in range(80):
+            server.store("a", "%d" % (number % 10) * (4 << 20))
+        wait_for("the log to be trimmed", lambda: "snapshot taken" in server.log() and first not in segments(), 60)
+        server.kill()
+        server.start()
+        cluster.wait_leader()
+        assert server.request("GET", "/v1/kv/a?raw")[2] == b"9" * (4 << 20)

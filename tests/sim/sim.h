@@ -23,6 +23,7 @@
  * - sim_node.c drives one server's Raft core and models its disk.
  * - sim_clock.c models a server's clock.
  * - sim_network.c delivers messages.
+ * - sim_tcp.c models TCP connections, which some runs use instead.
  * - sim_check.c checks the invariants after every step.
  * - sim_linear.c checks a history for linearizability.
  * - sim_fleet.c is a separate mode that tests the catalog as members come and go. */
@@ -193,8 +194,9 @@ enum sim_event_type {
     SIM_START,
     SIM_CHANGE,
     SIM_COMPACT,
-    SIM_FETCHED, /* the snapshot at `index` has arrived */
-    SIM_LOST,    /* the server learns that its connection to `peer` is lost */
+    SIM_FETCHED,    /* the snapshot at `index` has arrived */
+    SIM_LOST,       /* the server learns that its connection to `peer` is lost */
+    SIM_RETRANSMIT, /* the retransmission timer of the connection from `node` to `peer` fires */
     /* The next four events are the later steps of a multi-step fault (sim_duel.c). In them,
      * sim_event.op holds the state of that fault's own random generator. */
     /* Isolates `node`. The server `peer` may have lost contact with it earlier than the others. */
@@ -231,6 +233,17 @@ struct sim_event {
     struct sim_message *message;
 };
 
+/* One direction of a TCP connection between two servers. */
+struct sim_connection {
+    struct sim_segment *segments; /* the first lost segment and all that were sent after it */
+    size_t count;
+    size_t capacity;
+    unsigned tries;       /* retransmissions since progress_ms */
+    uint64_t progress_ms; /* when the first segment became the first */
+    uint64_t arrival_ms;  /* when the last segment that got through arrives */
+    uint64_t timer;       /* sim_event.life of the only SIM_RETRANSMIT event that counts */
+};
+
 /* A committed entry, and the term in which a server first committed it. */
 struct sim_committed {
     struct sim_entry entry;
@@ -262,6 +275,7 @@ struct sim_stats {
     uint64_t drops;
     uint64_t duplicates;
     uint64_t delays;
+    uint64_t stalls; /* times that a lost packet blocked a TCP connection */
     uint64_t partitions_symmetric;
     uint64_t partitions_asymmetric;
     uint64_t cut_links;
@@ -326,6 +340,8 @@ struct sim_parameters {
     size_t batch_max;
     size_t uncommitted_max;
     uint64_t latency_ms;
+    bool tcp;           /* The links are TCP connections, and `drop` applies to their packets. */
+    unsigned repairing; /* bit mask of the servers that have stream repair; a link needs both */
     unsigned drop;
     unsigned duplicate;
     unsigned delay; /* probability of a long message delay */
@@ -364,6 +380,7 @@ struct sim_options {
     bool full;
     bool fleet; /* test the catalog instead of Raft (sim_fleet.c) */
     bool duel;  /* depose the leader repeatedly in every run (see sim_parameters_duel) */
+    bool tcp;   /* model TCP in every run (see sim_tcp.c) */
     /* Plants an artificial failure, to test how the simulator itself reports and minimizes
      * failures. If set, the run fails as soon as a server crashes while the network is partitioned.
      * With `duel`, it fails when a server is deposed during a partition. */
@@ -398,12 +415,15 @@ struct sim {
     struct sim_node nodes[SIM_NODES_MAX];
     /* true if messages cannot pass, indexed [from][to] */
     bool blocked[SIM_NODES_MAX][SIM_NODES_MAX];
+    struct sim_connection connections[SIM_NODES_MAX][SIM_NODES_MAX]; /* indexed [from][to] */
 
     struct sim_event *heap;
     size_t heap_count;
     size_t heap_capacity;
 
     bool healed;
+    unsigned
+        healed_loss; /* probability of packet loss on TCP links after the faults have stopped */
     uint64_t next_value;
     /* Commands are numbered consecutively. This is the number of the first command proposed after
      * the faults stopped. */
@@ -612,6 +632,18 @@ void sim_send(struct sim *sim, size_t node, const struct raft_message *message);
 void sim_deliver(struct sim *sim, struct sim_event *event);
 /* Frees a message and its entries. Accepts NULL. */
 void sim_message_free(struct sim_message *message);
+
+/* --- sim_tcp.c --- */
+
+/* Sends `event` from server `from` to event->node, behind everything sent earlier. Takes ownership
+ * of the event's message. */
+void sim_tcp_send(struct sim *sim, size_t from, const struct sim_event *event);
+/* Handles a SIM_RETRANSMIT event. */
+void sim_tcp_retransmit(struct sim *sim, const struct sim_event *event);
+/* Replaces the connection between two servers, and discards what was blocked in it. */
+void sim_tcp_reset(struct sim *sim, size_t a, size_t b);
+/* Lets everything that is blocked in any connection arrive, and frees the connections' memory. */
+void sim_tcp_flush(struct sim *sim);
 
 /* --- sim_check.c --- */
 

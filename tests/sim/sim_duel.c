@@ -42,7 +42,7 @@ static void sim_stretch(struct sim *sim, size_t node)
 {
     const uint64_t election_ms = sim->parameters.election_ms;
     const uint64_t longest_ms = sim_chance(sim, 5000) ? 3 * election_ms : election_ms / 4;
-    const size_t count = sim->heap_count;
+    const size_t count = sim->parameters.tcp ? 0 : sim->heap_count; /* TCP keeps the order. */
     struct sim_event *events = calloc(count + 1, sizeof(*events));
 
     sim_require(sim, events != NULL, "out of memory");

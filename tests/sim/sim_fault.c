@@ -127,6 +127,7 @@ static void sim_reset(struct sim *sim, size_t node)
             continue;
         }
         sim->stats.resets++;
+        sim_tcp_reset(sim, node, i);
         if (sim_chance(sim, 9000) && sim_node_awake(sim, i)) {
             sim_lost(sim, i, sim->nodes[node].id);
         }

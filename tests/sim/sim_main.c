@@ -93,6 +93,7 @@ static int usage(void)
           "modes:\n"
           "  --core       simulate only the Raft core, without log, store and clients (fast)\n"
           "  --duel       depose leaders repeatedly in every run\n"
+          "  --tcp        model the links as TCP connections in every run\n"
           "  --fleet      test the catalog while machines join, leave and are replaced\n"
           "options:\n"
           "  -v           print a trace\n"
@@ -117,6 +118,8 @@ static bool arguments_parse(int argc, char **argv, struct arguments *out)
             out->options.planted = true;
         } else if (strcmp(argv[i], "--duel") == 0) {
             out->options.duel = true;
+        } else if (strcmp(argv[i], "--tcp") == 0) {
+            out->options.tcp = true;
         } else if (strcmp(argv[i], "--shrink") == 0) {
             out->shrink = true;
         } else if ((strcmp(argv[i], "--seeds") == 0 && number_parse(value, &out->count)) ||
@@ -155,11 +158,12 @@ static void print_stats(const struct sim_stats *stats, bool full)
     printf("faults: drops=%" PRIu64 " duplicates=%" PRIu64 " delays=%" PRIu64 " partitions=%" PRIu64
            " asymmetric=%" PRIu64 " cut_links=%" PRIu64 " crashes=%" PRIu64 " power_cuts=%" PRIu64
            " lost_writes=%" PRIu64 " pauses=%" PRIu64 " slow_disks=%" PRIu64 " resets=%" PRIu64
-           " retired=%" PRIu64 " clock_jumps=%" PRIu64 " clock_rates=%" PRIu64,
+           " retired=%" PRIu64 " clock_jumps=%" PRIu64 " clock_rates=%" PRIu64
+           " tcp_stalls=%" PRIu64,
            stats->drops, stats->duplicates, stats->delays, stats->partitions_symmetric,
            stats->partitions_asymmetric, stats->cut_links, stats->crashes, stats->power_cuts,
            stats->lost_writes, stats->pauses, stats->slow_disks, stats->resets, stats->retired,
-           stats->clock_jumps, stats->clock_rates);
+           stats->clock_jumps, stats->clock_rates, stats->stalls);
     if (!full) {
         putchar('\n');
         return;

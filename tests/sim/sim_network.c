@@ -1,5 +1,5 @@
 /* Simulates the network. Each message has a random latency, so messages are reordered. Some are
- * also lost, duplicated or delayed for a long time. */
+ * also lost, duplicated or delayed for a long time. Some runs use sim_tcp.c instead. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -32,10 +32,14 @@ static void sim_send_copy(struct sim *sim, size_t node, const struct raft_messag
             }
         }
     }
-    sim_schedule(sim, &(struct sim_event){.at_ms = at_ms,
-                                          .type = SIM_MESSAGE,
-                                          .node = (size_t)message->to - 1,
-                                          .message = copy});
+    const struct sim_event event = {
+        .at_ms = at_ms, .type = SIM_MESSAGE, .node = (size_t)message->to - 1, .message = copy};
+
+    if (sim->parameters.tcp) {
+        sim_tcp_send(sim, node, &event);
+    } else {
+        sim_schedule(sim, &event);
+    }
 }
 
 void sim_send(struct sim *sim, size_t node, const struct raft_message *message)
@@ -45,7 +49,7 @@ void sim_send(struct sim *sim, size_t node, const struct raft_message *message)
 
     sim_require(sim, message->to >= 1 && message->to <= parameters->node_count,
                 "message to nobody");
-    if (!sim->healed) {
+    if (!sim->healed && !parameters->tcp) {
         if (sim->blocked[node][message->to - 1] ||
             (sim_chance(sim, parameters->drop) && !sim_fault_class_left_out(sim, SIM_CLASS_DROP))) {
             sim->stats.drops++;
@@ -85,7 +89,8 @@ void sim_deliver(struct sim *sim, struct sim_event *event)
     struct sim_message *carried = event->message;
     struct raft_message *message = &carried->message;
 
-    if (sim->nodes[event->node].raft == NULL || sim->blocked[message->from - 1][event->node]) {
+    if (sim->nodes[event->node].raft == NULL ||
+        (!sim->parameters.tcp && sim->blocked[message->from - 1][event->node])) {
         sim->stats.drops++;
         sim_message_free(carried);
         return;

@@ -526,6 +526,7 @@ void sim_node_crash(struct sim *sim, size_t node, bool machine)
     server->fetching = false;
     server->life++;
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        sim_tcp_reset(sim, node, i);
         /* Peers usually see a connection reset, unless the whole machine crashed. */
         if (i != node && sim_chance(sim, machine ? 1000 : 7000)) {
             sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 0, 5),

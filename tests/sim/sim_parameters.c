@@ -24,6 +24,19 @@ static void sim_parameters_draw_full(struct sim *sim)
     parameters->segment_bytes = (size_t)1 << sim_between(sim, 13, 15);
 }
 
+static void sim_parameters_draw_tcp(struct sim *sim)
+{
+    struct sim_parameters *parameters = &sim->parameters;
+    const unsigned all = (1U << SIM_NODES_MAX) - 1;
+
+    parameters->tcp = true;
+    parameters->drop = (unsigned)sim_between(sim, 0, 3500);
+    /* Some clusters have no stream repair, and some are in the middle of an upgrade. */
+    parameters->repairing = sim_chance(sim, 5000)   ? all
+                            : sim_chance(sim, 5000) ? 0
+                                                    : (unsigned)sim_between(sim, 0, all);
+}
+
 void sim_parameters_draw(struct sim *sim)
 {
     struct sim_parameters *parameters = &sim->parameters;
@@ -90,6 +103,9 @@ void sim_parameters_draw(struct sim *sim)
     }
     if (sim->options.full) {
         sim_parameters_draw_full(sim);
+    }
+    if (sim->options.tcp || (sim->options.full && sim->options.seed % 4 == 0)) {
+        sim_parameters_draw_tcp(sim);
     }
 }
 

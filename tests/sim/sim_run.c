@@ -190,6 +190,9 @@ static void sim_dispatch(struct sim *sim, struct sim_event *event)
     case SIM_LOST:
         sim_lost(sim, event->node, event->peer);
         break;
+    case SIM_RETRANSMIT:
+        sim_tcp_retransmit(sim, event);
+        break;
     case SIM_DEPOSE:
     case SIM_REJOIN:
     case SIM_ELECTED:
@@ -275,6 +278,7 @@ static void sim_heal(struct sim *sim)
     }
     sim->healed_value = sim->next_value + 1;
     sim_network_heal(sim);
+    sim_tcp_flush(sim);
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         sim->nodes[i].paused_until_ms = 0;
         sim->nodes[i].retired = sim->nodes[i].retired && !sim_needed(sim, i);
@@ -392,6 +396,28 @@ static void sim_demand_progress(struct sim *sim)
     sim_require(sim, sim_highest_term(sim) == term, "a healthy leader is deposed");
 }
 
+/* Checks that a cluster with stream repair keeps its leader and keeps committing while a fifth of
+ * all packets is lost. */
+static void sim_demand_riding_out_loss(struct sim *sim)
+{
+    const uint64_t election_ms = sim->parameters.election_ms;
+    const size_t leader = sim_leader_now(sim);
+    const raft_term term = sim_highest_term(sim);
+
+    sim_trace(sim, 0, "lossy", "packet loss begins");
+    sim->healed_loss = 2000;
+    for (unsigned i = 0; i < 4; i++) {
+        const size_t committed = sim->committed_count;
+
+        sim_advance(sim, sim->now_ms + 5 * election_ms);
+        sim_require(sim, sim_leader_now(sim) == leader && sim_highest_term(sim) == term,
+                    "packet loss deposes the leader");
+        sim_require(sim, sim->committed_count > committed, "packet loss stops all commits");
+    }
+    sim->healed_loss = 0;
+    sim_tcp_flush(sim);
+}
+
 /* Stops the clients, waits for their sessions to expire, and runs the final checks. */
 static void sim_demand_end(struct sim *sim)
 {
@@ -421,6 +447,7 @@ static void sim_deinit(struct sim *sim)
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         sim_node_deinit(sim, i);
     }
+    sim_tcp_flush(sim);
     while (sim->heap_count > 0) {
         sim_message_free(sim_queue_pop(sim).message);
     }
@@ -495,6 +522,9 @@ size_t sim_run(const struct sim_options *options, struct sim_stats *stats)
     sim_advance(sim, sim->parameters.fault_phase_ms);
     sim_heal(sim);
     sim_demand_progress(sim);
+    if (sim->parameters.repairing == (1U << SIM_NODES_MAX) - 1) {
+        sim_demand_riding_out_loss(sim);
+    }
     if (sim->full != NULL && sim_chance(sim, 2000)) {
         sim_space_demand(sim);
         sim->healed_value = sim->next_value + 1;

@@ -64,6 +64,10 @@ static void server_send(struct sim *sim, size_t from, raft_id to, struct sim_eve
     event->at_ms = sim->now_ms + sim_between(sim, 1, parameters->latency_ms);
     event->node = (size_t)to - 1;
     event->peer = sim->nodes[from].id;
+    if (parameters->tcp) {
+        sim_tcp_send(sim, from, event);
+        return;
+    }
     if (!sim->healed) {
         if (sim->blocked[from][to - 1] ||
             (sim_chance(sim, parameters->drop) && !sim_fault_class_left_out(sim, SIM_CLASS_DROP))) {
@@ -78,7 +82,8 @@ static void server_send(struct sim *sim, size_t from, raft_id to, struct sim_eve
 
 static bool server_hears(const struct sim *sim, const struct sim_event *event)
 {
-    return sim->nodes[event->node].raft != NULL && !sim->blocked[event->peer - 1][event->node];
+    return sim->nodes[event->node].raft != NULL &&
+           (sim->parameters.tcp || !sim->blocked[event->peer - 1][event->node]);
 }
 
 /* --- responses --- */

@@ -44,9 +44,10 @@ function band(key, spans, marks, start, range) {
   ];
 }
 
+/** Returns the strings and numbers in a member's value. Its owner can store any JSON there, and other types may fail to convert to text. */
 function memberData(entry) {
   try {
-    return JSON.parse(textOf(entry)) ?? {};
+    return Object.fromEntries(Object.entries(JSON.parse(textOf(entry))).filter(([, value]) => ['string', 'number'].includes(typeof value)));
   } catch {
     return {};
   }

@@ -133,4 +133,8 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.sees("because pg2 holds", "td")
             assert [" ".join(row.split()) for row in page.texts("tr") if row.startswith("master.")] == ["master.billing.service.consul 10.0.0.2 port 5432"]
             page.sees("was omitted from the primary's name", "article")
+            # Converting these values to text throws an exception.
+            third.write("kv/%s/members/%s" % (third.prefix, third.name), **dict.fromkeys(("role", "state", "timeline"), {"toString": 1}))
+            page.click("Locks")
+            page.sees("pg3", "td")
             assert not page.faults()

@@ -233,7 +233,8 @@ struct dns_stats {
     uint64_t domain_queries, reverse_queries; /* Queries in our domain, and reverse lookups. */
     uint64_t rcodes[DNS_RCODE_COUNT]; /* Responses by rcode, including those from recursors. */
     uint64_t silent;                  /* Messages that were ignored without a response. */
-    uint64_t truncated;               /* Responses with the TC flag. */
+    uint64_t omitted_meta; /* Responses that lack node metadata because it is too large. */
+    uint64_t truncated;    /* Responses with the TC flag. */
     /* Responses built from a store that was last known to be up to date more than
      * DNS_STALE_COUNTED_MS ago. */
     uint64_t stale;

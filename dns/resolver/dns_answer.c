@@ -223,6 +223,7 @@ size_t dns_resolver_answer(struct dns_resolver *r, struct dns_zone *zone, struct
     r->view.missing = false;
     r->wanted_count = 0;
     r->from_store = false;
+    r->omitted_meta = false;
     switch (verdict) {
     case DNS_QUERY_IGNORE:
         return 0;

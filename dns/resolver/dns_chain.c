@@ -202,7 +202,7 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
         struct reader it = strings_begin(chain.nodes[i - 1].meta);
         struct slice key, value;
 
-        while (strings_next(&it, &key) && strings_next(&it, &value)) {
+        while (dns_meta_next(r, &it, &key, &value)) {
             chain_add(&chain, dns_record_meta(chain.node_owners[i - 1], r->zone->config.node_ttl_s,
                                               key, value));
         }

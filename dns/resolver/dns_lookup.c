@@ -263,7 +263,7 @@ static void node_add_meta(struct dns_resolver *r, const struct catalog_node *nod
     if (!in_answer && !r->zone->config.node_meta_txt) {
         return;
     }
-    while (strings_next(&it, &key) && strings_next(&it, &value)) {
+    while (dns_meta_next(r, &it, &key, &value)) {
         const struct dns_record record =
             dns_record_meta(&r->question_name, r->zone->config.node_ttl_s, key, value);
 

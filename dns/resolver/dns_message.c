@@ -20,6 +20,8 @@ enum {
     /* From this many answers on, the response's size is estimated first, to avoid writing a
      * response that is far too large. */
     ANSWERS_MANY = 16,
+    /* Measuring stops at this size, which is far above that of any DNS message. */
+    MEASURE_BYTES_MAX = 2 * DNS_MESSAGE_BYTES_MAX,
 };
 
 /* Describes how much of the response is written. */
@@ -83,12 +85,13 @@ static bool put_record(struct dns_writer *writer, const struct dns_record *recor
     return true;
 }
 
-static bool put_meta(struct dns_writer *writer, const struct dns_record *srv, uint16_t *count)
+static bool put_meta(struct dns_resolver *r, struct dns_writer *writer,
+                     const struct dns_record *srv, uint16_t *count)
 {
     struct reader it = strings_begin(srv->srv.meta);
     struct slice key, value;
 
-    while (strings_next(&it, &key) && strings_next(&it, &value)) {
+    while (dns_meta_next(r, &it, &key, &value)) {
         const struct dns_record record =
             dns_record_meta(srv->srv.meta_owner, srv->ttl_s, key, value);
 
@@ -101,7 +104,7 @@ static bool put_meta(struct dns_writer *writer, const struct dns_record *srv, ui
 
 /* Writes all additional records of an SRV record, even if an earlier SRV record has the same
  * target. Used when the response is not shortened. */
-static bool put_glue_whole(const struct dns_resolver *r, struct dns_writer *writer,
+static bool put_glue_whole(struct dns_resolver *r, struct dns_writer *writer,
                            const struct dns_record *srv, uint16_t *count)
 {
     for (size_t i = 0; i < srv->srv.glue_count; i++) {
@@ -109,7 +112,7 @@ static bool put_glue_whole(const struct dns_resolver *r, struct dns_writer *writ
             return false;
         }
     }
-    return srv->srv.meta_owner == NULL || put_meta(writer, srv, count);
+    return srv->srv.meta_owner == NULL || put_meta(r, writer, srv, count);
 }
 
 /* Writes the additional records of an SRV record in a shortened response: any CNAMEs and the first
@@ -195,13 +198,13 @@ static struct counts put_message(struct dns_resolver *r, struct dns_writer *writ
     return counts;
 }
 
+/* Returns the size of the response in bytes, or MEASURE_BYTES_MAX if it cannot be written. */
 static size_t measure(struct dns_resolver *r, const struct layout *layout)
 {
-    struct dns_writer writer = {.limit = SIZE_MAX / 2};
+    struct dns_writer writer = {.limit = MEASURE_BYTES_MAX};
 
     (void)put_message(r, &writer, layout);
-    assert(!writer.failed);
-    return writer.size;
+    return writer.failed ? MEASURE_BYTES_MAX : writer.size;
 }
 
 /* Sets r->sums[n] to the size of a shortened response with n answers, for all n in one pass. This

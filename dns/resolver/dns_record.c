@@ -6,7 +6,12 @@
 #include "dns/resolver/dns_resolver.h"
 #include "kv/util/hash.h"
 
-enum { ARENA_ALIGN = 16 };
+enum {
+    ARENA_ALIGN = 16,
+    /* The largest pair of node metadata that is sent. Escaping can double its size, and the TXT
+     * record must still fit in a message. */
+    META_PAIR_BYTES_MAX = 30 * 1000,
+};
 
 void *dns_arena_take(struct dns_resolver *r, size_t size)
 {
@@ -236,6 +241,18 @@ struct dns_record dns_record_soa(struct dns_resolver *r)
                 .expire_s = config->soa.expire_s,
                 .minimum_s = config->soa.min_ttl_s},
     };
+}
+
+bool dns_meta_next(struct dns_resolver *r, struct reader *it, struct slice *key,
+                   struct slice *value)
+{
+    while (strings_next(it, key) && strings_next(it, value)) {
+        if (key->size + value->size <= META_PAIR_BYTES_MAX) {
+            return true;
+        }
+        r->omitted_meta = true;
+    }
+    return false;
 }
 
 void dns_add_answer(struct dns_resolver *r, const struct dns_record *record)

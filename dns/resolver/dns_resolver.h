@@ -352,6 +352,7 @@ struct dns_resolver {
     bool edns_echo;
     /* True if the response depends on the catalog, so that stale data could affect it. */
     bool from_store;
+    bool omitted_meta; /* True if node metadata was too large for a TXT record and was omitted. */
 
     /* The next three fields are outputs that say what the caller should send to the recursors. The
      * response that was written serves as a fallback if no recursor replies. */
@@ -613,6 +614,10 @@ bool dns_record_from_digits(struct dns_resolver *r, struct slice digits, struct 
                             struct dns_record *out);
 /* Returns the zone's SOA record, with the current time as its serial. */
 struct dns_record dns_record_soa(struct dns_resolver *r);
+/* Reads the next pair of node metadata from `it`. Skips pairs that no TXT record can hold, which
+ * older versions could store, and then sets r->omitted_meta. Returns false at the end. */
+bool dns_meta_next(struct dns_resolver *r, struct reader *it, struct slice *key,
+                   struct slice *value);
 /* Like dns_record_address, but writes only the needed fields of `out`, which is faster. */
 void dns_record_set_address(struct dns_record *out, struct dns_name *owner, uint32_t ttl_s,
                             const struct dns_ip *ip);

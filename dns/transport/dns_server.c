@@ -54,6 +54,9 @@ size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *aske
     size_t answer_size =
         worker_resolve(worker, asker, query, size, !asker->unconfirmed, out, out_bytes);
 
+    if (resolver->omitted_meta) {
+        dns_worker_count(worker, DNS_COUNT_OMITTED_META);
+    }
     if (!asker->again) {
         dns_worker_count(worker, asker->conn == NULL ? DNS_COUNT_UDP : DNS_COUNT_TCP);
         if (resolver->from_store) {
@@ -761,6 +764,7 @@ void dns_server_stats(const struct dns_server *dns, struct dns_stats *out)
         .domain_queries = server_sum(dns, DNS_COUNT_DOMAIN),
         .reverse_queries = server_sum(dns, DNS_COUNT_REVERSE),
         .silent = server_sum(dns, DNS_COUNT_SILENT),
+        .omitted_meta = server_sum(dns, DNS_COUNT_OMITTED_META),
         .truncated = server_sum(dns, DNS_COUNT_TRUNCATED),
         .stale = server_sum(dns, DNS_COUNT_STALE),
         .confirmed = server_sum(dns, DNS_COUNT_CONFIRMED),

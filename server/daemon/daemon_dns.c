@@ -56,7 +56,8 @@ struct daemon_dns {
      * While source.confirm is working on that, this is the number of the latest request made before
      * it began. Otherwise it is 0. */
     uint64_t confirming;
-    uint64_t metrics_ms; /* when to update the metrics next */
+    uint64_t omitted_meta; /* dns_stats.omitted_meta at the last warning */
+    uint64_t metrics_ms;   /* when to update the metrics next */
     /* the histograms of query times as of the last metrics update */
     struct dns_times domain_times, reverse_times;
     unsigned handles; /* number of open libuv handles */
@@ -102,6 +103,12 @@ static void dns_tell_metrics(struct daemon_dns *dns)
     dns_tell_times(metrics, METRIC_DNS_PTR_QUERY, &stats.reverse_times, &dns->reverse_times);
     if (stats.age_known) {
         metrics_gauge(metrics, METRIC_DNS_STALENESS, (double)stats.age_ms);
+    }
+    if (stats.omitted_meta > dns->omitted_meta) {
+        dns->omitted_meta = stats.omitted_meta;
+        log_write(LOG_WARN, "agent.dns",
+                  "omitting node metadata that is too large for a TXT record; find the node with "
+                  "\"proconsul catalog nodes -detailed\" and register it again");
     }
     metrics_gauge(metrics, METRIC_DNS_TCP_OPEN, (double)stats.tcp_open);
     for (size_t i = 0; i < sizeof(dns_metrics) / sizeof(dns_metrics[0]); i++) {

@@ -7,7 +7,7 @@ endif()
 
 # tests/unit mirrors the source tree, and a test links the module of its directory. The fixtures
 # listed here assemble several modules, so a test that includes one links the whole program.
-set(WHOLE_PROGRAM_FIXTURES "support/(agent_fixture|http_client|http_fixture|relay_fixture)[.]h")
+set(WHOLE_PROGRAM_FIXTURES "support/(agent_fixture|http_client|http_fixture|records_fixture|relay_fixture)[.]h")
 file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/unit unit/test_*.c)
 foreach(path IN LISTS UNIT_TESTS)
   set(source ${CMAKE_CURRENT_SOURCE_DIR}/unit/${path})
@@ -37,7 +37,7 @@ foreach(path IN LISTS UNIT_TESTS)
   # Tests that wait on sockets can time out on a busy machine. tests/tally.py retries a failed test
   # once, but only if it has this label.
   file(STRINGS ${source} sockets LIMIT_COUNT 1
-       REGEX "uv_run|<sys/socket.h>|(http|agent|replica|tls)_(fixture|client)[.]h|dns_recursors[.]h")
+       REGEX "uv_run|<sys/socket.h>|(http|agent|records|replica|tls)_(fixture|client)[.]h|dns_recursors[.]h")
   if(sockets)
     set_tests_properties(${name} PROPERTIES LABELS sockets)
   endif()

@@ -30,7 +30,7 @@ MODULES = (
     ("dns/transport", "", KV + " dns dns/resolver"),
     ("server/base", "*", "kv/util"),
     ("server/net", "*", BASE + " raft/crc32c.h"),
-    ("server/state", "*", KV + " session server/base/duration.h"),
+    ("server/state", "*", KV + " session server/base/duration.h server/base/rune.h"),
     ("server/regex", "regex.h", BASE),
     ("server/filter", "filter.h", BASE + " server/regex"),
     ("server/json", "*", BASE + " server/state"),

@@ -523,7 +523,8 @@ struct buffer *http_command(struct http_request *request);
  * the client connected to, and the token's accessor ID. The strings in the entry are borrowed. They
  * are valid until the next call or the end of the request. */
 struct journal_entry http_evidence(const struct http_request *request);
-/* Checks with command_authorize that the caller may run `command`. If not, responds with 403 (or
+/* Checks `command` with validate_command, and responds with 400 if it is invalid. Before that,
+ * checks with command_authorize that the caller may run it. If not, responds with 403 (or
  * with 500 if the check itself fails) and returns false. */
 bool http_write_authorize(struct http_request *request, struct slice command);
 /* Authorizes `command` and proposes a copy of it to Raft. On success, calls `done` on the event

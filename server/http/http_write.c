@@ -5,6 +5,7 @@
 
 #include "server/http/http_internal.h"
 #include "server/state/authorize.h"
+#include "server/state/validate.h"
 
 static void write_answer(struct http_request *request, const struct command_result *result)
 {
@@ -75,7 +76,7 @@ struct journal_entry http_evidence(const struct http_request *request)
         }};
 }
 
-bool http_write_authorize(struct http_request *request, struct slice command)
+static bool write_is_permitted(struct http_request *request, struct slice command)
 {
     struct http_server *http = request->conn->http;
     struct errmsg err;
@@ -98,6 +99,21 @@ bool http_write_authorize(struct http_request *request, struct slice command)
         http_reply_failure(request, 0, rc == CALLER_EMISSING ? err.text : store_strerror(rc));
     }
     return rc == 0;
+}
+
+bool http_write_authorize(struct http_request *request, struct slice command)
+{
+    struct errmsg err;
+
+    if (!write_is_permitted(request, command)) {
+        return false;
+    }
+    if (validate_command(command, &err) != 0) {
+        /* A client agent takes 409 to mean that a retry would not help. */
+        http_reply_error(request, request->private->route->agents_only ? 409 : 400, "%s", err.text);
+        return false;
+    }
+    return true;
 }
 
 void http_write_start(struct http_request *request, struct slice command,

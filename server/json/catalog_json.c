@@ -3,10 +3,29 @@
 #include "server/json/catalog_json.h"
 
 #include <assert.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #include "server/base/json.h"
+#include "server/base/log.h"
+#include "server/state/validate.h"
+
+/* Warns that a response omits an invalid field, which an older version has stored. Every listing
+ * meets the record again, so the process logs at most one such warning a minute. */
+static void catalog_json_warn(const char *field, struct slice node, struct slice id)
+{
+    static _Atomic time_t warned_minute; /* Atomic, because snapshots are exported by a worker. */
+    const time_t minute = time(NULL) / 60;
+
+    if (atomic_exchange(&warned_minute, minute) != minute) {
+        log_write(LOG_WARN, "agent.http",
+                  "omitting an invalid field of a catalog record; register the record again or "
+                  "deregister it: field=%s node=%.*s id=%.*s",
+                  field, (int)node.size, node.data, (int)id.size, id.data);
+    }
+}
 
 void catalog_json_tags(struct buffer *out, struct strings tags)
 {
@@ -26,13 +45,17 @@ void catalog_json_map(struct buffer *out, struct strings pairs)
     }
 }
 
-void catalog_json_tagged_addresses(struct buffer *out, struct strings triples)
+void catalog_json_tagged_addresses(struct buffer *out, const struct catalog_service *service)
 {
-    struct reader it = strings_begin(triples);
+    struct reader it = strings_begin(service->tagged_addresses);
     struct slice name, address, port;
 
     json_open(out, '{');
     while (strings_next(&it, &name) && strings_next(&it, &address) && strings_next(&it, &port)) {
+        if (!validate_port_text(port)) {
+            catalog_json_warn("TaggedAddresses", service->node, service->id);
+            continue;
+        }
         json_member_named(out, name);
         json_open(out, '{');
         json_member_string(out, "Address", address);
@@ -80,7 +103,8 @@ void catalog_json_weights(struct buffer *out, const struct catalog_service *serv
 /* Appends the service fields that are stored only as JSON text in `extra` (see
  * service_json_extra()), with `prefix` before each name. Proxy and Connect default to Consul's
  * empty values. Fields from Consul versions after 1.8 appear only if they were set. */
-static void catalog_json_extra(struct buffer *out, struct slice extra, const char *prefix)
+static void catalog_json_extra(struct buffer *out, const struct catalog_service *service,
+                               const char *prefix)
 {
     static const struct {
         const char *name;
@@ -92,9 +116,11 @@ static void catalog_json_extra(struct buffer *out, struct slice extra, const cha
         {"Ports", NULL},
         {"Locality", NULL},
     };
-    json_t *kept =
-        extra.size == 0 ? NULL : json_loadb(extra.data, extra.size, JSON_ALLOW_NUL, NULL);
+    json_t *kept = validate_parse_extra(service->extra);
 
+    if (kept == NULL && service->extra.size > 0) {
+        catalog_json_warn("Proxy", service->node, service->id);
+    }
     for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
         const json_t *member = kept == NULL ? NULL : json_object_get(kept, members[i].name);
         char *text = member == NULL ? NULL : json_dumps(member, JSON_COMPACT | JSON_ENCODE_ANY);
@@ -124,14 +150,14 @@ static void catalog_json_service_with(struct buffer *out, const struct catalog_s
     json_member_string(out, "Address", service->address);
     if (service->tagged_addresses.count > 0 || (exact && !service->tagged_addresses.null)) {
         json_member(out, "TaggedAddresses");
-        catalog_json_tagged_addresses(out, service->tagged_addresses);
+        catalog_json_tagged_addresses(out, service);
     }
     json_member_map(out, "Meta", service->meta);
     json_member_u64(out, "Port", service->port);
     json_member(out, "Weights");
     catalog_json_weights(out, service);
     json_member_bool(out, "EnableTagOverride", service->enable_tag_override);
-    catalog_json_extra(out, service->extra, "");
+    catalog_json_extra(out, service, "");
     catalog_json_indexes(out, service->create_index, service->modify_index);
     buffer_append_char(out, '}');
 }
@@ -170,7 +196,7 @@ void catalog_json_instance(struct buffer *out, const struct catalog_node *node,
     json_member_string(out, "ServiceAddress", service->address);
     if (service->tagged_addresses.count > 0) {
         json_member(out, "ServiceTaggedAddresses");
-        catalog_json_tagged_addresses(out, service->tagged_addresses);
+        catalog_json_tagged_addresses(out, service);
     }
     json_member(out, "ServiceWeights");
     catalog_json_weights(out, service);
@@ -178,9 +204,23 @@ void catalog_json_instance(struct buffer *out, const struct catalog_node *node,
     catalog_json_map(out, service->meta);
     json_member_u64(out, "ServicePort", service->port);
     json_member_bool(out, "ServiceEnableTagOverride", service->enable_tag_override);
-    catalog_json_extra(out, service->extra, "Service");
+    catalog_json_extra(out, service, "Service");
     catalog_json_indexes(out, service->create_index, service->modify_index);
     buffer_append_char(out, '}');
+}
+
+/* The stored text is parsed and written again, so that it cannot break the response. */
+static void catalog_json_definition(struct buffer *out, const struct catalog_check *check)
+{
+    json_t *definition = validate_parse_definition(check->definition);
+    char *text = definition == NULL ? NULL : json_dumps(definition, JSON_COMPACT);
+
+    if (text == NULL && check->definition.size > 0) {
+        catalog_json_warn("Definition", check->node, check->id);
+    }
+    buffer_append_text(out, text == NULL ? "{}" : text);
+    free(text);
+    json_decref(definition);
 }
 
 static void catalog_json_check_with(struct buffer *out, const struct catalog_check *check,
@@ -199,11 +239,7 @@ static void catalog_json_check_with(struct buffer *out, const struct catalog_che
     put_tags(out, check->service_tags);
     json_member_string(out, "Type", check->type);
     json_member(out, "Definition");
-    if (check->definition.size > 0) {
-        buffer_append_slice(out, check->definition);
-    } else {
-        buffer_append_text(out, "{}");
-    }
+    catalog_json_definition(out, check);
     catalog_json_indexes(out, check->create_index, check->modify_index);
     buffer_append_char(out, '}');
 }

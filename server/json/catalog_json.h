@@ -33,9 +33,9 @@ void catalog_json_check_stored(struct buffer *out, const struct catalog_check *c
  * Consul agents distinguish that case when they compare services. */
 void catalog_json_service_exact(struct buffer *out, const struct catalog_service *service);
 
-/* Appends a service's tagged addresses, such as {"lan":{"Address":..,"Port":..}}. `triples` holds
- * the name, address and port of each. */
-void catalog_json_tagged_addresses(struct buffer *out, struct strings triples);
+/* Appends a service's tagged addresses, such as {"lan":{"Address":..,"Port":..}}. An address
+ * with an invalid port is omitted with a warning. */
+void catalog_json_tagged_addresses(struct buffer *out, const struct catalog_service *service);
 /* Appends a service's weights as {"Passing":..,"Warning":..}. */
 void catalog_json_weights(struct buffer *out, const struct catalog_service *service);
 /* Appends a list of tags, writing [] instead of null. */

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/catalog/catalog_key.h"
 #include "kv/util/hash.h"
 #include "server/mirror/mirror_internal.h"
 #include "server/state/catalog_write.h"
@@ -275,6 +276,9 @@ static bool answer_valid(const struct answer *answer)
     struct catalog_registration registration;
 
     while (answer_next(&it, &registration)) {
+        if (!catalog_name_valid(registration.node.name)) {
+            return false;
+        }
         if (answer->service.size > 0 &&
             (!registration.has_service ||
              !slice_equal_nocase(registration.service.name, answer->service))) {
@@ -353,7 +357,7 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
 {
     const size_t size = sizeof(NODE_PREFIX) - 1;
 
-    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* The name came from the catalog. */
+    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* Guaranteed by answer_valid. */
     memcpy(out, NODE_PREFIX, size);
     for (size_t i = 0; i < node.size; i++) {
         out[size + i] = slice_lower(node.data[i]);

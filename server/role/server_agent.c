@@ -7,6 +7,7 @@
 #include "server/replica/replica.h"
 #include "server/role/server_acl.h"
 #include "server/state/authorize.h"
+#include "server/state/validate.h"
 
 /* A read of one node's catalog records that waits for the store to be recent enough. */
 struct server_agent_fetch {
@@ -129,9 +130,9 @@ static void server_agent_fetch(void *context, struct slice node, bool stale,
                  server_agent_on_read, fetch);
 }
 
-/* A catalog write that ACLs have denied and whose `done` callback has not run yet. The callback
- * must not run before the function that started the write has returned. To defer it, `handle` is
- * closed immediately, and its libuv close callback calls `done`. */
+/* A catalog write that was denied or is invalid, and whose `done` callback has not run yet. The
+ * callback must not run before the function that started the write has returned. To defer it,
+ * `handle` is closed immediately, and its libuv close callback calls `done`. */
 struct server_agent_denial {
     uv_idle_t handle;
     struct command_result result;
@@ -162,8 +163,13 @@ static void server_agent_send(const struct server_agent *way, struct slice token
         free(rights);
         store_read_end(&txn);
     }
+    if (rc == 0 && (rc = validate_command(command, &result.error)) != 0) {
+        result.status = COMMAND_REFUSED;
+    }
     struct server_agent_denial *denial =
-        rc == CALLER_EDENIED || rc == CALLER_EMISSING ? malloc(sizeof(*denial)) : NULL;
+        rc == CALLER_EDENIED || rc == CALLER_EMISSING || rc == VALIDATE_EINVAL
+            ? malloc(sizeof(*denial))
+            : NULL;
 
     /* The write was not denied, so propose it. If the permission check could not be completed,
      * propose an empty command instead. The replica rejects that as malformed, which reports a

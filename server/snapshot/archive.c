@@ -23,6 +23,7 @@
 #include "server/snapshot/sha256.h"
 #include "server/snapshot/snapshot_internal.h"
 #include "server/state/journal.h"
+#include "server/state/validate.h"
 
 enum {
     TAR_BLOCK_BYTES = 512,
@@ -441,6 +442,9 @@ struct archive {
      * ("ties"). It replaces `sum` if those records are omitted for the sake of older servers. */
     struct restore_sum sum_without_ties;
     bool omits_ties;
+    struct buffer repaired; /* the current record without its invalid fields */
+    struct buffer report;   /* one line for each of the first invalid records */
+    uint64_t invalid_count;
     /* If state.bin is in Consul's format, the following fields are used instead of `reader`. */
     struct archive_import *import;
     char *mapped; /* state.bin mapped into memory; NULL if it is in Proconsul's format */
@@ -803,6 +807,18 @@ static bool archive_is_of_ties(enum store_table table, struct slice value)
             entry.kind >= JOURNAL_PRIMARY_OMITTED && entry.kind <= JOURNAL_PRIMARY_KEPT);
 }
 
+/* Points `*value` to a copy of the record without its invalid fields, if it has any, and returns
+ * true with the reason in `fault`. The caller must check archive->repaired.failed. */
+static bool archive_repair(struct archive *archive, enum store_table table, struct slice *value,
+                           struct errmsg *fault)
+{
+    if (validate_restored(table, *value, &archive->repaired, fault) == 0) {
+        return false;
+    }
+    *value = buffer_slice(&archive->repaired);
+    return true;
+}
+
 /* Reads every record of state.bin, checks it, and adds it to archive->sum. */
 static int archive_check_state(struct archive *archive)
 {
@@ -819,6 +835,16 @@ static int archive_check_state(struct archive *archive)
             return errmsg_set(archive->err, SNAPSHOT_ECORRUPT,
                               "failed to read snapshot file: a record of table %d is malformed",
                               (int)table);
+        }
+        struct errmsg fault;
+
+        if (archive_repair(archive, table, &value, &fault) &&
+            archive->invalid_count++ < ARCHIVE_REPORT_LINES_MAX) {
+            buffer_printf(&archive->report, "Restored without its invalid fields: %s\n",
+                          fault.text);
+        }
+        if (archive->repaired.failed) {
+            return errmsg_set(archive->err, SNAPSHOT_ENOMEM, "out of memory");
         }
         restore_sum_add(&archive->sum, table, key, value);
         if (!archive_is_of_ties(table, value)) {
@@ -891,6 +917,15 @@ const struct restore_sum *archive_sum(const struct archive *archive)
     return &archive->sum;
 }
 
+void archive_report(const struct archive *archive, struct buffer *out)
+{
+    buffer_append_slice(out, buffer_slice(&archive->report));
+    if (archive->invalid_count > ARCHIVE_REPORT_LINES_MAX) {
+        buffer_printf(out, "Restored without their invalid fields: %llu more records\n",
+                      (unsigned long long)archive->invalid_count - ARCHIVE_REPORT_LINES_MAX);
+    }
+}
+
 struct slice archive_description(const struct archive *archive)
 {
     return buffer_slice(&archive->meta);
@@ -911,7 +946,11 @@ int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, 
     while (out->size - before < bytes_max &&
            (rc = archive_record(archive, &table, &key, &value, err)) == SNAPSHOT_OK) {
         if (restore_takes(table) && !(archive->omits_ties && archive_is_of_ties(table, value))) {
+            struct errmsg reported;
+
+            (void)archive_repair(archive, table, &value, &reported);
             restore_record_put(out, table, key, value);
+            out->failed |= archive->repaired.failed;
         }
     }
     if (out->failed) {
@@ -978,6 +1017,8 @@ void archive_free(struct archive *archive)
         (void)munmap(archive->mapped, archive->state_bytes); /* This cannot fail. */
     }
     buffer_deinit(&archive->piece);
+    buffer_deinit(&archive->repaired);
+    buffer_deinit(&archive->report);
     scratch_close(&archive->scratch);
     sha256_free(&archive->state_sha256);
     buffer_deinit(&archive->meta);

@@ -25,6 +25,7 @@ enum {
     ARCHIVE_VERSION = 2,
     ARCHIVE_META_BYTES_MAX = 256 * 1024, /* maximum size of meta.json */
     ARCHIVE_SUMS_BYTES_MAX = 4 * 1024,   /* maximum size of SHA256SUMS */
+    ARCHIVE_REPORT_LINES_MAX = 100, /* Maximum number of invalid records that a restore names. */
 };
 
 /* Creates an unlinked temporary file in the directory `folder`. The file disappears when it is
@@ -87,6 +88,9 @@ void archive_omit_ties(struct archive *archive);
 /* Returns the number of records to restore and their combined checksum. The result is valid until
  * archive_free. */
 const struct restore_sum *archive_sum(const struct archive *archive);
+/* Appends a line to `out` for each catalog record that archive_next returns without its invalid
+ * fields (validate_restored). Sets out->failed if memory runs out. */
+void archive_report(const struct archive *archive, struct buffer *out);
 /* Returns the unmodified content of meta.json. The result is valid until archive_free. */
 struct slice archive_description(const struct archive *archive);
 /* Returns the metadata of state.bin. For Consul's format, only index, term and size are set. The

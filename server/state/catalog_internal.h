@@ -80,4 +80,8 @@ int catalog_remove_service(struct catalog_change *change, struct slice node,
 int catalog_remove_check(struct catalog_change *change, struct slice node, struct slice check_id,
                          const char *reason);
 
+/* Returns the static error message for an invalid pair of service metadata, or NULL if the pair is
+ * valid. Servers use this rule while they apply the log, so it must never change. */
+const char *catalog_meta_pair_fault(struct slice key, struct slice value);
+
 #endif

@@ -192,8 +192,7 @@ static bool meta_key_valid(struct slice key)
     return true;
 }
 
-/* Returns the error message for an invalid metadata pair, or NULL if the pair is valid. */
-static const char *meta_pair_fault(struct slice key, struct slice value)
+const char *catalog_meta_pair_fault(struct slice key, struct slice value)
 {
     static_assert(CATALOG_META_KEY_BYTES_MAX == 128 && CATALOG_META_VALUE_BYTES_MAX == 512,
                   "the texts name the limits");
@@ -232,7 +231,7 @@ static int check_service(struct registration_plan *plan)
                           text_data(service->id));
     }
     while (strings_next(&it, &key) && strings_next(&it, &value)) {
-        const char *fault = meta_pair_fault(key, value);
+        const char *fault = catalog_meta_pair_fault(key, value);
         if (fault != NULL) {
             return errmsg_set(plan->err, CATALOG_EINVAL,
                               "failed inserting service: Invalid Service Meta for node %.*s and "

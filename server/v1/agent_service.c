@@ -126,7 +126,7 @@ void v1_agent_put_service(struct buffer *out, const struct agent_service *servic
     json_member_string(out, "Address", record->address);
     if (record->tagged_addresses.count > 0) {
         json_member(out, "TaggedAddresses");
-        catalog_json_tagged_addresses(out, record->tagged_addresses);
+        catalog_json_tagged_addresses(out, record);
     }
     json_member(out, "Weights");
     catalog_json_weights(out, record);

@@ -12,10 +12,8 @@
 #include "server/json/catalog_json.h"
 #include "server/json/service_json.h"
 #include "server/state/command.h"
+#include "server/state/validate.h"
 #include "server/v1/v1.h"
-
-/* The maximum number of checks in one registration. */
-enum { CATALOG_CHECKS_MAX = 256 };
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
@@ -447,8 +445,8 @@ static bool catalog_read_checks(const struct register_request *input,
     json_t *item;
 
     *count = 0;
-    if (json_array_size(input->checks) >= CATALOG_CHECKS_MAX) {
-        (void)errmsg_set(err, -1, "too many checks (limit: %d)", CATALOG_CHECKS_MAX - 1);
+    if (json_array_size(input->checks) >= VALIDATE_CHECKS_MAX) {
+        (void)errmsg_set(err, -1, "too many checks (limit: %d)", VALIDATE_CHECKS_MAX - 1);
         return false;
     }
     json_array_foreach(input->checks, i, item)

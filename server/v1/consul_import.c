@@ -56,7 +56,7 @@ static bool put(struct record *record, enum store_table table, struct slice key,
         ok = ok &&
              restore_record_put_named(record->piece, table, key, id, buffer_slice(&record->bytes));
     }
-    record->import->taken[table]++;
+    record->import->taken[table] += ok;
     buffer_clear(&record->bytes);
     return ok;
 }
@@ -142,6 +142,31 @@ static bool take_check(struct record *record, const json_t *json, struct slice n
     return put(record, STORE_CHECK, node, check.id);
 }
 
+/* Returns true if the import has left out this service of the current node. */
+static bool service_was_skipped(const struct consul_import *import, struct slice id)
+{
+    for (size_t i = 0; id.size > 0 && i < import->skipped_count; i++) {
+        if (slice_equal_nocase(pack_text(import->skipped[i], "Service.ID"), id) &&
+            slice_equal_nocase(pack_text(import->skipped[i], "Node"), import->node)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Leaves out a service or check that Consul accepts but Proconsul cannot store, such as one with a
+ * port above 65535. Returns false if the import must fail instead. */
+static bool skip_registration(struct record *record)
+{
+    struct consul_import *import = record->import;
+
+    if (record->bytes.failed || import->skipped_count == CONSUL_SKIPPED_MAX) {
+        return false;
+    }
+    import->skipped[import->skipped_count++] = record->packed;
+    return true;
+}
+
 /* Imports a registration, which holds a node and possibly one of its services or checks. Consul
  * repeats the node in each such record, so the node is stored only if it differs from that of the
  * previous registration. */
@@ -172,8 +197,12 @@ static bool take_registration(struct record *record)
             return false;
         }
     }
-    return (service == NULL || take_service(record, service, node.name)) &&
-           (check == NULL || take_check(record, check, node.name));
+    if (service_was_skipped(record->import, pack_text(record->packed, "Check.ServiceID"))) {
+        return true;
+    }
+    return ((service == NULL || take_service(record, service, node.name)) &&
+            (check == NULL || take_check(record, check, node.name))) ||
+           skip_registration(record);
 }
 
 static bool take_coordinates(struct record *record)
@@ -404,6 +433,16 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
                   " services, %" PRIu64 " checks, %" PRIu64 " tokens, policies and roles\n",
                   taken[STORE_KV], taken[STORE_SESSION], taken[STORE_NODE], taken[STORE_SERVICE],
                   taken[STORE_CHECK], taken[STORE_ACL]);
+    for (size_t i = 0; i < import->skipped_count; i++) {
+        const struct slice service = pack_text(import->skipped[i], "Service.ID");
+
+        buffer_printf(out, "Left out: the invalid %s ", service.size > 0 ? "service" : "check");
+        buffer_append_quoted(
+            out, service.size > 0 ? service : pack_text(import->skipped[i], "Check.CheckID"));
+        buffer_append_text(out, " on node ");
+        buffer_append_quoted(out, pack_text(import->skipped[i], "Node"));
+        buffer_append_text(out, service.size > 0 ? ", with its checks\n" : "\n");
+    }
     for (unsigned type = 0; type <= UINT8_MAX; type++) {
         if (import->dropped[type] > 0 && kinds[type] == NULL) {
             buffer_printf(out, "Left out: %" PRIu64 " records of type %u\n", import->dropped[type],

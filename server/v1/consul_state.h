@@ -26,6 +26,10 @@ enum consul_type {
 
 enum { CONSUL_RECORD_BYTES_MAX = 4 * 1024 * 1024 }; /* maximum size of one imported record */
 
+/* Maximum number of services and checks that an import leaves out because it cannot read them. The
+ * import fails if there are more. */
+enum { CONSUL_SKIPPED_MAX = 1024 };
+
 /* The state of an import of a Consul snapshot. It owns no memory and needs no cleanup. */
 struct consul_import {
     /* Pass this to archive_open, which then translates Consul's records through it. */
@@ -39,13 +43,17 @@ struct consul_import {
     uint64_t last_index;
     uint64_t taken[STORE_TABLE_COUNT];
     uint64_t dropped[UINT8_MAX + 1]; /* number of skipped records of each type */
+    /* The registrations that were left out as invalid, which point into state.bin. */
+    struct slice skipped[CONSUL_SKIPPED_MAX];
+    size_t skipped_count;
 };
 
 /* Returns the initial state of an import. All imported nodes are placed in `datacenter`, which is
  * borrowed for the duration of the import. */
 struct consul_import consul_import_begin(const char *datacenter);
 /* Appends a summary once the archive has been read: one line for the imported records, and a "Left
- * out:" line for each kind of skipped record. Appends nothing for a Proconsul archive. */
+ * out:" line for each kind of skipped record. Appends nothing for a Proconsul archive. The
+ * archive must still be open. */
 void consul_import_report(const struct consul_import *import, struct buffer *out);
 
 /* Writes the store as a Consul state.bin. See the archive_export type for the parameters and

@@ -262,12 +262,15 @@ static void restore_done(struct snapshot_request *snapshot)
     metrics_time_ns(metrics, METRIC_RAFT_RESTORE_USER_SNAPSHOT, uv_hrtime() - snapshot->start_ns);
     buffer_clear(report);
     consul_import_report(&snapshot->import, report);
+    const bool has_summary = report->size > 0;
+
+    archive_report(snapshot->archive, report);
     for (const char *line = report->data, *end;
          report->size > 0 &&
          (end = memchr(line, '\n', report->size - (size_t)(line - report->data))) != NULL;
          line = end + 1) {
-        log_write(line == report->data ? LOG_INFO : LOG_WARN, SNAPSHOT_HTTP_LOG, "%.*s",
-                  (int)(end - line), line);
+        log_write(has_summary && line == report->data ? LOG_INFO : LOG_WARN, SNAPSHOT_HTTP_LOG,
+                  "%.*s", (int)(end - line), line);
     }
     http_conn_enter(conn);
     if (snapshot_release(snapshot)) {

@@ -153,7 +153,10 @@ static void send_service(struct fixture *fixture, const char *address, const cha
     struct catalog_registration registration = {
         .node = {.name = SLICE_LITERAL("Agent1"), .address = slice_from_text(address)},
         .has_service = true,
-        .service = {.id = slice_from_text(service), .name = slice_from_text(service), .port = 80},
+        .service = {.id = slice_from_text(service),
+                    .name = slice_from_text(service),
+                    .port = 80,
+                    .weight_passing = 1},
         .check_count = 1};
     struct buffer record = {0};
     struct buffer checks = {0};

@@ -181,6 +181,46 @@ static bool rights_limit_tree(const struct rights *rights, enum caller_resource 
     return false;
 }
 
+/* Returns how closely a rule matches a name that starts with the rule's name, and stores the access
+ * that it grants. A higher rank takes precedence, and 0 means that the rule does not apply. */
+static size_t rule_rank(const struct rights_rule *rule, struct slice name, uint8_t *level)
+{
+    const bool exact = rule->name.size == name.size && rule->exact != 0;
+
+    *level = exact ? rule->exact : rule->prefix;
+    return *level == 0 ? 0 : 1 + rule->name.size + exact;
+}
+
+/* Returns true if a rule for another spelling of the service's name withholds write access, and is
+ * more specific than all rules for this spelling. The catalog and DNS ignore case, so a write to
+ * "PG" would otherwise get around a rule that protects "pg". */
+static bool rights_limit_spelling(const struct rights *rights, struct slice name)
+{
+    size_t own = 0;
+    size_t other = 0;
+    bool limited = false;
+
+    for (uint32_t i = rights->first[RESOURCE_SERVICE]; i < rights->first[RESOURCE_SERVICE + 1];
+         i++) {
+        const struct rights_rule *rule = &rights->rules[i];
+        uint8_t level;
+
+        if (rule->name.size > name.size ||
+            !slice_equal_nocase(rule->name, slice_from(name.data, rule->name.size))) {
+            continue;
+        }
+        const size_t rank = rule_rank(rule, name, &level);
+
+        if (slice_starts_with(name, rule->name)) {
+            own = rank > own ? rank : own;
+        } else if (rank > 0 && rank >= other) {
+            limited = level != ACCESS_WRITE || (rank == other && limited);
+            other = rank;
+        }
+    }
+    return limited && other > own;
+}
+
 /* --- authorization --- */
 
 bool caller_may(const struct caller *caller, enum caller_resource resource, struct slice name,
@@ -193,7 +233,9 @@ bool caller_may(const struct caller *caller, enum caller_resource resource, stru
     if (caller->unrestricted || resource == RESOURCE_PUBLIC) {
         return true;
     }
-    if (rights == NULL || (tree && rights_limit_tree(rights, resource, name))) {
+    if (rights == NULL || (tree && rights_limit_tree(rights, resource, name)) ||
+        (resource == RESOURCE_SERVICE && access == ACCESS_WRITE &&
+         rights_limit_spelling(rights, name))) {
         return false;
     }
     /* Find the last rule that sorts at or before `name`. Every rule whose name is a prefix of

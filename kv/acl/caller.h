@@ -89,7 +89,8 @@ struct caller {
 /* Returns true if the caller has the given access to a resource. `name` is the name of the key,
  * node, service, agent or event; for a session it is the name of its node. A rule for the exact
  * name takes precedence, then the rule with the longest matching prefix, then the default policy.
- * The default policy never grants access to RESOURCE_ACL. */
+ * The default policy never grants access to RESOURCE_ACL. Write access to a service is also
+ * denied by a more specific rule that differs from `name` only in case. */
 bool caller_may(const struct caller *caller, enum caller_resource resource, struct slice name,
                 enum caller_access access);
 

@@ -24,8 +24,9 @@
 struct agent;
 
 /* The callbacks through which agent_catalog.fetch delivers the catalog's records for one node. The
- * node record comes first, if the node exists, followed by its services and then its checks. All
- * calls happen in one event loop iteration, and each record is borrowed for its call. */
+ * node record comes first, if the node exists, followed by its services and then its checks. The
+ * calls for a large node may span several event loop iterations. Each record is borrowed for its
+ * call. */
 struct agent_catalog_reader {
     struct slice token; /* ACL token for the read; borrowed for the call to fetch */
     void *context;
@@ -134,6 +135,9 @@ void agent_catalog_changed(struct agent *agent);
  * this node that someone else had added or changed. The agent had to remove or overwrite those
  * records. */
 uint64_t agent_repairs(const struct agent *agent);
+/* Returns the number of critical checks whose status has not reached the catalog, because the
+ * catalog has rejected it or syncing has stalled. Lookups may still return such an instance. */
+size_t agent_unreported_checks(const struct agent *agent);
 /* Schedules a comparison of all local records with the catalog, because a new leader may lack
  * writes that were sent to the previous leader. A random delay keeps the agents from all comparing
  * at once. */

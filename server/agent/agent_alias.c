@@ -91,11 +91,26 @@ static bool alias_look_here(const struct agent_check *check, struct alias_verdic
     return true;
 }
 
+static struct slice alias_node(const struct agent_check *check)
+{
+    return check->spec.alias_node.size > 0 ? check->spec.alias_node
+                                           : slice_from_text(check->agent->config->node_name);
+}
+
+static bool alias_is_of_this_node(const struct agent_check *check)
+{
+    return slice_equal_nocase(alias_node(check), slice_from_text(check->agent->config->node_name));
+}
+
 bool agent_alias_is_local(const struct agent_check *check)
 {
-    return check->spec.alias_node.size == 0 ||
-           slice_equal_nocase(check->spec.alias_node,
-                              slice_from_text(check->agent->config->node_name));
+    /* With ACLs, an alias may show only what its token may read, and the servers decide that. The
+     * exception is an alias that the operator has configured without a token. */
+    const bool restricted =
+        check->agent->config->acl.enabled &&
+        (!check->from_config || agent_token_given(NULL, check->definition).size > 0);
+
+    return !restricted && alias_is_of_this_node(check);
 }
 
 static void alias_conclude(struct agent_check *check, struct alias_verdict *verdict)
@@ -111,7 +126,7 @@ static void alias_conclude(struct agent_check *check, struct alias_verdict *verd
     agent_check_update(check, verdict->status, buffer_slice(&verdict->output));
 }
 
-/* --- aliases of other nodes --- */
+/* --- aliases that read the catalog --- */
 
 struct agent_alias_fetch {
     /* the alias check; NULL if it was stopped during this catalog read */
@@ -138,7 +153,12 @@ static void alias_on_check(void *context, const struct catalog_check *other)
 {
     struct agent_alias_fetch *fetch = context;
 
-    if (fetch->check != NULL && fetch->verdict.status != PROBE_CRITICAL &&
+    if (fetch->check == NULL ||
+        (alias_is_of_this_node(fetch->check) &&
+         slice_equal_nocase(other->id, slice_from_text(fetch->check->id)))) {
+        return; /* An alias that followed itself would stay critical forever. */
+    }
+    if (fetch->verdict.status != PROBE_CRITICAL &&
         alias_concerns(fetch->check->spec.alias_service, other->service_id, other->type)) {
         (void)alias_add(&fetch->verdict, other->name, other->type, other->status, other->output);
     }
@@ -209,5 +229,5 @@ void agent_alias_evaluate(struct agent_check *check)
     check->alias_fetch = fetch;
     /* Allow a stale read, which works without a Raft leader. An alias check lags anyway, and the
      * lack of a leader says nothing about the health of the aliased service. */
-    catalog->fetch(catalog->context, check->spec.alias_node, true, &reader);
+    catalog->fetch(catalog->context, alias_node(check), true, &reader);
 }

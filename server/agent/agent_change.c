@@ -7,6 +7,7 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
 #include "server/config/config.h"
+#include "server/state/validate.h"
 
 /* --- records --- */
 
@@ -45,6 +46,15 @@ void agent_check_record(const struct agent *agent, const struct agent_check *che
         .type = slice_from_text(agent_check_type_text(check->type)),
         .definition = SLICE_EMPTY,
     };
+    /* An alias check can take a large output from the catalog. Its status must still be accepted.
+     */
+    const size_t bytes = validate_check_bytes(out);
+
+    if (bytes > VALIDATE_RECORD_BYTES_MAX) {
+        const size_t excess = bytes - VALIDATE_RECORD_BYTES_MAX;
+
+        out->output.size -= excess < out->output.size ? excess : out->output.size;
+    }
 }
 
 const struct agent_service *agent_service_next(const struct agent *agent, size_t *position)

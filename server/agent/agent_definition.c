@@ -12,6 +12,7 @@
 #include "server/check/script.h"
 #include "server/config/metadata.h"
 #include "server/json/catalog_json.h"
+#include "server/state/validate.h"
 
 enum {
     /* Capacity of the table of JSON fields of a check definition. */
@@ -260,6 +261,13 @@ int agent_definition_check_type(const struct agent_check_definition *check,
         return errmsg_set(err, AGENT_EINVAL, "Invalid check: Args has %zu elements (limit: %d)",
                           json_array_size(check->args), SCRIPT_ARGS_MAX);
     }
+    if (problem == NULL && check->name.size + check->notes.size > VALIDATE_RECORD_BYTES_MAX / 2) {
+        problem = "Name and Notes are too large (limit: 256 KiB)";
+    }
+    /* A check with this id would overwrite the result of failure detection. */
+    if (problem == NULL && slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
+        problem = AGENT_SERF_CHECK_RESERVED;
+    }
     if (problem != NULL) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid check: %s", problem);
     }
@@ -338,6 +346,30 @@ static bool agent_definition_is_mesh(const struct agent_service_definition *serv
     return sidecar != NULL && !json_is_null(sidecar);
 }
 
+static bool agent_definition_is_wildcard(struct slice address)
+{
+    return slice_equal(address, SLICE_LITERAL("0.0.0.0")) ||
+           slice_equal(address, SLICE_LITERAL("::")) || slice_equal(address, SLICE_LITERAL("[::]"));
+}
+
+/* Applies the catalog's rules, so that the agent accepts nothing that it cannot sync. */
+static int agent_definition_check_record(const struct agent_service_definition *service,
+                                         struct errmsg *err)
+{
+    struct buffer encoded = {0};
+    struct catalog_service record;
+    int rc;
+
+    agent_definition_encode_service(&encoded, service);
+    if (encoded.failed || !catalog_service_decode(buffer_slice(&encoded), &record)) {
+        rc = errmsg_set(err, AGENT_EINTERNAL, "out of memory");
+    } else {
+        rc = validate_service(&record, err) == 0 ? AGENT_OK : AGENT_EINVAL;
+    }
+    buffer_deinit(&encoded);
+    return rc;
+}
+
 int agent_definition_check_service(const struct agent_service_definition *service,
                                    enum agent_origin origin, struct errmsg *err)
 {
@@ -349,10 +381,7 @@ int agent_definition_check_service(const struct agent_service_definition *servic
     if (service->common.name.size == 0) {
         return errmsg_set(err, AGENT_EINVAL, "Missing service name");
     }
-    if (origin != AGENT_ORIGIN_FILE &&
-        (slice_equal(service->common.address, SLICE_LITERAL("0.0.0.0")) ||
-         slice_equal(service->common.address, SLICE_LITERAL("::")) ||
-         slice_equal(service->common.address, SLICE_LITERAL("[::]")))) {
+    if (origin != AGENT_ORIGIN_FILE && agent_definition_is_wildcard(service->common.address)) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid service address");
     }
     const char *problem = agent_definition_weights_problem(&service->common);
@@ -369,7 +398,7 @@ int agent_definition_check_service(const struct agent_service_definition *servic
     if (!metadata_check(service->common.meta, &cause)) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid Service Meta: %s", cause.text);
     }
-    return AGENT_OK;
+    return agent_definition_check_record(service, err);
 }
 
 json_t *agent_definition_copy_without(const json_t *json, const char *const *names)
@@ -402,6 +431,13 @@ void agent_definition_encode_service(struct buffer *out,
     const struct service_json_weights weights = service_json_weights(&service->common);
     char *extra = service_json_extra(&service->common);
 
+    struct service_json addresses = service->common;
+
+    /* A configuration file may give a wildcard address, which the catalog rejects. Such a service
+     * is reachable at the node's address. */
+    if (agent_definition_is_wildcard(addresses.address)) {
+        addresses.address = SLICE_EMPTY;
+    }
     const struct catalog_service record = {
         .node = SLICE_EMPTY,
         .kind = service->common.kind,
@@ -409,8 +445,8 @@ void agent_definition_encode_service(struct buffer *out,
         .name = service->common.name,
         .tags = catalog_json_pack_list(&tags, service->common.tags),
         .meta = catalog_json_pack_map(&meta, service->common.meta),
-        .address = service->common.address,
-        .tagged_addresses = service_json_pack_addresses(&tagged, &service->common, true),
+        .address = addresses.address,
+        .tagged_addresses = service_json_pack_addresses(&tagged, &addresses, true),
         .port = (uint32_t)service_json_port(&service->common),
         .weight_passing = (uint32_t)weights.passing,
         .weight_warning = (uint32_t)weights.warning,

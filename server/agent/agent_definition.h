@@ -132,4 +132,6 @@ json_t *agent_definition_copy_without(const json_t *json, const char *const *nam
 void agent_definition_encode_service(struct buffer *out,
                                      const struct agent_service_definition *service);
 
+#define AGENT_SERF_CHECK_RESERVED "the ID " CATALOG_SERF_CHECK_ID " is reserved for the servers"
+
 #endif

@@ -29,6 +29,8 @@ enum {
     AGENT_ID_BYTES_MAX = 1024,
     /* Maximum number of checks sent in one catalog write together with their service. */
     AGENT_PROPOSAL_OBJECTS_MAX = 64,
+    /* Maximum size of those checks. The request must stay within the limit on HTTP bodies. */
+    AGENT_PROPOSAL_CHECKS_BYTES_MAX = 256 * 1024,
     AGENT_CHECK_INTERVAL_MS_MIN = 1000,
     AGENT_CHECK_TIMEOUT_MS_DEFAULT = 10 * 1000,
     AGENT_SCRIPT_TIMEOUT_MS_DEFAULT = 30 * 1000,
@@ -84,6 +86,16 @@ enum agent_sync_state {
     AGENT_SYNC_DONE,
 };
 
+/* The ACL tokens with which a record is written, in the order in which they are tried. The token of
+ * a registration may have been deleted since, and the catalog must still learn of a failure. */
+enum agent_token_source {
+    AGENT_TOKEN_OWN,     /* the token with which the record was registered */
+    AGENT_TOKEN_CLIENT,  /* the token of the last client that changed the record */
+    AGENT_TOKEN_SERVICE, /* for a check, the token of its service */
+    AGENT_TOKEN_AGENT,   /* acl.tokens.agent */
+    AGENT_TOKEN_SOURCES,
+};
+
 /* Tracks whether the catalog's record of a service, a check or this node matches the local one. */
 struct agent_sync {
     enum agent_sync_state state;
@@ -96,6 +108,14 @@ struct agent_sync {
     /* sequence number of the record's first local change that the catalog lacks; meaningful only
      * while the record is dirty or being sent */
     uint64_t oldest;
+    /* The catalog has, or has had, a record with this id since the agent started. */
+    bool listed;
+    /* The catalog has denied or rejected the record, and does not have its current version. */
+    bool rejected;
+    enum agent_token_source token_source; /* the token for the next write */
+    /* The token for AGENT_TOKEN_CLIENT, owned by this struct. It is empty for the default token,
+     * and NULL if no client has changed the record since it was registered. */
+    char *client_token;
 };
 
 struct agent_service {
@@ -293,6 +313,27 @@ struct slice agent_token_given(const struct agent_client *client, const json_t *
  * `definition` is NULL. The result is borrowed. */
 struct slice agent_token(const struct agent *agent, const json_t *definition, bool from_config);
 
+/* Remembers the token of a client that has been allowed to change a record (AGENT_TOKEN_CLIENT). If
+ * the catalog has rejected the record, schedules it to be sent with that token. */
+void agent_token_offer(struct agent *agent, struct agent_sync *sync,
+                       const struct agent_client *client);
+/* Forgets the client's token and starts again at AGENT_TOKEN_OWN. */
+void agent_token_reset(struct agent_sync *sync);
+/* These functions find the token for writing a service or check. `*token` is borrowed. They return
+ * false if `source` has no token that may be used for this write. */
+bool agent_service_token(const struct agent *agent, const struct agent_service *service,
+                         enum agent_token_source source, struct slice *token);
+bool agent_check_token(const struct agent_check *check, enum agent_token_source source,
+                       struct slice *token);
+/* Selects the next token after the catalog has denied a write of `service` or, if that is NULL, of
+ * `check`. Returns false if no other token is left. */
+bool agent_token_advance(struct agent *agent, struct agent_service *service,
+                         struct agent_check *check);
+/* Checks that the client may change the services or checks whose ids differ from `id` only in case.
+ * The catalog treats them as the same record. Returns like agent_authorize_name(). */
+int agent_authorize_spellings(const struct agent *agent, const struct agent_client *client,
+                              bool of_check, struct slice id, struct errmsg *err);
+
 /* --- agent_lists.c --- */
 
 /* Returns the check with this id, or NULL if it does not exist or is marked as deleted. */
@@ -452,7 +493,7 @@ void agent_tls_free(struct agent *agent);
 /* Updates an alias check from the checks that it follows, which are either local or read from the
  * catalog. */
 void agent_alias_evaluate(struct agent_check *check);
-/* Returns whether the alias follows this node or one of its services. */
+/* Returns whether the alias reads the agent's own checks instead of the catalog. */
 bool agent_alias_is_local(const struct agent_check *check);
 /* Makes a stopped alias check ignore the response to its pending catalog read. */
 void agent_alias_forget(struct agent_check *check);

@@ -114,6 +114,7 @@ static bool agent_list_grow(void **list, size_t count, size_t *capacity)
 static void agent_service_destroy(struct agent_service *service)
 {
     buffer_deinit(&service->encoded);
+    agent_token_reset(&service->sync);
     json_decref(service->definition);
     free(service->id);
     free(service);
@@ -196,6 +197,7 @@ static void agent_check_on_closed(uv_handle_t *handle)
     assert(check->magic == AGENT_CHECK_MAGIC);
     check->magic = 0;
     buffer_deinit(&check->output);
+    agent_token_reset(&check->sync);
     json_decref(check->definition);
     free(check->id);
     free(check);

@@ -38,11 +38,13 @@ static int agent_maintenance_enable(struct agent *agent, const struct agent_clie
     return rc;
 }
 
-static int agent_maintenance_disable(struct agent *agent, const char *check_id)
+static int agent_maintenance_disable(struct agent *agent, const struct agent_client *client,
+                                     const char *check_id)
 {
     struct agent_check *check = agent_check_find(agent, slice_from_text(check_id));
 
     if (check != NULL) {
+        agent_token_offer(agent, &check->sync, client);
         agent_check_remove(agent, check);
     }
     return AGENT_OK;
@@ -69,7 +71,7 @@ int agent_service_maintenance(struct agent *agent, const struct agent_client *cl
         id.failed ? agent_no_memory(err)
         : enable  ? agent_maintenance_enable(agent, client, id.data, "Service Maintenance Mode",
                                              service->id, reason, NO_REASON_SERVICE, err)
-                  : agent_maintenance_disable(agent, id.data);
+                  : agent_maintenance_disable(agent, client, id.data);
     buffer_deinit(&id);
     return rc;
 }
@@ -80,5 +82,5 @@ int agent_node_maintenance(struct agent *agent, const struct agent_client *clien
     return enable
                ? agent_maintenance_enable(agent, client, AGENT_NODE_MAINTENANCE_ID,
                                           "Node Maintenance Mode", "", reason, NO_REASON_NODE, err)
-               : agent_maintenance_disable(agent, AGENT_NODE_MAINTENANCE_ID);
+               : agent_maintenance_disable(agent, client, AGENT_NODE_MAINTENANCE_ID);
 }

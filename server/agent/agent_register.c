@@ -97,6 +97,10 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
                           "CheckID is missing, is longer than %d bytes, or contains a NUL byte",
                           AGENT_ID_BYTES_MAX);
     }
+    /* agent_definition_check_type() has not seen an id that was taken from the check's name. */
+    if (slice_equal_nocase(input->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
+        return errmsg_set(err, AGENT_EINVAL, "Invalid check: " AGENT_SERF_CHECK_RESERVED);
+    }
     found = agent_check_find_any(agent, input->id) != NULL;
     if (!found && agent->check_count >= AGENT_CHECKS_MAX) {
         return errmsg_set(err, AGENT_EINTERNAL, "too many checks on this agent (limit: %d)",
@@ -120,6 +124,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
         check->critical_since_ms = 0;
         state = input->keep || input->from_config ? AGENT_SYNC_DIRTY : AGENT_SYNC_UNKNOWN;
     }
+    agent_token_reset(&check->sync);
     json_decref(check->definition);
     check->definition = definition;
     check->spec = spec;
@@ -191,8 +196,9 @@ static int agent_service_authorize_check(void *context, const json_t *json)
         agent_service_next_check_id(input, check.id, &id);
         rc = id.failed ? agent_no_memory(input->err) : AGENT_OK;
     }
-    if (rc == AGENT_OK && agent_check_find(input->agent, buffer_slice(&id)) != NULL) {
-        rc = agent_authorize_check(input->agent, input->client, buffer_slice(&id), input->err);
+    if (rc == AGENT_OK) {
+        rc = agent_authorize_spellings(input->agent, input->client, true, buffer_slice(&id),
+                                       input->err);
     }
     buffer_deinit(&id);
     return rc;
@@ -204,8 +210,8 @@ static int agent_service_authorize(struct agent_service_input *input)
 {
     int rc = agent_authorize_name(input->agent, input->client, input->spec.common.name, input->err);
 
-    if (rc == AGENT_OK && agent_service_find(input->agent, input->id) != NULL &&
-        agent_authorize_service(input->agent, input->client, input->id, input->err) != AGENT_OK) {
+    if (rc == AGENT_OK && agent_authorize_spellings(input->agent, input->client, false, input->id,
+                                                    input->err) != AGENT_OK) {
         /* Like Consul, do not reveal the name of the existing service with this id. */
         rc = errmsg_set(input->err, AGENT_EDENIED,
                         "Permission denied: Missing service:write on %.*s",
@@ -309,6 +315,7 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     if (service == NULL) {
         goto fail;
     }
+    agent_token_reset(&service->sync);
     json_decref(service->definition);
     service->definition = definition;
     service->from_config = input->from_config;
@@ -354,6 +361,13 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
         return errmsg_set(input->err, AGENT_EINVAL,
                           "service ID or name is longer than %d bytes or contains a NUL byte",
                           AGENT_ID_BYTES_MAX);
+    }
+    /* Configuration files are exempt, because some sites add checks to this service there. */
+    if (!input->from_config &&
+        slice_equal_nocase(input->id, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID))) {
+        return errmsg_set(input->err, AGENT_EINVAL,
+                          "Invalid service: the ID " CATALOG_CONSUL_SERVICE_ID
+                          " is reserved for the servers");
     }
     if (agent_service_find_any(input->agent, input->id) == NULL &&
         input->agent->service_count >= AGENT_SERVICES_MAX) {
@@ -412,6 +426,7 @@ int agent_service_deregister(struct agent *agent, const struct agent_client *cli
         return AGENT_OK;
     }
     log_write(LOG_INFO, "agent", "Deregistered service: service=%s", service->id);
+    agent_token_offer(agent, &service->sync, client);
     agent_service_remove(agent, service);
     return AGENT_OK;
 }
@@ -457,8 +472,8 @@ int agent_check_add_json(struct agent *agent, const struct agent_client *client,
     };
     rc = check.service_id.size > 0 ? agent_authorize_service(agent, client, check.service_id, err)
                                    : agent_authorize_name(agent, client, SLICE_EMPTY, err);
-    if (rc == AGENT_OK && agent_check_find(agent, input.id) != NULL) {
-        rc = agent_authorize_check(agent, client, input.id, err);
+    if (rc == AGENT_OK) {
+        rc = agent_authorize_spellings(agent, client, true, input.id, err);
     }
     return rc != AGENT_OK ? rc : agent_check_add(agent, &input, err);
 }
@@ -496,6 +511,7 @@ int agent_check_deregister(struct agent *agent, const struct agent_client *clien
     struct agent_check *check = agent_check_find(agent, id);
     if (check != NULL) {
         log_write(LOG_INFO, "agent", "Deregistered check: check=%s", check->id);
+        agent_token_offer(agent, &check->sync, client);
         agent_check_remove(agent, check);
     }
     return AGENT_OK;
@@ -522,6 +538,7 @@ int agent_check_update_ttl(struct agent *agent, const struct agent_client *clien
         buffer_printf(&text, " ... (captured %zu of %zu bytes)", limit, output.size);
     }
     check->reported = true;
+    agent_token_offer(agent, &check->sync, client);
     agent_check_update(check, agent_status_from(slice_from_text(status)), buffer_slice(&text));
     agent_check_keep_state(check, buffer_slice(&text));
     buffer_deinit(&text);

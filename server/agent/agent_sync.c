@@ -11,6 +11,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/json/catalog_json.h"
+#include "server/state/validate.h"
 
 enum agent_proposal_kind { AGENT_PROPOSAL_NODE, AGENT_PROPOSAL_SERVICE, AGENT_PROPOSAL_CHECK };
 
@@ -134,6 +135,7 @@ static void agent_compare_result(struct agent *agent, struct agent_sync *sync, b
         agent_compare_count_repair(agent);
     }
     sync->state = equal ? AGENT_SYNC_DONE : AGENT_SYNC_DIRTY;
+    sync->rejected = sync->rejected && !equal;
 }
 
 static void agent_compare_service(struct agent *agent, const struct catalog_service *theirs)
@@ -190,6 +192,7 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
         return;
     }
     check->sync.seen = true;
+    check->sync.listed = true;
     if (agent_compare_skips(agent, &check->sync)) {
         return;
     }
@@ -354,6 +357,9 @@ static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
     if (outcome == AGENT_OUTCOME_FAILED) {
         return false;
     }
+    sync->token_source = AGENT_TOKEN_OWN;
+    sync->rejected = outcome != AGENT_OUTCOME_DONE;
+    sync->listed = sync->listed || !sync->rejected;
     /* The record changed again during the write, so the catalog still lacks the changes after the
      * one that was sent. */
     if (sync->generation != generation) {
@@ -366,13 +372,49 @@ static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
     return sync->state == AGENT_SYNC_DONE;
 }
 
+static bool agent_check_has_failed(const struct agent_check *check)
+{
+    return !check->deleted && !check->unjudged && check->status == PROBE_CRITICAL;
+}
+
+size_t agent_unreported_checks(const struct agent *agent)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i < agent->check_count; i++) {
+        const struct agent_check *check = agent->checks[i];
+
+        count +=
+            agent_check_has_failed(check) &&
+            (check->sync.rejected || (agent->settling && check->sync.state != AGENT_SYNC_DONE));
+    }
+    return count;
+}
+
+/* Records the outcome of a check's write. `alone` is false if it was sent with its service. */
 static void agent_proposal_settle_check(struct agent *agent,
                                         const struct agent_proposal_object *object,
-                                        enum agent_outcome outcome)
+                                        enum agent_outcome outcome, bool alone)
 {
     struct agent_check *check = agent_check_find_any(agent, slice_from_text(object->id));
 
-    if (check == NULL || !agent_sync_settle(&check->sync, object->generation, outcome)) {
+    if (check == NULL) {
+        return;
+    }
+    /* Send the check again on its own if the fault may lie with its service or its token. */
+    if ((!alone && outcome != AGENT_OUTCOME_DONE) ||
+        (outcome == AGENT_OUTCOME_DENIED && agent_token_advance(agent, NULL, check))) {
+        outcome = AGENT_OUTCOME_FAILED;
+    }
+    const bool synced = agent_sync_settle(&check->sync, object->generation, outcome);
+
+    if (outcome != AGENT_OUTCOME_FAILED && check->sync.rejected && agent_check_has_failed(check)) {
+        log_write(LOG_WARN, "agent",
+                  "failed to report a critical check to the catalog, so lookups may still return "
+                  "its service; register the check again with a valid token: check=%s",
+                  check->id);
+    }
+    if (!synced) {
         return;
     }
     if (check->deleted) {
@@ -396,6 +438,10 @@ static void agent_proposal_settle_service(struct agent *agent,
     if (service != NULL && (outcome == AGENT_OUTCOME_FAILED ||
                             duration_since_ms(proposal->sent_ms, now_ms) >= AGENT_OVERDUE_MS)) {
         service->stray_until_ms = now_ms + AGENT_STRAY_WRITE_MS;
+    }
+    if (service != NULL && outcome == AGENT_OUTCOME_DENIED &&
+        agent_token_advance(agent, service, NULL)) {
+        outcome = AGENT_OUTCOME_FAILED; /* The service stays dirty. */
     }
     if (service == NULL || !agent_sync_settle(&service->sync, object->generation, outcome)) {
         return;
@@ -422,11 +468,11 @@ static void agent_proposal_settle(struct agent *agent, const struct agent_propos
         agent_proposal_settle_service(agent, proposal, outcome);
         break;
     case AGENT_PROPOSAL_CHECK:
-        agent_proposal_settle_check(agent, &proposal->object, outcome);
+        agent_proposal_settle_check(agent, &proposal->object, outcome, true);
         break;
     }
     for (size_t i = 0; i < proposal->check_count; i++) {
-        agent_proposal_settle_check(agent, &proposal->checks[i], outcome);
+        agent_proposal_settle_check(agent, &proposal->checks[i], outcome, false);
     }
 }
 
@@ -507,10 +553,11 @@ static void agent_propose(struct agent *agent, struct agent_proposal *proposal)
     agent->proposals_in_flight++;
 }
 
-static void agent_encode_checks(struct buffer *out, const struct catalog_check *check)
+static void agent_encode_checks(struct buffer *out, struct catalog_check *check)
 {
     struct buffer encoded = {0};
 
+    check->service_tags = STRINGS_NULL; /* The catalog copies them from the service. */
     catalog_check_encode(&encoded, check);
     buffer_put_u32(out, (uint32_t)encoded.size);
     buffer_append_slice(out, buffer_slice(&encoded));
@@ -584,7 +631,18 @@ static bool agent_proposal_note(struct agent_proposal_object *object, const char
     return object->id != NULL;
 }
 
-/* Sends a service together with those of its checks that have changed. */
+/* Returns whether the check can be sent in the same write as its service, which uses `token`. */
+static bool agent_check_may_join(const struct agent_check *check,
+                                 const struct agent_service *service, struct slice token)
+{
+    struct slice own;
+
+    return !check->deleted && !check->sync.in_flight && check->sync.state != AGENT_SYNC_DONE &&
+           slice_equal(check->spec.service_id, slice_from_text(service->id)) &&
+           agent_check_token(check, AGENT_TOKEN_OWN, &own) && slice_equal(own, token);
+}
+
+/* Sends a service together with those of its checks that have changed and have the same token. */
 static void agent_send_service(struct agent *agent, struct agent_service *service)
 {
     struct agent_proposal *proposal = calloc(1, sizeof(*proposal));
@@ -597,7 +655,9 @@ static void agent_send_service(struct agent *agent, struct agent_service *servic
         return;
     }
     proposal->kind = AGENT_PROPOSAL_SERVICE;
-    proposal->token = agent_token(agent, service->definition, service->from_config);
+    if (!agent_service_token(agent, service, service->sync.token_source, &proposal->token)) {
+        proposal->token = agent_token(agent, service->definition, service->from_config);
+    }
     service->sync.in_flight = true;
     if (service->deleted) {
         agent_send_deregister(agent, proposal, slice_from_text(service->id), SLICE_EMPTY);
@@ -606,9 +666,12 @@ static void agent_send_service(struct agent *agent, struct agent_service *servic
     for (size_t i = 0; i < agent->check_count; i++) {
         struct agent_check *check = agent->checks[i];
         struct catalog_check record;
-        if (proposal->check_count == AGENT_PROPOSAL_OBJECTS_MAX || check->deleted ||
-            check->sync.in_flight || check->sync.state == AGENT_SYNC_DONE ||
-            !slice_equal(check->spec.service_id, slice_from_text(service->id)) ||
+        if (proposal->check_count == AGENT_PROPOSAL_OBJECTS_MAX ||
+            !agent_check_may_join(check, service, proposal->token)) {
+            continue;
+        }
+        agent_check_record(agent, check, &record);
+        if (checks.size + validate_check_bytes(&record) > AGENT_PROPOSAL_CHECKS_BYTES_MAX ||
             !agent_proposal_note(&proposal->checks[proposal->check_count], check->id,
                                  check->sync.generation)) {
             continue;
@@ -616,7 +679,6 @@ static void agent_send_service(struct agent *agent, struct agent_service *servic
         proposal->check_count++;
         check->sync.in_flight = true;
         check->output_deferred = false;
-        agent_check_record(agent, check, &record);
         agent_encode_checks(&checks, &record);
     }
     agent_send_register(agent, proposal, &service->record, (uint32_t)proposal->check_count,
@@ -637,7 +699,9 @@ static void agent_send_check(struct agent *agent, struct agent_check *check)
         return;
     }
     proposal->kind = AGENT_PROPOSAL_CHECK;
-    proposal->token = agent_token(agent, check->definition, check->from_config);
+    if (!agent_check_token(check, check->sync.token_source, &proposal->token)) {
+        proposal->token = agent_token(agent, check->definition, check->from_config);
+    }
     check->sync.in_flight = true;
     if (check->deleted) {
         agent_send_deregister(agent, proposal, SLICE_EMPTY, slice_from_text(check->id));
@@ -651,7 +715,8 @@ static void agent_send_check(struct agent *agent, struct agent_check *check)
 }
 
 /* Returns whether the check can be sent now. A check must wait for its service, because the catalog
- * rejects a check of an unknown service. */
+ * rejects a check of an unknown service. It does not wait for a service that was rejected, because
+ * the catalog may still list an older version of that service as healthy. */
 static bool agent_check_may_go(const struct agent *agent, const struct agent_check *check)
 {
     if (check->sync.in_flight || check->sync.state != AGENT_SYNC_DIRTY) {
@@ -661,7 +726,30 @@ static bool agent_check_may_go(const struct agent *agent, const struct agent_che
         return true;
     }
     const struct agent_service *service = agent_service_find(agent, check->spec.service_id);
-    return service != NULL && service->sync.state == AGENT_SYNC_DONE && !service->sync.in_flight;
+    return service != NULL && !service->sync.in_flight &&
+           (service->sync.state == AGENT_SYNC_DONE ||
+            (service->sync.state == AGENT_SYNC_UNKNOWN && service->sync.rejected));
+}
+
+/* Sends the changed records that were registered with this agent or, if `foreign` is set, the
+ * removal of those that were not. */
+static void agent_send_records(struct agent *agent, bool foreign)
+{
+    for (size_t i = 0; i < agent->service_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
+         i++) {
+        if ((agent->services[i]->definition == NULL) == foreign &&
+            !agent->services[i]->sync.in_flight &&
+            agent->services[i]->sync.state == AGENT_SYNC_DIRTY) {
+            agent_send_service(agent, agent->services[i]);
+        }
+    }
+    for (size_t i = 0; i < agent->check_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
+         i++) {
+        if ((agent->checks[i]->definition == NULL) == foreign &&
+            agent_check_may_go(agent, agent->checks[i])) {
+            agent_send_check(agent, agent->checks[i]);
+        }
+    }
 }
 
 static void agent_send_changes(struct agent *agent)
@@ -672,19 +760,10 @@ static void agent_send_changes(struct agent *agent)
         }
         return; /* Send services and checks only after the catalog has the node's record. */
     }
-    for (size_t i = 0; i < agent->service_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
-         i++) {
-        if (!agent->services[i]->sync.in_flight &&
-            agent->services[i]->sync.state == AGENT_SYNC_DIRTY) {
-            agent_send_service(agent, agent->services[i]);
-        }
-    }
-    for (size_t i = 0; i < agent->check_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
-         i++) {
-        if (agent_check_may_go(agent, agent->checks[i])) {
-            agent_send_check(agent, agent->checks[i]);
-        }
-    }
+    /* Others can add any number of records to this node. Removing those must not delay the agent's
+     * own changes. */
+    agent_send_records(agent, false);
+    agent_send_records(agent, true);
 }
 
 /* --- scheduling --- */

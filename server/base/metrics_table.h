@@ -5,6 +5,8 @@
  * `name` excludes the prefix, and equals Consul's name if Consul has the same metric. `label` is
  * "" for no label, "node" for this agent's node name, or a fixed pair such as "op=set". */
 
+METRIC(AGENT_CHECKS_UNREPORTED, GAUGE, "agent.checks.unreported", "",
+       "Critical checks of this agent whose status has not reached the catalog")
 METRIC(AGENT_TLS_CERT_EXPIRY, GAUGE, "agent.tls.cert.expiry", "",
        "Seconds until this agent's certificate or its CA certificate expires")
 METRIC(AGENT_TLS_FAULTS, GAUGE, "agent.tls.faults", "",

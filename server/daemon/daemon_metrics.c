@@ -79,6 +79,10 @@ void daemon_metrics_read(struct daemon *daemon)
     daemon_certificates_watch(daemon);
     daemon->role->read_metrics(daemon->context);
     http_server_metrics(daemon->http);
+    if (daemon->agent != NULL) {
+        metrics_gauge(daemon->metrics, METRIC_AGENT_CHECKS_UNREPORTED,
+                      (double)agent_unreported_checks(daemon->agent));
+    }
     metrics_gauge(daemon->metrics, METRIC_MONITOR_CLIENTS, (double)monitor_count(daemon->monitor));
 }
 

@@ -50,6 +50,9 @@ struct client_read {
     struct upstream_call *call;
     struct agent_catalog_reader reader;
     struct buffer node;
+    struct upstream *upstream;
+    struct buffer token;
+    bool stale;
 };
 
 /* --- reads --- */
@@ -63,7 +66,7 @@ static bool client_tell(const struct agent_catalog_reader *reader,
 
     if (!checks && registration->has_service) {
         reader->on_service(reader->context, &registration->service);
-    } else if (!checks) {
+    } else if (!checks && !registration->skip_node_update) {
         reader->on_node(reader->context, &registration->node);
     }
     for (uint32_t i = 0; checks && i < registration->check_count; i++) {
@@ -78,16 +81,22 @@ static bool client_tell(const struct agent_catalog_reader *reader,
 }
 
 /* Passes a server's response to the reader, first the node and services and then the checks.
- * Returns NULL, or an error text. */
-static const char *client_tell_all(const struct client_read *read, struct slice body)
+ * Sets `*cursor` if another page follows (server/v1/client_node.c). A server of version 0.3.0 sends
+ * everything at once. Returns NULL, or an error text. */
+static const char *client_tell_all(const struct client_read *read, struct slice body,
+                                   struct slice *cursor)
 {
     for (int checks = 0; checks < 2; checks++) {
         struct reader it = reader_from(body);
 
         while (it.at < it.end) {
+            const struct slice command = reader_string(&it);
             struct catalog_registration registration;
 
-            if (!command_registration(reader_string(&it), &registration)) {
+            if (command.size == 0 && (*cursor = reader_string(&it)).size > 0) {
+                break;
+            }
+            if (!command_registration(command, &registration)) {
                 return "the server's response is malformed";
             }
             if (!slice_equal_nocase(registration.node.name, buffer_slice(&read->node))) {
@@ -109,27 +118,59 @@ static void client_read_end(struct client_read *read, const char *failure)
 
     LIST_REMOVE(read, entry);
     buffer_deinit(&read->node);
+    buffer_deinit(&read->token);
     free(read);
     reader.on_done(reader.context, failure);
+}
+
+static void client_put_target(struct buffer *out, struct slice node, struct slice cursor)
+{
+    buffer_append_text(out, "/v1/internal/node/");
+    http_path_escape(out, node);
+    buffer_append_text(out, "?page=");
+    http_query_escape(out, cursor);
+}
+
+static void client_on_read(void *context, const struct upstream_answer *answer);
+
+/* Requests the page at `cursor`. Ends the read if that is not possible. */
+static void client_read_page(struct client_read *read, struct slice cursor)
+{
+    struct buffer target = {0};
+
+    client_put_target(&target, buffer_slice(&read->node), cursor);
+    buffer_append_text(&target, read->stale ? "&stale" : "&restored");
+    read->call = NULL;
+    if (!target.failed && !read->node.failed && !read->token.failed) {
+        const struct upstream_request request = {
+            .method = "GET", .target = buffer_slice(&target), .token = buffer_slice(&read->token)};
+
+        read->call = upstream_call(read->upstream, &request, client_on_read, read);
+    }
+    buffer_deinit(&target);
+    if (read->call == NULL) {
+        client_read_end(read, "out of memory");
+    }
 }
 
 static void client_on_read(void *context, const struct upstream_answer *answer)
 {
     struct client_read *read = context;
+    struct slice cursor = SLICE_EMPTY;
     char text[256];
 
-    if (answer->status == 200) {
-        client_read_end(read, client_tell_all(read, answer->body));
-    } else {
+    if (answer->status != 200) {
         (void)snprintf(text, sizeof(text), "%.*s", (int)answer->body.size, answer->body.data);
         client_read_end(read, text);
+        return;
     }
-}
+    const char *failure = client_tell_all(read, answer->body, &cursor);
 
-static void client_put_target(struct buffer *out, struct slice node)
-{
-    buffer_append_text(out, "/v1/internal/node/");
-    http_path_escape(out, node);
+    if (failure == NULL && cursor.size > 0) {
+        client_read_page(read, cursor);
+    } else {
+        client_read_end(read, failure);
+    }
 }
 
 static void client_fetch(void *context, struct slice node, bool stale,
@@ -137,7 +178,6 @@ static void client_fetch(void *context, struct slice node, bool stale,
 {
     struct client_catalog *catalog = context;
     struct client_read *read = calloc(1, sizeof(*read));
-    struct buffer target = {0};
 
     if (read == NULL) {
         reader->on_done(reader->context, "out of memory");
@@ -145,19 +185,11 @@ static void client_fetch(void *context, struct slice node, bool stale,
     }
     LIST_INSERT_HEAD(&catalog->reads, read, entry);
     read->reader = *reader;
+    read->upstream = catalog->upstream;
+    read->stale = stale;
     buffer_append_slice(&read->node, node);
-    client_put_target(&target, node);
-    buffer_append_text(&target, stale ? "?stale" : "?restored");
-    if (!target.failed && !read->node.failed) {
-        const struct upstream_request request = {
-            .method = "GET", .target = buffer_slice(&target), .token = reader->token};
-
-        read->call = upstream_call(catalog->upstream, &request, client_on_read, read);
-    }
-    buffer_deinit(&target);
-    if (read->call == NULL) {
-        client_read_end(read, "out of memory");
-    }
+    buffer_append_slice(&read->token, reader->token);
+    client_read_page(read, SLICE_EMPTY);
 }
 
 /* --- watching for changes --- */
@@ -295,8 +327,9 @@ static void client_watch(struct client_catalog *catalog)
         client_watch_lost(catalog);
     }
     catalog->begun_ms = uv_now(catalog->again.loop);
-    client_put_target(&target, slice_from_text(catalog->watched));
-    buffer_printf(&target, "?index=%" PRIu64 "&wait=%dms", catalog->watched_index, CLIENT_WATCH_MS);
+    /* Only the first page is watched. The periodic comparison covers the rest of a large node. */
+    client_put_target(&target, slice_from_text(catalog->watched), SLICE_EMPTY);
+    buffer_printf(&target, "&index=%" PRIu64 "&wait=%dms", catalog->watched_index, CLIENT_WATCH_MS);
     if (!target.failed) {
         const struct upstream_request request = {
             .method = "GET",
@@ -349,7 +382,8 @@ static void client_on_written(void *context, const struct upstream_answer *answe
             catalog->watched_hash = 0;
         }
         client_write_end(write, 0, &result);
-    } else if (answer->status == CLIENT_HTTP_REFUSED || answer->status == 403) {
+    } else if (answer->status == CLIENT_HTTP_REFUSED || answer->status == 413 ||
+               answer->status == 403) {
         result.status = answer->status == 403 ? COMMAND_DENIED : COMMAND_REFUSED;
         (void)errmsg_set(&result.error, 0, "%.*s", (int)answer->body.size, answer->body.data);
         client_write_end(write, 0, &result);

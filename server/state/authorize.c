@@ -7,6 +7,10 @@
 #include <assert.h>
 #include <string.h>
 
+/* Number of a service's instances whose spelling of its name is checked. Each of them was checked
+ * against those before it, so a few stand for all. */
+enum { SPELLINGS_MAX = 16 };
+
 static bool may_write_service(const struct caller *caller, struct slice name)
 {
     return caller_may(caller, RESOURCE_SERVICE, name, ACCESS_WRITE);
@@ -33,6 +37,26 @@ static bool may_set_node(const struct caller *caller, struct store_txn *txn,
             may_write_node(caller, txn, stored.name));
 }
 
+/* Checks that the caller may add an instance to a service. Lookups return the instances of all
+ * spellings together, so the caller needs write access to the existing spellings too. */
+static bool may_join_service(const struct caller *caller, struct store_txn *txn, struct slice name)
+{
+    struct catalog_scan scan;
+    struct catalog_service other;
+
+    if (!may_write_service(caller, name) || catalog_instances_begin(&scan, txn, name) != STORE_OK) {
+        return false;
+    }
+    bool may = true;
+
+    for (size_t i = 0;
+         may && i < SPELLINGS_MAX && catalog_instances_next(&scan, &other, NULL) == STORE_OK; i++) {
+        may = slice_equal(other.name, name) || may_write_service(caller, other.name);
+    }
+    catalog_scan_end(&scan);
+    return may;
+}
+
 static bool may_set_service(const struct caller *caller, struct store_txn *txn, struct slice node,
                             const struct catalog_service *service)
 {
@@ -40,10 +64,22 @@ static bool may_set_service(const struct caller *caller, struct store_txn *txn, 
     const struct slice id = service->id.size > 0 ? service->id : service->name;
 
     if (catalog_service_get(txn, node, id, &stored) != STORE_OK) {
-        return may_write_service(caller, service->name);
+        return may_join_service(caller, txn, service->name);
     }
     return may_write_service(caller, stored.name) &&
-           (service->name.size == 0 || may_write_service(caller, service->name));
+           (service->name.size == 0 || slice_equal(service->name, stored.name) ||
+            may_join_service(caller, txn, service->name));
+}
+
+/* Returns true if `check` only changes the status and output of a check that an agent runs. Such
+ * a check has a type but no definition. */
+static bool check_only_reports(const struct catalog_check *check,
+                               const struct catalog_check *stored)
+{
+    return stored->type.size > 0 && stored->definition.size == 0 &&
+           slice_equal(check->service_id, stored->service_id) &&
+           slice_equal(check->name, stored->name) && slice_equal(check->notes, stored->notes) &&
+           slice_equal(check->type, stored->type) && check->definition.size == 0;
 }
 
 /* Checks that the caller may write `check`. `along` is the service that is registered together with
@@ -56,10 +92,17 @@ static int authorize_check(const struct caller *caller, struct store_txn *txn, s
     struct catalog_service service;
     struct catalog_check stored;
 
+    const bool exists = catalog_check_get(txn, node, id, &stored) == STORE_OK;
+
+    /* Unlike in Consul, write access to the node is enough to report a result, as it is to remove
+     * the check or its service. An agent can then report one after the service's token has been
+     * deleted. */
+    if (exists && check_only_reports(check, &stored) && may_write_node(caller, txn, node)) {
+        return 0;
+    }
     /* Unlike Consul 1.8, also require write access to the check that is being replaced, because
      * sessions may depend on it. */
-    if (catalog_check_get(txn, node, id, &stored) == STORE_OK &&
-        !may_write_node(caller, txn, node) &&
+    if (exists && !may_write_node(caller, txn, node) &&
         (stored.service_id.size == 0 || !may_write_service(caller, stored.service_name))) {
         return CALLER_EDENIED;
     }

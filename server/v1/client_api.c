@@ -162,9 +162,21 @@ static int internal_piece_node(struct http_request *request, struct store_txn *t
     return listing_piece(request, txn, piece, &source);
 }
 
+static int internal_run_node_page(struct http_request *request, struct store_txn *txn,
+                                  struct http_read_result *result)
+{
+    const int rc = internal_node_index(request, txn, &result->index);
+
+    result->content_type = "application/octet-stream";
+    return rc != STORE_OK ? rc : v1_put_node_page(request, txn, &result->body);
+}
+
 static void internal_node(struct http_request *request)
 {
-    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .piece = internal_piece_node};
+    const bool paged = http_param(request, "page") != NULL;
+    struct http_read_spec spec = {.flags = INTERNAL_FLAGS,
+                                  .run = paged ? internal_run_node_page : NULL,
+                                  .piece = paged ? NULL : internal_piece_node};
 
     if (http_check_named(request, INTERNAL_FLAGS, "Missing node name") &&
         listing_watch_named(request, &spec, STORE_TOPIC_NODE) &&

@@ -187,4 +187,8 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
 /* Appends the autopilot configuration as a JSON object in Consul's format. */
 void v1_put_autopilot(struct buffer *out, struct autopilot_config config);
 
+/* Appends one page of a node's records for a client agent, as described in client_node.c. Returns 0
+ * or a store error. */
+int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);
+
 #endif

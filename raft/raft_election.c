@@ -243,6 +243,11 @@ static bool raft_up_to_date(const struct raft *raft, const struct raft_message *
 
 void raft_pre_vote_request(struct raft *raft, const struct raft_message *message)
 {
+    /* A leader that asks for a pre-vote has stepped down. After an outage, its last heartbeats
+     * arrive just before that request, and would otherwise block elections for election_ms. */
+    if (message->term > raft->term) {
+        raft_leader_lost(raft, message->from);
+    }
     /* A pre-vote never changes the voter's term or vote (9.6). */
     const bool granted = message->term > raft->term && !raft_refuses_elections(raft) &&
                          raft_up_to_date(raft, message);

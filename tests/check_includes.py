@@ -53,7 +53,7 @@ MODULES = (
     ("server/daemon", "daemon.h daemon_dns.h",
      BASE + " dns/dns.h server/net server/state server/config server/gossip server/agent server/http server/v1"),
     ("server/role", "role.h",
-     BASE + " raft dns/dns.h server/net server/state server/explain server/snapshot server/config server/gossip server/forward server/mirror"
+     BASE + " raft session dns/dns.h server/net server/state server/explain server/snapshot server/config server/gossip server/forward server/mirror"
      " server/replica server/reconcile server/agent server/http server/rpc server/v1 server/daemon"),
     ("server/cli", "cli.h",
      BASE + " raft session server/net server/regex server/snapshot server/config server/check server/agent server/v1/consul_state.h"

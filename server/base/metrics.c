@@ -771,6 +771,18 @@ void metrics_put_prometheus(struct metrics *metrics, struct buffer *out)
     }
 }
 
+void metrics_relabel(struct metrics *metrics, int metric, const char *label)
+{
+    struct metrics_entry *entry = metrics_entry(metrics, metric);
+    char *copy = entry == NULL ? NULL : metrics_label(metrics, label);
+
+    if (copy != NULL) {
+        free(entry->label);
+        entry->label = copy;
+        metrics_gauge_end(metrics, metric);
+    }
+}
+
 double metrics_value(struct metrics *metrics, int metric)
 {
     struct metrics_entry *entry = metrics_entry(metrics, metric);

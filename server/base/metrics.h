@@ -59,6 +59,9 @@ void metrics_free(struct metrics *metrics);
  * recording functions ignore metric -1. */
 int metrics_add(struct metrics *metrics, enum metric_kind kind, const char *name, const char *label,
                 const char *help);
+/* Replaces the label of a gauge from metrics_add, and hides the gauge until it is set again. The
+ * label is copied. It stays unchanged if memory runs out. */
+void metrics_relabel(struct metrics *metrics, int metric, const char *label);
 
 /* --- Recording (any thread) --- */
 

@@ -106,6 +106,12 @@ METRIC(PRIMARY_KEPT, GAUGE, "primary.kept", "",
        "Holders of a Patroni leader lock that stay in DNS although their node has failed")
 METRIC(PRIMARY_OMITTED, GAUGE, "primary.omitted", "",
        "Instances omitted from the primary's name because another member holds the lock")
+METRIC(NET_REPAIR_BYTES, COUNTER, "net.repair.bytes", "",
+       "Bytes that repair datagrams delivered to this agent ahead of TCP")
+METRIC(NET_REPAIR_LOST, COUNTER, "net.repair.lost", "",
+       "Repair datagrams that were lost on their way to this agent")
+METRIC(NET_REPAIR_SENT, COUNTER, "net.repair.sent", "",
+       "Repair datagrams sent because a TCP connection stalled, including replies")
 METRIC(RAFT_APPLIED_INDEX, GAUGE, "raft.applied_index", "",
        "Index of the last Raft log entry applied to the state")
 METRIC(RAFT_APPLY, COUNTER, "raft.apply", "",

@@ -196,7 +196,11 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
     }
     const int rc = membership_new(&options, &daemon->membership, err);
     daemon->v1.membership = daemon->membership;
-    return rc != 0 ? rc : daemon_security_use_keys(daemon, err);
+    if (rc != 0) {
+        return rc;
+    }
+    daemon_loss_start(daemon);
+    return daemon_security_use_keys(daemon, err);
 }
 
 void daemon_stop_membership(struct daemon *daemon)
@@ -392,6 +396,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     metrics_gauge(daemon->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
     if (!daemon->stopping) {
         daemon->role->tick(daemon->context, late_ms + life->watchdog_ms);
+        daemon_loss_tick(daemon, now_ms);
         daemon_metrics_tick(daemon, now_ms);
         daemon_coordinate_tick(daemon, now_ms);
         daemon_watches_tick(daemon);
@@ -422,6 +427,7 @@ static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
         return errmsg_set(err, -1, "cannot start the event loop: %s", uv_strerror(rc));
     }
     life->daemon->loop = &life->loop;
+    daemon_loss_init(life->daemon);
     life->handles_open = true;
     (void)uv_timer_init(&life->loop, &life->close_guard); /* uv_timer_init cannot fail */
     (void)uv_timer_init(&life->loop, &life->watchdog);
@@ -466,6 +472,7 @@ static bool daemon_close_handles(struct daemon_life *life)
     uv_close((uv_handle_t *)&life->on_int, NULL);
     uv_close((uv_handle_t *)&life->on_hup, NULL);
     uv_close((uv_handle_t *)&life->watchdog, NULL);
+    repairs_close(&life->daemon->loss.repairs);
     reload_socket_close(&life->reload_socket);
     (void)uv_timer_start(&life->close_guard, daemon_on_close_guard, DAEMON_CLOSE_MS_MAX, 0);
     uv_unref((uv_handle_t *)&life->close_guard);

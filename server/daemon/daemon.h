@@ -19,6 +19,7 @@
 #include "server/gossip/pool.h"
 #include "server/http/http.h"
 #include "server/net/port.h"
+#include "server/net/repair.h"
 #include "server/v1/v1.h"
 
 /* The callbacks that implement one of the two roles, server or client agent. Each callback receives
@@ -48,6 +49,10 @@ struct daemon_role {
     /* Called at least once a second until shutdown begins. `elapsed_ms` is the time since the last
      * call. */
     void (*tick)(void *context, uint64_t elapsed_ms);
+    /* Called when the fraction `ratio` of the packets from the IP address `ip` was lost during the
+     * last `period_ms`. Returns true if it has recorded that. It is then not called for that peer
+     * for JOURNAL_LOSS_REPEAT_MS. May be NULL. */
+    bool (*on_loss)(void *context, const char *ip, double ratio, uint64_t period_ms);
     /* Writes this node's network coordinate (v1_own_coordinate) to the catalog. A failure is
      * ignored, because a later update replaces the coordinate anyway. */
     void (*tell_coordinate)(void *context);
@@ -60,6 +65,23 @@ struct daemon_coordinate {
     /* when to check next whether the coordinate has moved; 0 before the first tick */
     uint64_t look_ms;
     uint64_t again_ms; /* when to report the coordinate even if it has not changed */
+};
+
+/* Maximum number of peers whose packet loss is reported at the same time. */
+enum { DAEMON_LOSS_PEERS_MAX = 64 };
+
+/* Stream repair, and the packet loss that it has measured. */
+struct daemon_loss {
+    struct repairs repairs;
+    struct daemon_loss_peer {
+        char ip[INET6_ADDRSTRLEN]; /* empty if the entry was never used */
+        int metric;
+        uint64_t arrived, lost; /* repair datagrams in the current period */
+        double ratio;           /* fraction that was lost in the previous period */
+        uint64_t recorded_ms;   /* when daemon_role.on_loss last returned true; 0 if never */
+    } peers[DAEMON_LOSS_PEERS_MAX];
+    uint64_t period_ms; /* when the current period began */
+    uint64_t warned_ms; /* when loss was last logged; 0 if never */
 };
 
 /* The state of a running agent. A component's pointer is NULL before the component starts and after
@@ -86,6 +108,7 @@ struct daemon {
     /* batches of metrics that wait for the statsd server's name to be resolved */
     unsigned statsd_batches;
     struct trust trust; /* authentication settings of the server port */
+    struct daemon_loss loss;
     struct http_tls https;
     /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */
     json_t *tokens;

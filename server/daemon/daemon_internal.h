@@ -62,4 +62,13 @@ void daemon_watches_set(struct daemon *daemon, const struct config *config);
 /* Restarts the watches whose process has exited. */
 void daemon_watches_tick(struct daemon *daemon);
 
+/* --- daemon_loss.c --- */
+
+/* Initializes daemon->loss. Its `repairs` must be closed with repairs_close. */
+void daemon_loss_init(struct daemon *daemon);
+/* Enables stream repair for new connections. Call it once gossip is running. */
+void daemon_loss_start(struct daemon *daemon);
+/* Updates the metrics of packet loss, and logs a rate-limited warning. */
+void daemon_loss_tick(struct daemon *daemon, uint64_t now_ms);
+
 #endif

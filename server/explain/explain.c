@@ -166,6 +166,7 @@ static int inquiry_collect(struct inquiry *inquiry)
                 .critical = slice_equal(text[JOURNAL_STATUS], SLICE_LITERAL("critical")),
                 .from_agent = text[JOURNAL_AGENT].size > 0 &&
                               slice_equal_nocase(text[JOURNAL_AGENT], text[JOURNAL_NODE]),
+                .loss = journal_is_loss(&entry),
                 .of_server = slice_equal(text[JOURNAL_DETAIL], SLICE_LITERAL("server"))};
 
             buffer_append(&inquiry->clues, &clue, sizeof(clue));

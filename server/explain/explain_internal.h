@@ -23,6 +23,7 @@ struct clue {
      * reach a server at that time. */
     bool from_agent;
     bool of_server; /* The member that the entry is about is a server, not a client agent. */
+    bool loss;      /* The entry reports packet loss from the node. */
 };
 
 /* The inferred reason why a node stopped responding, or why a client stopped renewing its
@@ -34,6 +35,7 @@ enum explain_blame {
     BLAME_PAUSE,
     BLAME_HOST,
     BLAME_SERVER,
+    BLAME_LOSS,
 };
 
 struct explain_findings {

@@ -185,6 +185,22 @@ static const struct clue *find_check(const struct journal_entry *entry, const st
     return entry->cause == JOURNAL_TTL_EXPIRED ? found : NULL;
 }
 
+/* Returns the last report of packet loss that can concern the window, or NULL. A server does not
+ * repeat its report for JOURNAL_LOSS_REPEAT_MS, so the report may be that much older. */
+static const struct clue *find_loss(const struct window *window, const struct clue *const *clues,
+                                    size_t count)
+{
+    const struct clue *found = NULL;
+
+    for (size_t i = 0; i < count; i++) {
+        if (clues[i]->loss && clues[i]->since_ms < window->end_ms &&
+            clues[i]->time_ms + JOURNAL_LOSS_REPEAT_MS > window->due_ms) {
+            found = clues[i];
+        }
+    }
+    return found;
+}
+
 static enum explain_blame blame_of(const struct weighing *weighing, const struct clue *check)
 {
     const struct clue *first = weighing->best.first;
@@ -217,20 +233,26 @@ void explain_weigh(const struct journal_entry *entry, const struct clue *const *
     const struct clue *check = find_check(entry, &weighing.window, clues, count, &out->flaps);
 
     weigh_outages(&weighing, clues, count);
-    out->blame = blame_of(&weighing, check);
+    const struct clue *loss = find_loss(&weighing.window, clues, count);
 
-    /* Select the evidence. It always includes the up to four clues that decided the result: the
-     * failed check, the start of the outage, the member's failure and the end of the outage. The
-     * remaining slots take other changes of the agent's state from about the same time. */
+    out->blame = blame_of(&weighing, check);
+    if (out->blame == BLAME_UNKNOWN && check == NULL && loss != NULL) {
+        out->blame = BLAME_LOSS;
+    }
+
+    /* Select the evidence. It always includes the up to five clues that decided the result: the
+     * failed check, the packet loss, the start of the outage, the member's failure and the end of
+     * the outage. The remaining slots take other changes of the agent's state from about the same
+     * time. */
     const struct clue *back = best->back != NULL && !best->back->from_agent ? best->back : NULL;
-    size_t spare = EXPLAIN_EVIDENCE_MAX - 4;
+    size_t spare = EXPLAIN_EVIDENCE_MAX - 5;
 
     for (size_t i = 0; i < count; i++) {
         const struct clue *clue = clues[i];
         const bool near = clue->time_ms >= weighing.window.from_ms &&
                           clue->time_ms <= weighing.window.end_ms + DETECTION_MS;
-        const bool decisive =
-            clue == check || clue == best->first || clue == best->member || clue == back;
+        const bool decisive = clue == check || clue == loss || clue == best->first ||
+                              clue == best->member || clue == back;
 
         out->node_left |= clue->kind == JOURNAL_MEMBER_LEFT && clue->index == entry->index;
         out->node_failed |= (decisive || near) && (clue->kind == JOURNAL_MEMBER_FAILED ||

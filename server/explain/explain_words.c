@@ -110,6 +110,9 @@ static const struct verdict silent = {
     "the client stopped renewing the session, although the agent on {Node} was still running",
     "The client process (for example, Patroni) crashed or hung. Check its log on {Node}, and check "
     "the kernel log for out-of-memory kills."};
+static const struct verdict lossy = {
+    "packet-loss", "the network between {Node} and the servers was losing packets",
+    "Check the network of {Node}. The metric consul.net.packet_loss shows the affected hosts."};
 static const struct verdict unknown = {
     "unknown", "the session was not renewed in time, for an unknown reason",
     "Check the log of the session's client on {Node}, starting at the last renewal."};
@@ -238,6 +241,8 @@ static const struct verdict *judge(const struct explain_case *found)
         return &unreachable;
     case BLAME_SERVER:
         return entry->kind == JOURNAL_MEMBER_FAILED ? &unreachable : &server_gone;
+    case BLAME_LOSS:
+        return &lossy;
     case BLAME_UNKNOWN:
         break;
     }
@@ -248,6 +253,14 @@ static bool is_restart(const struct journal_entry *entry)
 {
     return entry->kind == JOURNAL_MEMBER_ALIVE &&
            slice_equal(entry->text[JOURNAL_DETAIL], SLICE_LITERAL("restarted"));
+}
+
+static const char *summary_sentence(const struct journal_entry *entry)
+{
+    if (journal_is_loss(entry)) {
+        return "{Server} did not receive {Status} of the packets from {Node}";
+    }
+    return is_restart(entry) ? "The agent on {Node} restarted" : summaries[entry->kind];
 }
 
 /* Returns the sentence template with which `entry` is shown as evidence for the entry that is being
@@ -269,6 +282,8 @@ static const char *evidence_sentence(const struct journal_entry *entry)
                "reach it].";
     case JOURNAL_NODE_PAUSED:
         return "{Node} resumed[ {When}] and reported that it had been paused for {Span}.";
+    case JOURNAL_SERVER_UNREACHABLE:
+        return "{Server} reported[ {When}] that {Status} of the packets from {Node} were lost.";
     case JOURNAL_LEADER_ELECTED:
         return "[{Node} became the Raft leader {When}, after {Span} without a leader. The election "
                "restarted all session TTLs.]";
@@ -352,8 +367,7 @@ void explain_put_words(struct buffer *out, const struct explain_case *found)
 
     json_member_text(out, "Cause",
                      verdict->name != NULL ? verdict->name : journal_cause_names[entry->cause]);
-    say(&text, is_restart(entry) ? "The agent on {Node} restarted" : summaries[entry->kind], entry,
-        0);
+    say(&text, summary_sentence(entry), entry, 0);
     if (verdict->reason != NULL) {
         buffer_append_text(&text, ": ");
         say(&text, verdict->reason, entry, 0);

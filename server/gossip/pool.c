@@ -66,6 +66,8 @@ struct pool {
     void (*on_back)(void *context);
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     void *context;
+    bool (*take)(void *context, struct slice datagram); /* see pool_share */
+    void *take_context;
     uv_udp_t udp;
     uv_timer_t timer;
     struct stream_listener listener;
@@ -586,12 +588,29 @@ static void pool_on_datagram(uv_udp_t *udp, ssize_t count, const uv_buf_t *bytes
 
     if (count > 0 && from != NULL && (flags & UV_UDP_PARTIAL) == 0) {
         const struct gossip_address address = address_from_socket(from);
+        const struct slice datagram = slice_from(bytes->base, (size_t)count);
 
+        if (pool->take != NULL && pool->take(pool->take_context, datagram)) {
+            return;
+        }
         pool_note_heard(pool);
-        gossip_receive(pool->gossip, pool_now_us(), &address,
-                       slice_from(bytes->base, (size_t)count));
+        gossip_receive(pool->gossip, pool_now_us(), &address, datagram);
         pool_wake(pool);
     }
+}
+
+void pool_share(struct pool *pool, bool (*take)(void *context, struct slice datagram),
+                void *context)
+{
+    pool->take = take;
+    pool->take_context = context;
+}
+
+void pool_send(struct pool *pool, const struct sockaddr *to, struct slice datagram)
+{
+    const uv_buf_t part = stream_part(datagram);
+
+    (void)uv_udp_try_send(&pool->udp, &part, 1, to);
 }
 
 static void pool_on_timer(uv_timer_t *timer)
@@ -630,13 +649,10 @@ void pool_wake(struct pool *pool)
 
 static void pool_on_send(void *context, const struct gossip_address *to, struct slice packet)
 {
-    struct pool *pool = context;
     struct sockaddr_storage address;
-    const uv_buf_t part = uv_buf_init((char *)(uintptr_t)packet.data, (unsigned)packet.size);
 
     address_to_socket(to, &address);
-    /* Errors are ignored, because gossip tolerates lost datagrams. */
-    (void)uv_udp_try_send(&pool->udp, &part, 1, (struct sockaddr *)&address);
+    pool_send(context, (struct sockaddr *)&address, packet);
 }
 
 static void pool_on_call(void *context, const struct gossip_address *to, struct slice request)

@@ -81,6 +81,13 @@ uint64_t pool_now_us(void);
 /* Reschedules the pool's timer for the core's next deadline. Call it after modifying the core. */
 void pool_wake(struct pool *pool);
 
+/* Lets another protocol use the UDP socket. `take` sees each datagram first, and returns true if
+ * the datagram is not gossip. */
+void pool_share(struct pool *pool, bool (*take)(void *context, struct slice datagram),
+                void *context);
+/* Sends a datagram from the gossip port. Errors are ignored, like a loss on the network. */
+void pool_send(struct pool *pool, const struct sockaddr *to, struct slice datagram);
+
 /* Joins the pool through `address` ("host" or "host:port"), which is borrowed for the call. `done`
  * is called once. Its `failure` argument is NULL if any of the host's IP addresses accepted the
  * join. Otherwise it is the last error, and is valid only during the callback. If the address is

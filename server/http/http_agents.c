@@ -370,6 +370,7 @@ void http_server_serve_agents(struct http_server *http, struct port *port)
     http->agents_timer.data = http;
     (void)uv_timer_start(&http->agents_timer, agents_on_timer, AGENTS_TICK_MS, AGENTS_TICK_MS);
     mux_conns_init(&http->mux_conns, http->loop);
+    http->mux_conns.trust = port_trust(port);
     port_serve(port, PORT_BYTE_AGENT, agents_take, http);
 }
 

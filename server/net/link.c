@@ -13,12 +13,14 @@
 #include "server/net/budget.h"
 #include "server/net/hello.h"
 #include "server/net/port.h"
+#include "server/net/repair.h"
 #include "server/net/stream.h"
 
 enum {
     LINK_MAGIC = 0x4c4e4b31,
     LINK_TYPE_HELLO = 1,
     LINK_TYPE_REFUSAL = 2,
+    LINK_TYPE_REPAIR = 3, /* An offer of stream repair. Older versions ignore it. */
     LINK_FRAME_HEADER_BYTES = 16,
     LINK_READ_BYTES = 64 * 1024,
     /* Maximum payload size of a frame before the hellos have been exchanged. */
@@ -55,15 +57,11 @@ struct link {
     struct stream stream;
     uv_timer_t timer; /* Handshake timeout or reconnect delay. */
     uv_getaddrinfo_t resolve;
-    struct stream_write write;
-    bool writing;
+    struct repair repair;
     struct link_identity peer;
     struct buffer in;
-    size_t in_at;      /* Offset up to which `in` has been parsed. */
-    struct buffer out; /* Queued frames. */
-    /* The frames that are being written to the socket. The stream uses this buffer while `writing`
-     * is true. */
-    struct buffer sending;
+    size_t in_at;                /* Offset up to which `in` has been parsed. */
+    struct buffer out;           /* Queued frames. */
     struct budget_charge charge; /* The buffers of an incoming link. */
 };
 
@@ -111,7 +109,6 @@ static void link_unref(struct link *link)
     }
     buffer_deinit(&link->in);
     buffer_deinit(&link->out);
-    buffer_deinit(&link->sending);
     budget_release(&link->charge);
     link->magic = 0;
     free(link);
@@ -174,6 +171,7 @@ void link_free(struct link *link)
     assert(link->magic == LINK_MAGIC);
     link->freed = true;
     link_unlist(link);
+    repair_stop(&link->repair);
     stream_close(&link->stream);
     if (link->state == LINK_RESOLVING) {
         /* link_on_resolved runs and drops its reference whether or not the lookup could be
@@ -197,7 +195,7 @@ static bool link_queue(struct link *link, uint8_t type, struct slice payload)
     char *header;
 
     assert(payload.size <= LINK_FRAME_BYTES_MAX);
-    if (link->out.size + link->sending.size > LINK_QUEUE_BYTES_MAX) {
+    if (link->out.size + repair_queue_bytes(&link->repair) > LINK_QUEUE_BYTES_MAX) {
         return false;
     }
     header = buffer_reserve(&link->out, LINK_FRAME_HEADER_BYTES + payload.size);
@@ -239,50 +237,18 @@ static void link_trim_buffer(struct buffer *buffer)
     }
 }
 
-static void link_on_written(struct stream_write *write, int status)
-{
-    struct link *link = link_from(write->context);
-
-    link->writing = false;
-    link_trim_buffer(&link->sending);
-    if (!link->freed && status < 0 && status != UV_ECANCELED) {
-        link_fail(link, uv_strerror(status));
-    } else if (!link->freed && status == 0) {
-        link_flush(link);
-    }
-}
-
 void link_flush(struct link *link)
 {
-    uv_buf_t part;
-    int rc;
-
-    if (link->freed || link->writing || link->out.size == 0 || link->state < LINK_GREETING) {
+    if (link->freed || link->out.size == 0 || link->state < LINK_GREETING) {
         return;
     }
-    part = uv_buf_init(link->out.data, (unsigned)link->out.size);
-    rc = stream_try_write(&link->stream, &part, 1);
-    if (rc >= 0 && (size_t)rc == link->out.size) {
+    const int rc = repair_write(&link->repair, &link->out);
+
+    if (rc == 0) {
         link_trim_buffer(&link->out);
-        return;
-    }
-    if (rc < 0 && rc != UV_EAGAIN) {
+    } else if (rc != UV_EAGAIN) {
         link_fail(link, uv_strerror(rc));
-        return;
     }
-    const size_t written = rc > 0 ? (size_t)rc : 0;
-    const struct buffer spare = link->sending;
-
-    link->sending = link->out;
-    link->out = spare;
-    part = uv_buf_init(link->sending.data + written, (unsigned)(link->sending.size - written));
-    link->write = (struct stream_write){.on_written = link_on_written, .context = link};
-    rc = stream_write(&link->stream, &link->write, &part, 1);
-    if (rc < 0) {
-        link_fail(link, uv_strerror(rc));
-        return;
-    }
-    link->writing = true;
 }
 
 void link_endpoint(char *out, size_t out_bytes, const char *ip, uint16_t port)
@@ -294,14 +260,22 @@ void link_endpoint(char *out, size_t out_bytes, const char *ip, uint16_t port)
 
 static void link_send_hello(struct link *link)
 {
+    const struct trust *trust = link->handlers->trust;
     struct buffer hello = {0};
+    struct buffer offer = {0};
 
     hello_put(&hello, link->self);
     if (!hello.failed) {
         (void)link_queue(link, LINK_TYPE_HELLO,
                          buffer_slice(&hello)); /* If this fails, the handshake times out. */
     }
+    if (trust != NULL &&
+        repair_offer(&link->repair, trust->repairs, LINK_UNACKNOWLEDGED_MS, &offer) &&
+        !offer.failed) {
+        (void)link_queue(link, LINK_TYPE_REPAIR, buffer_slice(&offer)); /* Repair is optional. */
+    }
     buffer_deinit(&hello);
+    buffer_deinit(&offer);
     link_flush(link);
 }
 
@@ -389,6 +363,8 @@ static void link_on_frame(struct link *link, uint8_t type, struct slice payload)
             link->handlers->on_frame(link->handlers->context, link, type, payload);
         } else if (type == LINK_TYPE_HELLO) {
             link_on_hello_again(link, payload);
+        } else if (type == LINK_TYPE_REPAIR) {
+            repair_accept(&link->repair, payload);
         }
     } else if (type == LINK_TYPE_HELLO) {
         link_on_hello(link, payload);
@@ -448,6 +424,19 @@ static uv_buf_t link_on_alloc(struct stream *stream)
     return uv_buf_init(room, room == NULL ? 0 : LINK_READ_BYTES);
 }
 
+/* Processes new input, and charges the link's buffers to the peer. */
+static void link_take_input(struct link *link)
+{
+    link_parse(link);
+    /* The input buffer grows by doubling, so at least half of it has been used. */
+    const size_t in_bytes =
+        link->in.size > link->in.capacity / 2 ? link->in.size : link->in.capacity / 2;
+
+    if (!budget_set(&link->charge, in_bytes + link->out.size + repair_queue_bytes(&link->repair))) {
+        link_fail(link, "the peer's links hold too much memory");
+    }
+}
+
 static void link_on_read(struct stream *stream, ssize_t count)
 {
     struct link *link = link_from(stream->context);
@@ -457,16 +446,43 @@ static void link_on_read(struct stream *stream, ssize_t count)
                                         : stream_strerror(stream, (int)count));
         return;
     }
-    link->in.size += (size_t)count;
-    link_parse(link);
-    /* The input buffer grows by doubling, so at least half of it has been used. */
-    const size_t in_bytes =
-        link->in.size > link->in.capacity / 2 ? link->in.size : link->in.capacity / 2;
+    const size_t known = repair_read(&link->repair, (size_t)count);
+    char *input = link->in.data + link->in.size;
 
-    if (!budget_set(&link->charge, in_bytes + link->out.size + link->sending.size)) {
-        link_fail(link, "the peer's links hold too much memory");
+    if (known > 0) {
+        memmove(input, input + known, (size_t)count - known);
+    }
+    link->in.size += (size_t)count - known;
+    link_take_input(link);
+}
+
+static void link_on_repaired(struct repair *repair, struct slice bytes)
+{
+    struct link *link = link_from(repair->context);
+
+    buffer_append_slice(&link->in, bytes);
+    if (link->in.failed) {
+        link_fail(link, "out of memory");
+    } else {
+        link_take_input(link);
     }
 }
+
+static void link_on_writable(struct repair *repair)
+{
+    link_flush(link_from(repair->context));
+}
+
+static void link_on_error(struct repair *repair, int error)
+{
+    link_fail(link_from(repair->context), uv_strerror(error));
+}
+
+static const struct repair_handlers link_repair_handlers = {
+    .on_data = link_on_repaired,
+    .on_writable = link_on_writable,
+    .on_error = link_on_error,
+};
 
 /* --- lifecycle --- */
 
@@ -495,6 +511,7 @@ static void link_fail(struct link *link, const char *reason)
     }
     link->failing = true;
     link->state = LINK_IDLE;
+    repair_stop(&link->repair);
     stream_close(&link->stream);
     buffer_clear(&link->out);
     if (was_up) {
@@ -524,6 +541,9 @@ static void link_greet(struct link *link)
     link->in_at = 0;
     buffer_clear(&link->in);
     buffer_clear(&link->out);
+    /* The server port has already read the protocol byte of an incoming link. */
+    repair_start(&link->repair, &link->stream, link->listener != NULL ? 1 : 0,
+                 &link_repair_handlers, link);
     stream_watch_peer(&link->stream, LINK_UNACKNOWLEDGED_MS, LINK_KEEPALIVE_S);
     rc = stream_read_start(&link->stream);
     if (rc < 0) {

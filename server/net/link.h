@@ -49,7 +49,7 @@ enum {
     LINK_KEEPALIVE_S = 5,
 };
 
-/* Frame types below this value are reserved for the link itself (hello and refusal). */
+/* Frame types below this value are reserved for the link itself (hello, refusal and repair). */
 enum { LINK_TYPE_FIRST = 16 };
 
 /* The identity that a server announces in its hello. */
@@ -70,7 +70,8 @@ struct link_listener;
 struct port;
 
 struct link_handlers {
-    /* Security settings for outgoing links (port.h). NULL means unencrypted. */
+    /* Security settings for outgoing links, and stream repair for all links (port.h). NULL means no
+     * encryption and no repair. */
     const struct trust *trust;
     void *context;
     /* The hellos have been exchanged. `peer` is valid until on_down. */

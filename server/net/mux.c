@@ -243,6 +243,13 @@ void mux_ping(struct mux *mux, uint32_t value)
     mux_put_frame(mux, FRAME_PING, FLAG_SYN, 0, value);
 }
 
+void mux_note(struct mux *mux, struct slice note)
+{
+    assert(note.size <= MUX_NOTE_BYTES_MAX);
+    mux_put_frame(mux, FRAME_DATA, 0, 0, (uint32_t)note.size);
+    buffer_append_slice(&mux->out, note);
+}
+
 void mux_go_away(struct mux *mux, enum mux_reason reason)
 {
     mux->stopping = true;
@@ -319,6 +326,8 @@ static bool mux_take_channel_frame(struct mux *mux, const struct frame *frame)
     mux->payload_bytes = frame->type == FRAME_DATA ? frame->length : 0;
     mux->receiver = NULL;
     mux->ends = false;
+    mux->note_bytes =
+        frame->id == 0 && mux->payload_bytes <= MUX_NOTE_BYTES_MAX ? mux->payload_bytes : 0;
     if (channel == NULL) {
         /* This side has already closed the channel, so discard frames that the peer sent before it
          * knew. */
@@ -392,7 +401,13 @@ static size_t mux_take_payload(struct mux *mux, struct slice bytes)
 {
     const size_t size = bytes.size < mux->payload_bytes ? bytes.size : mux->payload_bytes;
 
+    if (mux->note_bytes > 0) {
+        memcpy(mux->note + mux->note_bytes - mux->payload_bytes, bytes.data, size);
+    }
     mux->payload_bytes -= (uint32_t)size;
+    if (mux->note_bytes > 0 && mux->payload_bytes == 0 && mux->handlers->on_note != NULL) {
+        mux->handlers->on_note(mux->context, slice_from(mux->note, mux->note_bytes));
+    }
     if (mux->receiver != NULL) {
         mux->handlers->on_data(mux->context, mux->receiver, slice_from(bytes.data, size));
     }

@@ -23,6 +23,8 @@ enum {
     /* Maximum number of open channels on one multiplexed connection. Further channels are
      * refused. */
     MUX_CHANNELS_MAX = 16 * 1024,
+    /* Maximum size of a note on a multiplexed connection. Longer notes are discarded. */
+    MUX_NOTE_BYTES_MAX = 64,
 };
 
 /* Reason codes of a go-away frame. Codes from 16 up are Proconsul extensions. */
@@ -68,6 +70,8 @@ struct mux_handlers {
     void (*on_go_away)(void *context, uint32_t reason);
     /* The peer has sent a ping with `value`. The reply is already queued. May be NULL. */
     void (*on_ping)(void *context, uint32_t value);
+    /* Delivers the peer's mux_note, borrowed for the call. May be NULL. */
+    void (*on_note)(void *context, struct slice note);
 };
 
 struct mux {
@@ -96,6 +100,8 @@ struct mux {
     struct mux_channel *receiver; /* Channel that receives the payload. NULL discards it. */
     /* The frame has the FIN flag, so the peer sends nothing on that channel after this payload. */
     bool ends;
+    char note[MUX_NOTE_BYTES_MAX];
+    size_t note_bytes; /* Size of the payload if the frame is a note, otherwise 0. */
 };
 
 /* Initializes a multiplexer. `opens` is true on the side that opens channels. `seed` must be
@@ -134,6 +140,9 @@ void mux_close(struct mux *mux, struct mux_channel *channel);
 /* Queues a ping that carries `value`, which yamux leaves to the sender. Any data from the peer can
  * be treated as the reply. */
 void mux_ping(struct mux *mux, uint32_t value);
+/* Queues a note, which is a message about the connection itself. It is a Proconsul extension, sent
+ * as data for channel 0. Older versions discard it. */
+void mux_note(struct mux *mux, struct slice note);
 /* Refuses new channels from now on, and queues a go-away frame with `reason`. */
 void mux_go_away(struct mux *mux, enum mux_reason reason);
 /* Call this when the connection is lost. It calls on_end with MUX_RESET for each channel and then

@@ -10,6 +10,7 @@
 #include "server/base/random.h"
 #include "server/net/budget.h"
 #include "server/net/port.h"
+#include "server/net/repair.h"
 
 enum {
     MUX_CONN_READ_BYTES = 64 * 1024,
@@ -46,9 +47,7 @@ struct mux_conn {
     bool closed;          /* `stream` has finished closing. */
     const char *failure;  /* An error from mux_conn_connect, reported later from the event loop. */
     struct buffer hello;  /* The part of the peer's hello received so far. */
-    struct buffer flying; /* Output that has been passed to stream_write and is still in flight. */
-    struct stream_write write; /* The write request for `flying`. */
-    bool writing;
+    struct repair repair; /* Writes to `stream`. */
     /* Something was written since the last timer tick. If not, the tick may free the output
      * buffer. */
     bool wrote;
@@ -491,23 +490,12 @@ static void mux_conn_fail(struct mux_conn *conn, const char *reason)
     }
     conn->state = MUX_CONN_DOWN;
     conn->handlers = NULL;
+    repair_stop(&conn->repair);
     stream_close(&conn->stream);
     if (reason != NULL && handlers != NULL) {
         handlers->on_down(conn, reason);
     }
     mux_break(&conn->mux);
-    mux_conn_set_due(conn);
-}
-
-static void mux_conn_on_written(struct stream_write *write, int status)
-{
-    struct mux_conn *conn = write->context;
-
-    conn->writing = false;
-    buffer_deinit(&conn->flying);
-    if (status < 0) {
-        mux_conn_fail(conn, uv_strerror(status));
-    }
     mux_conn_set_due(conn);
 }
 
@@ -519,11 +507,11 @@ static void mux_conn_flush(struct mux_conn *conn)
     /* Responses fill the queue only up to its limit, so only control frames can go far beyond. An
      * exhausted budget must not end a connection that is merely busy. */
     if (out->size > MUX_CONN_QUEUE_BYTES_MAX + MUX_CONN_CONTROL_BYTES_MAX ||
-        (!budget_set(&conn->out_charge, out->size + conn->flying.size) && conn->writing &&
-         out->size > 2 * (size_t)MUX_CONN_QUEUE_BYTES_MAX)) {
+        (!budget_set(&conn->out_charge, out->size + repair_queue_bytes(&conn->repair)) &&
+         repair_is_full(&conn->repair) && out->size > 2 * (size_t)MUX_CONN_QUEUE_BYTES_MAX)) {
         mux_conn_fail(conn, "the peer is not reading from the connection");
     }
-    if (conn->writing || out->size == 0 || conn->state == MUX_CONN_CONNECTING ||
+    if (repair_is_full(&conn->repair) || out->size == 0 || conn->state == MUX_CONN_CONNECTING ||
         conn->state == MUX_CONN_DOWN) {
         return;
     }
@@ -531,26 +519,12 @@ static void mux_conn_flush(struct mux_conn *conn)
         mux_conn_fail(conn, "out of memory");
         return;
     }
-    uv_buf_t rest = uv_buf_init(out->data, (unsigned)out->size);
-    int rc = stream_try_write(&conn->stream, &rest, 1);
+    const int rc = repair_write(&conn->repair, out);
 
     mux_sent(&conn->mux);
     conn->wrote = true;
-    if (rc == (int)out->size) {
-        buffer_clear(out);
-        budget_force(&conn->out_charge, 0);
-        return;
-    }
-    if (rc >= 0 || rc == UV_EAGAIN) {
-        rest.base += rc > 0 ? rc : 0;
-        rest.len -= rc > 0 ? (size_t)rc : 0;
-        conn->flying = *out;
-        *out = (struct buffer){0};
-        conn->writing = true;
-        rc = stream_write(&conn->stream, &conn->write, &rest, 1);
-    }
+    budget_force(&conn->out_charge, repair_queue_bytes(&conn->repair));
     if (rc < 0) {
-        conn->writing = false;
         mux_conn_fail(conn, uv_strerror(rc));
     }
 }
@@ -578,7 +552,8 @@ static void mux_conn_take_turn(struct mux_conn *conn)
             channel_pump(stream);
         }
         mux_conn_flush(conn);
-    } while (!TAILQ_EMPTY(&conn->turns) || (!conn->writing && !TAILQ_EMPTY(&conn->blocked)));
+    } while (!TAILQ_EMPTY(&conn->turns) ||
+             (!repair_is_full(&conn->repair) && !TAILQ_EMPTY(&conn->blocked)));
 }
 
 /* --- multiplexer callbacks --- */
@@ -659,8 +634,16 @@ static void mux_conn_on_ping(void *context, uint32_t value)
     }
 }
 
+static void mux_conn_on_note(void *context, struct slice note)
+{
+    struct mux_conn *conn = context;
+
+    repair_accept(&conn->repair, note);
+}
+
 static const struct mux_handlers mux_conn_mux_handlers = {
     .on_ping = mux_conn_on_ping,
+    .on_note = mux_conn_on_note,
     .on_open = mux_conn_on_open,
     .on_data = mux_conn_on_data,
     .on_window = mux_conn_on_window,
@@ -683,6 +666,21 @@ static uv_buf_t mux_conn_on_alloc(struct stream *stream)
     return uv_buf_init(mux_conn_input, sizeof(mux_conn_input));
 }
 
+/* Offers stream repair. Call it only after a hello, because Consul's agents use none and must not
+ * receive notes. */
+static void mux_conn_offer_repair(struct mux_conn *conn)
+{
+    const struct trust *trust = conn->owner->trust;
+    struct buffer offer = {0};
+
+    if (trust != NULL &&
+        repair_offer(&conn->repair, trust->repairs, MUX_CONN_UNACKNOWLEDGED_MS, &offer) &&
+        !offer.failed) {
+        mux_note(&conn->mux, buffer_slice(&offer));
+    }
+    buffer_deinit(&offer);
+}
+
 /* Buffers and checks the peer's hello. Returns the bytes that follow it, or an empty slice if it is
  * incomplete or refused. */
 static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice bytes)
@@ -703,6 +701,7 @@ static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice byte
         mux_conn_set_state(conn, MUX_CONN_UP);
         /* The ping tells the peer that its hello was accepted. */
         mux_ping(&conn->mux, conn->status);
+        mux_conn_offer_repair(conn);
         /* The hello was incomplete until `bytes` arrived, so whatever follows the hello is the tail
          * of `bytes`. Return that tail, which holds the first frames. */
         const size_t left = conn->hello.size - (size_t)rc;
@@ -713,16 +712,11 @@ static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice byte
     return SLICE_EMPTY;
 }
 
-static void mux_conn_on_read(struct stream *stream, ssize_t count)
+/* Processes the next bytes of the stream, from the socket or from a repair datagram. */
+static void mux_conn_on_input(struct repair *repair, struct slice bytes)
 {
-    struct mux_conn *conn = stream->context;
-    struct slice bytes = slice_from(mux_conn_input, count > 0 ? (size_t)count : 0);
+    struct mux_conn *conn = repair->context;
 
-    if (count < 0) {
-        mux_conn_fail(conn, count == UV_EOF ? "connection closed by peer"
-                                            : stream_strerror(stream, (int)count));
-        return;
-    }
     conn->heard_ms = uv_now(conn->owner->loop);
     conn->asked_ms = 0;
     const bool greeted = conn->state == MUX_CONN_HELLO && conn->mux.opens;
@@ -744,13 +738,43 @@ static void mux_conn_on_read(struct stream *stream, ssize_t count)
         conn->handlers->on_up(conn);
     }
     /* libuv would read up to 32 buffers from each connection before it runs any timer. */
-    conn->turn_bytes += conn->mux.opens ? 0 : (size_t)count;
+    conn->turn_bytes += conn->mux.opens ? 0 : bytes.size;
     if (conn->turn_bytes >= MUX_CONN_TURN_BYTES && conn->state == MUX_CONN_UP) {
-        stream_read_stop(stream);
+        stream_read_stop(&conn->stream);
     }
     /* Processing the input may have queued frames, such as ping replies, so schedule a flush. */
     mux_conn_set_due(conn);
 }
+
+static void mux_conn_on_read(struct stream *stream, ssize_t count)
+{
+    struct mux_conn *conn = stream->context;
+
+    if (count < 0) {
+        mux_conn_fail(conn, count == UV_EOF ? "connection closed by peer"
+                                            : stream_strerror(stream, (int)count));
+        return;
+    }
+    const size_t known = repair_read(&conn->repair, (size_t)count);
+
+    mux_conn_on_input(&conn->repair, slice_from(mux_conn_input + known, (size_t)count - known));
+}
+
+static void mux_conn_on_writable(struct repair *repair)
+{
+    mux_conn_set_due(repair->context);
+}
+
+static void mux_conn_on_error(struct repair *repair, int error)
+{
+    mux_conn_fail(repair->context, uv_strerror(error));
+}
+
+static const struct repair_handlers mux_conn_repair_handlers = {
+    .on_data = mux_conn_on_input,
+    .on_writable = mux_conn_on_writable,
+    .on_error = mux_conn_on_error,
+};
 
 static void mux_conn_on_connect(struct stream *stream, int status)
 {
@@ -765,6 +789,7 @@ static void mux_conn_on_connect(struct stream *stream, int status)
         return;
     }
     mux_conn_set_state(conn, MUX_CONN_HELLO);
+    mux_conn_offer_repair(conn);
     mux_conn_set_due(conn);
 }
 
@@ -802,7 +827,8 @@ static struct mux_conn *mux_conn_new(struct mux_conns *conns, bool opens,
     conn->owner = conns;
     conn->handlers = handlers;
     conn->context = context;
-    conn->write = (struct stream_write){.on_written = mux_conn_on_written, .context = conn};
+    /* The server port has already read the protocol byte of an incoming connection. */
+    repair_start(&conn->repair, &conn->stream, opens ? 0 : 1, &mux_conn_repair_handlers, conn);
     TAILQ_INIT(&conn->turns);
     TAILQ_INIT(&conn->blocked);
     mux_init(&conn->mux, opens, seed, &mux_conn_mux_handlers, conn);
@@ -826,7 +852,6 @@ static void mux_conn_maybe_free(struct mux_conn *conn)
     LIST_REMOVE(conn, entry);
     mux_deinit(&conn->mux);
     buffer_deinit(&conn->hello);
-    buffer_deinit(&conn->flying);
     budget_release(&conn->held_charge);
     budget_release(&conn->out_charge);
     free(conn);

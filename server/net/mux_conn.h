@@ -46,8 +46,8 @@ struct mux_conn;
 /* The shared state of a group of multiplexed connections. The caller embeds it in its own
  * memory. */
 struct mux_conns {
-    /* The TLS and authentication settings that mux_conn_connect uses. The caller sets this field.
-     * NULL means unencrypted. */
+    /* The TLS and authentication settings that mux_conn_connect uses, and the stream repair of all
+     * connections. The caller sets this field. NULL means no encryption and no repair. */
     const struct trust *trust;
     /* The remaining members are private. */
     uv_loop_t *loop;

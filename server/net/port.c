@@ -489,6 +489,11 @@ void port_guard(struct port *port, const struct trust *trust)
     port->trust = trust != NULL ? trust : &anybody;
 }
 
+const struct trust *port_trust(const struct port *port)
+{
+    return port->trust;
+}
+
 void port_limit(struct port *port, uint32_t per_address_max)
 {
     port->per_address_max = per_address_max;

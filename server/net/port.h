@@ -65,6 +65,8 @@ struct trust {
     /* The local address of outgoing connections (bind_addr). The kernel chooses one instead if this
      * address is a wildcard or cannot reach the destination. */
     struct sockaddr_storage source;
+    /* Stream repair for links and the connections of client agents (repair.h), or NULL. */
+    struct repairs *repairs;
 };
 
 /* Like stream_connect, but for connecting to a server port. on_connect is called once the server
@@ -95,6 +97,8 @@ void port_serve(struct port *port, uint8_t first_byte, port_take take, void *con
 /* Sets the authentication requirements for incoming connections. Before this call, or with NULL,
  * everyone is admitted. `trust` is borrowed until the loop has ended. */
 void port_guard(struct port *port, const struct trust *trust);
+/* Returns the settings from port_guard, never NULL. */
+const struct trust *port_trust(const struct port *port);
 /* Sets the maximum number of connections per client address. 0 means no limit. */
 void port_limit(struct port *port, uint32_t per_address_max);
 /* Returns the bound port number. Tests need it because they listen on port 0. */

@@ -472,7 +472,7 @@ static void stream_on_read(uv_stream_t *uv, ssize_t count, const uv_buf_t *buffe
 {
     struct stream *stream = stream_of(uv->data);
 
-    if (stream->admitted && !stream->lease->holds(stream->lease, stream)) {
+    if (!stream_is_authorized(stream)) {
         stream_read_stop(stream);
         stream->handlers->on_read(stream, UV_EACCES);
         return;
@@ -548,6 +548,11 @@ int stream_secure(struct stream *stream, struct tls *tls)
 }
 
 /* --- the peer --- */
+
+bool stream_is_authorized(const struct stream *stream)
+{
+    return !stream->admitted || stream->lease->holds(stream->lease, stream);
+}
 
 const char *stream_strerror(const struct stream *stream, int code)
 {

@@ -214,6 +214,8 @@ void stream_close(struct stream *stream);
  * string is valid until the stream is closed. */
 const char *stream_strerror(const struct stream *stream, int code);
 
+/* Returns false if the server port admitted this connection, but would no longer do so. */
+bool stream_is_authorized(const struct stream *stream);
 /* Stores the peer's address in `*out`. Returns 0 or an error, which is UV_ENOTCONN if the stream is
  * not an open TCP socket. */
 int stream_peer(const struct stream *stream, struct sockaddr_storage *out);

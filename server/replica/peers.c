@@ -364,5 +364,6 @@ uint64_t peers_flush(struct peers *peers, uint64_t now_ns)
 void peers_guard(struct peers *peers, const struct trust *trust)
 {
     peers->dialled.trust = trust;
+    peers->incoming.trust = trust;
     port_guard(peers->port, trust);
 }

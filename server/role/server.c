@@ -6,10 +6,12 @@
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "raft/raft.h"
 #include "server/base/wall.h"
 #include "server/net/port.h"
+#include "session/session.h"
 
 /* pause between two scans of the store for the patroni.* metrics */
 enum { SERVER_SURVEY_MS = 2000 };
@@ -357,6 +359,50 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     }
 }
 
+static bool server_node_has_session(struct server *server, struct slice node)
+{
+    struct store_txn txn;
+    struct session_scan scan;
+    struct session session;
+    bool found = false;
+
+    if (store_read_begin(server->store, &txn) != STORE_OK) {
+        return false;
+    }
+    if (session_scan_begin_node(&scan, &txn, node) == STORE_OK) {
+        found = session_scan_next(&scan, &session) == STORE_OK;
+        session_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    return found;
+}
+
+/* Records packet loss in the journal, so that `explain` can cite it. Nodes without a session have
+ * no lock to lose, and are omitted because they could displace the journal's other entries. */
+static bool server_on_loss(void *context, const char *ip, double ratio, uint64_t period_ms)
+{
+    struct server *server = context;
+    const struct membership *membership = server->daemon.membership;
+    char share[16];
+
+    (void)snprintf(share, sizeof(share), "%.0f%%", 100 * ratio);
+    for (size_t i = 0; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+        const struct slice name = slice_from_text(member->name);
+
+        if (strcmp(member->address, ip) == 0 && server_node_has_session(server, name)) {
+            replica_note(
+                server->replica,
+                &(struct journal_entry){
+                    .kind = JOURNAL_SERVER_UNREACHABLE,
+                    .since_ms = wall_now_ms() - period_ms,
+                    .text = {[JOURNAL_NODE] = name, [JOURNAL_STATUS] = slice_from_text(share)}});
+            return true;
+        }
+    }
+    return false;
+}
+
 static void server_tell_coordinate(void *context)
 {
     struct server *server = context;
@@ -375,6 +421,7 @@ int server_run(struct config *config)
                                             .on_credentials = server_on_credentials,
                                             .read_metrics = server_read_metrics,
                                             .tick = server_tick,
+                                            .on_loss = server_on_loss,
                                             .tell_coordinate = server_tell_coordinate};
     struct server *server = calloc(1, sizeof(*server));
 

@@ -135,6 +135,17 @@ static inline bool journal_is_of_cluster(enum journal_kind kind)
     return kind >= JOURNAL_LEADER_ELECTED && kind <= JOURNAL_SENDER_MUTED;
 }
 
+/* A server's report of packet loss from a node is an entry of the kind JOURNAL_SERVER_UNREACHABLE
+ * whose Status is the lost share, such as "23%". Version 0.3.0 could not store a new kind. While
+ * the loss lasts, the report is repeated at this interval. */
+enum { JOURNAL_LOSS_REPEAT_MS = 60 * 1000 };
+
+/* Returns true if the entry is a server's report of packet loss. */
+static inline bool journal_is_loss(const struct journal_entry *entry)
+{
+    return entry->kind == JOURNAL_SERVER_UNREACHABLE && entry->text[JOURNAL_STATUS].size > 0;
+}
+
 /* --- reading --- */
 
 /* Returns the cutoff time: entries older than this have expired. Readers skip expired entries.

@@ -54,6 +54,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     listener.links = link;
     listener.link_count = 1;
     link->state = LINK_GREETING;
+    repair_start(&link->repair, &link->stream, 1, &link_repair_handlers, link);
     /* In a real server, the port's listener consumes this first byte before the link sees any
      * input. */
     if (size > 0 && data[0] == LINK_PROTOCOL_BYTE) {

@@ -16,6 +16,7 @@
 #include <sys/timerfd.h>
 
 #include "kv/util/buffer.h"
+#include "server/net/tcp.h"
 #include "tests/sim/site/site_os.h"
 
 enum {
@@ -532,6 +533,11 @@ WRAP(int, getsockname, (int fd, struct sockaddr_in *out, socklen_t *size))
     *out = file_of(fd)->local;
     *size = sizeof(*out);
     return 0;
+}
+
+WRAP(struct tcp_progress, tcp_progress, (int fd))
+{
+    return (struct tcp_progress){.queued_bytes = file_of(fd)->unsent.size};
 }
 
 WRAP(int, setsockopt, (int fd, int level, int name, const void *value, socklen_t size))

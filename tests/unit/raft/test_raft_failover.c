@@ -96,6 +96,27 @@ static void test_who_still_hears_the_leader_refuses_to_replace_it(void **state)
     core_deinit(&core);
 }
 
+/* After an outage, a leader that has stepped down delivers its old heartbeats and then its request
+ * for a pre-vote. A delayed request from before its election must not count. */
+static void test_a_leader_that_campaigns_is_treated_as_lost(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_init(&core, &three);
+    heartbeat(&core, 1);
+    struct raft_message delayed = pre_vote_request(2, 1);
+    delayed.last_index = delayed.last_term = 0;
+    core_receive(&core, delayed);
+    assert_true(core.update.deadline_ms >= core.now_ms + CORE_ELECTION_MS);
+    assert_false(pre_vote_granted(&core, 2, 2));
+    core.now_ms += GUARD_MS - 1;
+    assert_false(pre_vote_granted(&core, 3, 2));
+    core.now_ms += 1;
+    assert_true(pre_vote_granted(&core, 3, 2));
+    core_deinit(&core);
+}
+
 static void test_hearing_the_leader_again_takes_the_loss_back(void **state)
 {
     struct core core;
@@ -434,6 +455,7 @@ int main(void)
         cmocka_unit_test(test_a_lost_leader_is_replaced_as_soon_as_its_lease_is_over),
         cmocka_unit_test(test_a_lost_leaders_lease_is_honoured_to_its_end),
         cmocka_unit_test(test_who_still_hears_the_leader_refuses_to_replace_it),
+        cmocka_unit_test(test_a_leader_that_campaigns_is_treated_as_lost),
         cmocka_unit_test(test_hearing_the_leader_again_takes_the_loss_back),
         cmocka_unit_test(test_losing_another_server_than_the_leader_means_nothing),
         cmocka_unit_test(test_a_refused_candidate_of_a_lost_leader_asks_again_soon),

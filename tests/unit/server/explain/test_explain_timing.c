@@ -9,7 +9,18 @@
 
 enum { STEPS_MAX = 6, PAUSE_S = 19 };
 
-enum step_kind { NONE, EXPIRED, CRITICAL, PASSING, STOPPED, RESTARTED, FAILED, ALIVE, RESUMED };
+enum step_kind {
+    NONE,
+    EXPIRED,
+    CRITICAL,
+    PASSING,
+    STOPPED,
+    RESTARTED,
+    FAILED,
+    ALIVE,
+    RESUMED,
+    LOSS
+};
 
 /* One event in a test scenario. It becomes a journal entry about the session's node, dated `at_s`
  * seconds after the session's last renewal. */
@@ -61,6 +72,12 @@ static const struct scene {
     {"an outage that leaves little time",
      "unknown",
      {{FAILED, 6}, {ALIVE, 13}, {CRITICAL, 14}, {EXPIRED, 20}}},
+    {"packet loss", "packet-loss", {{LOSS, -15}, {EXPIRED, 20}}},
+    {"packet loss that ended long ago", "unknown", {{LOSS, -55}, {EXPIRED, 20}}},
+    {"packet loss after the expiry", "unknown", {{EXPIRED, 20}, {LOSS, 35}}},
+    {"packet loss, and the client dies",
+     "holder-stopped",
+     {{CRITICAL, 1}, {LOSS, 5}, {EXPIRED, 20}}},
     {"a pause", "machine-paused", {{FAILED, 9}, {EXPIRED, 20}, {ALIVE, 23}, {RESUMED, 22}}},
     {"a pause that begins after the renewal was due", "unknown", {{EXPIRED, 20}, {RESUMED, 35}}},
 };
@@ -71,7 +88,8 @@ static struct journal_entry entry_of(struct step step)
         [EXPIRED] = JOURNAL_LOCK_LOST,      [CRITICAL] = JOURNAL_CHECK_CHANGED,
         [PASSING] = JOURNAL_CHECK_CHANGED,  [STOPPED] = JOURNAL_AGENT_STOPPED,
         [RESTARTED] = JOURNAL_MEMBER_ALIVE, [FAILED] = JOURNAL_MEMBER_FAILED,
-        [ALIVE] = JOURNAL_MEMBER_ALIVE,     [RESUMED] = JOURNAL_NODE_PAUSED};
+        [ALIVE] = JOURNAL_MEMBER_ALIVE,     [RESUMED] = JOURNAL_NODE_PAUSED,
+        [LOSS] = JOURNAL_SERVER_UNREACHABLE};
     struct journal_entry entry = {.kind = kinds[step.kind],
                                   .time_ms = START_MS + (uint64_t)((int64_t)step.at_s * 1000),
                                   .text[JOURNAL_NODE] = SLICE_LITERAL("db")};
@@ -88,6 +106,9 @@ static struct journal_entry entry_of(struct step step)
         entry.text[JOURNAL_STATUS] = slice_from_text(step.kind == PASSING ? "passing" : "critical");
     } else if (step.kind == RESTARTED) {
         entry.text[JOURNAL_DETAIL] = SLICE_LITERAL("restarted");
+    } else if (step.kind == LOSS) {
+        entry.since_ms = entry.time_ms - 10000;
+        entry.text[JOURNAL_STATUS] = SLICE_LITERAL("80%");
     } else if (step.kind == RESUMED) {
         entry.since_ms = entry.time_ms - (uint64_t)PAUSE_S * 1000;
     }
@@ -149,13 +170,14 @@ static void only_an_outage_that_prevented_the_renewal_is_blamed(void **state)
 
 static void the_evidence_is_listed_in_the_order_of_time(void **state)
 {
-    static const struct step steps[STEPS_MAX] = {
-        {RESTARTED, 4}, {STOPPED, 3}, {CRITICAL, 7}, {EXPIRED, 20}, {FAILED, 28}};
+    static const struct step steps[STEPS_MAX] = {{RESTARTED, 4}, {STOPPED, 3},  {CRITICAL, 7},
+                                                 {LOSS, 9},      {EXPIRED, 20}, {FAILED, 28}};
     static const char *const lines[] = {"TTL was 10.0s",
                                         "last renewed 20.0 s earlier",
                                         "shutdown request 17.0 s earlier",
                                         "running again 16.0 s earlier",
                                         "became critical 13.0 s earlier",
+                                        "11.0 s earlier that 80% of the packets from db were lost",
                                         "as failed 8.0 s later"};
     struct fixture fixture;
 

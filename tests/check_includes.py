@@ -56,7 +56,7 @@ MODULES = (
      BASE + " raft session dns/dns.h server/net server/state server/explain server/snapshot server/config server/gossip server/forward server/mirror"
      " server/replica server/reconcile server/agent server/http server/rpc server/v1 server/daemon"),
     ("server/cli", "cli.h",
-     BASE + " raft session server/net server/regex server/snapshot server/config server/check server/agent server/v1/consul_state.h"
+     BASE + " raft session server/net server/regex server/snapshot server/config server/check server/agent server/v1/consul_state.h server/v1/v1.h server/json"
      " server/role"),
     ("server", "", "kv/util server/cli"),
 )

@@ -247,6 +247,10 @@ bool dns_meta_next(struct dns_resolver *r, struct reader *it, struct slice *key,
                    struct slice *value)
 {
     while (strings_next(it, key) && strings_next(it, value)) {
+        /* Every agent has this key, and it would enlarge every SRV response. */
+        if (slice_equal(*key, SLICE_LITERAL("consul-version"))) {
+            continue;
+        }
         if (key->size + value->size <= META_PAIR_BYTES_MAX) {
             return true;
         }

@@ -223,8 +223,8 @@ static bool rights_limit_spelling(const struct rights *rights, struct slice name
 
 /* --- authorization --- */
 
-bool caller_may(const struct caller *caller, enum caller_resource resource, struct slice name,
-                enum caller_access access)
+static bool caller_is_granted(const struct caller *caller, enum caller_resource resource,
+                              struct slice name, enum caller_access access)
 {
     const struct rights *rights = caller->rights;
     const bool tree = access == ACCESS_WRITE_TREE;
@@ -252,6 +252,24 @@ bool caller_may(const struct caller *caller, enum caller_resource resource, stru
         return rights->allow && resource != RESOURCE_ACL;
     }
     return level != ACCESS_DENY && level >= (tree ? ACCESS_WRITE : access);
+}
+
+bool caller_may(const struct caller *caller, enum caller_resource resource, struct slice name,
+                enum caller_access access)
+{
+    const bool may = caller_is_granted(caller, resource, name, access);
+    struct caller_denial *denial = caller->denial;
+
+    if (!may && denial != NULL) {
+        denial->caller = caller;
+        denial->resource = resource;
+        denial->access = access;
+        denial->name_size = name.size < sizeof(denial->name) ? name.size : sizeof(denial->name);
+        if (denial->name_size > 0) {
+            memcpy(denial->name, name.data, denial->name_size);
+        }
+    }
+    return may;
 }
 
 bool caller_sees(const struct caller *caller, struct slice node, struct slice service)

@@ -77,6 +77,17 @@ struct rights *rights_new(struct slice bytes);
 
 /* --- callers --- */
 
+enum { CALLER_DENIAL_NAME_BYTES = 128 }; /* A longer name is truncated in the log. */
+
+/* The last permission that caller_may denied, for the log. */
+struct caller_denial {
+    const struct caller *caller; /* Whom it was denied to; NULL if nothing has been denied. */
+    enum caller_resource resource;
+    enum caller_access access;
+    size_t name_size;
+    char name[CALLER_DENIAL_NAME_BYTES];
+};
+
 /* The identity behind a request. A zeroed caller has no permissions. */
 struct caller {
     /* The permissions of the request's token; borrowed. NULL if the token is unknown. */
@@ -84,6 +95,8 @@ struct caller {
     bool unrestricted;         /* True if ACLs are disabled. */
     bool key_list;             /* Listing keys needs ACCESS_LIST (acl.enable_key_list_policy). */
     unsigned char address[16]; /* The client's IP address; IPv4 uses the first four bytes. */
+    /* If not NULL, receives each denial. Such a caller must be used by only one thread. */
+    struct caller_denial *denial;
 };
 
 /* Returns true if the caller has the given access to a resource. `name` is the name of the key,

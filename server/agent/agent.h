@@ -179,9 +179,8 @@ struct agent_client {
  * AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_service_register(struct agent *agent, const struct agent_client *client,
                            const json_t *definition, bool replace_checks, struct errmsg *err);
-/* Removes a service and its checks. If the id is unknown, the call succeeds for a client without
- * ACL restrictions and returns AGENT_EINTERNAL for any other client. Returns AGENT_OK, or
- * AGENT_EDENIED or AGENT_EINTERNAL with Consul's message in `err`. */
+/* Removes a service and its checks. Returns AGENT_OK, or AGENT_EDENIED, AGENT_ENOTFOUND or
+ * AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_service_deregister(struct agent *agent, const struct agent_client *client,
                              struct slice id, struct errmsg *err);
 /* Adds or replaces a check. `definition` is the parsed request body and is borrowed for the call. A
@@ -189,9 +188,8 @@ int agent_service_deregister(struct agent *agent, const struct agent_client *cli
  * AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_check_register(struct agent *agent, const struct agent_client *client,
                          const json_t *definition, struct errmsg *err);
-/* Removes a check. If the id is unknown, the call succeeds for a client without ACL restrictions
- * and returns AGENT_EINTERNAL for any other client. Returns AGENT_OK, or AGENT_EDENIED or
- * AGENT_EINTERNAL with Consul's message in `err`. */
+/* Removes a check. Returns AGENT_OK, or AGENT_EDENIED, AGENT_ENOTFOUND or AGENT_EINTERNAL
+ * with Consul's message in `err`. */
 int agent_check_deregister(struct agent *agent, const struct agent_client *client, struct slice id,
                            struct errmsg *err);
 /* Returns whether `status` is "passing", "warning" or "critical", the only values that clients may

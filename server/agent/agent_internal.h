@@ -301,7 +301,7 @@ uint64_t agent_random(uint64_t bound);
 int agent_authorize_name(const struct agent *agent, const struct agent_client *client,
                          struct slice service, struct errmsg *err);
 /* These functions check that the client may change the service or check with this id. An unknown id
- * is an error unless the client has no ACL restrictions. */
+ * gives AGENT_ENOTFOUND, as in Consul 1.11 and later, unless `client` is NULL. */
 int agent_authorize_service(const struct agent *agent, const struct agent_client *client,
                             struct slice id, struct errmsg *err);
 int agent_authorize_check(const struct agent *agent, const struct agent_client *client,

@@ -58,11 +58,11 @@ int agent_service_maintenance(struct agent *agent, const struct agent_client *cl
     const struct agent_service *service = agent_service_find(agent, service_id);
     const int authorization = agent_authorize_service(agent, client, service_id, err);
 
-    if (authorization != AGENT_OK) {
-        return authorization;
-    }
     if (service == NULL) {
         return agent_refuse(err, AGENT_ENOTFOUND, "No service registered with ID", service_id, "");
+    }
+    if (authorization != AGENT_OK) {
+        return authorization;
     }
     buffer_append_text(&id, AGENT_SERVICE_MAINTENANCE_PREFIX);
     buffer_append_text(&id, service->id);

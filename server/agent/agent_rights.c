@@ -34,10 +34,10 @@ int agent_authorize_service(const struct agent *agent, const struct agent_client
     if (service != NULL) {
         return agent_authorize_name(agent, client, service->record.name, err);
     }
-    return client_may_all(client)
+    return client == NULL
                ? AGENT_OK
-               : errmsg_set(err, AGENT_EINTERNAL, "Unknown service {\"%.*s\" {}}", (int)id.size,
-                            id.data);
+               : agent_refuse(err, AGENT_ENOTFOUND, "Unknown service ID", id,
+                              ". Ensure that the service ID is passed, not the service name.");
 }
 
 int agent_authorize_check(const struct agent *agent, const struct agent_client *client,
@@ -46,8 +46,10 @@ int agent_authorize_check(const struct agent *agent, const struct agent_client *
     const struct agent_check *check = agent_check_find(agent, id);
 
     if (check == NULL) {
-        return client_may_all(client) ? AGENT_OK
-                                      : agent_refuse(err, AGENT_EINTERNAL, "Unknown check", id, "");
+        return client == NULL
+                   ? AGENT_OK
+                   : agent_refuse(err, AGENT_ENOTFOUND, "Unknown check ID", id,
+                                  ". Ensure that the check ID is passed, not the check name.");
     }
     return check->spec.service_id.size > 0
                ? agent_authorize_service(agent, client, check->spec.service_id, err)

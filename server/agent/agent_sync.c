@@ -10,6 +10,7 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/base/version.h"
 #include "server/json/catalog_json.h"
 #include "server/state/validate.h"
 
@@ -49,8 +50,8 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
     const bool v6 = strchr(address, ':') != NULL;
     const char *const names[] = {"lan", v6 ? "lan_ipv6" : "lan_ipv4", "wan",
                                  v6 ? "wan_ipv6" : "wan_ipv4"};
-    /* Add consul-network-segment to the configured node_meta. The keys end up sorted, as in
-     * Consul's output. */
+    /* Add consul-network-segment and consul-version to the configured node_meta. The keys end up
+     * sorted, as in Consul's output. */
     json_t *pairs = config->node_meta == NULL ? json_object() : json_deep_copy(config->node_meta);
 
     buffer_clear(tagged);
@@ -58,7 +59,9 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
         strings_pack_add(tagged, slice_from_text(names[i]));
         strings_pack_add(tagged, slice_from_text(address));
     }
-    const bool whole = json_object_set_new(pairs, "consul-network-segment", json_string("")) == 0;
+    const bool whole =
+        json_object_set_new(pairs, "consul-network-segment", json_string("")) == 0 &&
+        json_object_set_new(pairs, "consul-version", json_string(PROCONSUL_CONSUL_VERSION)) == 0;
 
     *node = (struct catalog_node){
         .id = slice_from_text(agent->node_id),

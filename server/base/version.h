@@ -9,7 +9,7 @@
  * releases cannot read. */
 #define PROCONSUL_FORMAT 3
 /* The Consul version that Proconsul emulates and reports. Clients choose their behaviour based on
- * this version. */
-#define PROCONSUL_CONSUL_VERSION "1.8.7"
+ * this version. It is the latest one whose API was compared with Proconsul's. */
+#define PROCONSUL_CONSUL_VERSION "1.21.4"
 
 #endif

@@ -159,6 +159,9 @@ int cli_autopilot_get(const struct cli_call *call);
 /* `operator autopilot set-config`: updates the given settings with check-and-set. Returns 1 if a
  * value is invalid, a request fails, or the configuration changed concurrently. */
 int cli_autopilot_set(const struct cli_call *call);
+/* `operator autopilot state`: prints autopilot's view of each server. Returns 1 if the request
+ * fails. */
+int cli_autopilot_state(const struct cli_call *call);
 /* `catalog datacenters`: prints the known datacenters. Returns 1 if the request fails. */
 int cli_catalog_datacenters(const struct cli_call *call);
 /* `catalog nodes`: prints the matching nodes. Returns 1 if the request fails, but 0 if no node
@@ -255,8 +258,8 @@ int cli_services_register(const struct cli_call *call);
 int cli_session_destroy(const struct cli_call *call);
 /* `session list`: prints the active sessions. Returns 1 if the request fails. */
 int cli_session_list(const struct cli_call *call);
-/* `snapshot inspect`: describes a snapshot file without contacting an agent. Returns 1 if the file
- * is unreadable or corrupt. */
+/* `snapshot inspect` and `snapshot decode`: describe a snapshot file without contacting an agent.
+ * Returns 1 if the file is unreadable or corrupt. */
 int cli_snapshot_inspect(const struct cli_call *call);
 /* `snapshot restore`: uploads a snapshot file to replace the cluster state. Returns 1 if the file
  * cannot be read or the request fails. */
@@ -270,6 +273,12 @@ int cli_state_dump(const struct cli_call *call);
 /* `operator snapshot verify`: checks the snapshots in a data directory without changing them.
  * Returns 1 if a snapshot is corrupt or missing, and 2 if -data-dir is missing or too long. */
 int cli_state_verify(const struct cli_call *call);
+/* `troubleshoot ports`: prints which TCP ports of a host are open. Returns 1 if an option is
+ * invalid or the host cannot be resolved, but 0 if a port is closed. */
+int cli_troubleshoot_ports(const struct cli_call *call);
+/* `operator usage instances`: prints the number of services and instances. Returns 1 if the options
+ * conflict or the request fails. */
+int cli_usage_instances(const struct cli_call *call);
 /* `validate`: checks configuration files. Prints every problem and returns 1 if there is any. */
 int cli_validate(const struct cli_call *call);
 /* `version`: prints the emulated Consul version and the Proconsul version. Returns 1 for an unknown

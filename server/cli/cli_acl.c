@@ -17,14 +17,20 @@ static const struct acl_noun {
 #define POLICY (&acl_nouns[1])
 #define ROLE (&acl_nouns[2])
 
-/* The JSON members of tokens and roles that hold lists. Each has a heading for the output, and the
- * option that makes `acl token update` keep the existing items. */
+/* The JSON members of tokens and roles that hold lists. Each has a heading for the output, the
+ * options with which `acl token update` replaces the items, and the option that keeps them. */
 static const struct acl_list {
-    const char *member, *title, *merge_option;
-} acl_lists[] = {{"Policies", "Policies", "merge-policies"},
-                 {"Roles", "Roles", "merge-roles"},
-                 {"ServiceIdentities", "Service Identities", "merge-service-identities"},
-                 {"NodeIdentities", "Node Identities", "merge-node-identities"}};
+    const char *member, *title, *options[2], *merge_option;
+} acl_lists[] = {
+    {"Policies", "Policies", {"policy-id", "policy-name"}, "merge-policies"},
+    {"Roles", "Roles", {"role-id", "role-name"}, "merge-roles"},
+    {"ServiceIdentities",
+     "Service Identities",
+     {"service-identity", ""},
+     "merge-service-identities"},
+    {"NodeIdentities", "Node Identities", {"node-identity", ""}, "merge-node-identities"},
+    {"TemplatedPolicies", "Templated Policies", {"replace-templated-policy", ""}, ""},
+};
 
 enum { ACL_LISTS = sizeof(acl_lists) / sizeof(acl_lists[0]), ACL_ID_BYTES = 37 };
 
@@ -79,14 +85,18 @@ static void print_item(const json_t *item, int indent)
         (void)printf("%s (Datacenter: %s)\n", text_of(item, "NodeName"),
                      text_of(item, "Datacenter"));
     } else {
-        (void)printf("%s (Datacenters: %s", text_of(item, "ServiceName"),
+        const char *variable = text_of(json_object_get(item, "TemplateVariables"), "name");
+
+        (void)printf("%s%s%s%s (Datacenters: %s", text_of(item, "ServiceName"),
+                     text_of(item, "TemplateName"), variable[0] != 0 ? " name:" : "", variable,
                      json_array_size(datacenters) == 0 ? "all" : "");
         print_value("Datacenters", datacenters);
         (void)puts(")");
     }
 }
 
-static void print_record(const struct cli_call *call, json_t *record, bool listed)
+static void print_record(const struct cli_call *call, const struct acl_noun *noun, json_t *record,
+                         bool listed)
 {
     static const char *const lines[][2] = {{"AccessorID", "AccessorID:"},
                                            {"SecretID", "SecretID:"},
@@ -102,7 +112,6 @@ static void print_record(const struct cli_call *call, json_t *record, bool liste
                                            {"CreateIndex", "Create Index:"},
                                            {"ModifyIndex", "Modify Index:"}};
     const size_t count = sizeof(lines) / sizeof(lines[0]) - (cli_option_on(call, "meta") ? 0 : 3);
-    const struct acl_noun *noun = noun_of(call);
     const int indent = listed && noun != TOKEN ? 3 : 0;
 
     if (indent > 0) {
@@ -139,6 +148,27 @@ static void print_record(const struct cli_call *call, json_t *record, bool liste
     }
 }
 
+/* Prints what `acl token read -expanded` adds to a token. */
+static void print_expansion(const struct cli_call *call, const json_t *token)
+{
+    const json_t *roles = json_object_get(token, "ExpandedRoles");
+    const json_t *policies = json_object_get(token, "ExpandedPolicies");
+
+    for (size_t i = 0; i < json_array_size(roles); i++) {
+        (void)puts("\n=== Role ===");
+        print_record(call, ROLE, json_array_get(roles, i), false);
+    }
+    for (size_t i = 0; i < json_array_size(policies); i++) {
+        (void)puts("\n=== Policy ===");
+        print_record(call, POLICY, json_array_get(policies, i), false);
+        (void)putchar('\n');
+    }
+    (void)printf(
+        "\n=== Agent ===\nResolved By Agent: %s\nDefault Policy:    %s\nDown Policy:       %s\n",
+        text_of(token, "ResolvedByAgent"), text_of(token, "AgentACLDefaultPolicy"),
+        text_of(token, "AgentACLDownPolicy"));
+}
+
 /* Sends one request and prints the record or list in the response. Takes ownership of `body`, which
  * may be NULL. Returns the exit status. */
 static int acl_show(const struct cli_call *call, const char *method, const char *path, json_t *body,
@@ -161,11 +191,14 @@ static int acl_show(const struct cli_call *call, const char *method, const char 
     if (cli_wants_json(call)) {
         (void)json_dumpf(root, stdout, JSON_INDENT(4));
     } else if (json_is_object(root)) {
-        print_record(call, root, false);
+        print_record(call, noun_of(call), root, false);
+        if (cli_option_on(call, "expanded")) {
+            print_expansion(call, root);
+        }
     } else {
         for (size_t i = 0; i < json_array_size(root); i++) {
             (void)fputs(i > 0 && noun_of(call) == TOKEN ? "\n" : "", stdout);
-            print_record(call, json_array_get(root, i), true);
+            print_record(call, noun_of(call), json_array_get(root, i), true);
         }
     }
     (void)putchar('\n');
@@ -225,7 +258,8 @@ static bool target_find(const struct cli_call *call, const char *verb, const cha
                         struct acl_target *out)
 {
     const struct acl_noun *noun = noun_of(call);
-    const char *prefix = cli_option_text(call, "id");
+    const char *accessor = cli_option_text(call, "accessor-id");
+    const char *prefix = accessor != NULL ? accessor : cli_option_text(call, "id");
     const char *name = cli_option_text(call, "name");
 
     if (prefix == NULL && name == NULL) {
@@ -265,6 +299,26 @@ static json_t *service_identity(const char *text)
     return identity;
 }
 
+/* Returns a new JSON object for the templated policy `name`, with the variables of all -var
+ * options. Prints an error and returns NULL if one is malformed. */
+static json_t *templated_policy(const struct cli_call *call, const char *name)
+{
+    json_t *item = json_pack("{s:s}", "TemplateName", name);
+    const char *variable;
+
+    for (size_t position = 0; (variable = cli_option_next(call, "var", &position)) != NULL;) {
+        if (strncmp(variable, "name:", strlen("name:")) != 0) {
+            json_decref(item);
+            (void)cli_fail("Malformed -var argument: \"%s\". The only variable is name:VALUE",
+                           variable);
+            return NULL;
+        }
+        (void)json_object_set_new(item, "TemplateVariables",
+                                  json_pack("{s:s}", "name", variable + strlen("name:")));
+    }
+    return item;
+}
+
 /* Applies one command-line option to `record`, the JSON of a token, policy or role. Prints an error
  * and returns false if the value is invalid. */
 static bool record_take(const struct cli_call *call, json_t *record, const char *option,
@@ -275,6 +329,12 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
                                            {"accessor", "AccessorID"},
                                            {"secret", "SecretID"},
                                            {"expires-ttl", "ExpirationTTL"}};
+    /* -append-X and -replace-X add the same item as -X. acl_update has cleared the lists to
+     * replace. */
+    if (strncmp(option, "append-", strlen("append-")) == 0 ||
+        strncmp(option, "replace-", strlen("replace-")) == 0) {
+        option = strchr(option, '-') + 1;
+    }
     const char *links = option[0] == 'p' ? "Policies" : "Roles";
     const char *colon = strchr(value, ':');
     struct buffer rules = {0};
@@ -299,6 +359,11 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
     } else if (strcmp(option, "policy-id") == 0 || strcmp(option, "role-id") == 0) {
         good = find_id(call, option[0] == 'p' ? POLICY : ROLE, value, "", id);
         record_add(record, links, json_pack("{s:s}", "ID", id));
+    } else if (strcmp(option, "templated-policy") == 0) {
+        json_t *item = templated_policy(call, value);
+
+        good = item != NULL;
+        record_add(record, "TemplatedPolicies", item);
     } else if (strcmp(option, "service-identity") == 0) {
         record_add(record, "ServiceIdentities", service_identity(value));
     } else if (strcmp(option, "node-identity") == 0 && colon != NULL) {
@@ -329,13 +394,34 @@ static int record_put(const struct cli_call *call, const char *path, json_t *rec
 
 static int acl_bootstrap(const struct cli_call *call)
 {
-    return acl_show(call, "PUT", "/v1/acl/bootstrap", NULL, "Failed ACL bootstrapping");
+    struct buffer source = {0}, secret = {0};
+    json_t *body = NULL;
+
+    if (call->argc > 0) {
+        buffer_printf(&source, "%s%s", strcmp(call->argv[0], "-") == 0 ? "" : "@", call->argv[0]);
+        buffer_append_char(&source, 0);
+        const bool read = !source.failed && cli_read_data(source.data, &secret);
+
+        while (secret.size > 0 && strchr(" \r\n", secret.data[secret.size - 1]) != NULL) {
+            secret.size--;
+        }
+        body = read && secret.size > 0
+                   ? json_pack("{s:s%}", "BootstrapSecret", secret.data, secret.size)
+                   : NULL;
+        buffer_deinit(&source);
+        buffer_deinit(&secret);
+        if (body == NULL) {
+            return cli_fail("Failed to read a secret ID from %s", call->argv[0]);
+        }
+    }
+    return acl_show(call, "PUT", "/v1/acl/bootstrap", body, "Failed ACL bootstrapping");
 }
 
 static int acl_create(const struct cli_call *call)
 {
-    static const char *const grants[] = {"policy-name", "policy-id",        "role-name",
-                                         "role-id",     "service-identity", "node-identity"};
+    static const char *const grants[] = {"policy-name",     "policy-id",        "role-name",
+                                         "role-id",         "service-identity", "node-identity",
+                                         "templated-policy"};
     const struct acl_noun *noun = noun_of(call);
     bool granted = noun == POLICY;
     char path[32], failure[32];
@@ -358,8 +444,9 @@ static int acl_create(const struct cli_call *call)
                       failure);
 }
 
-/* Updates a record. A token's lists are replaced unless the matching -merge option is given.
- * Policies and roles keep their existing fields unless -no-merge is given. */
+/* Updates a record. As in Consul 1.15 and later, a token's list is replaced only if an option names
+ * its new items and the matching -merge option is not given. Policies and roles keep their existing
+ * fields unless -no-merge is given. */
 static int acl_update(const struct cli_call *call)
 {
     struct acl_target target;
@@ -375,7 +462,9 @@ static int acl_update(const struct cli_call *call)
         return cli_fail("%s: %s", target.failure, err.text);
     }
     for (size_t i = 0; i < ACL_LISTS && noun_of(call) == TOKEN; i++) {
-        if (!cli_option_on(call, acl_lists[i].merge_option)) {
+        if ((cli_option(call, acl_lists[i].options[0]) != NULL ||
+             cli_option(call, acl_lists[i].options[1]) != NULL) &&
+            !cli_option_on(call, acl_lists[i].merge_option)) {
             (void)json_object_del(record, acl_lists[i].member);
         }
     }
@@ -397,11 +486,15 @@ static int acl_clone(const struct cli_call *call)
 static int acl_read(const struct cli_call *call)
 {
     struct acl_target target;
+    const bool expanded = cli_option_on(call, "expanded");
 
+    if (cli_option_on(call, "self") && expanded) {
+        return cli_fail("Cannot use both -expanded and -self. Use -expanded with -accessor-id.");
+    }
     if (cli_option_on(call, "self")) {
         return acl_show(call, "GET", "/v1/acl/token/self", NULL, "Error reading token");
     }
-    return target_find(call, "Error reading", "", &target)
+    return target_find(call, "Error reading", expanded ? "?expanded" : "", &target)
                ? acl_show(call, "GET", target.path, NULL, target.failure)
                : 1;
 }
@@ -485,6 +578,10 @@ int cli_login(const struct cli_call *call)
 /* clang-format off */
 #define SHOW CLI_FORMAT, {"meta", CLI_SWITCH, NULL, "Also prints the hash and Raft indexes."}
 #define ID {"id", CLI_TEXT, NULL, "ID of the object, or a unique prefix of the ID."}
+#define TOKEN_ID {"accessor-id", CLI_TEXT, NULL, "Accessor ID of the token, or a unique prefix of the ID."}, \
+    {"id", CLI_TEXT, NULL, "Same as -accessor-id."}
+#define VARIABLE {"var", CLI_TEXT, "name:value", "Variable of the templated policy, such as name:web."}
+#define TEMPLATE {"templated-policy", CLI_TEXT, "name", "Templated policy to attach, such as builtin/dns."}, VARIABLE
 #define NAME {"name", CLI_TEXT, NULL, "Name of the policy or role."}
 #define DESCRIPTION {"description", CLI_TEXT, NULL, "Free-form description."}
 #define NO_MERGE {"no-merge", CLI_SWITCH, NULL, "Clears the fields that are not specified."}
@@ -504,25 +601,43 @@ static const struct cli_option show_options[] = {SHOW, {0}};
 static const struct cli_option named_options[] = {ID, NAME, SHOW, {0}};
 static const struct cli_option policy_create_options[] = {NAME, RULES, SHOW, {0}};
 static const struct cli_option policy_update_options[] = {ID, NAME, RULES, NO_MERGE, SHOW, {0}};
-static const struct cli_option role_create_options[] = {NAME, HOLDER, SHOW, {0}};
-static const struct cli_option role_update_options[] = {ID, NAME, HOLDER, NO_MERGE, SHOW, {0}};
-static const struct cli_option token_clone_options[] = {ID, DESCRIPTION, SHOW, {0}};
-static const struct cli_option token_delete_options[] = {ID, {0}};
+static const struct cli_option role_create_options[] = {NAME, HOLDER, TEMPLATE, SHOW, {0}};
+static const struct cli_option role_update_options[] = {ID,       NAME, HOLDER, TEMPLATE,
+                                                        NO_MERGE, SHOW, {0}};
+static const struct cli_option token_clone_options[] = {TOKEN_ID, DESCRIPTION, SHOW, {0}};
+static const struct cli_option token_delete_options[] = {TOKEN_ID, {0}};
 static const struct cli_option token_read_options[] = {
-    ID, {"self", CLI_SWITCH, NULL, "Reads the token that is used for this request."}, SHOW, {0}};
+    TOKEN_ID,
+    {"expanded", CLI_SWITCH, NULL, "Also prints the token's roles and the rules of its policies."},
+    {"self", CLI_SWITCH, NULL, "Reads the token that is used for this request."},
+    SHOW,
+    {0}};
 static const struct cli_option token_create_options[] = {
     HOLDER,
     ROLES,
+    TEMPLATE,
     {"accessor", CLI_TEXT, "uuid", "Accessor ID of the token. Default: a random UUID."},
     {"secret", CLI_TEXT, "uuid", "Secret ID of the token. Default: a random UUID."},
     {"local", CLI_SWITCH, NULL, "Marks the token as local to this datacenter."},
-    {"expires-ttl", CLI_DURATION, NULL, "Lifetime of the token, from 1m to 24h."},
+    {"expires-ttl", CLI_DURATION, NULL, "Lifetime of the token, at least 1m."},
     SHOW,
     {0}};
 static const struct cli_option token_update_options[] = {
-    ID,
+    TOKEN_ID,
     HOLDER,
     ROLES,
+    {"append-policy-id", CLI_TEXT, "id", "Like -policy-id, but keeps the existing policies."},
+    {"append-policy-name", CLI_TEXT, "name", "Like -policy-name, but keeps the existing policies."},
+    {"append-role-id", CLI_TEXT, "id", "Like -role-id, but keeps the existing roles."},
+    {"append-role-name", CLI_TEXT, "name", "Like -role-name, but keeps the existing roles."},
+    {"append-service-identity", CLI_TEXT, "name:dc,...",
+     "Like -service-identity, but keeps the existing identities."},
+    {"append-node-identity", CLI_TEXT, "name:dc",
+     "Like -node-identity, but keeps the existing identities."},
+    {"append-templated-policy", CLI_TEXT, "name", "Templated policy to add."},
+    {"replace-templated-policy", CLI_TEXT, "name",
+     "Templated policy that replaces the existing ones."},
+    VARIABLE,
     {"merge-policies", CLI_SWITCH, NULL, "Keeps the token's existing policies."},
     {"merge-roles", CLI_SWITCH, NULL, "Keeps the token's existing roles."},
     {"merge-service-identities", CLI_SWITCH, NULL,
@@ -642,8 +757,11 @@ static const struct cli_command token_commands[] = {
 const struct cli_command cli_acl_commands[] = {
     {.name = "bootstrap",
      .synopsis = "Creates the initial management token, which has all permissions",
-     .arguments = "[options]",
+     .arguments = "[options] [FILE]",
+     .about = "FILE contains the secret ID for the token, which must be a UUID. Use - to read "
+              "standard input. Without FILE, the secret ID is random.",
      .examples = "acl bootstrap",
+     .arguments_max = 1,
      .options = show_options,
      .run = acl_bootstrap},
     {.name = "policy",

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "server/base/duration.h"
+#include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
@@ -159,4 +160,68 @@ int cli_autopilot_set(const struct cli_call *call)
     json_decref(given);
     json_decref(root);
     return status;
+}
+
+/* --- state --- */
+
+/* Prints the members of `object` that `lines` names, each after its label. */
+static void state_print_lines(const json_t *object, const char *const lines[][2], size_t count,
+                              int indent, int width)
+{
+    for (size_t i = 0; i < count; i++) {
+        const json_t *value = json_object_get(object, lines[i][0]);
+
+        (void)printf("%*s%-*s", indent, "", width, lines[i][1]);
+        if (json_is_string(value)) {
+            (void)fputs(json_string_value(value), stdout);
+        } else {
+            (void)json_dumpf(value, stdout, JSON_ENCODE_ANY);
+        }
+        (void)putchar('\n');
+    }
+}
+
+static void state_print(json_t *state)
+{
+    static const char *const cluster[][2] = {
+        {"Healthy", "Healthy:"}, {"FailureTolerance", "Failure Tolerance:"}, {"Leader", "Leader:"}};
+    static const char *const server[][2] = {
+        {"Name", "Name:"},          {"Address", "Address:"},
+        {"Version", "Version:"},    {"Status", "Status:"},
+        {"NodeType", "Node Type:"}, {"NodeStatus", "Node Status:"},
+        {"Healthy", "Healthy:"},    {"LastContact", "Last Contact:"},
+        {"LastTerm", "Last Term:"}, {"LastIndex", "Last Index:"}};
+    const json_t *voters = json_object_get(state, "Voters");
+    const char *id;
+    json_t *one;
+
+    state_print_lines(state, cluster, sizeof(cluster) / sizeof(cluster[0]), 0, 30);
+    (void)puts("Voters:");
+    for (size_t i = 0; i < json_array_size(voters); i++) {
+        (void)printf("   %s\n", json_slice(json_array_get(voters, i)).data);
+    }
+    (void)puts("Servers:");
+    json_object_foreach(json_object_get(state, "Servers"), id, one)
+    {
+        (void)printf("   %s\n", id);
+        state_print_lines(one, server, sizeof(server) / sizeof(server[0]), 6, 17);
+    }
+}
+
+int cli_autopilot_state(const struct cli_call *call)
+{
+    struct errmsg err = {""};
+    json_t *state = cli_fetch(call, "/v1/operator/autopilot/state", &err);
+
+    if (state == NULL) {
+        return cli_fail("Error querying Autopilot state: %s", err.text);
+    }
+    if (cli_wants_json(call)) {
+        (void)json_dumpf(state, stdout, JSON_INDENT(4));
+        (void)putchar('\n');
+    } else {
+        state_print(state);
+    }
+    json_decref(state);
+    return 0;
 }

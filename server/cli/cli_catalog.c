@@ -268,3 +268,48 @@ int cli_session_destroy(const struct cli_call *call)
     buffer_deinit(&answer.body);
     return rc == 0 ? 0 : 1;
 }
+
+/* --- operator usage --- */
+
+static json_int_t usage_number(const json_t *usage, const char *member)
+{
+    return json_integer_value(json_object_get(usage, member));
+}
+
+int cli_usage_instances(const struct cli_call *call)
+{
+    struct errmsg err = {""};
+    const char *name;
+    json_t *value;
+
+    if (cli_option_on(call, "billable") && cli_option_on(call, "connect")) {
+        return cli_fail("Cannot specify both -billable and -connect");
+    }
+    json_t *root = cli_fetch(call, "/v1/operator/usage", &err);
+
+    if (root == NULL) {
+        return cli_fail("Error fetching usage information: %s", err.text);
+    }
+    /* Without ?global, the response describes one datacenter. */
+    void *first = json_object_iter(json_object_get(root, "Usage"));
+    const json_t *usage = json_object_iter_value(first);
+    const json_int_t billable = usage_number(usage, "BillableServiceInstances");
+
+    if (first != NULL && !cli_option_on(call, "connect")) {
+        (void)printf("Billable Service Instances Total: %" JSON_INTEGER_FORMAT "\n"
+                     "%s Billable Service Instances: %" JSON_INTEGER_FORMAT "\n\n"
+                     "Billable Services\nServices      Service instances\n"
+                     "%-14" JSON_INTEGER_FORMAT "%" JSON_INTEGER_FORMAT "\n\n",
+                     billable, json_object_iter_key(first), billable,
+                     usage_number(usage, "Services"), usage_number(usage, "ServiceInstances"));
+    }
+    if (!cli_option_on(call, "billable")) {
+        (void)printf("Connect Services\n%-25sService instances\n", "Type");
+        json_object_foreach(json_object_get(usage, "ConnectServiceInstances"), name, value)
+        {
+            (void)printf("%-25s%" JSON_INTEGER_FORMAT "\n", name, json_integer_value(value));
+        }
+    }
+    json_decref(root);
+    return 0;
+}

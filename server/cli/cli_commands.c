@@ -33,6 +33,10 @@ static const struct cli_option kv_delete_options[] = {
     {"recurse", CLI_SWITCH, NULL, "Applies to all keys that begin with the prefix."},
     CLI_END,
 };
+static const struct cli_option kv_import_options[] = {
+    {"prefix", CLI_TEXT, NULL, "Imports the keys below this prefix."},
+    CLI_END,
+};
 static const struct cli_command kv_commands[] = {
     {.name = "delete",
      .synopsis = "Deletes a key, or all keys with a prefix",
@@ -59,6 +63,7 @@ static const struct cli_command kv_commands[] = {
      .arguments = "[options] [DATA]",
      .about = "DATA is a JSON string, @FILE to read a file, or - to read standard input.",
      .examples = "kv import @backup.json",
+     .options = kv_import_options,
      .arguments_max = 1,
      .run = cli_kv_import},
     {.name = "put",
@@ -185,6 +190,7 @@ static const struct cli_option autopilot_options[] = {
     {"upgrade-version-tag", CLI_TEXT, NULL, "Stored, but has no effect (Consul Enterprise only)."},
     CLI_END,
 };
+static const struct cli_option autopilot_state_options[] = {CLI_FORMAT, CLI_END};
 static const struct cli_command autopilot_commands[] = {
     {.name = "get-config",
      .synopsis = "Shows the autopilot configuration",
@@ -199,6 +205,12 @@ static const struct cli_command autopilot_commands[] = {
      .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "operator autopilot set-config -min-quorum=5",
      .run = cli_autopilot_set},
+    {.name = "state",
+     .synopsis = "Shows the health and the role of each server",
+     .arguments = "[options]",
+     .options = autopilot_state_options,
+     .examples = "operator autopilot state",
+     .run = cli_autopilot_state},
     CLI_END,
 };
 static const struct cli_option raft_remove_options[] = {
@@ -281,6 +293,23 @@ static const struct cli_command state_commands[] = {
      .run = cli_state_verify},
     CLI_END,
 };
+static const struct cli_option usage_options[] = {
+    {"billable", CLI_SWITCH, NULL, "Prints only the counts of ordinary services."},
+    {"connect", CLI_SWITCH, NULL,
+     "Prints only the counts of the service mesh, which are always 0."},
+    {"all-datacenters", CLI_SWITCH, NULL,
+     "Accepted for compatibility. There is only one datacenter."},
+    CLI_END,
+};
+static const struct cli_command usage_commands[] = {
+    {.name = "instances",
+     .synopsis = "Counts services and their instances",
+     .arguments = "[options]",
+     .options = usage_options,
+     .examples = "operator usage instances -billable",
+     .run = cli_usage_instances},
+    CLI_END,
+};
 static const struct cli_command operator_commands[] = {
     {.name = "autopilot",
      .synopsis = "Configures automatic server management (autopilot)",
@@ -298,6 +327,10 @@ static const struct cli_command operator_commands[] = {
      .synopsis = "Inspects the snapshots in a server's data directory",
      .arguments = "<subcommand> [options]",
      .commands = state_commands},
+    {.name = "usage",
+     .synopsis = "Shows how much the catalog contains",
+     .arguments = "<subcommand> [options]",
+     .commands = usage_commands},
     CLI_END,
 };
 
@@ -330,6 +363,15 @@ static const struct cli_option snapshot_inspect_options[] = {
     CLI_END,
 };
 static const struct cli_command snapshot_commands[] = {
+    {.name = "decode",
+     .synopsis = "Prints the records of a snapshot file as JSON",
+     .arguments = "FILE",
+     .about = "Each line of the output is one key, session, catalog record or ACL record. The "
+              "output includes the secrets of tokens.",
+     .local = true,
+     .arguments_max = 1,
+     .examples = "snapshot decode backup.snap",
+     .run = cli_snapshot_inspect},
     {.name = "inspect",
      .synopsis = "Shows the contents of a snapshot file without contacting a server",
      .arguments = "[options] FILE",
@@ -428,6 +470,8 @@ static const struct cli_option watch_options[] = {
      "With -type=service, watches only instances whose checks are passing."},
     {"state", CLI_TEXT, NULL,
      "Check state to watch, for -type=checks: passing, warning, critical or any."},
+    {"filter", CLI_TEXT, "expression",
+     "Filter expression, for -type=services, nodes, service or checks."},
     {"name", CLI_TEXT, NULL, "With -type=event, watches only events with this name."},
     {"plan", CLI_SWITCH, NULL,
      "Internal. An agent uses this option to run its configured `watches`."},
@@ -447,6 +491,7 @@ static const struct cli_option maint_options[] = {
 static const struct cli_option members_options[] = {
     CLI_FORMAT,
     {"detailed", CLI_SWITCH, NULL, "Prints all tags of each member."},
+    {"filter", CLI_TEXT, "expression", "Lists only members that match the filter expression."},
     {"status", CLI_TEXT, "regexp",
      "Lists only members whose status (alive, leaving, left or failed) matches. The exit status is "
      "2 if no member matches."},
@@ -479,6 +524,21 @@ static const struct cli_option rtt_options[] = {
 static const struct cli_option reload_options[] = {
     {"socket", CLI_TEXT, "path",
      "Uses the agent's PROCONSUL_RELOAD_SOCKET instead of HTTP. This needs no token."},
+    CLI_END,
+};
+static const struct cli_option ports_options[] = {
+    {"host", CLI_TEXT, NULL, "Name or address of the host to test."},
+    {"ports", CLI_TEXT, "list", "Comma-separated list of ports. Default: Consul's default ports."},
+    CLI_END,
+};
+static const struct cli_command troubleshoot_commands[] = {
+    {.name = "ports",
+     .synopsis = "Tests which TCP ports of a host are open",
+     .arguments = "[options]",
+     .options = ports_options,
+     .local = true,
+     .examples = "troubleshoot ports -host 127.0.0.1 -ports 8300,8301",
+     .run = cli_troubleshoot_ports},
     CLI_END,
 };
 static const struct cli_option validate_options[] = {
@@ -688,6 +748,9 @@ const struct cli_command cli_commands[] = {
     {.name = "tls",
      .synopsis = "Creates a certificate authority (CA) and TLS certificates",
      .commands = cli_tls_commands},
+    {.name = "troubleshoot",
+     .synopsis = "Tests the network between hosts",
+     .commands = troubleshoot_commands},
     {.name = "validate",
      .synopsis = "Validates configuration files",
      .arguments = "[options] FILE_OR_DIRECTORY...",

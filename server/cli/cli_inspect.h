@@ -25,6 +25,10 @@ struct cli_inspect_options {
  * returns false if the archive cannot be read or memory runs out. */
 bool cli_inspect(struct archive *archive, const struct cli_inspect_options *options);
 
+/* Reads the remaining records of the archive and prints each key, session, catalog record and ACL
+ * record to stdout as one line of JSON. Ownership and errors are as for cli_inspect. */
+bool cli_decode(struct archive *archive);
+
 /* Reads the remaining records of the archive and returns its locks as a JSON object. It maps each
  * locked key to a description of the session that holds it, with control characters escaped in
  * both. The caller releases the result with json_decref(). Returns NULL with a message in `err` if

@@ -398,9 +398,20 @@ static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
     struct buffer path = {0};
     struct errmsg err = {""};
     int rc = -1;
+    const char *prefix = cli_option_text(call, "prefix");
+    struct buffer joined = {0};
 
     key = key == NULL ? "" : key;
-    if (!json_base64_decode(&data, slice_from_text(value == NULL ? "" : value), &err)) {
+    if (prefix != NULL) {
+        /* Exactly one slash separates the prefix from the key. */
+        buffer_printf(&joined, "%s%s%s", prefix, prefix[strlen(prefix) - 1] == '/' ? "" : "/",
+                      key + strspn(key, "/"));
+        buffer_append_char(&joined, 0);
+        key = joined.data;
+    }
+    if (joined.failed) {
+        (void)cli_fail("Error! Out of memory");
+    } else if (!json_base64_decode(&data, slice_from_text(value == NULL ? "" : value), &err)) {
         (void)fprintf(stderr, "Error base 64 decoding value for key %s: %s\n", key, err.text);
     } else {
         cli_put_key(&path, key + (key[0] == '/' ? 1 : 0));
@@ -417,6 +428,7 @@ static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
             (void)printf("Imported: %s\n", key);
         }
     }
+    buffer_deinit(&joined);
     buffer_deinit(&data);
     return rc == 1;
 }

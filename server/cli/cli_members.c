@@ -165,10 +165,18 @@ int cli_members(const struct cli_call *call)
         (void)fprintf(stderr, "Failed to compile status regexp: %s\n", err.text);
         return 1;
     }
-    json_t *list = cli_fetch(call,
-                             cli_option_on(call, "wan") ? "/v1/agent/members?wan=1"
-                                                        : "/v1/agent/members?segment=_all",
-                             &err);
+    const char *filter = cli_option_text(call, "filter");
+    struct buffer path = {0};
+
+    buffer_printf(&path, "/v1/agent/members?%s%s",
+                  cli_option_on(call, "wan") ? "wan=1" : "segment=_all",
+                  filter != NULL ? "&filter=" : "");
+    cli_put_escaped(&path, filter != NULL ? filter : "");
+    buffer_append_char(&path, 0);
+    (void)errmsg_set(&err, 0, "out of memory");
+    json_t *list = path.failed ? NULL : cli_fetch(call, path.data, &err);
+
+    buffer_deinit(&path);
     int rc = 1;
     if (list == NULL) {
         (void)fprintf(stderr, "Error retrieving members: %s\n", err.text);

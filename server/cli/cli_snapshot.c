@@ -459,6 +459,8 @@ int cli_snapshot_inspect(const struct cli_call *call)
     if (archive_open(fd, temporary_folder(), SNAPSHOT_STATE_BYTES_MAX, &import.archive, &archive,
                      &err) != SNAPSHOT_OK) {
         (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
+    } else if (strcmp(call->command->name, "decode") == 0) {
+        status = cli_decode(archive) ? 0 : 1;
     } else if (options.details || cli_option(call, "format") != NULL) {
         status = cli_inspect(archive, &options) ? 0 : 1;
     } else {

@@ -171,7 +171,8 @@ static int tls_ca_create(const struct cli_call *call)
     buffer_append_char(&names, '\0');
     const bool good =
         !names.failed &&
-        pair_begin(&ca, &ca, "Consul Agent CA", cli_option_uint(call, "days", 1825)) &&
+        pair_begin(&ca, &ca, option_or(call, "common-name", "Consul Agent CA"),
+                   cli_option_uint(call, "days", 1825)) &&
         pair_extend(&ca, &ca, NID_basic_constraints, "critical,CA:TRUE") &&
         pair_extend(&ca, &ca, NID_key_usage, "critical,digitalSignature,keyCertSign,cRLSign") &&
         (!cli_option_on(call, "name-constraint") ||
@@ -250,6 +251,7 @@ static int tls_cert_create(const struct cli_call *call)
 }
 
 static const struct cli_option ca_options[] = {
+    {"common-name", CLI_TEXT, "name", "Common name of the CA. Default: Consul Agent CA."},
     {"days", CLI_UINT, NULL, "Number of days that the CA is valid. Default: 1825."},
     {"domain", CLI_TEXT, NULL, "DNS domain of the cluster. Default: consul."},
     {"name-constraint", CLI_SWITCH, NULL,

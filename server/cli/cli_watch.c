@@ -105,6 +105,7 @@ static void watch_put_path(struct buffer *out, const json_t *plan,
     buffer_append_text(out, strcmp(type->name, "keyprefix") == 0 ? "?recurse=&" : "?");
     buffer_append_text(out, json_is_true(json_object_get(plan, "passingonly")) ? "passing=1&" : "");
     watch_put_param(out, "name", json_object_get(plan, "name"));
+    watch_put_param(out, "filter", json_object_get(plan, "filter"));
     watch_put_param(out, "tag", tags);
     for (size_t i = 0; i < json_array_size(tags); i++) {
         watch_put_param(out, "tag", json_array_get(tags, i));
@@ -425,7 +426,8 @@ static int watch_for_agent(const struct cli_call *outer)
 
 int cli_watch(const struct cli_call *call)
 {
-    static const char *const parameters[] = {"type", "key", "prefix", "service", "state", "name"};
+    static const char *const parameters[] = {"type",  "key",  "prefix", "service",
+                                             "state", "name", "filter"};
     const char *passing = cli_option_text(call, "passingonly"), *tag;
     struct errmsg err;
 

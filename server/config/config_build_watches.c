@@ -8,10 +8,10 @@
 static const struct config_watch_type watch_types[] = {
     {"key", "key", " key "},
     {"keyprefix", "prefix", " prefix "},
-    {"services", NULL, " "},
-    {"nodes", NULL, " "},
-    {"service", "service", " service tag passingonly "},
-    {"checks", NULL, " service state "},
+    {"services", NULL, " filter "},
+    {"nodes", NULL, " filter "},
+    {"service", "service", " service tag passingonly filter "},
+    {"checks", NULL, " service state filter "},
     {"event", NULL, " name "},
 };
 

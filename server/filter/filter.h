@@ -38,6 +38,7 @@ enum filter_kind {
     FILTER_INSTANCE,     /* catalog/service */
     FILTER_CHECK,        /* health/node, health/checks, health/state, agent/checks */
     FILTER_HEALTH,       /* health/service */
+    FILTER_MEMBER,       /* agent/members */
 };
 
 struct filter;

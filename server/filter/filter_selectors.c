@@ -105,6 +105,14 @@ static const struct filter_field health_fields[] = {
     {"Service", TYPE_STRUCT, node_service_fields},
     {NULL, TYPE_STRING, NULL},
 };
+static const struct filter_field member_fields[] = {
+    {"Addr", TYPE_STRING, NULL},     {"DelegateCur", TYPE_INT, NULL},
+    {"DelegateMax", TYPE_INT, NULL}, {"DelegateMin", TYPE_INT, NULL},
+    {"Name", TYPE_STRING, NULL},     {"Port", TYPE_INT, NULL},
+    {"ProtocolCur", TYPE_INT, NULL}, {"ProtocolMax", TYPE_INT, NULL},
+    {"ProtocolMin", TYPE_INT, NULL}, {"Status", TYPE_INT, NULL},
+    {"Tags", TYPE_MAP, NULL},        {NULL, TYPE_STRING, NULL},
+};
 
 const struct filter_field *filter_fields(enum filter_kind kind)
 {
@@ -119,6 +127,8 @@ const struct filter_field *filter_fields(enum filter_kind kind)
         return check_fields;
     case FILTER_HEALTH:
         return health_fields;
+    case FILTER_MEMBER:
+        return member_fields;
     }
     assert(false);
     return NULL;

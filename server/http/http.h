@@ -341,6 +341,10 @@ void http_reply_denied(struct http_request *request);
 /* Checks a permission with caller_may. If it is denied, responds with 403 and returns false. */
 bool http_may(struct http_request *request, enum caller_resource resource, struct slice name,
               enum caller_access access);
+/* Returns `may`, which says whether the caller may see an element of the result. If it is false,
+ * the response gets the header X-Consul-Results-Filtered-By-ACLs, unless its head has been sent.
+ * Call it before applying ?filter, so that the header reveals nothing about the hidden elements. */
+bool http_shows(const struct http_request *request, bool may);
 /* Authorizes the request again: looks up the token's current permissions for request->caller, and
  * repeats the ACL check that route->judge selects. Call this function after a request has waited,
  * because the permissions may have changed. If the check fails, sends an error response and returns

@@ -167,6 +167,11 @@ static void request_use(struct http_request *request, struct http_token *token)
 
 void http_acl_release(struct http_request *request)
 {
+    struct caller_denial *denial = request->caller.denial;
+
+    if (denial != NULL && denial->caller == &request->caller) {
+        denial->caller = NULL;
+    }
     request_use(request, NULL);
 }
 
@@ -262,6 +267,7 @@ void http_acl_identify(struct http_request *request)
 
     request->caller.unrestricted = !acl->enabled;
     request->caller.key_list = acl->key_list;
+    request->caller.denial = &conn->http->denial;
     if (acl->enabled) {
         const struct slice sent = http_token_sent(request);
 
@@ -300,6 +306,22 @@ bool http_may(struct http_request *request, enum caller_resource resource, struc
 
     if (!may) {
         http_reply_denied(request);
+    }
+    return may;
+}
+
+bool http_shows(const struct http_request *request, bool may)
+{
+    static const struct slice header = SLICE_LITERAL("X-Consul-Results-Filtered-By-Acls: true\r\n");
+    const struct rights *rights = request->caller.rights;
+    struct buffer *headers = &request->private->headers;
+
+    /* As in Consul, a client without a token does not learn that anything is hidden. */
+    if (!may && rights != NULL && rights->accessor.size > 0 &&
+        !slice_equal(rights->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID)) &&
+        (headers->size == 0 ||
+         memmem(headers->data, headers->size, header.data, header.size) == NULL)) {
+        buffer_append_slice(headers, header);
     }
     return may;
 }

@@ -153,6 +153,7 @@ struct http_request_private {
      * header and the configured response headers. */
     bool known;
     bool counted;          /* The request was charged to the rate limits (http_limit.c). */
+    bool has_scope_header; /* As in struct http_head. */
     bool bad_query;        /* The query has a malformed escape or too many parameters. */
     bool gzip;             /* The client accepts gzip. */
     struct buffer headers; /* Complete header lines from http_add_header. */
@@ -427,6 +428,7 @@ struct http_server {
     struct watch tokens_watch;
     bool tokens_watched;
     uint64_t tokens_seed;        /* Hash seed for the token cache. */
+    struct caller_denial denial; /* The last denied permission of any request. */
     struct rate_bucket failures; /* Limits the rate at which failed requests are logged. */
 
     /* State for serving the client agents that connect to the server port (http_agents.c). */
@@ -562,6 +564,7 @@ struct http_head {
     bool has_expect;
     bool close, keep_alive; /* Tokens found in the Connection header. */
     bool bare_lf;           /* At least one line ends in LF without CR. */
+    bool has_scope_header;  /* There is an X-Consul-Namespace or X-Consul-Partition header. */
     bool has_accept_encoding;
     bool gzip; /* The first Accept-Encoding header accepts gzip. */
 };

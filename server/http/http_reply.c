@@ -287,9 +287,29 @@ static bool reply_send_packed_text(struct http_request *request, int status,
 
 /* --- bodies --- */
 
+/* Appends the log fields that name the permission which the request's token lacks, if it is known.
+ */
+static void put_denial(struct buffer *out, const struct caller *caller)
+{
+    const struct caller_denial *denial = caller->denial;
+
+    if (denial == NULL || denial->caller != caller || caller->rights == NULL) {
+        return;
+    }
+    buffer_printf(out, " permission=%s:%s", caller_resource_names[denial->resource],
+                  denial->access == ACCESS_READ   ? "read"
+                  : denial->access == ACCESS_LIST ? "list"
+                                                  : "write");
+    /* The name of an unnamed resource is the rest of the path, which may be a secret. */
+    if (caller_resource_is_named(denial->resource)) {
+        buffer_append_text(out, " resource=");
+        buffer_append_quoted(out, slice_from(denial->name, denial->name_size));
+    }
+}
+
 /* Logs a failed request. To keep secrets out of the log, it omits the query, the end of a path
  * under /v1/acl/, and any error details that might quote a token or a key. */
-static void reply_log_failure(const struct http_request *request, struct slice error)
+static void reply_log_failure(const struct http_request *request, int status, struct slice error)
 {
     static const struct rate lines = {.limited = true, .per_second = 1, .burst = 100};
     const struct caller *caller = &request->caller;
@@ -311,11 +331,19 @@ static void reply_log_failure(const struct http_request *request, struct slice e
     while (error_size < error.size && !(secret && strchr(":\"", error.data[error_size]) != NULL)) {
         error_size++;
     }
-    log_write(LOG_ERROR, "agent.http",
-              "Request error: method=%s url=%.*s from=%s error=\"%.*s\" agent=%s accessorID=%.*s",
-              request->conn->method, (int)(url_size < 512 ? url_size : 512), request->path.data,
-              http_evidence(request).text[JOURNAL_ADDRESS].data, (int)error_size, error.data,
-              agent != NULL ? agent : "", (int)accessor.size, accessor.data);
+    struct buffer denial = {0};
+
+    if (status == 403) {
+        put_denial(&denial, caller);
+    }
+    log_write(
+        LOG_ERROR, "agent.http",
+        "Request error: method=%s url=%.*s from=%s error=\"%.*s\" agent=%s accessorID=%.*s%.*s",
+        request->conn->method, (int)(url_size < 512 ? url_size : 512), request->path.data,
+        http_evidence(request).text[JOURNAL_ADDRESS].data, (int)error_size, error.data,
+        agent != NULL ? agent : "", (int)accessor.size, accessor.data, (int)denial.size,
+        denial.size > 0 ? denial.data : "");
+    buffer_deinit(&denial);
 }
 
 static void reply_send_text(struct http_request *request, int status, const char *content_type,
@@ -323,7 +351,7 @@ static void reply_send_text(struct http_request *request, int status, const char
 {
     if (status >= 400 && status != 404 && content_type != NULL &&
         strcmp(content_type, TEXT_PLAIN) == 0) {
-        reply_log_failure(request, text);
+        reply_log_failure(request, status, text);
     }
     if (!reply_gzips(request, text.size) ||
         !reply_send_packed_text(request, status, content_type, meta, text)) {

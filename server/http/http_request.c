@@ -118,6 +118,9 @@ static int head_header(struct slice name, struct slice value, struct http_head *
         out->expect = value;
     } else if (slice_equal_nocase(name, SLICE_LITERAL("connection"))) {
         head_connection(value, out);
+    } else if (slice_equal_nocase(name, SLICE_LITERAL("x-consul-namespace")) ||
+               slice_equal_nocase(name, SLICE_LITERAL("x-consul-partition"))) {
+        out->has_scope_header = true;
     } else if (slice_equal_nocase(name, SLICE_LITERAL("accept-encoding")) &&
                !out->has_accept_encoding) {
         out->has_accept_encoding = true;

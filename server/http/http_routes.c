@@ -177,55 +177,83 @@ static bool route_redirect_slash(struct http_request *request, const struct http
     return true;
 }
 
-/* --- namespaces and partitions, which only Consul Enterprise has --- */
+/* --- parameters that select data which Proconsul does not have --- */
 
-static bool namespace_is_asked(struct slice path)
+enum { SCOPE_NAMESPACE = 1 << 0, SCOPE_PARTITION = 1 << 1, SCOPE_PEER = 1 << 2 };
+
+/* Returns the kinds of scope that Consul lets a request to this path select. */
+static unsigned path_scopes(struct slice path)
 {
-    static const char *const prefixes[] = {
-        "/v1/kv/",
-        "/v1/session/",
-        "/v1/catalog/services",
-        "/v1/catalog/service/",
-        "/v1/catalog/node/",
-        "/v1/catalog/node-services/",
-        "/v1/catalog/connect/",
-        "/v1/health/",
-        "/v1/agent/service",
-        "/v1/agent/check",
-        "/v1/agent/health/",
+    enum { TENANT = SCOPE_NAMESPACE | SCOPE_PARTITION };
+    /* The first match applies. */
+    static const struct {
+        const char *prefix;
+        unsigned scopes;
+    } paths[] = {
+        {"/v1/kv/", TENANT},
+        {"/v1/session/", TENANT},
+        {"/v1/catalog/datacenters", 0},
+        {"/v1/catalog/nodes", SCOPE_PARTITION | SCOPE_PEER},
+        {"/v1/catalog/", TENANT | SCOPE_PEER},
+        {"/v1/health/", TENANT | SCOPE_PEER},
+        {"/v1/acl/", TENANT},
+        {"/v1/agent/service", TENANT},
+        {"/v1/agent/check", TENANT},
+        {"/v1/agent/health/", TENANT},
+        {"/v1/agent/members", SCOPE_PARTITION},
+        {"/v1/agent/join/", SCOPE_PARTITION},
+        {"/v1/agent/force-leave/", SCOPE_PARTITION},
+        {"/v1/coordinate/", SCOPE_PARTITION},
     };
 
-    for (size_t i = 0; i < sizeof(prefixes) / sizeof(prefixes[0]); i++) {
-        if (slice_starts_with(path, slice_from_text(prefixes[i]))) {
-            return true;
+    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+        if (slice_starts_with(path, slice_from_text(paths[i].prefix))) {
+            return paths[i].scopes;
         }
     }
-    return false;
+    return 0;
 }
 
-/* Accepts the default namespace and partition. If the request names another one, responds with 400
- * and returns false. */
-static bool route_check_namespace(struct http_request *request)
+/* Responds with 400 and returns false if the request selects a peer, a sameness group, or a
+ * namespace or partition other than the default. Ignoring the selection would read or write the
+ * wrong data. */
+static bool route_check_scope(struct http_request *request)
 {
+    static const char namespaces[] = "Namespaces are a Consul Enterprise feature";
+    static const char partitions[] = "Partitions are a Consul Enterprise feature";
+    static const char groups[] = "Sameness groups are a Consul Enterprise feature";
     static const struct {
         const char *name;
-        const char *what;
-    } params[] = {{"ns", "Namespaces"},
-                  {"namespace", "Namespaces"},
-                  {"partition", "Partitions"},
-                  {"ap", "Partitions"}};
+        unsigned scope;
+        bool header;
+        const char *reason;
+    } selectors[] = {
+        {"ns", SCOPE_NAMESPACE, false, namespaces},
+        {"namespace", SCOPE_NAMESPACE, false, namespaces},
+        {"X-Consul-Namespace", SCOPE_NAMESPACE, true, namespaces},
+        {"partition", SCOPE_PARTITION, false, partitions},
+        {"ap", SCOPE_PARTITION, false, partitions},
+        {"X-Consul-Partition", SCOPE_PARTITION, true, partitions},
+        {"peer", SCOPE_PEER, false, "Cluster peering is not supported by Proconsul"},
+        {"sameness-group", SCOPE_PEER, false, groups},
+        {"sg", SCOPE_PEER, false, groups},
+    };
+    const unsigned scopes = path_scopes(request->path);
 
-    if (!namespace_is_asked(request->path)) {
-        return true;
-    }
-    for (size_t i = 0; i < sizeof(params) / sizeof(params[0]); i++) {
-        const struct slice value = http_param_value(request, params[i].name);
+    for (size_t i = 0; i < sizeof(selectors) / sizeof(selectors[0]); i++) {
+        const bool header = selectors[i].header;
 
-        if (value.size > 0 && !slice_equal(value, SLICE_LITERAL("default"))) {
-            http_reply_error(request, 400,
-                             "Bad request: Invalid query parameter: \"%s\" - %s are a Consul "
-                             "Enterprise feature",
-                             params[i].name, params[i].what);
+        if ((scopes & selectors[i].scope) == 0 || (header && !request->private->has_scope_header)) {
+            continue;
+        }
+        const struct slice value =
+            (header ? http_header : http_param_value)(request, selectors[i].name);
+
+        if (value.size > 0 &&
+            (selectors[i].scope == SCOPE_PEER || !slice_equal(value, SLICE_LITERAL("default")))) {
+            http_reply_error(request, 400, "Bad request: Invalid %s: \"%s\" - %s",
+                             header ? "header" : "query parameter", selectors[i].name,
+                             selectors[i].reason);
             return false;
         }
     }
@@ -338,7 +366,7 @@ bool http_route_check(struct http_request *request)
     if (!http_acl_check(request) || !http_limit_check(request)) {
         return false;
     }
-    if (!route_check_namespace(request)) {
+    if (!route_check_scope(request)) {
         return false;
     }
     return route->check == NULL || route->check(request);

@@ -18,7 +18,10 @@ enum { TIME_BYTES = 15, NS_PER_MS = 1000000 };
 
 enum form {
     FORM_RECORD,
-    FORM_DATA, /* a map with user-defined keys, which get no special treatment */
+    FORM_DATA,       /* a map with user-defined keys, which get no special treatment */
+    FORM_DEFINITION, /* a check's definition, the only record whose Interval and Timeout are numbers
+                      */
+    FORM_VARIABLES,  /* the variables of a templated policy, which are in lower case only in JSON */
     FORM_BYTES,
     FORM_TIME,
     FORM_DURATION,
@@ -36,13 +39,17 @@ static enum form form_of(struct slice name, enum form parent)
         IS("Value", BYTES), IS("Hash", BYTES), IS("SerfStatus", STATUS),
         IS("CreateTime", TIME), IS("ExpirationTime", TIME), IS("StableSince", TIME),
         IS("LastSuccess", TIME), IS("LastError", TIME),
-        IS("Interval", DURATION), IS("Timeout", DURATION), IS("LastContact", DURATION),
+        IS("Definition", DEFINITION), IS("TemplateVariables", VARIABLES), IS("LastContact", DURATION),
         IS("DeregisterCriticalServiceAfter", DURATION), IS("LastContactThreshold", DURATION),
         IS("ServerStabilizationTime", DURATION),
         IS("LocallyRegisteredAsSidecar", UNSAID), IS("Syntax", UNSAID),
     };
     /* clang-format on */
 
+    if (parent == FORM_DEFINITION && (slice_equal(name, SLICE_LITERAL("Interval")) ||
+                                      slice_equal(name, SLICE_LITERAL("Timeout")))) {
+        return FORM_DURATION;
+    }
     for (size_t i = 0; parent != FORM_DATA && i < sizeof(members) / sizeof(members[0]); i++) {
         if (slice_equal(members[i].name, name)) {
             return members[i].form;
@@ -258,7 +265,13 @@ static void value_from_json(struct buffer *out, struct reader *it, enum form for
 
         it->failed = (count > 0 && !take(it, ',')) || (map && !take(it, '"'));
         if (map) {
-            inner = form_of(string_from_json(out, it, FORM_DATA), form);
+            const struct slice name = string_from_json(out, it, FORM_DATA);
+
+            if (form == FORM_VARIABLES && !out->failed &&
+                slice_equal(name, SLICE_LITERAL("name"))) {
+                out->data[out->size - name.size] = 'N';
+            }
+            inner = form_of(name, form);
             it->failed |= !take(it, ':');
         }
         value_from_json(out, it, inner, depth + 1);

@@ -9,7 +9,7 @@ enum {
     /* Maximum length of the reason phrase that is kept from an HTTP response. */
     ANSWER_REASON_BYTES_MAX = 256,
     /* Maximum number of bytes that are kept of a response header's name. */
-    ANSWER_FIELD_BYTES_MAX = 16,
+    ANSWER_FIELD_BYTES_MAX = 40,
     /* Maximum length of a Location header. A longer one is ignored. */
     ANSWER_LOCATION_BYTES_MAX = 4096,
 };
@@ -24,8 +24,8 @@ static int answer_on_status(llhttp_t *parser, const char *at, size_t length)
     return 0;
 }
 
-/* Collects a header's name, truncated to ANSWER_FIELD_BYTES_MAX. Only Location and X-Consul-Index
- * are of interest. Both names are shorter than that limit, so a truncated name cannot be mistaken
+/* Collects a header's name, truncated to ANSWER_FIELD_BYTES_MAX. The names of
+ * interest are shorter than that limit, so a truncated name cannot be mistaken
  * for them. */
 static int answer_on_field(llhttp_t *parser, const char *at, size_t length)
 {
@@ -47,6 +47,8 @@ static int answer_on_field_complete(llhttp_t *parser)
     } else if (slice_equal_nocase(field, SLICE_LITERAL("x-consul-index"))) {
         answer->header = ANSWER_INDEX;
         answer->index = 0;
+    } else if (slice_equal_nocase(field, SLICE_LITERAL("x-consul-results-filtered-by-acls"))) {
+        answer->filtered = true;
     }
     buffer_clear(&answer->field);
     return 0;
@@ -122,6 +124,7 @@ void answer_begin(struct answer *answer, bool head_only, uint64_t body_bytes_max
     answer->body_bytes_max = body_bytes_max;
     answer->header = ANSWER_OTHER;
     answer->index = 0;
+    answer->filtered = false;
     answer->head_only = head_only;
     answer->head_done = false;
     answer->complete = false;

@@ -29,6 +29,7 @@ struct answer {
     enum { ANSWER_OTHER, ANSWER_LOCATION, ANSWER_INDEX } header;
     bool head_only; /* The request was HEAD, so no body follows regardless of the headers. */
     bool head_done;
+    bool filtered; /* The response has the header X-Consul-Results-Filtered-By-ACLs. */
     bool complete;
 };
 

@@ -132,7 +132,8 @@ enum replica_error {
     /* this server's store is out of date, because there is no space to apply new entries */
     REPLICA_EFULLHERE = -612,
     REPLICA_ESTOPPED = -613,
-    REPLICA_EREFUSED = -614, /* the leader sent an error that this version does not recognize */
+    REPLICA_EREFUSED = -614,   /* the leader sent an error that this version does not recognize */
+    REPLICA_EUPGRADING = -618, /* a server may be too old to apply the command */
 };
 /* Returns the static text that clients see for `error`. */
 const char *replica_strerror(enum replica_error error);
@@ -338,6 +339,9 @@ struct replica_vitals {
 /* Like replica_peers, but adds each server's last reported condition. It uses only local data, so
  * it works without a leader. */
 size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max);
+/* Returns true if all servers are known to apply commands of COMMAND_VERSION_EXTENDED. While
+ * primary_follows_lock is off, only the leader can know this. */
+bool replica_all_upgraded(const struct replica *replica);
 struct replica_stats {
     uint64_t term, commit_index, applied_index, last_index;
     uint64_t log_bytes;         /* size of the Raft log on disk */

@@ -17,6 +17,8 @@ static const struct {
     {REPLICA_EUNCOMMITTED, "timed out waiting for the commit; the outcome is unknown"},
     {REPLICA_EMALFORMED, "the write is malformed or exceeds a limit"},
     {REPLICA_EUNKNOWN, "the leader does not know this kind of write"},
+    {REPLICA_EUPGRADING, "the write uses a feature that not all servers are known to support: "
+                         "upgrade and start all servers"},
     {REPLICA_ETOOLARGE, "the write is too large"},
     {REPLICA_ELOGFULL, "no space left on the Raft log's disk, or too many open files: writes are "
                        "refused until that is over"},

@@ -52,6 +52,30 @@ static bool primary_is_wanted(const struct replica *replica, bool on)
     return wanted;
 }
 
+bool replica_all_upgraded(const struct replica *replica)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    struct store_txn txn;
+    bool all = replica->role == RAFT_LEADER;
+
+    /* MESSAGE_PRIMARY and COMMAND_VERSION_EXTENDED were introduced by the same release. */
+    for (size_t i = 0; all && i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct replica_peer_status *peer = replica_peer_status_of(replica, id);
+
+        all = id == replica->id || (peer != NULL && peer->knows_primary);
+    }
+    /* A server that is down reports nothing. If the rule is on, it has reported its support before.
+     */
+    if (!all && store_read_begin(replica->store, &txn) == STORE_OK) {
+        bool on = false;
+
+        all = primary_is_on(&txn, &on) == STORE_OK && on;
+        store_read_end(&txn);
+    }
+    return all;
+}
+
 /* --- keeping a holder whose node has failed --- */
 
 /* Returns whether a lock holder whose node gossip reports as failed is evidently still alive. It

@@ -103,6 +103,10 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     if (command.size > REPLICA_COMMAND_BYTES_MAX) {
         return REPLICA_ETOOLARGE;
     }
+    if (replica->role == RAFT_LEADER && command_is_extended(command) &&
+        !replica_all_upgraded(replica)) {
+        return REPLICA_EUPGRADING;
+    }
     replica_space_check(replica, command.size);
     if (atomic_load(&replica->log.full)) {
         return REPLICA_ELOGFULL;

@@ -42,11 +42,12 @@ void server_acl_refresh(struct server_acl *acl)
     struct rights *rights =
         server_acl_resolve(config, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
 
-    /* If the built-in management policy is missing, make the leader create the built-in ACL records
-     * again. This happens after restoring a snapshot from a cluster without ACLs. */
+    /* If a built-in policy is missing, make the leader create the built-in ACL records again. This
+     * happens after restoring a snapshot from a cluster without ACLs, or from an older one. */
     acl->initialized =
         acl->initialized &&
-        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK;
+        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK &&
+        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &builtin) == STORE_OK;
     store_read_end(&txn);
     acl->watched = acl->watched ||
                    watch_add_prefix(acl->watches, &acl->watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
@@ -101,6 +102,38 @@ static void acl_on_initialized(void *context, enum replica_error error,
     }
 }
 
+/* Called when a write that needs no response has completed. Errors are ignored. The next search for
+ * expired tokens finds a token that was not deleted, and server_acl_refresh finds a missing
+ * policy. */
+static void acl_on_written(void *context, enum replica_error error,
+                           const struct command_result *result)
+{
+    (void)context;
+    (void)error;
+    (void)result;
+}
+
+/* Creates the built-in read-only policy if it is missing. It is an ordinary write instead of a part
+ * of ACL_INITIALIZE, because version 0.3.0 must apply the log in the same way. */
+static void acl_add_read_only(struct server_acl *acl)
+{
+    struct buffer rules = {0}, compiled = {0};
+    struct acl_record policy;
+    struct store_txn txn;
+    int rc = store_read_begin(replica_store(acl->replica), &txn);
+
+    if (rc == STORE_OK) {
+        rc = acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &policy);
+        store_read_end(&txn);
+    }
+    policy = acl_builtin_policy(ACCESS_READ, &rules, &compiled);
+    if (rc == STORE_ENOTFOUND && !rules.failed && !compiled.failed) {
+        acl_propose(acl, ACL_CREATE, &policy, acl_on_written);
+    }
+    buffer_deinit(&rules);
+    buffer_deinit(&compiled);
+}
+
 static void acl_initialize(struct server_acl *acl)
 {
     const struct uuid accessor = random_uuid();
@@ -115,17 +148,8 @@ static void acl_initialize(struct server_acl *acl)
         .created_ms = wall_now_ms()};
 
     acl->initializing = true;
+    acl_add_read_only(acl);
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
-}
-
-/* Called when the deletion of an expired token has completed. Errors are ignored, because the next
- * search for expired tokens finds any token that was not deleted. */
-static void acl_on_reaped(void *context, enum replica_error error,
-                          const struct command_result *result)
-{
-    (void)context;
-    (void)error;
-    (void)result;
 }
 
 static void acl_reap(void *context, const struct acl_record *token)
@@ -134,7 +158,7 @@ static void acl_reap(void *context, const struct acl_record *token)
 
     if (acl_is_expired(token->expires_ms, wall_now_ms()) && acl->reaped++ < ACL_REAP_MAX) {
         acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token->id},
-                    acl_on_reaped);
+                    acl_on_written);
     }
 }
 

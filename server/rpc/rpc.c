@@ -283,7 +283,11 @@ static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *o
     if (call->method->member != NULL) {
         const bool source = (call->method->flags & RPC_SOURCE) != 0;
 
-        put_query_meta(rpc, answer_index(call->answer), source ? 2 : 1, out);
+        put_query_meta(rpc, answer_index(call->answer), 1U + source + call->answer->filtered, out);
+        if (call->answer->filtered) {
+            pack_put_text(out, "ResultsFilteredByACLs");
+            msgpack_pack_true(&packer);
+        }
         if (source) {
             pack_put_text(out, "SourceDatacenter");
             pack_put_text(out, rpc->datacenter);

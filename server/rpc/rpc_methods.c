@@ -17,6 +17,7 @@
 /* Maps an RPC method to a read whose result is always empty. The read supports blocking queries, so
  * that agents that watch it do not poll in a tight loop. */
 #define NOTHING(name) READ("internal/nothing", name)
+#define KEYRING(verb) .request = verb " /v1/operator/keyring?relay-factor={#RelayFactor}", .flags = RPC_LOCAL
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
 #define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
 
@@ -66,6 +67,11 @@ static const struct rpc_method methods[] = {
     {"Internal.NodeInfo", READ("internal/dump/nodes/{Node}", "Dump")},
     {"Internal.ServiceDump", READ("internal/dump/services", "Nodes")},
     {"Internal.EventFire", PUT("event/fire/{Name}", "Payload"), .answer = "{\"KnownLeader\":true}", .flags = RPC_RAW},
+    {"Internal.KeyringOperation", "Operation=list", KEYRING("GET"), .member = "Responses"},
+    {"Internal.KeyringOperation", "Operation=install", KEYRING("POST"), .body = "", DONE},
+    {"Internal.KeyringOperation", "Operation=use", KEYRING("PUT"), .body = "", DONE},
+    {"Internal.KeyringOperation", "Operation=remove", KEYRING("DELETE"), .body = "", DONE},
+    {"Internal.KeyringOperation", .error = "Invalid keyring operation \"{Operation}\"", .flags = RPC_LOCAL},
     {"Coordinate.Update", PUT("coordinate/update", ""), DONE},
     {"Coordinate.ListNodes", READ("coordinate/nodes", "Coordinates")},
     {"Coordinate.Node", READ("coordinate/node/{Node}", "Coordinates")},
@@ -81,13 +87,16 @@ static const struct rpc_method methods[] = {
     {"Operator.AutopilotSetConfiguration", "CAS", PUT("operator/autopilot/configuration?cas={#Config.ModifyIndex}", "Config")},
     {"Operator.AutopilotSetConfiguration", PUT("operator/autopilot/configuration", "Config")},
     {"Operator.ServerHealth", READ("operator/autopilot/health", NULL)},
+    {"Operator.AutopilotState", READ("operator/autopilot/state", NULL)},
+    {"Operator.Usage", READ("operator/usage", NULL)},
 
+    {"ACL.TokenRead", "Expanded", READ("acl/token/{TokenID}?expanded", NULL), .flags = RPC_OPTIONAL},
     {"ACL.TokenRead", "TokenIDType=accessor", READ("acl/token/{TokenID}", "Token"), .flags = RPC_OPTIONAL | RPC_SOURCE},
     {"ACL.TokenRead", READ("acl/token/self?token={TokenID}", "Token"), .flags = RPC_OPTIONAL | RPC_SOURCE},
     {"ACL.PolicyResolve", READ("internal/acl/policies/{,PolicyIDs}", "Policies")},
     {"ACL.RoleResolve", READ("internal/acl/roles/{,RoleIDs}", "Roles")},
-    {"ACL.BootstrapTokens", PUT("acl/bootstrap", NULL)},
-    {"ACL.TokenList", READ("acl/tokens?policy={Policy}&role={Role}&authmethod={AuthMethod}", "Tokens")},
+    {"ACL.BootstrapTokens", PUT("acl/bootstrap", "")},
+    {"ACL.TokenList", READ("acl/tokens?policy={Policy}&role={Role}&authmethod={AuthMethod}&servicename={ServiceName}", "Tokens")},
     {"ACL.TokenSet", "Create", PUT("acl/token", "ACLToken")},
     {"ACL.TokenSet", PUT("acl/token/{ACLToken.AccessorID}", "ACLToken")},
     {"ACL.TokenClone", PUT("acl/token/{ACLToken.AccessorID}/clone", "ACLToken")},
@@ -128,6 +137,7 @@ static const struct rpc_method methods[] = {
     {"PreparedQuery.", .error = "Query not found"},
     {"Catalog.GatewayServices", NOTHING("Services")},
     {"Internal.GatewayServiceDump", NOTHING("Dump")},
+    {"Internal.ServiceTopology", NOTHING("ServiceTopology"), DONE},
     {"Catalog.ServiceList", MISSING("Connect")},
     {"ConfigEntry.", MISSING("Connect"), .flags = RPC_LOCAL},
     {"FederationState.", MISSING("WAN federation")},
@@ -233,7 +243,8 @@ static void put_param(struct buffer *out, const char *before, struct slice value
     }
 }
 
-/* Appends the query parameters that filter and sort a listing: node-meta, tag, filter and near. */
+/* Appends the query parameters that filter and sort a listing: node-meta, tag, filter, near and
+ * peer. */
 static bool put_selection(struct buffer *out, const struct rpc_body *call)
 {
     struct reader it = reader_from(rpc_find(call, "NodeMetaFilters"));
@@ -252,6 +263,8 @@ static bool put_selection(struct buffer *out, const struct rpc_body *call)
         }
     }
     put_param(out, "&filter=", rpc_text(call, "Filter"));
+    put_param(out, "&peer=", rpc_text(call, "PeerName"));
+    put_param(out, "&sameness-group=", rpc_text(call, "SamenessGroup"));
     put_param(out, "&near=", rpc_text(call, "Source.Node"));
     return !it.failed;
 }

@@ -35,6 +35,9 @@ void acl_encode(struct buffer *out, const struct acl_record *record)
     buffer_put_u64(out, record->expires_ms);
     buffer_put_u64(out, record->create_index);
     buffer_put_u64(out, record->modify_index);
+    if (record->templates.count > 0) {
+        buffer_put_strings(out, record->templates);
+    }
 }
 
 bool acl_decode(struct slice bytes, struct acl_record *out)
@@ -59,6 +62,7 @@ bool acl_decode(struct slice bytes, struct acl_record *out)
     out->expires_ms = reader_u64(&it);
     out->create_index = reader_u64(&it);
     out->modify_index = reader_u64(&it);
+    out->templates = it.at < it.end ? reader_strings(&it) : (struct strings){0};
     return reader_done(&it) && (kind == ACL_POLICY || kind == ACL_ROLE || kind == ACL_TOKEN) &&
            uuid_parse(out->id, &id) &&
            out->name.size <= (kind == ACL_TOKEN ? ACL_SECRET_BYTES_MAX : ACL_NAME_BYTES_MAX) &&
@@ -189,31 +193,53 @@ static bool counts_in(struct slice packed_datacenters, const char *datacenter)
     return found;
 }
 
-static void resolve_identities(const struct acl_record *holder, const char *datacenter,
-                               struct buffer *out)
+bool acl_visit_templates(const struct acl_record *holder,
+                         void (*visit)(void *context, const struct acl_template *template,
+                                       struct slice variable, struct slice packed_datacenters),
+                         void *context)
 {
     struct reader it = strings_begin(holder->services);
-    struct buffer proxy = {0};
-    struct slice name, where;
+    struct buffer one = {0};
+    struct slice name, variable, where;
+    bool ok = true;
 
-    while (strings_next(&it, &name) && strings_next(&it, &where)) {
-        if (counts_in(where, datacenter)) {
-            buffer_clear(&proxy);
-            buffer_printf(&proxy, "%.*s-sidecar-proxy", TEXT(name));
-            rights_put_rule(out, RESOURCE_SERVICE, name, false, ACCESS_WRITE);
-            rights_put_rule(out, RESOURCE_SERVICE, buffer_slice(&proxy), false, ACCESS_WRITE);
-            rights_put_rule(out, RESOURCE_SERVICE, SLICE_EMPTY, true, ACCESS_READ);
-            rights_put_rule(out, RESOURCE_NODE, SLICE_EMPTY, true, ACCESS_READ);
-            out->failed = out->failed || proxy.failed;
+    while (strings_next(&it, &variable) && strings_next(&it, &where)) {
+        visit(context, acl_template_find(SLICE_LITERAL(ACL_TEMPLATE_SERVICE)), variable, where);
+    }
+    it = strings_begin(holder->nodes);
+    while (ok && strings_next(&it, &variable) && strings_next(&it, &where)) {
+        buffer_clear(&one);
+        strings_pack_add(&one, where);
+        ok = !one.failed;
+        if (ok) {
+            visit(context, acl_template_find(SLICE_LITERAL(ACL_TEMPLATE_NODE)), variable,
+                  buffer_slice(&one));
         }
     }
-    buffer_deinit(&proxy);
-    it = strings_begin(holder->nodes);
-    while (strings_next(&it, &name) && strings_next(&it, &where)) {
-        if (slice_equal(where, slice_from_text(datacenter))) {
-            rights_put_rule(out, RESOURCE_NODE, name, false, ACCESS_WRITE);
-            rights_put_rule(out, RESOURCE_SERVICE, SLICE_EMPTY, true, ACCESS_READ);
+    buffer_deinit(&one);
+    it = strings_begin(holder->templates);
+    while (strings_next(&it, &name) && strings_next(&it, &variable) && strings_next(&it, &where)) {
+        const struct acl_template *template = acl_template_find(name);
+
+        if (template != NULL) {
+            visit(context, template, variable, where);
         }
+    }
+    return ok;
+}
+
+struct resolution {
+    const char *datacenter;
+    struct buffer *out;
+};
+
+static void resolve_template(void *context, const struct acl_template *template,
+                             struct slice variable, struct slice packed_datacenters)
+{
+    const struct resolution *resolution = context;
+
+    if (counts_in(packed_datacenters, resolution->datacenter)) {
+        acl_template_compile(resolution->out, template, variable);
     }
 }
 
@@ -223,10 +249,11 @@ static int resolve_holder(struct store_txn *txn, const struct acl_record *holder
                           const char *datacenter, struct buffer *out)
 {
     struct reader it = strings_begin(holder->policies);
+    struct resolution resolution = {datacenter, out};
     struct acl_record policy;
     struct slice id, name;
 
-    resolve_identities(holder, datacenter, out);
+    out->failed |= !acl_visit_templates(holder, resolve_template, &resolution);
     while (out->size <= ACL_RIGHTS_BYTES_MAX && strings_next(&it, &id) &&
            strings_next(&it, &name)) {
         const int rc = acl_get(txn, ACL_POLICY, id, &policy);
@@ -374,9 +401,7 @@ static int check_name_is_free(struct store_txn *txn, const struct acl_record *re
                       TEXT(record->name));
 }
 
-/* Returns true if `id` is in use as an accessor ID or as a secret. Accessor IDs are public, so the
- * same text must never be both. */
-static bool token_id_is_taken(struct store_txn *txn, struct slice id)
+bool acl_token_id_is_taken(struct store_txn *txn, struct slice id)
 {
     struct acl_record other;
 
@@ -392,10 +417,10 @@ static int apply_create(struct store_txn *txn, uint64_t index, const struct acl_
 
         return rc != STORE_OK ? rc : record_put(txn, index, *record, NULL, err);
     }
-    if (token_id_is_taken(txn, record->id)) {
+    if (acl_token_id_is_taken(txn, record->id)) {
         return errmsg_set(err, ACL_EINVAL, "Invalid Token: AccessorID is already in use");
     }
-    if (token_id_is_taken(txn, record->name) || slice_equal_nocase(record->id, record->name)) {
+    if (acl_token_id_is_taken(txn, record->name) || slice_equal_nocase(record->id, record->name)) {
         return errmsg_set(err, ACL_EINVAL, "Invalid Token: SecretID is already in use");
     }
     return record_put(txn, index, *record, NULL, err);
@@ -458,7 +483,9 @@ static int apply_delete(struct store_txn *txn, const struct acl_record *record, 
                            slice_equal(before.id, SLICE_LITERAL(ACL_ANONYMOUS_ID)))) {
         return errmsg_set(err, ACL_EINVAL, "Delete operation not permitted on the %s",
                           before.kind == ACL_TOKEN ? "anonymous token"
-                                                   : "builtin global-management policy");
+                          : slice_equal(before.id, SLICE_LITERAL(ACL_READ_ONLY_ID))
+                              ? ACL_READ_ONLY_NAME " policy"
+                              : "builtin global-management policy");
     }
     if (rc == STORE_OK) {
         rc = store_delete(txn, STORE_ACL, key_of_name(&key, before.kind, before.name));
@@ -467,6 +494,36 @@ static int apply_delete(struct store_txn *txn, const struct acl_record *record, 
         rc = store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
     }
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *rules,
+                                     struct buffer *compiled)
+{
+    const bool write = access == ACCESS_WRITE;
+    const char *level = write ? "write" : "read";
+
+    for (enum caller_resource resource = 0; resource < RESOURCE_PUBLIC; resource++) {
+        rights_put_rule(compiled, resource, SLICE_EMPTY, true, access);
+        if (!caller_resource_is_named(resource)) {
+            buffer_printf(rules, "\n%s = \"%s\"", caller_resource_names[resource], level);
+            continue;
+        }
+        buffer_printf(rules, "\n%s_prefix \"\" {\n\tpolicy = \"%s\"\n",
+                      caller_resource_names[resource], level);
+        if (resource == RESOURCE_SERVICE) {
+            buffer_printf(rules, "\tintentions = \"%s\"\n", level);
+        }
+        buffer_append_char(rules, '}');
+    }
+    return (struct acl_record){
+        .kind = ACL_POLICY,
+        .id = slice_from_text(write ? ACL_MANAGEMENT_ID : ACL_READ_ONLY_ID),
+        .name = slice_from_text(write ? "global-management" : ACL_READ_ONLY_NAME),
+        .description = slice_from_text(
+            write ? "Builtin Policy that grants unlimited access"
+                  : "Builtin Policy that grants unlimited read-only access to all components"),
+        .rules = buffer_slice(rules),
+        .compiled = buffer_slice(compiled)};
 }
 
 static int builtins_put(struct store_txn *txn, uint64_t index, uint64_t now_ms, struct errmsg *err)
@@ -479,23 +536,7 @@ static int builtins_put(struct store_txn *txn, uint64_t index, uint64_t now_ms, 
     if (rc != STORE_ENOTFOUND) {
         return rc;
     }
-    for (enum caller_resource resource = 0; resource < RESOURCE_PUBLIC; resource++) {
-        rights_put_rule(&compiled, resource, SLICE_EMPTY, true, ACCESS_WRITE);
-        if (caller_resource_is_named(resource)) {
-            buffer_printf(&rules, "\n%s_prefix \"\" {\n\tpolicy = \"write\"\n%s}",
-                          caller_resource_names[resource],
-                          resource == RESOURCE_SERVICE ? "\tintentions = \"write\"\n" : "");
-        } else {
-            buffer_printf(&rules, "\n%s = \"write\"", caller_resource_names[resource]);
-        }
-    }
-    policy = (struct acl_record){.kind = ACL_POLICY,
-                                 .id = SLICE_LITERAL(ACL_MANAGEMENT_ID),
-                                 .name = SLICE_LITERAL("global-management"),
-                                 .description =
-                                     SLICE_LITERAL("Builtin Policy that grants unlimited access"),
-                                 .rules = buffer_slice(&rules),
-                                 .compiled = buffer_slice(&compiled)};
+    policy = acl_builtin_policy(ACCESS_WRITE, &rules, &compiled);
     rc = rules.failed || compiled.failed ? STORE_ENOMEM : record_put(txn, index, policy, NULL, err);
     buffer_deinit(&rules);
     buffer_deinit(&compiled);
@@ -509,7 +550,7 @@ static int apply_initialize(struct store_txn *txn, uint64_t index, struct acl_re
     struct buffer bytes = {0};
     int rc = builtins_put(txn, index, token.created_ms, err);
 
-    if (rc != STORE_OK || token.name.size == 0 || token_id_is_taken(txn, token.name)) {
+    if (rc != STORE_OK || token.name.size == 0 || acl_token_id_is_taken(txn, token.name)) {
         return rc;
     }
     strings_pack_add(&bytes, SLICE_LITERAL(ACL_MANAGEMENT_ID));

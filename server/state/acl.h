@@ -7,9 +7,14 @@
 
 #include "kv/acl/caller.h"
 #include "kv/store.h"
+#include "server/state/acl_template.h"
 
 /* The ID of the built-in global-management policy, which allows everything. */
 #define ACL_MANAGEMENT_ID "00000000-0000-0000-0000-000000000001"
+/* The built-in policy that allows reading everything. As in Consul, it has the same ID as the
+ * anonymous token. */
+#define ACL_READ_ONLY_ID "00000000-0000-0000-0000-000000000002"
+#define ACL_READ_ONLY_NAME "builtin/global-read-only"
 #define ACL_ANONYMOUS_ID "00000000-0000-0000-0000-000000000002"
 #define ACL_ANONYMOUS_SECRET "anonymous"
 
@@ -44,6 +49,9 @@ struct acl_record {
     /* Service identities, as pairs of a name and a packed list of datacenters. */
     struct strings services;
     struct strings nodes; /* Node identities, as pairs of name and datacenter. */
+    /* Templated policies, as triples of the template's name, its variable and a packed list of
+     * datacenters. Version 0.3.0 cannot decode a record that has any. */
+    struct strings templates;
     bool local;
     uint64_t created_ms; /* When the token was created, in Unix time. */
     uint64_t expires_ms; /* When the token expires, in Unix time; 0 means never. */
@@ -70,6 +78,12 @@ int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struc
  * Returns 0 or a store error. */
 int acl_visit(struct store_txn *txn, enum acl_kind kind,
               void (*visit)(void *context, const struct acl_record *record), void *context);
+/* Calls `visit` for each templated policy, service identity and node identity of a token or role.
+ * The slices are borrowed for the call. Returns false if memory ran out. */
+bool acl_visit_templates(const struct acl_record *holder,
+                         void (*visit)(void *context, const struct acl_template *template,
+                                       struct slice variable, struct slice packed_datacenters),
+                         void *context);
 /* Gets the Raft index of the last change to any ACL record. Returns 0 or a store error. */
 int acl_index(struct store_txn *txn, uint64_t *index);
 
@@ -104,6 +118,9 @@ enum acl_verb {
 
 enum { ACL_EINVAL = -711, ACL_EBOOTSTRAPPED = -712 };
 
+/* Returns true if `id` is in use as an accessor ID or as a secret. Accessor IDs are public, so the
+ * same text must never be both. */
+bool acl_token_id_is_taken(struct store_txn *txn, struct slice id);
 /* Checks whether ACL_BOOTSTRAP would succeed, without changing anything. `reset_index` is the index
  * that the operator supplied in order to bootstrap again. Returns the same codes as acl_apply. */
 int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errmsg *err);
@@ -112,6 +129,11 @@ int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errm
  * message in `err`. */
 int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
               const struct acl_record *record, struct errmsg *err);
+/* Returns the built-in policy that grants `access`, which is ACCESS_READ or ACCESS_WRITE, to
+ * everything. The result borrows from the empty buffers `rules` and `compiled`. The caller checks
+ * them for a failed allocation and frees them. */
+struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *rules,
+                                     struct buffer *compiled);
 /* Returns true if a STORE_ACL entry from a backup is well-formed. */
 bool acl_entry_valid(struct slice key, struct slice value);
 /* Appends the record's two STORE_ACL entries, by ID and by name, to `piece`, a chunk of the data

@@ -35,6 +35,10 @@
  * HTTP body limit). The log limits the size of a whole command. */
 enum {
     COMMAND_VERSION = 1,
+    /* The version of a command with contents that release 0.3.0 cannot apply, such as a templated
+     * policy or more than TXN_OPS_OLD_MAX operations. The encoders choose it only where necessary,
+     * and the leader refuses it until all servers support it. */
+    COMMAND_VERSION_EXTENDED = 2,
     /* Maximum length of a KV key. Only delete-prefix accepts an empty key. */
     COMMAND_KEY_BYTES_MAX = 64 * 1024,
     /* Maximum length of the cause given for destroying a session. */
@@ -91,6 +95,8 @@ enum command_restore_step {
  * command_encode_leader_start encodes the command that a leader appends at the start of its
  * term. */
 void command_encode_leader_start(struct buffer *out);
+/* Returns true if the command, or the one that it wraps, has COMMAND_VERSION_EXTENDED. */
+bool command_is_extended(struct slice command);
 /* Encodes a KV write. For the CAS verbs, `cas` is the expected ModifyIndex. For a lock, `cas` may
  * be PRIMARY_LOCK_UNTRUSTED, which says that the locked key must not link a service instance to a
  * Patroni cluster. `session` is used by lock and unlock, and may otherwise be NULL. */

@@ -13,11 +13,29 @@ enum {
 
 /* --- encoding --- */
 
-static void encode_header(struct buffer *out, enum command_type type)
+static void encode_header_as(struct buffer *out, enum command_type type, bool extended)
 {
-    buffer_put_u8(out, COMMAND_VERSION);
+    buffer_put_u8(out, extended ? COMMAND_VERSION_EXTENDED : COMMAND_VERSION);
     buffer_put_u8(out, (uint8_t)type);
     buffer_put_u64(out, 0); /* Placeholder for the timestamp, which command_stamp fills in. */
+}
+
+static void encode_header(struct buffer *out, enum command_type type)
+{
+    encode_header_as(out, type, false);
+}
+
+static bool txn_is_extended(struct slice ops)
+{
+    struct reader it = reader_from(ops);
+    struct txn_op op;
+
+    for (uint32_t count = 1; txn_op_next(&it, &op); count++) {
+        if (count > TXN_OPS_OLD_MAX) {
+            return true;
+        }
+    }
+    return false;
 }
 
 static void put_uuid(struct buffer *out, const struct uuid *uuid)
@@ -46,7 +64,7 @@ void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct sli
 
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record)
 {
-    encode_header(out, COMMAND_ACL);
+    encode_header_as(out, COMMAND_ACL, record->templates.count > 0);
     buffer_put_u8(out, (uint8_t)verb);
     acl_encode(out, record);
 }
@@ -98,7 +116,7 @@ void command_encode_reap(struct buffer *out, uint64_t tombstone_index)
 
 void command_encode_txn(struct buffer *out, struct slice ops)
 {
-    encode_header(out, COMMAND_TXN);
+    encode_header_as(out, COMMAND_TXN, txn_is_extended(ops));
     buffer_append_slice(out, ops);
 }
 
@@ -139,7 +157,8 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
 {
     static const struct restore_sum none;
 
-    encode_header(out, COMMAND_RESTORE);
+    encode_header_as(out, COMMAND_RESTORE,
+                     step == COMMAND_RESTORE_ADD && restore_records_extended(records));
     buffer_put_u8(out, (uint8_t)step);
     put_uuid(out, id);
     buffer_put_u64(out, sum == NULL ? none.records : sum->records);
@@ -172,6 +191,13 @@ struct slice command_unwrap(struct slice command)
     }
     (void)reader_bytes(&reader, COMMAND_HEADER_BYTES + sizeof(uint64_t));
     return reader_string(&reader);
+}
+
+bool command_is_extended(struct slice command)
+{
+    struct reader reader = reader_from(command_unwrap(command));
+
+    return reader_u8(&reader) == COMMAND_VERSION_EXTENDED;
 }
 
 enum command_news command_news(struct slice command)
@@ -404,7 +430,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
     const uint8_t type = reader_u8(&reader);
 
     out->now_ms = reader_u64(&reader);
-    if (reader.failed || version != COMMAND_VERSION) {
+    if (reader.failed || (version != COMMAND_VERSION && version != COMMAND_VERSION_EXTENDED)) {
         return false;
     }
     out->type = (enum command_type)type;

@@ -196,6 +196,26 @@ bool restore_records_valid(struct slice records)
     return true;
 }
 
+bool restore_records_extended(struct slice records)
+{
+    struct reader reader = reader_from(records);
+    bool extended = false;
+
+    while (!extended && !reader.failed && !reader_done(&reader)) {
+        const struct slice staged = reader_string(&reader);
+        const struct slice value = reader_string(&reader);
+        struct acl_record record;
+        enum store_table table;
+        struct slice key;
+
+        if (!reader.failed && staged_key_split(staged, &table, &key)) {
+            extended =
+                table == STORE_ACL && acl_decode(value, &record) && record.templates.count > 0;
+        }
+    }
+    return extended;
+}
+
 void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
                      struct slice value)
 {

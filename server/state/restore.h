@@ -53,6 +53,8 @@ bool restore_record_put_named(struct buffer *out, enum store_table table, struct
                               struct slice id, struct slice value);
 /* Returns true if `records` is a well-formed chunk of valid records. */
 bool restore_records_valid(struct slice records);
+/* Returns true if release 0.3.0 cannot store one of the records (COMMAND_VERSION_EXTENDED). */
+bool restore_records_extended(struct slice records);
 
 /* The count and checksum of all records in a restore. Initialize it to zero. */
 struct restore_sum {

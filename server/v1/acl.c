@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "server/base/json_decode.h"
 #include "server/base/random.h"
 #include "server/base/wall.h"
 #include "server/state/authorize.h"
@@ -73,6 +74,18 @@ static void read_start(struct http_request *request,
     http_read_start(request, &spec);
 }
 
+static bool is_self(const struct http_request *request)
+{
+    return slice_equal(request->path, SLICE_LITERAL("/v1/acl/token/self"));
+}
+
+/* Returns the view of a token for this caller. Secrets require acl:write. */
+static enum acl_view token_view(const struct http_request *request)
+{
+    return caller_may(&request->caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE) ? ACL_VIEW_WHOLE
+                                                                                 : ACL_VIEW_HIDDEN;
+}
+
 /* Builds the response to a request for one token, policy or role. `rc` is the result of looking up
  * `record` in the store. An expired token is treated as not found. */
 static int read_show(struct http_request *request, struct store_txn *txn, int rc,
@@ -83,13 +96,31 @@ static int read_show(struct http_request *request, struct store_txn *txn, int rc
         return rc;
     }
     if (rc == STORE_OK && !acl_is_expired(record->expires_ms, wall_now_ms())) {
+        const bool expanded =
+            record->kind == ACL_TOKEN && !is_self(request) && http_has_param(request, "expanded");
+        /* The additional members are in the token for HTTP, but next to it in an RPC reply. */
+        const bool nested = expanded && http_is_call(request);
+
+        buffer_append_text(&result->body, nested ? "{\"Token\":" : "");
         acl_put_record(&result->body, txn, record, view);
+        if (expanded && !result->body.failed) {
+            result->body.size -= nested ? 0 : 1; /* Reopen the token's object. */
+            acl_put_expansion(&result->body, txn, record, v1_of(request)->config);
+            buffer_append_char(&result->body, '}');
+        }
     } else if (kind_of(request) == ACL_ROLE) {
         result->status = 404;
     } else {
-        result->status = 403;
+        /* Consul 1.15 and later tell a missing record apart from an unknown token of the caller. A
+         * Consul agent words that response itself. */
+        const bool policy = kind_of(request) == ACL_POLICY;
+
+        result->status = policy && !http_is_call(request) ? 404 : 403;
         result->error = true;
-        buffer_append_text(&result->body, "ACL not found");
+        buffer_printf(&result->body, "%sACL not found",
+                      is_self(request) || http_is_call(request) ? ""
+                      : policy ? "Requested policy does not exist: "
+                               : "token does not exist: ");
     }
     return acl_index(txn, &result->index);
 }
@@ -97,11 +128,10 @@ static int read_show(struct http_request *request, struct store_txn *txn, int rc
 static int run_by_id(struct http_request *request, struct store_txn *txn,
                      struct http_read_result *result)
 {
-    const bool writer = caller_may(&request->caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE);
     struct acl_record record;
     const int rc = acl_get(txn, kind_of(request), request->rest, &record);
 
-    return read_show(request, txn, rc, &record, writer ? ACL_VIEW_WHOLE : ACL_VIEW_HIDDEN, result);
+    return read_show(request, txn, rc, &record, token_view(request), result);
 }
 
 static int run_by_name(struct http_request *request, struct store_txn *txn,
@@ -147,17 +177,40 @@ static void acl_self(struct http_request *request)
     read_start(request, has_token(request) ? run_self : run_by_id);
 }
 
+/* Returns true if the token has a service identity or a builtin/service template for `service`. */
+static bool token_is_for(const struct acl_record *token, struct slice service)
+{
+    struct reader it = strings_begin(token->services);
+    struct slice name, variable, where;
+    bool found = false;
+
+    while (!found && strings_next(&it, &variable) && strings_next(&it, &where)) {
+        found = slice_equal_nocase(variable, service);
+    }
+    it = strings_begin(token->templates);
+    while (!found && strings_next(&it, &name) && strings_next(&it, &variable) &&
+           strings_next(&it, &where)) {
+        found = slice_equal(name, SLICE_LITERAL(ACL_TEMPLATE_SERVICE)) &&
+                slice_equal_nocase(variable, service);
+    }
+    return found;
+}
+
 static void list_one(void *context, const struct acl_record *record)
 {
     const struct listing *listing = context;
     const struct slice policy = http_param_value(listing->request, "policy");
     const struct slice role = http_param_value(listing->request, "role");
+    const struct slice service = http_param_value(listing->request, "servicename");
+    const bool token = record->kind == ACL_TOKEN;
 
     if (!acl_is_expired(record->expires_ms, wall_now_ms()) &&
         http_param_value(listing->request, "authmethod").size == 0 &&
         (policy.size == 0 || strings_contain_nocase(record->policies, policy)) &&
-        (role.size == 0 || strings_contain_nocase(record->roles, role))) {
-        acl_put_record(listing->out, listing->txn, record, ACL_VIEW_LISTED);
+        (role.size == 0 || strings_contain_nocase(record->roles, role)) &&
+        (service.size == 0 || !token || token_is_for(record, service))) {
+        acl_put_record(listing->out, listing->txn, record,
+                       token ? token_view(listing->request) : ACL_VIEW_LISTED);
     }
 }
 
@@ -368,6 +421,27 @@ static void acl_clone(struct http_request *request)
     acl_form_deinit(&form);
 }
 
+/* Deletes a token, policy or role. As in Consul 1.15 and later, a missing one gives 404. The store
+ * is current, because http_acl_dispatch has caught up with the leader. An RPC call always succeeds,
+ * because agents before 1.15 would report the error as an internal one. */
+static void acl_delete(struct http_request *request, enum acl_kind kind)
+{
+    struct acl_record record;
+    struct store_txn txn;
+    int rc = store_read_begin(v1_of(request)->store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = acl_get(&txn, kind, request->rest, &record);
+        store_read_end(&txn);
+    }
+    if (rc != STORE_ENOTFOUND || http_is_call(request)) {
+        write_start(request, ACL_DELETE, (struct acl_record){.kind = kind, .id = request->rest},
+                    NULL);
+    } else if (http_check_datacenter(request, 0)) {
+        http_reply_error(request, 404, "Cannot find %s to delete", acl_kind_name(kind));
+    }
+}
+
 static void acl_one(struct http_request *request)
 {
     static const struct slice clone = SLICE_LITERAL("/clone");
@@ -391,7 +465,7 @@ static void acl_one(struct http_request *request)
         http_reply_failure(request, 0,
                            "Deletion of the request's authorization token is not permitted");
     } else {
-        write_start(request, ACL_DELETE, (struct acl_record){.kind = kind, .id = rest}, NULL);
+        acl_delete(request, kind);
     }
 }
 
@@ -429,13 +503,14 @@ static void bootstrap_on_done(struct http_request *request, const struct command
     write_on_done(request, result);
 }
 
-/* Handles /v1/acl/bootstrap. Anyone can call this endpoint without a token. The handler therefore
- * checks locally whether bootstrapping is still allowed, so that requests that are bound to fail do
- * not reach the Raft log. */
-static void acl_bootstrap(struct http_request *request)
+/* Creates the first management token, with a random secret if `secret` is empty. Anyone can request
+ * this without a token. The function therefore checks locally whether bootstrapping is still
+ * allowed, so that requests that are bound to fail do not reach the Raft log. */
+static void bootstrap_start(struct http_request *request, struct slice secret)
 {
     const struct v1 *v1 = v1_of(request);
     const struct acl_record token = {.kind = ACL_TOKEN,
+                                     .name = secret,
                                      .description =
                                          SLICE_LITERAL("Bootstrap Token (Global Management)"),
                                      .created_ms = wall_now_ms(),
@@ -446,6 +521,9 @@ static void acl_bootstrap(struct http_request *request)
 
     if (rc == STORE_OK) {
         rc = acl_check_bootstrap(&txn, token.modify_index, &err);
+        if (rc == STORE_OK && secret.size > 0 && acl_token_id_is_taken(&txn, secret)) {
+            rc = errmsg_set(&err, ACL_EINVAL, "Invalid Token: SecretID is already in use");
+        }
         store_read_end(&txn);
     }
     /* If the configuration specifies a management token, the cluster's first leader creates it, but
@@ -462,6 +540,34 @@ static void acl_bootstrap(struct http_request *request)
     } else {
         http_reply_text(request, rc == ACL_EBOOTSTRAPPED ? 403 : 500, slice_from_text(err.text));
     }
+}
+
+static void acl_bootstrap(struct http_request *request)
+{
+    static const struct json_field fields[] = {{"BootstrapSecret", JSON_FIELD_STRING, 0},
+                                               JSON_FIELD_OTHERS};
+    struct slice secret = SLICE_EMPTY;
+    struct errmsg err;
+
+    if (request->body.size == 0) {
+        bootstrap_start(request, secret);
+        return;
+    }
+    json_t *root = http_body_json(request, "Request decoding failed");
+
+    if (root == NULL) {
+        return;
+    }
+    /* An RPC call has further members. In an HTTP request, another member may be a misspelling. */
+    if (!json_decode(root, "api.BootstrapRequest", fields, http_is_call(request) ? 2 : 1, &secret,
+                     &err)) {
+        http_reply_error(request, 400, "Request decoding failed: %s", err.text);
+    } else if (acl_check_chosen_id(secret, "BootstrapSecret", &err) != 0) {
+        http_reply_failure(request, 0, err.text);
+    } else {
+        bootstrap_start(request, secret);
+    }
+    json_decref(root);
 }
 
 /* --- Permission queries --- */
@@ -631,6 +737,10 @@ const struct http_route v1_routes_acl[] = {
     {"/v1/acl/role/", ONE, RESOURCE_ACL, BY(acl_one)},
     {"/v1/acl/policy/name/", GET, RESOURCE_ACL, BY(acl_by_name)},
     {"/v1/acl/role/name/", GET, RESOURCE_ACL, BY(acl_by_name)},
+    {"/v1/acl/templated-policies", GET, RESOURCE_ACL, BY(acl_template_list)},
+    {"/v1/acl/templated-policy/name/", GET, RESOURCE_ACL, BY(acl_template_read)},
+    {"/v1/acl/templated-policy/preview/", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES,
+     BY(acl_template_preview)},
     {"/v1/acl/token/self", GET, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_self)},
     {"/v1/acl/bootstrap", PUT, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_bootstrap)},
     {"/v1/internal/acl/authorize", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_authorize)},

@@ -11,10 +11,10 @@
 struct acl_form {
     struct acl_record record;
     json_t *root;
-    const json_t *datacenters, *policies, *roles, *services, *nodes;
+    const json_t *datacenters, *policies, *roles, *services, *nodes, *templates;
     struct slice auth_method, expiration;
     int64_t ttl_ns;
-    struct buffer packed[6];
+    struct buffer packed[7];
 };
 
 /* Parses the request body and fills the string fields of form->record. On failure, sends a 400
@@ -32,12 +32,33 @@ void acl_form_deinit(struct acl_form *form);
 enum acl_view {
     ACL_VIEW_WHOLE,
     ACL_VIEW_HIDDEN,    /* shows "<hidden>" instead of a token's secret */
-    ACL_VIEW_LISTED,    /* for lists: omits a token's secret and a policy's rules */
+    ACL_VIEW_LISTED,    /* for lists of policies: omits the rules */
     ACL_VIEW_BOOTSTRAP, /* for the bootstrap response: also shows the token's secret as "ID" */
 };
 /* Appends the record as a JSON object. Linked policies and roles are shown with their current names
- * in `txn`, and links to deleted ones are omitted. A failed allocation sets `out->failed`. */
+ * in `txn`, and links to deleted ones are omitted. If `txn` is NULL, links have only their ID. A
+ * failed allocation sets `out->failed`. */
 void acl_put_record(struct buffer *out, struct store_txn *txn, const struct acl_record *record,
                     enum acl_view view);
+/* Appends the member "Datacenters", unless the packed list is empty. */
+void acl_put_datacenters(struct buffer *out, struct slice packed);
+/* Appends the members that ?expanded adds to a token: all its policies and roles, and the ACL
+ * settings in `config`. A failed allocation sets `out->failed`. */
+void acl_put_expansion(struct buffer *out, struct store_txn *txn, const struct acl_record *token,
+                       const struct config *config);
+
+/* Validates the variable of a templated policy. Returns 0, or -1 with a message in `err`. */
+int acl_check_variable(const struct acl_template *template, struct slice variable,
+                       struct errmsg *err);
+/* Validates an accessor ID or secret that the client chose. `member` names it in the message. An
+ * empty `id` is valid. Returns 0, or -1 with Consul's message in `err`. */
+int acl_check_chosen_id(struct slice id, const char *member, struct errmsg *err);
+
+/* Handles GET /v1/acl/templated-policies. */
+void acl_template_list(struct http_request *request);
+/* Handles GET /v1/acl/templated-policy/name/:name. */
+void acl_template_read(struct http_request *request);
+/* Handles POST /v1/acl/templated-policy/preview/:name, which needs only acl:read. */
+void acl_template_preview(struct http_request *request);
 
 #endif

@@ -16,7 +16,6 @@
 enum {
     ACL_IDENTITY_BYTES_MAX = 256, /* maximum length of the name in a service or node identity */
     ACL_LIFE_MS_MIN = 60 * 1000,
-    ACL_LIFE_MS_MAX = 24 * 3600 * 1000, /* maximum lifetime of an expiring token */
     NS_PER_MS = 1000000,
 };
 
@@ -34,7 +33,7 @@ static const char *acl_title(enum acl_kind kind)
     IGNORED("Hash"), IGNORED("CreateIndex"), IGNORED("ModifyIndex")
 #define NAMED FIELD("ID", STRING, record.id), FIELD("Name", STRING, record.name)
 #define HOLDER FIELD("Policies", ARRAY, policies), FIELD("ServiceIdentities", ARRAY, services), \
-    FIELD("NodeIdentities", ARRAY, nodes)
+    FIELD("NodeIdentities", ARRAY, nodes), FIELD("TemplatedPolicies", ARRAY, templates)
 /* clang-format on */
 
 static const struct json_field policy_fields[] = {COMMON, NAMED,
@@ -57,10 +56,14 @@ static const struct json_field service_fields[] = {FIELD("ServiceName", STRING, 
                                                    FIELD("Datacenters", STRINGS, datacenters)};
 static const struct json_field node_fields[] = {FIELD("NodeName", STRING, record.name),
                                                 FIELD("Datacenter", STRING, record.id)};
+static const struct json_field template_fields[] = {
+    FIELD("TemplateName", STRING, record.name), FIELD("TemplateVariables", OBJECT, templates),
+    FIELD("Datacenters", STRINGS, datacenters), IGNORED("TemplateID")};
 
-/* Validates a JSON list of links (to policies or roles) or of identities. The list must not exceed
- * ACL_LINKS_MAX items, and each item may have only the two members in `fields`. */
-static bool items_valid(const json_t *list, const struct json_field fields[2], struct errmsg *err)
+/* Validates a JSON list of links (to policies or roles), identities or templated policies. The list
+ * must not exceed ACL_LINKS_MAX items, and each item may have only the members in `fields`. */
+static bool items_valid(const json_t *list, const struct json_field *fields, size_t count,
+                        struct errmsg *err)
 {
     struct acl_form ignored;
 
@@ -68,7 +71,8 @@ static bool items_valid(const json_t *list, const struct json_field fields[2], s
         return errmsg_set(err, false, "a list has more than %d items", ACL_LINKS_MAX);
     }
     for (size_t i = 0; i < json_array_size(list); i++) {
-        if (!json_decode(json_array_get(list, i), "structs.ACLLink", fields, 2, &ignored, err)) {
+        if (!json_decode(json_array_get(list, i), "structs.ACLLink", fields, count, &ignored,
+                         err)) {
             return false;
         }
     }
@@ -93,10 +97,11 @@ bool acl_form_read(struct http_request *request, enum acl_kind kind, struct acl_
         return false;
     }
     if (json_decode(form->root, acl_title(kind), fields, count, form, &err) &&
-        items_valid(form->policies, link_fields, &err) &&
-        items_valid(form->roles, link_fields, &err) &&
-        items_valid(form->services, service_fields, &err) &&
-        items_valid(form->nodes, node_fields, &err) &&
+        items_valid(form->policies, link_fields, COUNT(link_fields), &err) &&
+        items_valid(form->roles, link_fields, COUNT(link_fields), &err) &&
+        items_valid(form->services, service_fields, COUNT(service_fields), &err) &&
+        items_valid(form->nodes, node_fields, COUNT(node_fields), &err) &&
+        items_valid(form->templates, template_fields, COUNT(template_fields), &err) &&
         (form->expiration.size == 0 || wall_parse(form->expiration, &form->record.expires_ms))) {
         return true;
     }
@@ -132,6 +137,88 @@ static bool name_valid(struct slice name, bool identity)
         }
     }
     return name.size <= (identity ? (size_t)ACL_IDENTITY_BYTES_MAX : (size_t)ACL_NAME_BYTES_MAX);
+}
+
+/* Like name_valid for a policy, whose name may also contain one slash after its first character. */
+static bool policy_name_valid(struct slice name)
+{
+    const char *slash = memchr(name.data + 1, '/', name.size - 1);
+    const size_t before = slash == NULL ? name.size : (size_t)(slash - name.data);
+
+    return name.size <= ACL_NAME_BYTES_MAX && name_valid(slice_from(name.data, before), false) &&
+           (slash == NULL || name_valid(slice_from(slash + 1, name.size - before - 1), false));
+}
+
+int acl_check_variable(const struct acl_template *template, struct slice variable,
+                       struct errmsg *err)
+{
+    if (!template->has_variable || (variable.size > 0 && name_valid(variable, true))) {
+        return 0;
+    }
+    return errmsg_set(
+        err, -1, "validation error for templated policy \"%s\": %s", template->name,
+        variable.size == 0
+            ? "name is required"
+            : "invalid name. Only lowercase alphanumeric characters, '-' and '_' are allowed");
+}
+
+static struct slice item_variable(const json_t *item)
+{
+    return json_slice(json_find(json_find(item, "TemplateVariables"), "Name"));
+}
+
+static int check_templates(const struct acl_form *form, struct errmsg *err)
+{
+    for (size_t i = 0; i < json_array_size(form->templates); i++) {
+        const json_t *item = json_array_get(form->templates, i);
+        const struct slice name = item_text(form->templates, i, "TemplateName");
+        const struct acl_template *template = acl_template_find(name);
+
+        if (name.size == 0) {
+            return errmsg_set(err, -1,
+                              "templated policy is missing the template name field on this %s",
+                              acl_kind_name(form->record.kind));
+        }
+        if (template == NULL) {
+            return errmsg_set(err, -1, "no such ACL templated policy with Name \"%s\"", name.data);
+        }
+        if (form->record.local && json_array_size(json_find(item, "Datacenters")) > 0) {
+            return errmsg_set(
+                err, -1,
+                "Templated policy \"%s\" cannot specify a list of datacenters on a local token",
+                name.data);
+        }
+        if (acl_check_variable(template, item_variable(item), err) != 0) {
+            return -1;
+        }
+    }
+    return 0;
+}
+
+/* Reserves the prefix "builtin/", and protects the rules of the built-in read-only policy. The
+ * state machine cannot check this, because version 0.3.0 would apply such a write. */
+static int check_builtin(const struct acl_form *form, struct errmsg *err)
+{
+    const struct acl_record *policy = &form->record;
+    struct buffer rules = {0}, compiled = {0};
+
+    if (!slice_equal(policy->id, SLICE_LITERAL(ACL_READ_ONLY_ID))) {
+        return slice_starts_with(policy->name, SLICE_LITERAL("builtin/"))
+                   ? errmsg_set(
+                         err, -1,
+                         "Invalid Policy: invalid Name. Names cannot be prefixed with 'builtin/'")
+                   : 0;
+    }
+    const bool same =
+        json_array_size(form->datacenters) == 0 &&
+        slice_equal(policy->rules, acl_builtin_policy(ACCESS_READ, &rules, &compiled).rules);
+
+    buffer_deinit(&rules);
+    buffer_deinit(&compiled);
+    return same ? 0
+                : errmsg_set(err, -1,
+                             "Changing the Rules or Datacenters of the " ACL_READ_ONLY_NAME
+                             " policy is not permitted");
 }
 
 static int check_identities(const struct acl_form *form, struct errmsg *err)
@@ -171,7 +258,7 @@ static int check_identities(const struct acl_form *form, struct errmsg *err)
     return 0;
 }
 
-static int check_chosen_id(struct slice id, const char *member, struct errmsg *err)
+int acl_check_chosen_id(struct slice id, const char *member, struct errmsg *err)
 {
     struct uuid parsed;
 
@@ -191,18 +278,17 @@ static int check_new_token(const struct acl_form *form, struct errmsg *err)
     const uint64_t life_ms = token->expires_ms - token->created_ms;
     char text[64];
 
-    if (check_chosen_id(token->id, "AccessorID", err) != 0 ||
-        check_chosen_id(token->name, "SecretID", err) != 0) {
+    if (acl_check_chosen_id(token->id, "AccessorID", err) != 0 ||
+        acl_check_chosen_id(token->name, "SecretID", err) != 0) {
         return -1;
     }
     if (token->expires_ms != 0 && token->expires_ms < token->created_ms) {
         return errmsg_set(err, -1, "ExpirationTime cannot be before CreateTime");
     }
-    if (token->expires_ms != 0 && (life_ms < ACL_LIFE_MS_MIN || life_ms > ACL_LIFE_MS_MAX)) {
-        duration_format(life_ms > INT64_MAX / NS_PER_MS ? INT64_MAX : (int64_t)life_ms * NS_PER_MS,
-                        text, sizeof(text));
-        return errmsg_set(err, -1, "ExpirationTime cannot be %s in the future (was %s)",
-                          life_ms < ACL_LIFE_MS_MIN ? "less than 1m0s" : "more than 24h0m0s", text);
+    if (token->expires_ms != 0 && life_ms < ACL_LIFE_MS_MIN) {
+        duration_format((int64_t)life_ms * NS_PER_MS, text, sizeof(text));
+        return errmsg_set(err, -1, "ExpirationTime cannot be less than 1m0s in the future (was %s)",
+                          text);
     }
     return form->auth_method.size > 0
                ? errmsg_set(err, -1, "AuthMethod field is disallowed outside of Login")
@@ -296,20 +382,52 @@ static struct strings pack_services(struct buffer *out, const json_t *list)
     return strings_from_packed(buffer_slice(out), count);
 }
 
+/* Packs templated policies, except duplicates and those whose template is unknown. */
+static struct strings pack_templates(struct buffer *out, const json_t *list)
+{
+    struct buffer datacenters = {0};
+    uint32_t count = 0;
+
+    for (size_t i = 0; i < json_array_size(list); i++) {
+        const json_t *item = json_array_get(list, i);
+        const struct acl_template *template = acl_template_find(item_text(list, i, "TemplateName"));
+        size_t first = 0;
+
+        while (!json_equal(json_array_get(list, first), item)) {
+            first++;
+        }
+        if (template != NULL && first == i) {
+            buffer_clear(&datacenters);
+            pack_texts(&datacenters, json_find(item, "Datacenters"));
+            strings_pack_add(out, slice_from_text(template->name));
+            strings_pack_add(out, template->has_variable ? item_variable(item) : SLICE_EMPTY);
+            strings_pack_add(out, buffer_slice(&datacenters));
+            out->failed |= datacenters.failed;
+            count += 3;
+        }
+    }
+    buffer_deinit(&datacenters);
+    return strings_from_packed(buffer_slice(out), count);
+}
+
 int acl_form_check(struct acl_form *form, enum acl_verb verb, struct errmsg *err)
 {
     const struct acl_record *record = &form->record;
 
-    if (record->kind != ACL_TOKEN && (record->name.size == 0 || !name_valid(record->name, false))) {
+    if (record->kind != ACL_TOKEN &&
+        (record->name.size == 0 ||
+         !(record->kind == ACL_POLICY ? policy_name_valid(record->name)
+                                      : name_valid(record->name, false)))) {
         return errmsg_set(err, -1, "Invalid %s: %s", acl_title(record->kind),
                           record->name.size == 0 ? "no Name is set"
                                                  : "invalid Name. " ACL_NAME_RULE);
     }
     if ((record->kind == ACL_TOKEN && check_token(form, verb, err) != 0) ||
-        check_identities(form, err) != 0) {
+        check_identities(form, err) != 0 || check_templates(form, err) != 0 ||
+        acl_form_pack(form, err) != 0) {
         return -1;
     }
-    return acl_form_pack(form, err);
+    return record->kind == ACL_POLICY ? check_builtin(form, err) : 0;
 }
 
 int acl_form_pack(struct acl_form *form, struct errmsg *err)
@@ -328,6 +446,7 @@ int acl_form_pack(struct acl_form *form, struct errmsg *err)
     record->roles = pack_pairs(&packed[3], form->roles, link_fields);
     record->nodes = pack_pairs(&packed[4], form->nodes, node_fields);
     record->services = pack_services(&packed[5], form->services);
+    record->templates = pack_templates(&packed[6], form->templates);
     for (size_t i = 0; i < COUNT(form->packed); i++) {
         if (packed[i].failed) {
             return errmsg_set(err, -1, "out of memory");
@@ -349,7 +468,7 @@ static void put_list_end(struct buffer *out, size_t start)
     }
 }
 
-static void put_datacenters(struct buffer *out, struct slice packed)
+void acl_put_datacenters(struct buffer *out, struct slice packed)
 {
     const size_t start = out->size;
 
@@ -373,16 +492,37 @@ static void put_pairs(struct buffer *out, struct store_txn *txn, const char *mem
 
     json_member_open(out, member, '[');
     while (strings_next(&it, &first) && strings_next(&it, &target.name)) {
-        if (linked != 0 && acl_get(txn, linked, first, &target) != STORE_OK) {
+        if (linked != 0 && txn != NULL && acl_get(txn, linked, first, &target) != STORE_OK) {
             continue;
         }
         json_open(out, '{');
         json_member_string(out, fields[0].name, first);
         if (fields == service_fields) {
-            put_datacenters(out, target.name);
+            acl_put_datacenters(out, target.name);
         } else {
             json_member_string(out, fields[1].name, target.name);
         }
+        buffer_append_char(out, '}');
+    }
+    put_list_end(out, start);
+}
+
+static void put_templates(struct buffer *out, struct strings templates)
+{
+    const size_t start = out->size;
+    struct reader it = strings_begin(templates);
+    struct slice name, variable, where;
+
+    json_member_open(out, "TemplatedPolicies", '[');
+    while (strings_next(&it, &name) && strings_next(&it, &variable) && strings_next(&it, &where)) {
+        json_open(out, '{');
+        json_member_string(out, "TemplateName", name);
+        if (variable.size > 0) {
+            json_member_open(out, "TemplateVariables", '{');
+            json_member_string(out, "name", variable);
+            buffer_append_char(out, '}');
+        }
+        acl_put_datacenters(out, where);
         buffer_append_char(out, '}');
     }
     put_list_end(out, start);
@@ -418,7 +558,7 @@ void acl_put_record(struct buffer *out, struct store_txn *txn, const struct acl_
     json_member_string(out, token ? "AccessorID" : "ID", record->id);
     if (!token) {
         json_member_string(out, "Name", record->name);
-    } else if (view != ACL_VIEW_LISTED) {
+    } else {
         json_member_string(out, "SecretID",
                            view == ACL_VIEW_HIDDEN ? SLICE_LITERAL("<hidden>") : record->name);
     }
@@ -428,11 +568,12 @@ void acl_put_record(struct buffer *out, struct store_txn *txn, const struct acl_
     } else if (record->kind == ACL_POLICY && record->datacenters.count == 0) {
         json_member_json(out, "Datacenters", "null");
     }
-    put_datacenters(out, record->datacenters.packed);
+    acl_put_datacenters(out, record->datacenters.packed);
     put_pairs(out, txn, "Policies", record->policies, link_fields, ACL_POLICY);
     put_pairs(out, txn, "Roles", record->roles, link_fields, ACL_ROLE);
     put_pairs(out, txn, "ServiceIdentities", record->services, service_fields, 0);
     put_pairs(out, txn, "NodeIdentities", record->nodes, node_fields, 0);
+    put_templates(out, record->templates);
     if (token) {
         json_member_bool(out, "Local", record->local);
         if (record->expires_ms != 0) {
@@ -444,4 +585,9 @@ void acl_put_record(struct buffer *out, struct store_txn *txn, const struct acl_
     json_member_u64(out, "CreateIndex", record->create_index);
     json_member_u64(out, "ModifyIndex", record->modify_index);
     buffer_append_char(out, '}');
+}
+
+void v1_put_acl_record(struct buffer *out, const struct acl_record *record)
+{
+    acl_put_record(out, NULL, record, ACL_VIEW_WHOLE);
 }

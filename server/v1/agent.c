@@ -18,6 +18,7 @@
 #include "server/config/config.h"
 #include "server/gossip/membership.h"
 #include "server/json/catalog_json.h"
+#include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
 /* --- Members --- */
@@ -90,6 +91,9 @@ static void agent_members(struct http_request *request)
         }
         return;
     }
+    if (!listing_filter_begin(request, FILTER_MEMBER, false)) {
+        return;
+    }
     /* This is a client agent, and only servers are WAN members. */
     if (wan && v1_of(request)->replica == NULL) {
         http_reply_json(request, SLICE_LITERAL("null"));
@@ -100,8 +104,15 @@ static void agent_members(struct http_request *request)
     for (size_t i = 0; i < count; i++) {
         const struct member *member = membership_at(membership, i);
 
-        if (caller_sees(&request->caller, slice_from_text(member->name), SLICE_EMPTY)) {
+        if (http_shows(request,
+                       caller_sees(&request->caller, slice_from_text(member->name), SLICE_EMPTY))) {
+            const size_t start = body.size;
+
+            json_next(&body);
+            const size_t object = body.size;
+
             agent_put_member(&body, request, member, wan);
+            listing_filter_from(request, &body, start, object);
         }
     }
     buffer_append_char(&body, ']');
@@ -121,6 +132,7 @@ static void agent_put_self_config(struct buffer *out, const struct v1 *v1, bool 
 
     json_member_open(out, "Config", '{');
     json_member_text(out, "Datacenter", config->datacenter);
+    json_member_text(out, "PrimaryDatacenter", config->datacenter);
     json_member_text(out, "NodeName", config->node_name);
     json_member_text(out, "NodeID", v1->node_id);
     json_member_text(out, "Revision", "");
@@ -254,6 +266,10 @@ static void agent_self(struct http_request *request)
     agent_put_member(&body, request, membership_at(v1->membership, 0), false);
     agent_put_self_stats(&body, v1);
     agent_put_self_meta(&body, v1->agent);
+    /* As in a Consul agent whose gRPC ports are disabled, but without any supported proxy. */
+    json_member_json(&body, "xDS",
+                     "{\"SupportedProxies\":{\"envoy\":[]},\"Port\":-1,\"Ports\":{\"Plaintext\":-1,"
+                     "\"TLS\":-1}}");
     buffer_append_char(&body, '}');
     http_reply_json(request, buffer_slice(&body));
     buffer_deinit(&body);
@@ -375,6 +391,10 @@ static void agent_force_leave(struct http_request *request)
 
     const bool prune = http_param(request, "prune") != NULL;
 
+    if (http_has_param(request, "wan")) {
+        http_reply_error(request, 500, "WAN federation is not part of Proconsul");
+        return;
+    }
     /* Forcing a member to leave has no effect unless gossip considers the member failed. */
     if (membership_force_leave(membership, request->rest, prune)) {
         http_reply_empty(request, 200);

@@ -75,16 +75,17 @@ static void agent_put_health_check(struct buffer *out, const struct catalog_chec
     catalog_json_check_stored(out, &shown);
 }
 
-static void agent_put_health(struct buffer *out, const struct agent *agent,
+static void agent_put_health(struct buffer *out, const struct v1 *v1,
                              const struct agent_service *service)
 {
+    const struct agent *agent = v1->agent;
     struct catalog_check check;
     size_t position = 0;
 
     json_open(out, '{');
     json_member_text(out, "AggregatedStatus", health_words[agent_health_of(agent, service)].text);
     json_member(out, "Service");
-    v1_agent_put_service(out, service, false);
+    v1_agent_put_service(out, service, v1->config->datacenter, false);
     json_member_open(out, "Checks", '[');
     while (agent_health_next(agent, service, &position, &check)) {
         agent_put_health_check(out, &check);
@@ -149,7 +150,7 @@ void v1_agent_health_by_id(struct http_request *request)
                       ACCESS_READ)) {
             return;
         }
-        agent_put_health(&body, agent, service);
+        agent_put_health(&body, v1_of(request), service);
         agent_reply_health(request, agent_health_of(agent, service), &body);
         buffer_deinit(&body);
         return;
@@ -194,7 +195,7 @@ void v1_agent_health_by_name(struct http_request *request)
         const enum agent_health health = agent_health_of(agent, service);
         worst = health > worst ? health : worst;
         found = true;
-        agent_put_health(&body, agent, service);
+        agent_put_health(&body, v1_of(request), service);
     }
     buffer_append_char(&body, ']');
     if (found) {

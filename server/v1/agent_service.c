@@ -108,7 +108,8 @@ static void agent_reply_done(struct http_request *request, int rc, const struct 
 
 /* --- Services --- */
 
-void v1_agent_put_service(struct buffer *out, const struct agent_service *service, bool hash)
+void v1_agent_put_service(struct buffer *out, const struct agent_service *service,
+                          const char *datacenter, bool hash)
 {
     const struct catalog_service *record = agent_service_record(service);
 
@@ -137,6 +138,7 @@ void v1_agent_put_service(struct buffer *out, const struct agent_service *servic
         json_next(out);
         buffer_append(out, record->extra.data + 1, record->extra.size - 2);
     }
+    json_member_text(out, "Datacenter", datacenter);
     if (hash) {
         json_member(out, "ContentHash");
         buffer_printf(out, "\"%016" PRIx64 "\"", agent_service_hash(service));
@@ -155,14 +157,14 @@ void v1_agent_services(struct http_request *request)
     }
     buffer_append_char(&body, '{');
     while ((service = agent_service_next(v1_of(request)->agent, &position)) != NULL) {
-        if (!caller_may(&request->caller, RESOURCE_SERVICE, agent_service_record(service)->name,
-                        ACCESS_READ)) {
+        if (!http_shows(request, caller_may(&request->caller, RESOURCE_SERVICE,
+                                            agent_service_record(service)->name, ACCESS_READ))) {
             continue;
         }
         const size_t start = body.size;
         json_member_named(&body, agent_service_record(service)->id);
         const size_t object = body.size;
-        v1_agent_put_service(&body, service, false);
+        v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, false);
         listing_filter_from(request, &body, start, object);
     }
     buffer_append_char(&body, '}');
@@ -197,7 +199,7 @@ static void agent_service_reply(struct agent_request *wait)
     }
     (void)snprintf(hash, sizeof(hash), "%016" PRIx64, agent_service_hash(service));
     http_add_header(request, "X-Consul-Contenthash", hash);
-    v1_agent_put_service(&body, service, true);
+    v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, true);
     http_reply_json(request, buffer_slice(&body));
     buffer_deinit(&body);
 }
@@ -361,7 +363,7 @@ void v1_agent_checks(struct http_request *request)
     }
     buffer_append_char(&body, '{');
     while (agent_check_next(v1_of(request)->agent, &position, &record)) {
-        if (!caller_sees_check(&request->caller, &record)) {
+        if (!http_shows(request, caller_sees_check(&request->caller, &record))) {
             continue;
         }
         const size_t start = body.size;

@@ -165,7 +165,7 @@ static int catalog_piece_of_node(struct http_request *request, struct store_txn 
         if (rc != STORE_OK) {
             return rc;
         }
-        if (!caller_sees(&request->caller, node.name, SLICE_EMPTY)) {
+        if (!http_shows(request, caller_sees(&request->caller, node.name, SLICE_EMPTY))) {
             piece->indexed = piece->done = true;
             buffer_append_text(piece->out, nothing);
             return source->index(request, txn, &piece->index);
@@ -390,7 +390,8 @@ static int catalog_collect_names(struct listing *listing, struct catalog_names *
                          listing_meta_matches(request, node.meta));
 
         if (meta_matches &&
-            caller_may(&request->caller, RESOURCE_SERVICE, service.name, ACCESS_READ) &&
+            http_shows(request,
+                       caller_may(&request->caller, RESOURCE_SERVICE, service.name, ACCESS_READ)) &&
             catalog_filter_takes(request, listing->txn, &service, &listing->scratch)) {
             rc = catalog_collect_service(names, &service);
         }

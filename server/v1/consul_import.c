@@ -263,6 +263,7 @@ static bool take_acl(struct record *record, enum acl_kind kind)
                             .roles = json_object_get(in, "Roles"),
                             .services = json_object_get(in, "ServiceIdentities"),
                             .nodes = json_object_get(in, "NodeIdentities"),
+                            .templates = json_object_get(in, "TemplatedPolicies"),
                             .expiration = text_of(in, "ExpirationTime")};
 
     record->import->had_acls = true;
@@ -274,8 +275,10 @@ static bool take_acl(struct record *record, enum acl_kind kind)
             ->dropped[CONSUL_OLD_TOKEN]++;
         return true;
     }
-    record->import->dropped[CONSUL_POLICY] +=
-        json_array_size(json_object_get(in, "TemplatedPolicies"));
+    for (size_t i = 0; i < json_array_size(form.templates); i++) {
+        record->import->dropped[CONSUL_POLICY] +=
+            acl_template_find(text_of(json_array_get(form.templates, i), "TemplateName")) == NULL;
+    }
     record->import->taken[STORE_ACL]++;
     read_indexes(record, "", &form.record.create_index, &form.record.modify_index);
     (void)wall_parse(text_of(in, "CreateTime"),
@@ -284,8 +287,9 @@ static bool take_acl(struct record *record, enum acl_kind kind)
                      &form.record.created_ms);
     const bool ok =
         json_array_size(form.policies) + json_array_size(form.roles) +
-                json_array_size(form.services) + json_array_size(form.nodes) <=
-            4 * ACL_LINKS_MAX &&
+                json_array_size(form.services) + json_array_size(form.nodes) +
+                json_array_size(form.templates) <=
+            5 * ACL_LINKS_MAX &&
         (form.expiration.size == 0 || wall_parse(form.expiration, &form.record.expires_ms)) &&
         acl_form_pack(&form, &record->err) == 0;
 
@@ -415,7 +419,7 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
     static const char *const kinds[UINT8_MAX + 1] = {
         [CONSUL_REGISTER] = "registrations of peered clusters",
         [CONSUL_OLD_TOKEN] = "legacy tokens (with rules from before Consul 1.4)",
-        [CONSUL_POLICY] = "templated policies of tokens and roles",
+        [CONSUL_POLICY] = "templated policies with an unknown template",
         [7] = "prepared queries", [12] = "intentions", [13] = "Connect CA roots",
         [14] = "Connect CA keys", [15] = "Connect CA configurations",
         [22] = "configuration entries", [25] = "binding rules", [27] = "auth methods",

@@ -401,8 +401,9 @@ static int coordinate_run_node(struct http_request *request, struct store_txn *t
         rc = coordinate_get(txn, request->rest, &coordinate);
     }
     if (rc == STORE_ENOTFOUND ||
-        (rc == STORE_OK && (!segment_wanted(request) ||
-                            !caller_sees(&request->caller, coordinate.node, SLICE_EMPTY)))) {
+        (rc == STORE_OK &&
+         (!segment_wanted(request) ||
+          !http_shows(request, caller_sees(&request->caller, coordinate.node, SLICE_EMPTY))))) {
         result->status = 404;
         return STORE_OK;
     }

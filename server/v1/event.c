@@ -265,7 +265,8 @@ static uint64_t event_put_list(struct http_request *request, struct buffer *out)
         const struct event *event = events_at(events, i);
 
         if ((name.size > 0 && !slice_equal(name, event->name)) ||
-            !caller_may(&request->caller, RESOURCE_EVENT, event->name, ACCESS_READ)) {
+            !http_shows(request,
+                        caller_may(&request->caller, RESOURCE_EVENT, event->name, ACCESS_READ))) {
             continue;
         }
         event_put(out, event, event->ltime);

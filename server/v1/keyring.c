@@ -341,7 +341,7 @@ static bool keyring_check_local(struct http_request *request)
  * returns false. */
 static bool keyring_read_body(struct http_request *request, struct buffer *out)
 {
-    static const struct json_field fields[] = {{"Key", JSON_FIELD_STRING, 0}};
+    static const struct json_field fields[] = {{"Key", JSON_FIELD_STRING, 0}, JSON_FIELD_OTHERS};
     struct slice key = SLICE_EMPTY;
     struct errmsg err;
     json_t *root = http_body_json(request, "Bad request: Request decode failed");
@@ -349,7 +349,9 @@ static bool keyring_read_body(struct http_request *request, struct buffer *out)
     if (root == NULL) {
         return false;
     }
-    const bool read = json_decode(root, "agent.keyringArgs", fields, 1, &key, &err);
+    /* An RPC call has further members. */
+    const bool read =
+        json_decode(root, "agent.keyringArgs", fields, http_is_call(request) ? 2 : 1, &key, &err);
 
     if (read) {
         buffer_append_slice(out, key);

@@ -186,7 +186,7 @@ static int kv_piece_list_entries(struct http_request *request, struct store_txn 
         return rc;
     }
     while ((rc = kv_list_next(&list, &entry, &piece->index)) == 0) {
-        const bool seen = kv_may_read(request, entry.key);
+        const bool seen = http_shows(request, kv_may_read(request, entry.key));
 
         if (seen && piece->out != NULL) {
             buffer_append_char(piece->out, piece->begun ? ',' : '[');
@@ -242,7 +242,7 @@ static int kv_piece_list_names(struct http_request *request, struct store_txn *t
         return rc;
     }
     while ((rc = kv_list_next(&list, &entry, &piece->index)) == 0) {
-        if (piece->out != NULL && kv_may_read(request, entry.key) &&
+        if (http_shows(request, kv_may_read(request, entry.key)) && piece->out != NULL &&
             kv_list_name(&piece->name, entry.key, request->rest, separator)) {
             if (piece->begun) {
                 buffer_append_char(piece->out, ',');

@@ -184,7 +184,7 @@ void listing_close(struct listing *listing, struct slice node, struct slice serv
     if (out->failed) {
         return;
     }
-    if (!caller_sees(&listing->request->caller, node, service)) {
+    if (!http_shows(listing->request, caller_sees(&listing->request->caller, node, service))) {
         listing_drop(listing);
         return;
     }

@@ -397,6 +397,35 @@ static void autopilot_health(struct http_request *request)
 
 /* --- Autopilot state, which is the health in the format of Consul 1.9 and later --- */
 
+static const char *state_status(const struct replica_server_health *server)
+{
+    return server->leader ? "leader" : server->voter ? "voter" : "non-voter";
+}
+
+/* Like state_put_server, but in the nested form of the reply to the RPC Operator.AutopilotState. */
+static void state_put_server_nested(struct buffer *out, const struct replica_server_health *server)
+{
+    json_member_open(out, "Server", '{');
+    json_member_text(out, "ID", server->id);
+    json_member_text(out, "Name", server->name);
+    json_member_text(out, "Address", server->address);
+    json_member_text(out, "NodeStatus", health_status(server->status));
+    json_member_text(out, "Version", PROCONSUL_CONSUL_VERSION);
+    json_member_bool(out, "IsLeader", server->leader);
+    json_member_text(out, "NodeType", "voter");
+    buffer_append_char(out, '}');
+    json_member_text(out, "State", state_status(server));
+    json_member_open(out, "Stats", '{');
+    health_put_contact(out, server->last_contact_ms);
+    json_member_u64(out, "LastTerm", server->last_term);
+    json_member_u64(out, "LastIndex", server->last_index);
+    buffer_append_char(out, '}');
+    json_member_open(out, "Health", '{');
+    json_member_bool(out, "Healthy", server->healthy);
+    health_put_since(out, server->stable_s);
+    buffer_append_char(out, '}');
+}
+
 static void state_put_server(struct buffer *out, const struct replica_server_health *server)
 {
     json_member_text(out, "ID", server->id);
@@ -410,10 +439,7 @@ static void state_put_server(struct buffer *out, const struct replica_server_hea
     json_member_bool(out, "Healthy", server->healthy);
     health_put_since(out, server->stable_s);
     json_member_bool(out, "ReadReplica", false);
-    json_member_text(out, "Status",
-                     server->leader  ? "leader"
-                     : server->voter ? "voter"
-                                     : "non-voter");
+    json_member_text(out, "Status", state_status(server));
     json_member_json(out, "Meta", "{}");
     json_member_text(out, "NodeType", "voter");
 }
@@ -450,7 +476,8 @@ static void state_on_answer(struct http_request *request, struct slice answer)
     for (size_t i = 0; i < health.count; i++) {
         json_member_named(&out, slice_from_text(health.servers[i].id));
         buffer_append_char(&out, '{');
-        state_put_server(&out, &health.servers[i]);
+        (http_is_call(request) ? state_put_server_nested : state_put_server)(&out,
+                                                                             &health.servers[i]);
         buffer_append_char(&out, '}');
         leader = health.servers[i].leader ? health.servers[i].id : leader;
     }

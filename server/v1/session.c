@@ -474,7 +474,8 @@ static void session_read(struct http_request *request, const struct uuid *id,
 static void session_put_seen(const struct http_request *request, struct buffer *out,
                              const struct session *session)
 {
-    if (caller_may(&request->caller, RESOURCE_SESSION, session->node, ACCESS_READ)) {
+    if (http_shows(request,
+                   caller_may(&request->caller, RESOURCE_SESSION, session->node, ACCESS_READ))) {
         v1_put_session(out, session);
     }
 }

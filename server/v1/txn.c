@@ -360,7 +360,7 @@ static bool txn_read_all(struct http_request *request, const json_t *list, struc
 static void txn_put_result(struct buffer *out, const struct txn_result *result,
                            const struct http_request *request, bool *begun)
 {
-    if (!caller_sees_result(&request->caller, result)) {
+    if (!http_shows(request, caller_sees_result(&request->caller, result))) {
         return;
     }
     buffer_append_text(out, *begun ? ",{" : "{");

@@ -177,6 +177,10 @@ uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
 /* Appends a KV entry as a JSON object in Consul's format. */
 void v1_put_kv_entry(struct buffer *out, const struct kv_entry *entry);
 
+/* Appends a token, policy or role as a JSON object, including a token's secret. Its links have an
+ * ID but no name. */
+void v1_put_acl_record(struct buffer *out, const struct acl_record *record);
+
 /* Appends a session as a JSON object in Consul's format. */
 void v1_put_session(struct buffer *out, const struct session *session);
 /* Adds {"Node":...,"Service":...,"Checks":...} to a listing, unless the request's health filter,

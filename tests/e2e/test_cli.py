@@ -52,7 +52,7 @@ def inspect(server, folder, *flags):
 
 
 @pytest.mark.parametrize("listed, name", [
-    ("version,dc,node,status", "b-1.8.7-dc1-server-1-leader.tgz"),
+    ("version,dc,node,status", "b-1.21.4-dc1-server-1-leader.tgz"),
     ("status,node", "b-server-1-leader.tgz"),  # The parts have a fixed order.
     ("dc,nosuch", "b-dc1.tgz"),
     ("", "b.tgz"),

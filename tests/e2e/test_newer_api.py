@@ -9,6 +9,7 @@ import threading
 import pytest
 
 from cluster import DNS_PORT, HTTP_PORT, Cluster, wait_for
+from wire import Caller
 
 
 @pytest.fixture(scope="module", name="server")
@@ -238,3 +239,63 @@ def test_an_agent_s_ids_are_taken_whole_or_not_at_all(server):
         status, _, text = server.request("PUT", "/v1/agent/%s/register" % path, json.dumps(body).encode())
         assert status in (400, 500) and b"contains a NUL byte" in text
     assert not [name for name in server.get_json("/v1/agent/checks") if name.startswith("a")]
+
+
+@pytest.mark.parametrize("path", [
+    "health/service/consul?peer=other", "catalog/service/consul?peer=default", "catalog/nodes?peer=other",
+    "health/service/consul?sameness-group=g", "catalog/nodes?partition=p", "agent/members?partition=p"])
+def test_a_parameter_that_selects_other_data_is_rejected(server, path):
+    status, _, body = server.request("GET", "/v1/" + path)
+    assert status == 400 and b"Invalid query parameter" in body
+
+
+def test_a_namespace_in_a_header_is_rejected_and_unknown_parameters_are_ignored(server):
+    for namespace, wanted in (("other", 400), ("default", 404)):
+        connection = http.client.HTTPConnection(server.address, HTTP_PORT, timeout=60)
+        connection.request("GET", "/v1/kv/nosuch?peer=x&nosuch=1", headers={"X-Consul-Namespace": namespace})
+        assert connection.getresponse().status == wanted
+        connection.close()
+
+
+def test_an_agent_describes_itself_as_later_releases_do(server):
+    own = server.get_json("/v1/agent/self")
+    assert own["Config"]["PrimaryDatacenter"] == "dc1" and own["xDS"]["Port"] == -1
+    wait_for("the node's version", lambda: (server.get_json("/v1/catalog/node/" + server.name)["Node"]["Meta"] or {})
+             .get("consul-version") == own["Config"]["Version"], 60)
+    assert agent_register(server, Name="described")[0] == 200
+    assert server.get_json("/v1/agent/services")["described"]["Datacenter"] == "dc1"
+    answer = subprocess.run(["dig", "+short", "@" + server.address, "-p", str(DNS_PORT), "consul.service.dc1.dc.consul"],
+                            capture_output=True, text=True, check=True)
+    assert answer.stdout.split() == [server.address]
+
+
+def test_members_and_watches_can_be_filtered(server):
+    assert server.name in server.cli("members", '-filter=Tags.role == "consul"').stdout
+    assert server.cli("members", "-filter=Name == nosuch").returncode == 2
+    assert server.request("GET", "/v1/agent/members?filter=Nosuch==1")[0] == 500
+    assert register(server, Node="unwatched", Address="10.0.0.1")[0] == 200
+    watched = json.loads(server.cli("watch", "-type=nodes", '-filter=Node == "%s"' % server.name).stdout)
+    assert [node["Node"] for node in watched] == [server.name]
+    assert server.cli("watch", "-type=key", "-key=a", "-filter=Key == a").returncode == 1
+
+
+def test_commands_of_later_releases(server):
+    assert server.cli("kv", "import", "-prefix=below", '[{"key": "a/b", "value": "eA=="}]').returncode == 0
+    assert server.request("GET", "/v1/kv/below/a/b?raw")[2] == b"x"
+    assert "Status:          leader" in server.cli("operator", "autopilot", "state").stdout
+    billable = usage(server)["Usage"]["dc1"]["BillableServiceInstances"]
+    assert "Total: %d\n" % billable in server.cli("operator", "usage", "instances").stdout
+    lines = server.cli("troubleshoot", "ports", "-host", server.address, "-ports", "%d,1" % HTTP_PORT).stdout.splitlines()
+    assert [line.endswith(" is open.") for line in lines] == [True, False]
+    assert server.cli("troubleshoot", "ports", "-host", server.address, "-ports", "1,x").returncode == 1
+    assert server.cli("tls", "ca", "create", "-common-name", "Our CA").returncode == 0
+    assert b"Our CA" in subprocess.check_output(["openssl", "x509", "-noout", "-subject", "-in", server.cluster.dir + "/consul-agent-ca.pem"])
+
+
+def test_calls_of_later_agents(server):
+    call = Caller(server)
+    state = call("Operator.AutopilotState")
+    leader = state["Servers"][state["Leader"]]
+    assert (leader["Server"]["Name"], leader["State"], leader["Stats"]["LastContact"]) == (server.name, "leader", 0)
+    assert call("Operator.Usage")["Usage"] == usage(server)["Usage"]
+    assert call("Internal.ServiceTopology", ServiceName="consul")["ServiceTopology"] == {}

@@ -117,7 +117,8 @@ def replay(server, call, staged, ids):
         expected = ""  # Agents ignore the name in the reply.
     of_server = re.match(r"Status|Operator|Coordinate\.ListDatacenters", method)
     if of_server:
-        expected = json.loads(json.dumps(expected).replace("127.0.0.2", server.address).replace("server1", server.name))
+        expected = json.loads(json.dumps(expected).replace("127.0.0.2", server.address).replace("server1", server.name)
+                              .replace("1.8.7", server.get_json("/v1/agent/self")["Config"]["Version"]))
     elif staged:
         status, _, text = server.request("PUT", "/v1/snapshot", archive(state_for(request, None if error else expected)))
         assert status == 200, (method, text)
@@ -136,6 +137,8 @@ def replay(server, call, staged, ids):
     # Ignore the test server, which registers itself again after a restore.
     if isinstance(reply, dict) and not of_server:
         reply = {name: [one for one in value if server.name not in str(one)] if isinstance(value, list) else value for name, value in reply.items()}
+    if method == "ACL.PolicyList":  # Consul 1.16 added this policy.
+        reply["Policies"] = [one for one in reply["Policies"] if one["Name"] != "builtin/global-read-only"]
     exact = staged and not of_server and method != "Session.Apply"
     return differences(expected, reply, "", MOMENTARY | (set() if exact else {"CreateIndex", "ModifyIndex", "Coord"}), None if exact else {} if staged else ids)
 

@@ -63,12 +63,18 @@ def test_a_lock_is_held_all_the_way_up_and_back(former):
         assert one.put("mixed", "", "?acquire=" + session)
         for server in cluster.servers:
             wait_for("the new lock in the journal", lambda: '"mixed"' in journal(server), 60)
+        # The old server could not apply these writes, so the new leader must refuse them.
+        large = json.dumps([{"KV": {"Verb": "set", "Key": "large"}}] * 65)
+        for server in (one, leader):
+            code, _, text = server.request("PUT", "/v1/txn", large)
+            assert code == 500 and b"upgrade and start all servers" in text
         if new_format:
             format_file.unlink()
         switch(one, former)
         for server in (one, two):
             switch(server, BINARY)
         assert '"leader"' in journal(one) and '"mixed"' in journal(one)
+        wait_for("a large transaction", lambda: one.request("PUT", "/v1/txn", large)[0] == 200, 60)
         cluster.wait_members()
         cluster.wait_equal()
     with Cluster(1, binary=former) as cluster:

@@ -1,0 +1,76 @@
+/* The `troubleshoot ports` command, which tests whether a host accepts TCP connections. */
+
+#include <netdb.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "server/cli/cli.h"
+
+#define TROUBLESHOOT_PORTS "8600,8500,8501,8502,8503,8301,8302,8300" /* Consul's default ports */
+
+enum { TROUBLESHOOT_CONNECT_S = 5 }; /* timeout of one connection attempt */
+
+static bool port_is_open(const struct addrinfo *address)
+{
+    const struct timeval timeout = {.tv_sec = TROUBLESHOOT_CONNECT_S};
+    bool open = false;
+
+    for (; address != NULL && !open; address = address->ai_next) {
+        const int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
+        if (fd >= 0) {
+            /* On Linux, the send timeout also limits connect(). */
+            open = setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout)) == 0 &&
+                   connect(fd, address->ai_addr, address->ai_addrlen) == 0;
+            (void)close(fd); /* Nothing was sent. */
+        }
+    }
+    return open;
+}
+
+/* Removes the first port from the comma-separated `*list`, which becomes NULL after the last one.
+ * Returns the port, or 0 if it is invalid. */
+static unsigned port_take(const char **list)
+{
+    const char *at = *list;
+    unsigned port = 0;
+
+    for (; *at >= '0' && *at <= '9' && port <= UINT16_MAX; at++) {
+        port = port * 10 + (unsigned)(*at - '0');
+    }
+    *list = *at == ',' ? at + 1 : NULL;
+    return port <= UINT16_MAX && (*at == ',' || *at == '\0') ? port : 0;
+}
+
+int cli_troubleshoot_ports(const struct cli_call *call)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
+    const char *host = cli_option_text(call, "host");
+    const char *given = cli_option_text(call, "ports");
+    const char *ports = given != NULL ? given : TROUBLESHOOT_PORTS;
+
+    if (host == NULL) {
+        return cli_fail("-host is required.");
+    }
+    for (const char *rest = ports; rest != NULL;) {
+        if (port_take(&rest) == 0) {
+            return cli_fail("-ports must be a comma-separated list of numbers from 1 to 65535");
+        }
+    }
+    while (ports != NULL) {
+        struct addrinfo *addresses;
+        char port[16];
+
+        (void)snprintf(port, sizeof(port), "%u", port_take(&ports));
+        const int rc = getaddrinfo(host, port, &hints, &addresses);
+
+        if (rc != 0) {
+            return cli_fail("Failed to resolve %s: %s", host, gai_strerror(rc));
+        }
+        (void)printf("TCP: Port %s on %s is %s.\n", port, host,
+                     port_is_open(addresses) ? "open"
+                                             : "closed, unreachable, or the connection timed out");
+        freeaddrinfo(addresses);
+    }
+    return 0;
+}

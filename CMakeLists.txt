@@ -77,6 +77,7 @@ proconsul_require(LMDB lmdb liblmdb-dev)
 proconsul_require(JANSSON jansson libjansson-dev)
 proconsul_require(CARES libcares libc-ares-dev)
 proconsul_require(OPENSSL openssl libssl-dev)
+proconsul_require(NGHTTP2 libnghttp2 libnghttp2-dev)
 proconsul_require(ZLIB zlib zlib1g-dev)
 proconsul_require(MSGPACK "msgpack-c;msgpack" libmsgpack-dev) # renamed in version 6
 
@@ -125,7 +126,8 @@ proconsul_module(dns_resolver  dns/resolver       dns_wire kv_acl)
 proconsul_module(dns_transport dns/transport      dns_resolver PkgConfig::CARES)
 proconsul_module(base          server/base        kv_util PkgConfig::LIBUV PkgConfig::JANSSON
                                                   PkgConfig::MSGPACK m Threads::Threads)
-proconsul_module(net           server/net         base raft llhttp PkgConfig::OPENSSL)
+proconsul_module(net           server/net         base raft llhttp PkgConfig::OPENSSL
+                                                  PkgConfig::NGHTTP2)
 proconsul_module(state         server/state       session kv_acl base PkgConfig::OPENSSL)
 proconsul_module(regex         server/regex       base)
 proconsul_module(filter        server/filter      regex)

@@ -68,6 +68,7 @@ LIBRARIES = {
     "lmdb.h": ("kv/",),
     "uv.h": ("server/",),
     "llhttp.h": ("server/http/", "server/net/"),
+    "nghttp2/nghttp2.h": ("server/net/",),
     "openssl/ssl.h": ("server/net/",),
     "jansson.h": ("server/",),
     "msgpack.h": ("server/base/",),

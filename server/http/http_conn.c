@@ -11,6 +11,7 @@
 #include "kv/store.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
+#include "server/net/tls.h"
 
 /* --- connection lifecycle --- */
 
@@ -119,6 +120,7 @@ void http_conn_close(struct http_conn *conn)
     http_deadline_remove(conn->http, conn);
     http_defer_cancel(conn);
     conn_cancel_request(conn);
+    http_share_leave(conn);
     http_client_put(conn->http, conn->client);
     conn->client = NULL;
     http_archive_release(conn);
@@ -676,7 +678,9 @@ static void conn_on_read(struct stream *stream, ssize_t count)
 
 static void conn_on_secure(struct stream *stream, int status)
 {
-    if (status == 0 && stream_read_start(stream) == 0) {
+    if (status == 0 && tls_is_h2(stream->tls)) {
+        http_h2_take(stream->context);
+    } else if (status == 0 && stream_read_start(stream) == 0) {
         http_conn_set_deadline(stream->context, HTTP_IDLE_TIMEOUT_MS);
     } else {
         log_write(LOG_DEBUG, "agent.http", "TLS handshake failed: error=\"%s\"",

@@ -176,6 +176,7 @@ struct http_request_private {
         struct http_watch watches[HTTP_WATCHES_MAX];
         struct replica_read read; /* The pending replica_read call, in HTTP_PHASE_READ. */
         TAILQ_ENTRY(http_conn) woken;
+        TAILQ_ENTRY(http_conn) queued; /* In HTTP_SHARE_QUEUED, before the first request. */
     } wait;
     enum replica_consistency consistency;
     bool parsed;    /* http_parse_common has succeeded. */
@@ -203,10 +204,23 @@ enum http_conn_state {
     HTTP_CONN_CLOSED, /* stream_close has been called. */
 };
 
+/* The part of its client's allowance that a connection is counted in (http_share.c). */
+enum http_share {
+    HTTP_SHARE_NONE,
+    HTTP_SHARE_QUEUED, /* The connection waits for a place in the general share. */
+    HTTP_SHARE_GENERAL,
+    HTTP_SHARE_WATCH, /* The connection has carried a blocking query, or is an HTTP/2 stream. */
+    HTTP_SHARES,
+};
+
+TAILQ_HEAD(http_conn_list, http_conn);
+
 /* The resources that all connections from one client address use together. */
 struct http_client {
     struct http_client *next;
-    unsigned count; /* Number of connections. */
+    unsigned count;                /* Number of connections. */
+    unsigned shares[HTTP_SHARES];  /* Number of connections in each share except HTTP_SHARE_NONE. */
+    struct http_conn_list waiting; /* The connections in HTTP_SHARE_QUEUED, oldest first. */
     /* Number of store snapshots (read transactions) that this client's listings hold open. */
     unsigned stream_snapshots;
     uint64_t stream_copied_bytes;
@@ -224,6 +238,8 @@ struct http_conn {
     struct http_conn *next, *previous;
     /* The resource accounting for the peer's IP address. NULL if the address is unknown. */
     struct http_client *client;
+    enum http_share share;
+    bool https; /* The connection arrived on an HTTPS listener. */
     /* The agent that forwards requests over this connection or channel. NULL for a connection to
      * the HTTP port. */
     struct http_agent *agent;
@@ -329,7 +345,6 @@ struct http_stream {
 };
 
 struct http_agent;
-TAILQ_HEAD(http_conn_list, http_conn);
 TAILQ_HEAD(http_stream_list, http_stream);
 TAILQ_HEAD(http_follow_list, http_follow);
 
@@ -363,6 +378,8 @@ struct http_server {
     size_t conn_count;
     struct http_client *clients[256];
     struct http_client nobody; /* Stands for all clients whose address is unknown. */
+    size_t watch_count;        /* Number of connections in HTTP_SHARE_WATCH, from all clients. */
+    LIST_HEAD(, http_h2) h2s;  /* The HTTP/2 connections. */
     struct buffer spares[HTTP_SPARE_BUFFERS_MAX];
     size_t spare_count;
     struct buffer out;     /* Scratch buffer for a response head and a short body. */
@@ -537,7 +554,31 @@ void http_conn_advance(struct http_conn *conn);
 /* Responds to malformed input with `status` and `text`, and then closes the connection. */
 void http_conn_refuse(struct http_conn *conn, int status, const char *text);
 
+/* --- http_share.c --- */
+/* Counts a new connection against its client's limit, and starts, queues or refuses it. */
+void http_share_admit(struct http_conn *conn);
+/* Refuses a connection that has waited in HTTP_SHARE_QUEUED for too long. */
+void http_share_refuse(struct http_conn *conn);
+/* Moves the connection to the share that its new request needs. If that share is full, responds
+ * with 429 and returns false. */
+bool http_share_check(struct http_conn *conn);
+/* Takes the connection out of its share, which may start a queued connection. */
+void http_share_leave(struct http_conn *conn);
+/* Frees a place in the client's general share that no http_conn holds any more. */
+void http_share_give_back(struct http_server *http, struct http_client *client);
+
+/* --- http_h2.c --- */
+/* Serves HTTP/2 on a connection that has just completed its TLS handshake, and closes `conn`. */
+void http_h2_take(struct http_conn *conn);
+/* Tells all HTTP/2 clients to start no more requests. */
+void http_h2_drain(struct http_server *http);
+/* Returns true if no HTTP/2 connection has a request in progress or a response left to send. */
+bool http_h2_is_quiet(const struct http_server *http);
+void http_h2_close(struct http_server *http);
+
 /* --- http_server.c --- */
+/* Starts reading from a new connection, after a TLS handshake if it is HTTPS. */
+void http_conn_start(struct http_conn *conn);
 /* Decrements the client's connection count, and frees the client at zero. Accepts NULL. */
 void http_client_put(struct http_server *http, struct http_client *client);
 /* Removes the connection from the deadline heap. */

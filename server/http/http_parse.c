@@ -271,6 +271,9 @@ static void conn_take_request(struct http_conn *conn)
         http_conn_refuse(conn, status, text);
         return;
     }
+    if (!http_share_check(conn)) {
+        return;
+    }
     conn->end = conn->head_bytes;
     conn_begin_request(conn);
     conn->private.gzip = head.gzip;

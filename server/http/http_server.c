@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/resource.h>
 #include <sys/socket.h>
 
 #include "kv/store.h"
@@ -24,9 +23,6 @@ enum {
     /* During a graceful shutdown, a blocking query fails if its last result has not arrived from a
      * server or been confirmed by the leader within this time. */
     DRAIN_WAITS_MS = 1000,
-    /* Maximum number of file descriptors that HTTP clients must leave free for other uses. If the
-     * open file limit is below 4096, a quarter of it is reserved. */
-    HTTP_DESCRIPTORS_RESERVED_MAX = 1024,
 };
 
 /* --- buffers --- */
@@ -174,6 +170,10 @@ void http_conn_set_deadline(struct http_conn *conn, uint64_t after_ms)
 
 static void conn_on_deadline(struct http_conn *conn)
 {
+    if (conn->share == HTTP_SHARE_QUEUED) {
+        http_share_refuse(conn);
+        return;
+    }
     switch (conn->state) {
     case HTTP_CONN_HEAD:
     case HTTP_CONN_BODY:
@@ -269,6 +269,7 @@ static struct http_client *client_get(struct http_server *http, const struct soc
     if (client != NULL) {
         memcpy(client->address, key, sizeof(key));
         client->count = 1;
+        TAILQ_INIT(&client->waiting);
         client->next = *bucket;
         *bucket = client;
     }
@@ -315,63 +316,47 @@ void http_server_maybe_free(struct http_server *http)
 
 /* --- accepting --- */
 
-/* Returns true if the connection got one of the file descriptors that are reserved for the Raft
- * log, other servers and DNS. The kernel always allocates the lowest free descriptor number, so a
- * high number means that few descriptors are left. */
-static bool conn_takes_reserve(const struct http_conn *conn)
+/* Attributes a new connection to the address of its peer, if that is known. */
+static void conn_identify(struct http_conn *conn)
 {
-    const int fd = stream_descriptor(&conn->stream);
-    struct rlimit limit;
-
-    if (fd < 0 || getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY) {
-        return false;
-    }
-    const rlim_t reserved = limit.rlim_cur / 4 < HTTP_DESCRIPTORS_RESERVED_MAX
-                                ? limit.rlim_cur / 4
-                                : HTTP_DESCRIPTORS_RESERVED_MAX;
-
-    return (rlim_t)fd >= limit.rlim_cur - reserved;
-}
-
-/* Rejects a connection from an address that has exceeded its connection limit. */
-static void conn_turn_away(struct http_conn *conn)
-{
-    http_conn_refuse(conn, 429,
-                     "Your IP is issuing too many concurrent connections, please rate limit your "
-                     "calls\n");
-}
-
-static bool conn_limit_reached(struct http_conn *conn)
-{
-    const uint32_t limit = conn->http->options.limits.client_conns_max;
     struct sockaddr_storage address;
 
-    if (stream_peer(&conn->stream, &address) != 0) {
-        return false;
+    if (stream_peer(&conn->stream, &address) == 0) {
+        conn->client = client_get(conn->http, (const struct sockaddr *)&address);
     }
-    conn->client = client_get(conn->http, (const struct sockaddr *)&address);
     if (conn->client != NULL) {
         memcpy(conn->request.caller.address, conn->client->address, sizeof(conn->client->address));
     }
-    return limit > 0 && conn->client != NULL && conn->client->count > limit;
 }
 
-/* Starts the TLS handshake. A connection that exceeds the per-address limit is closed without a
- * handshake, because handshakes are expensive. */
 static void conn_secure(struct http_conn *conn)
 {
     const struct http_tls *https = conn->http->options.tls;
     struct tls *tls =
-        https->context == NULL || conn_limit_reached(conn)
+        https->context == NULL
             ? NULL
             : tls_server_new(https->context,
                              https->verify_incoming ? TLS_CALLERS_VERIFIED : TLS_CALLERS_ANY);
 
+    if (tls != NULL) {
+        tls_offer_h2(tls);
+    }
     if (tls == NULL || stream_secure(&conn->stream, tls) != 0) {
         http_conn_close(conn);
     } else {
         http_conn_set_deadline(conn, https->handshake_ms > 0 ? https->handshake_ms
                                                              : HTTP_IDLE_TIMEOUT_MS);
+    }
+}
+
+void http_conn_start(struct http_conn *conn)
+{
+    if (conn->https) {
+        conn_secure(conn);
+    } else if (stream_read_start(&conn->stream) != 0) {
+        http_conn_close(conn);
+    } else {
+        http_conn_set_deadline(conn, HTTP_IDLE_TIMEOUT_MS);
     }
 }
 
@@ -397,26 +382,9 @@ static void server_on_connection(struct stream_listener *listener, int status)
         http_conn_close(conn);
         return;
     }
-    if (conn_takes_reserve(conn)) {
-        log_write(LOG_WARN, "agent.http",
-                  "rejected an HTTP connection: too many open files; raise the open file limit "
-                  "(LimitNOFILE or ulimit -n)");
-        http_conn_close(conn);
-        return;
-    }
-    if (listener >= &http->listeners[http->plain_count]) {
-        conn_secure(conn);
-        return;
-    }
-    if (stream_read_start(&conn->stream) != 0) {
-        http_conn_close(conn);
-        return;
-    }
-    if (conn_limit_reached(conn)) {
-        conn_turn_away(conn);
-        return;
-    }
-    http_conn_set_deadline(conn, HTTP_IDLE_TIMEOUT_MS);
+    conn->https = listener >= &http->listeners[http->plain_count];
+    conn_identify(conn);
+    http_share_admit(conn);
 }
 
 static void server_on_listener_closed(struct stream_listener *listener)
@@ -591,7 +559,7 @@ static bool server_is_quiet(const struct http_server *http)
             return false;
         }
     }
-    return true;
+    return http_h2_is_quiet(http);
 }
 
 /* At the end of a graceful shutdown, closes the connections that have not received a complete
@@ -680,6 +648,7 @@ void http_server_drain(struct http_server *http, uint64_t timeout_ms, void (*don
     http->drain_idle_ms = uv_now(http->loop) + DRAIN_IDLE_MS;
     server_close_listeners(http);
     http_agents_drain(http);
+    http_h2_drain(http);
     http_follow_end_all(http);
     server_end_waits(http);
     (void)uv_timer_start(&http->drain_timer, server_on_drain_timer, 0, DRAIN_POLL_MS);
@@ -700,6 +669,7 @@ void http_server_free(struct http_server *http)
         http_conn_close(conn);
     }
     http_agents_close(http);
+    http_h2_close(http);
     http_acl_close(http);
     if (http->txn_open) {
         store_read_end(&http->txn);

@@ -37,6 +37,11 @@ static struct stream *stream_of(void *data)
     return stream;
 }
 
+static bool stream_has_socket(const struct stream *stream)
+{
+    return stream->open && stream->mux_conn == NULL && stream->carrier == NULL;
+}
+
 int stream_address(const char *ip, uint16_t port, struct sockaddr_storage *out)
 {
     memset(out, 0, sizeof(*out));
@@ -177,6 +182,17 @@ int stream_connect_from(struct stream *stream, uv_loop_t *loop,
     return rc;
 }
 
+void stream_carry(struct stream *stream, const struct stream_carrier *carrier, void *carried,
+                  const struct stream_handlers *handlers, void *context)
+{
+    memset(stream, 0, STREAM_CHANNEL_BYTES);
+    stream->carrier = carrier;
+    stream->uv.carried = carried;
+    stream->handlers = handlers;
+    stream->context = context;
+    stream->open = true;
+}
+
 void stream_announce(struct stream *stream, uint8_t byte, struct tls *tls)
 {
     stream->announcement = byte;
@@ -204,7 +220,9 @@ void stream_close(struct stream *stream)
     }
     stream->open = false;
     stream->closing = true;
-    if (stream->mux_conn != NULL) {
+    if (stream->carrier != NULL) {
+        stream->carrier->close(stream);
+    } else if (stream->mux_conn != NULL) {
         mux_conn_channel_close(stream);
     } else {
         uv_close(&stream->uv.handle, stream_on_closed);
@@ -300,6 +318,9 @@ int stream_try_write(struct stream *stream, const uv_buf_t *parts, unsigned coun
         }
         return rc;
     }
+    if (stream->carrier != NULL) {
+        return stream->carrier->try_write(stream, parts, count);
+    }
     if (stream->mux_conn != NULL) {
         return mux_conn_channel_try_write(stream, parts, count);
     }
@@ -329,6 +350,9 @@ int stream_write(struct stream *stream, struct stream_write *write, const uv_buf
     struct buffer cipher = {0};
 
     assert(stream->open);
+    if (stream->carrier != NULL) {
+        return stream->carrier->write(stream, write, parts, count);
+    }
     if (stream->mux_conn != NULL) {
         return mux_conn_channel_write(stream, write, parts, count);
     }
@@ -363,6 +387,9 @@ int stream_send(struct stream *stream, struct buffer *bytes)
         buffer_deinit(bytes);
         return 0;
     }
+    if (stream->carrier != NULL) {
+        return stream->carrier->send(stream, bytes);
+    }
     return stream->mux_conn != NULL ? mux_conn_channel_send(stream, bytes)
                                     : stream_put(stream, bytes);
 }
@@ -370,6 +397,7 @@ int stream_send(struct stream *stream, struct buffer *bytes)
 size_t stream_queue_bytes(const struct stream *stream)
 {
     return !stream->open              ? 0
+           : stream->carrier != NULL  ? stream->carrier->queue_bytes(stream)
            : stream->mux_conn != NULL ? mux_conn_channel_queue_bytes(stream)
                                       : uv_stream_get_write_queue_size(&stream->uv.stream);
 }
@@ -387,6 +415,10 @@ int stream_shutdown(struct stream *stream)
     int rc;
 
     if (!stream->open) {
+        return 0;
+    }
+    if (stream->carrier != NULL) {
+        stream->carrier->shutdown(stream);
         return 0;
     }
     if (stream->mux_conn != NULL) {
@@ -501,6 +533,10 @@ int stream_read_start(struct stream *stream)
         return 0;
     }
     stream->reading = true;
+    if (stream->carrier != NULL) {
+        stream->carrier->read_start(stream);
+        return 0;
+    }
     if (stream->mux_conn != NULL) {
         mux_conn_channel_read_start(stream);
         return 0;
@@ -519,7 +555,7 @@ int stream_read_start(struct stream *stream)
 void stream_read_stop(struct stream *stream)
 {
     stream->reading = false;
-    if (stream->open && stream->mux_conn == NULL) {
+    if (stream_has_socket(stream)) {
         (void)uv_read_stop(&stream->uv.stream); /* Cannot fail. */
     }
 }
@@ -563,7 +599,10 @@ int stream_peer(const struct stream *stream, struct sockaddr_storage *out)
 {
     int size = sizeof(*out);
 
-    return stream->open && stream->mux_conn == NULL && stream->uv.handle.type == UV_TCP
+    if (stream->open && stream->carrier != NULL) {
+        return stream->carrier->peer(stream, out);
+    }
+    return stream_has_socket(stream) && stream->uv.handle.type == UV_TCP
                ? uv_tcp_getpeername(&stream->uv.tcp, (struct sockaddr *)out, &size)
                : UV_ENOTCONN;
 }
@@ -582,8 +621,7 @@ int stream_descriptor(const struct stream *stream)
 {
     uv_os_fd_t fd;
 
-    return stream->open && stream->mux_conn == NULL && uv_fileno(&stream->uv.handle, &fd) == 0 ? fd
-                                                                                               : -1;
+    return stream_has_socket(stream) && uv_fileno(&stream->uv.handle, &fd) == 0 ? fd : -1;
 }
 
 void stream_watch_peer(struct stream *stream, unsigned unacknowledged_ms, unsigned keepalive_s)

@@ -95,6 +95,21 @@ struct stream_lease {
     struct budget *link_budget;
 };
 
+/* Implements a stream that has no socket of its own, such as one request on an HTTP/2 connection.
+ * Each function has the contract of the stream function with the same name, and the carrier calls
+ * the stream's handlers. `close` must clear `closing` before it calls on_close. */
+struct stream_carrier {
+    void (*read_start)(struct stream *stream);
+    int (*try_write)(struct stream *stream, const uv_buf_t *parts, unsigned count);
+    int (*write)(struct stream *stream, struct stream_write *write, const uv_buf_t *parts,
+                 unsigned count);
+    int (*send)(struct stream *stream, struct buffer *bytes);
+    size_t (*queue_bytes)(const struct stream *stream);
+    void (*shutdown)(struct stream *stream);
+    void (*close)(struct stream *stream);
+    int (*peer)(const struct stream *stream, struct sockaddr_storage *out);
+};
+
 struct stream {
     /* All members except `context` are private. */
     const struct stream_handlers *handlers;
@@ -104,9 +119,10 @@ struct stream {
      * port. */
     struct stream_lease *lease;
     struct mux_conn *mux_conn; /* The connection that carries this channel, or NULL for a socket. */
-    bool open;                 /* The stream has a socket or channel and is not being closed. */
-    bool closing;              /* on_close is pending. */
-    bool secure;               /* The TLS handshake has completed. */
+    const struct stream_carrier *carrier; /* NULL for a socket or a channel. */
+    bool open;    /* The stream has a socket or channel and is not being closed. */
+    bool closing; /* on_close is pending. */
+    bool secure;  /* The TLS handshake has completed. */
     /* The protocol byte that an outgoing connection sends before it starts TLS (stream_announce),
      * or 0. */
     uint8_t announcement;
@@ -122,6 +138,7 @@ struct stream {
         uv_tcp_t tcp;
         uv_pipe_t pipe;
         struct stream_channel channel;
+        void *carried; /* The carrier's state for this stream. */
     } uv;
 };
 
@@ -159,6 +176,11 @@ int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr
 int stream_connect_from(struct stream *stream, uv_loop_t *loop,
                         const struct sockaddr_storage *source, const struct sockaddr *address,
                         const struct stream_handlers *handlers, void *context);
+
+/* Opens a stream that `carrier` implements. `stream` may be uninitialized, and only its first
+ * STREAM_CHANNEL_BYTES need to be allocated. `carried` is stored for the carrier. Cannot fail. */
+void stream_carry(struct stream *stream, const struct stream_carrier *carrier, void *carried,
+                  const struct stream_handlers *handlers, void *context);
 
 /* Starts a TLS handshake and reports the result to on_secure. Reading must be stopped before the
  * call. The caller must not read or write until on_secure is called. Takes ownership of `tls` (see

@@ -26,6 +26,7 @@ struct tls {
     bool begun; /* Some input has arrived. */
     /* The client sent plain HTTP, and the error response has not been sent yet. */
     bool spoken_to_in_http;
+    bool offers_h2;
     /* If this side must prove after the handshake that it has the pre-shared key (tls_prove), the
      * byte that it sends before that proof. Otherwise 0. */
     uint8_t mark;
@@ -341,6 +342,53 @@ struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers
         SSL_set_accept_state(tls->ssl);
     }
     return tls;
+}
+
+static int tls_on_alpn(SSL *ssl, const unsigned char **out, unsigned char *out_size,
+                       const unsigned char *offered, unsigned offered_size, void *context)
+{
+    const struct slice wanted[] = {SLICE_LITERAL("h2"), SLICE_LITERAL("http/1.1")};
+    const struct tls *tls = SSL_get_app_data(ssl);
+    const SSL_CIPHER *cipher = SSL_get_pending_cipher(ssl);
+    /* Clients may reject HTTP/2 with other cipher suites (RFC 9113, section 9.2.2). */
+    const bool suits =
+        cipher != NULL && SSL_CIPHER_is_aead(cipher) && SSL_CIPHER_get_kx_nid(cipher) != NID_kx_rsa;
+
+    (void)context;
+    for (size_t i = suits ? 0 : 1; tls != NULL && tls->offers_h2 && i < 2; i++) {
+        struct reader it = reader_from(slice_from((const char *)offered, offered_size));
+
+        while (it.at < it.end) {
+            if (slice_equal(reader_bytes(&it, reader_u8(&it)), wanted[i])) {
+                *out = (const unsigned char *)wanted[i].data;
+                *out_size = (unsigned char)wanted[i].size;
+                return SSL_TLSEXT_ERR_OK;
+            }
+        }
+    }
+    return SSL_TLSEXT_ERR_NOACK;
+}
+
+void tls_offer_h2(struct tls *tls)
+{
+    static const unsigned char only_h2[] = {2, 'h', '2'};
+
+    if (SSL_is_server(tls->ssl)) {
+        /* The callback belongs to the context, which sessions without HTTP/2 may share. */
+        tls->offers_h2 = SSL_set_app_data(tls->ssl, tls) == 1;
+        SSL_CTX_set_alpn_select_cb(SSL_get_SSL_CTX(tls->ssl), tls_on_alpn, NULL);
+    } else {
+        (void)SSL_set_alpn_protos(tls->ssl, only_h2, sizeof(only_h2));
+    }
+}
+
+bool tls_is_h2(const struct tls *tls)
+{
+    const unsigned char *name;
+    unsigned size;
+
+    SSL_get0_alpn_selected(tls->ssl, &name, &size);
+    return size == 2 && memcmp(name, "h2", 2) == 0;
 }
 
 /* --- pre-shared keys: a separate key is derived for each purpose with HMAC-SHA-256 --- */

@@ -63,6 +63,12 @@ struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers
 /* Returns true if the peer has presented a certificate that is signed by a trusted CA and matches
  * the host name `name`. A NULL `name` accepts any name. Returns false if `tls` is NULL. */
 bool tls_peer_is(const struct tls *tls, const char *name);
+/* Makes a new session negotiate HTTP/2 through ALPN (RFC 7301). A client offers only HTTP/2. A
+ * server prefers it, and also accepts clients that do not offer it. If memory runs out, HTTP/2 is
+ * not negotiated. */
+void tls_offer_h2(struct tls *tls);
+/* Returns true if the handshake has selected HTTP/2. */
+bool tls_is_h2(const struct tls *tls);
 /* Frees a session that has not been passed to a stream. Accepts NULL. */
 void tls_free(struct tls *tls);
 

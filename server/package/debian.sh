@@ -13,7 +13,7 @@ build_packages() {
     llhttp=libllhttp-dev
     ! grep -qx VERSION_CODENAME=bookworm /etc/os-release || llhttp=node-llhttp
     echo build-essential cmake ninja-build pkg-config libuv1-dev liblmdb-dev libjansson-dev \
-        libmsgpack-dev zlib1g-dev libc-ares-dev libssl-dev $llhttp
+        libmsgpack-dev zlib1g-dev libc-ares-dev libssl-dev libnghttp2-dev $llhttp
 }
 
 # install_packages LOG PACKAGE...: installs the packages that are missing and writes apt's output

@@ -44,6 +44,7 @@ MODULES = (
     ("server/mirror", "mirror.h", BASE + " dns/dns.h server/state"),
     ("server/replica", "replica.h", BASE + " raft session server/net server/state server/snapshot server/gossip"),
     ("server/reconcile", "reconcile.h reconcile_rules.h", BASE + " server/state server/gossip server/replica"),
+    ("server/subscribe", "subscribe.h", BASE + " server/net server/state server/replica"),
     ("server/agent", "agent.h", BASE + " server/net server/state server/json server/config server/check"),
     ("server/http", "http.h", BASE + " server/net server/state server/snapshot server/forward server/replica"),
     ("server/rpc", "rpc.h", BASE + " server/net server/json server/http"),
@@ -54,7 +55,7 @@ MODULES = (
      BASE + " dns/dns.h server/net server/state server/config server/gossip server/agent server/http server/v1"),
     ("server/role", "role.h",
      BASE + " raft session dns/dns.h server/net server/state server/explain server/snapshot server/config server/gossip server/forward server/mirror"
-     " server/replica server/reconcile server/agent server/http server/rpc server/v1 server/daemon"),
+     " server/replica server/reconcile server/subscribe server/agent server/http server/rpc server/v1 server/daemon"),
     ("server/cli", "cli.h",
      BASE + " raft session server/net server/regex server/snapshot server/config server/check server/agent server/v1/consul_state.h server/v1/v1.h server/json"
      " server/role"),

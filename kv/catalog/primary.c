@@ -267,6 +267,37 @@ bool primary_ignores_check(unsigned flags, const struct catalog_check *check)
            slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
 }
 
+struct catalog_check primary_check_shown(unsigned flags, const struct catalog_check *check)
+{
+    struct catalog_check shown = *check;
+
+    if (primary_ignores_check(flags, check)) {
+        shown.status = SLICE_LITERAL("passing");
+        shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "
+                                     "session of its Patroni leader lock");
+    }
+    return shown;
+}
+
+void primary_hide_tags(unsigned flags, struct catalog_service *service, struct buffer *tags)
+{
+    struct reader it = strings_begin(service->tags);
+    struct slice tag;
+    uint32_t count = 0;
+
+    if ((flags & PRIMARY_OMITTED) == 0 || primary_adds_check(flags)) {
+        return;
+    }
+    buffer_clear(tags);
+    while (strings_next(&it, &tag)) {
+        if (!primary_is_leader_tag(tag)) {
+            strings_pack_add(tags, tag);
+            count++;
+        }
+    }
+    service->tags = strings_from_packed(buffer_slice(tags), tags->failed ? 0 : count);
+}
+
 int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *registration,
                          struct buffer *checks, struct buffer *tags)
 {
@@ -283,17 +314,7 @@ int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *reg
         buffer_put_string(checks, buffer_slice(tags));
         registration->check_count++;
     } else if ((flags & PRIMARY_OMITTED) != 0) {
-        struct reader it = strings_begin(service->tags);
-        struct slice tag;
-        uint32_t count = 0;
-
-        while (strings_next(&it, &tag)) {
-            if (!primary_is_leader_tag(tag)) {
-                strings_pack_add(tags, tag);
-                count++;
-            }
-        }
-        service->tags = strings_from_packed(buffer_slice(tags), count);
+        primary_hide_tags(flags, service, tags);
     } else if ((flags & PRIMARY_KEPT) != 0) {
         service->extra = MIRROR_KEPT;
     }

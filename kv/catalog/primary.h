@@ -97,6 +97,14 @@ void primary_check_make(struct primary_check *out, const struct catalog_service 
  * flags. That applies only to serfHealth, while the instance holds the Patroni leader lock and
  * still renews its session (PRIMARY_KEPT). */
 bool primary_ignores_check(unsigned flags, const struct catalog_check *check);
+/* Returns `check` as it is shown for an instance with these flags. A check that must be ignored
+ * appears as passing, because Consul's agents and many clients compute an instance's health from
+ * the checks themselves. The result borrows from `check`. */
+struct catalog_check primary_check_shown(unsigned flags, const struct catalog_check *check);
+/* Removes the leader tags from an instance that lookups of the primary must omit, unless it gets a
+ * critical check instead. This is for readers that filter by tag themselves. `tags` is scratch
+ * space from which `service` then borrows; tags->failed is set if memory runs out. */
+void primary_hide_tags(unsigned flags, struct catalog_service *service, struct buffer *tags);
 
 /* Rewrites an instance's registration before it is sent to a client agent's DNS mirror. The mirror
  * knows nothing about Patroni leader locks, so their effect is written into the registration. An

@@ -402,7 +402,7 @@ const struct config_key config_keys[] = {
     {"use_streaming_backend", CONFIG_BOOL, CONFIG_IGNORED,
      "Proconsul uses blocking queries instead of streaming"},
     {"rpc.enable_streaming", CONFIG_BOOL, CONFIG_IGNORED,
-     "Proconsul uses blocking queries instead of streaming"},
+     "servers always serve the subscriptions of Consul agents"},
     {"cloud", CONFIG_ANY, CONFIG_IGNORED, "Proconsul does not connect to HashiCorp Cloud Platform"},
     {"reporting", CONFIG_ANY, CONFIG_IGNORED, "Proconsul never sends usage data"},
     {"locality", CONFIG_ANY, CONFIG_IGNORED, note_enterprise},

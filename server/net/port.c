@@ -316,7 +316,7 @@ static const char *guest_objection(const struct port_guest *guest, uint8_t proto
     if (trust->key_incoming && !guest->keyed && !vouched) {
         struct sockaddr_storage from;
 
-        if (protocol > PORT_BYTE_SNAPSHOT) {
+        if (protocol > PORT_BYTE_GRPC) {
             return "the peer did not authenticate with the gossip key; check its encrypt setting";
         }
         if (trust->keyless.count == 0 || stream_peer(&guest->stream, &from) != 0 ||

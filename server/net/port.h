@@ -32,6 +32,7 @@ enum {
     PORT_BYTE_CALLS = 0,    /* Consul's RPC (server/rpc). */
     PORT_BYTE_YAMUX = 4,    /* Consul's RPC over yamux. */
     PORT_BYTE_SNAPSHOT = 5, /* Consul's snapshot save and restore. */
+    PORT_BYTE_GRPC = 8,     /* Consul's gRPC (server/subscribe). */
     /* Starts TLS that is authenticated with the gossip key. If this byte is sent inside TLS
      * instead, it is followed by proof that the peer has the key (see tls_prove). */
     PORT_BYTE_KEY = 'K',

@@ -158,7 +158,8 @@ static int server_start(void *context, struct errmsg *err)
         .loop = daemon->loop, .config = daemon->config, .replica = server->replica};
     const struct agent_catalog catalog = server_agent_catalog(&server->agent);
 
-    if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0) {
+    if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0 ||
+        server_subscribe_start(server, err) != 0) {
         return -1;
     }
     server_ties_start(&server->ties, daemon->agent, server->store, server->watches,
@@ -185,6 +186,7 @@ static void server_stop(void *context)
     if (server->watches != NULL) {
         watch_remove(server->watches, &server->nodes_watch);
     }
+    server_subscribe_stop(server);
     server_acl_stop(&server->acl);
     server_ties_stop(&server->ties);
     daemon_stop_agent(daemon);

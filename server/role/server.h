@@ -17,6 +17,7 @@
 #include "server/role/server_dns.h"
 #include "server/role/server_ties.h"
 #include "server/rpc/rpc.h"
+#include "server/subscribe/subscribe.h"
 
 struct server {
     struct daemon daemon;
@@ -38,7 +39,8 @@ struct server {
     struct patroni_survey survey;
     uint64_t survey_age_ms; /* time since the last such scan ended */
     struct rpc rpc;
-    bool was_led; /* this server has known a leader at some time since startup */
+    struct subscribe *subscribe; /* serves the health subscriptions of Consul agents */
+    bool was_led;                /* this server has known a leader at some time since startup */
     struct {
         bool counted; /* `any` and `gone_ms` reflect the current gossip member list */
         bool any;
@@ -52,5 +54,11 @@ struct server {
 /* Starts to accept RPCs from Consul agents on the server port, and passes them to the HTTP server.
  * The replica and the HTTP server must be running. Cannot fail. */
 void server_rpc_start(struct server *server);
+/* Starts to accept the health subscriptions of Consul agents. Call it after server_rpc_start.
+ * Returns 0, or -1 with `err` if memory runs out. */
+int server_subscribe_start(struct server *server, struct errmsg *err);
+/* Ends all subscriptions. Call it before the replica stops. It does nothing if none were started.
+ */
+void server_subscribe_stop(struct server *server);
 
 #endif

@@ -215,16 +215,8 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
     listing_put_service(listing, service);
     json_member_open(out, "Checks", '[');
     while ((check = catalog_health_next(&listing->health)) != NULL) {
-        struct catalog_check shown = *check;
+        const struct catalog_check shown = primary_check_shown(flags, check);
 
-        /* Proconsul ignores a failed serfHealth check while the instance still renews the session
-         * of its Patroni leader lock. Show such a check as passing, because Consul's agents and
-         * many clients compute an instance's health from the checks themselves. */
-        if (primary_ignores_check(flags, check)) {
-            shown.status = SLICE_LITERAL("passing");
-            shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "
-                                         "session of its Patroni leader lock");
-        }
         wanted = health_put_instance_check(listing, &shown) && wanted;
     }
     if (primary_adds_check(flags)) {

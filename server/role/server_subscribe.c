@@ -1,0 +1,49 @@
+/* Serves the health subscriptions of Consul agents whenever their RPCs are served too. */
+
+#include "server/net/port.h"
+#include "server/role/server.h"
+
+static enum subscribe_service subscribe_service(void *context)
+{
+    const struct server *server = context;
+    const enum rpc_service service = server->rpc.service(server->rpc.context);
+
+    return service == RPC_SERVES_ALL     ? SUBSCRIBE_SERVES_ALL
+           : service == RPC_SERVES_STALE ? SUBSCRIBE_SERVES_LAST_RESORT
+                                         : SUBSCRIBE_SERVES_NONE;
+}
+
+static void subscribe_on_connection(void *context, struct stream *stream)
+{
+    const struct server *server = context;
+
+    if (server->subscribe != NULL) {
+        subscribe_take(server->subscribe, stream);
+    }
+}
+
+int server_subscribe_start(struct server *server, struct errmsg *err)
+{
+    const struct subscribe_options options = {.loop = server->daemon.loop,
+                                              .store = server->store,
+                                              .replica = server->replica,
+                                              .watches = server->watches,
+                                              .metrics = server->daemon.metrics,
+                                              .acl = &server->daemon.config->acl,
+                                              .datacenter = server->daemon.config->datacenter,
+                                              .service = subscribe_service,
+                                              .context = server};
+
+    server->subscribe = subscribe_new(&options);
+    if (server->subscribe == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    port_serve(replica_port(server->replica), PORT_BYTE_GRPC, subscribe_on_connection, server);
+    return 0;
+}
+
+void server_subscribe_stop(struct server *server)
+{
+    subscribe_free(server->subscribe);
+    server->subscribe = NULL;
+}

@@ -1,0 +1,354 @@
+"""Tests the health subscriptions of Consul 1.10 and later, with gRPC's own client and with frames recorded from Consul 1.10.11."""
+import json
+import os
+import queue
+import select
+import socket
+import threading
+
+import grpc
+import h2.config
+import h2.connection
+import h2.events
+import pytest
+from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
+
+from cluster import PATIENT, SERVER_PORT, Cluster, wait_for
+from test_primary_name import ACL, MASTER, READ_CATALOG, Patroni, grant, put, wait_rule
+from test_tls import KEY, STRICT, Authority
+
+PATH = "/subscribe.StateChangeSubscription/Subscribe"
+VECTORS = os.path.join(os.path.dirname(__file__), "..", "wire", "streaming-vectors")
+# Each field is NUMBER:NAME[:TYPE]. The default type is string, and * marks a repeated field.
+SCHEMA = {
+    "Request": "1:Topic:int 2:Key 3:Token 4:Index:int 5:Datacenter 10:Subject:Subject",
+    "Subject": "1:Key 2:Namespace 3:Partition 4:Peer",
+    "Event": "1:Index:int 2:End:int 3:New:int 4:Batch:Batch 10:Update:Update",
+    "Batch": "1:Events:*Event",
+    "Update": "1:Op:int 2:Instance:Instance",
+    "Instance": "1:Node:Node 2:Service:Service 3:Checks:*Check",
+    "Node": "1:ID 2:Node 3:Address 4:Datacenter 5:TaggedAddresses:*Pair 6:Meta:*Pair",
+    "Service": "2:ID 3:Service 4:Tags:* 5:Address 6:Meta:*Pair 7:Port:int 8:Weights:Weights 15:TaggedAddresses:*Tagged",
+    "Check": "1:Node 2:CheckID 3:Name 4:Status 5:Notes 6:Output 7:ServiceID 8:ServiceName 9:ServiceTags:*",
+    "Pair": "1:key 2:value",
+    "Tagged": "1:key 2:value:Address",
+    "Address": "1:Address 2:Port:int",
+    "Weights": "1:Passing:int 2:Warning:int",
+}
+
+
+def message_classes():
+    field_of = descriptor_pb2.FieldDescriptorProto
+    file = descriptor_pb2.FileDescriptorProto(name="subscribe.proto", package="test", syntax="proto3")
+    for name, fields in SCHEMA.items():
+        message = file.message_type.add(name=name)
+        for number, field, kind in ((text + ":").split(":")[:3] for text in fields.split()):
+            added = message.field.add(name=field, number=int(number), label=field_of.LABEL_REPEATED if "*" in kind else field_of.LABEL_OPTIONAL,
+                                      type={"": field_of.TYPE_STRING, "int": field_of.TYPE_UINT32}.get(kind.lstrip("*"), field_of.TYPE_MESSAGE))
+            if added.type == field_of.TYPE_MESSAGE:
+                added.type_name = ".test." + kind.lstrip("*")
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    return [message_factory.MessageFactory(pool).GetPrototype(pool.FindMessageTypeByName("test." + name)) for name in ("Request", "Event")]
+
+
+Request, Event = message_classes()
+
+
+def connect(server, context=None):
+    """Connects to the server port and selects gRPC, as a Consul agent does."""
+    link = socket.create_connection((server.address, SERVER_PORT), 60)
+    if context:
+        link.sendall(b"\x03")
+        link = context.wrap_socket(link)
+    link.sendall(b"\x08")
+    return link
+
+
+class Agent:
+    """A gRPC channel that tries `servers` in order. It goes through local proxies, which send the protocol byte."""
+
+    def __init__(self, *servers, context=None):
+        self.listeners = [socket.create_server(("127.0.0.1", 0)) for _ in servers]
+        for listener, server in zip(self.listeners, servers):
+            threading.Thread(target=self.proxy, args=(listener, server, context), daemon=True).start()
+        self.channel = grpc.insecure_channel("ipv4:" + ",".join("%s:%d" % one.getsockname() for one in self.listeners),
+                                             [("grpc.enable_http_proxy", 0), ("grpc.max_reconnect_backoff_ms", 1000)])
+
+    @staticmethod
+    def proxy(listener, server, context):
+        while listener.fileno() >= 0:
+            try:
+                with listener.accept()[0] as near, connect(server, context) as far:
+                    while data := (source := select.select([near, far], [], [])[0][0]).recv(65536):
+                        (far if source is near else near).sendall(data)
+            except OSError:
+                pass
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.channel.close()
+        for listener in self.listeners:
+            listener.shutdown(socket.SHUT_RDWR)
+            listener.close()
+
+    def subscribe(self, path=PATH, **request):
+        method = self.channel.unary_stream(path, Request.SerializeToString, Event.FromString)
+        return View(method(Request(**{"Topic": 1, "Token": MASTER, **request}), wait_for_ready=True))
+
+
+class View:
+    """The instances that a subscription has delivered, by node and service ID."""
+
+    def __init__(self, call):
+        self.instances, self.index, self.events = {}, 0, queue.Queue()
+        threading.Thread(target=self.receive, args=(call,), daemon=True).start()
+
+    def receive(self, call):
+        try:
+            for event in call:
+                self.events.put(event)
+        except grpc.RpcError as error:
+            self.events.put(error)
+
+    def next(self):
+        event = self.events.get(timeout=60)
+        assert not isinstance(event, grpc.RpcError), event
+        for update in (one.Update for one in (event, *event.Batch.Events) if one.HasField("Update")):
+            key = update.Instance.Node.Node + "/" + update.Instance.Service.ID
+            if update.Op:
+                del self.instances[key]
+            else:
+                self.instances[key] = update.Instance
+        self.index = event.Index
+        return event
+
+    def snapshot(self):
+        while not self.next().End:
+            pass
+        assert self.index > 0
+        return self
+
+    def error(self):
+        error = self.events.get(timeout=60)
+        return error.code().name, error.details()
+
+    def primaries(self):
+        """Filters as an agent does for master.SERVICE.service.consul."""
+        return sorted(int(one.Node.Node[-1]) for one in self.instances.values()
+                      if "master" in one.Service.Tags and all(check.Status != "critical" for check in one.Checks))
+
+
+@pytest.fixture(name="cluster", scope="module")
+def start_cluster():
+    settings = {**PATIENT, "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True},
+                "acl": {**ACL, "tokens": {"agent": MASTER, "initial_management": MASTER}}}
+    with Cluster(3, settings) as cluster:
+        wait_for("the management token", lambda: cluster.servers[0].request("GET", "/v1/acl/tokens")[0] == 200, 60)
+        wait_rule(cluster, 1)
+        yield cluster
+
+
+@pytest.fixture(name="agent")
+def start_agent(cluster):
+    with Agent(cluster.servers[1]) as agent:
+        yield agent
+
+
+def register(server, node, service, **more):
+    put(server, "/v1/catalog/register", {"Node": node, "Address": "192.0.2.1", "Service": service if isinstance(service, dict) else {"Service": service}, **more})
+
+
+def messages(data):
+    """Splits a body into events, and ignores an incomplete one at the end."""
+    while len(data) >= 5 + (size := int.from_bytes(data[1:5], "big")):
+        yield Event.FromString(data[5:5 + size])
+        data = data[5 + size:]
+
+
+def test_the_recorded_agent_gets_what_consul_sent(cluster):
+    server = cluster.servers[0]
+    with open(os.path.join(VECTORS, "subscribe.json"), encoding="ascii") as file:
+        frames = [frame for frame in json.load(file)["frames"] if "hex" in frame]
+    put(server, "/v1/acl/token", {"SecretID": frames[6]["message"]["Token"], "Policies": [{"ID": grant(server, READ_CATALOG)[1]}]})
+
+    def instance(number, name, tag, status="passing"):
+        register(server, "db%d" % number, {"Service": "pg", "ID": name, "Tags": [tag], "Port": 5432}, Address="192.0.2.%d" % number,
+                 Check={"CheckID": "c" + name, "Name": "c", "Status": status, "ServiceID": name})
+
+    def content(event):
+        """Leaves out the indexes, and the details of a deregistration, which an agent ignores."""
+        return event.End, [(one.Instance.Node.Node, one.Instance.Service.ID) if one.Op else json_format.MessageToDict(one.Instance)
+                           for one in (one.Update for one in (event, *event.Batch.Events) if one.HasField("Update"))]
+
+    instance(1, "pg", "master")
+    instance(2, "pg", "replica")
+    steps = {3: lambda: instance(1, "pg", "master", "critical"), 4: lambda: instance(2, "pg2", "replica"),
+             5: lambda: put(server, "/v1/catalog/deregister", {"Node": "db2"})}
+    recorded = [frame for frame in frames if (frame["from"], frame["type"]) == ("server", "DATA")]
+    with socket.create_connection((server.address, SERVER_PORT), 60) as link, link.makefile("rb") as reader:
+        link.sendall(b"".join(bytes.fromhex(frame["hex"]) for frame in frames if frame["from"] == "agent"))
+        body = b""
+        for position, frame in enumerate(recorded):
+            steps.get(position, lambda: None)()
+            while len(events := list(messages(body))) <= position:
+                head = reader.read(9)
+                payload = reader.read(int.from_bytes(head[:3], "big"))
+                body += payload if head[3] == 0 else b""
+            assert content(events[position]) == content(next(messages(bytes.fromhex(frame["hex"])[9:])))
+    assert len(recorded) == 6 and events[-1].Index > events[-2].Index > events[-3].Index > events[-4].Index
+
+
+def test_both_request_forms_get_every_field(cluster, agent):
+    server = cluster.servers[0]
+    register(server, "full", {"Service": "Full", "Tags": ["a", ""], "Meta": {"k": "ü" * 200}, "Address": "192.0.2.7", "Weights": {"Passing": 3, "Warning": 2},
+                              "TaggedAddresses": {"wan": {"Address": "192.0.2.8", "Port": 300}}},
+             NodeMeta={"rack": "1"}, TaggedAddresses={"lan": "192.0.2.9"}, Check={"Name": "disk", "Status": "warning", "Output": "o", "Notes": "n"})
+    index = int(server.request("GET", "/v1/health/service/full")[1]["X-Consul-Index"])
+    resumed = agent.subscribe(Subject={"Key": "FULL", "Namespace": "default"}, Index=index, Datacenter="dc1")
+    assert resumed.next().New
+    for view in (agent.subscribe(Key="full").snapshot(), resumed.snapshot()):
+        assert view.index == index
+        assert json_format.MessageToDict(view.instances["full/Full"]) == {
+            "Node": {"Node": "full", "Address": "192.0.2.1", "Datacenter": "dc1", "Meta": [{"key": "rack", "value": "1"}],
+                     "TaggedAddresses": [{"key": "lan", "value": "192.0.2.9"}]},
+            "Service": {"ID": "Full", "Service": "Full", "Tags": ["a", ""], "Address": "192.0.2.7", "Meta": [{"key": "k", "value": "ü" * 200}],
+                        "Weights": {"Passing": 3, "Warning": 2}, "TaggedAddresses": [{"key": "wan", "value": {"Address": "192.0.2.8", "Port": 300}}]},
+            "Checks": [{"Node": "full", "CheckID": "disk", "Name": "disk", "Status": "warning", "Output": "o", "Notes": "n"}]}
+    register(server, "full", {"Service": "full", "ID": "FULL"})  # To an agent, another spelling is another instance.
+    resumed.next()
+    assert list(resumed.instances) == ["full/FULL"]
+    assert not agent.subscribe(Key="full", Topic=2).snapshot().instances
+
+
+def test_what_is_not_served_gets_an_error(agent):
+    for request, code in (({"path": "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"}, "UNIMPLEMENTED"),
+                          ({"Key": "a", "Topic": 3}, "UNIMPLEMENTED"), ({}, "INVALID_ARGUMENT"), ({"Key": "a" * 9000}, "RESOURCE_EXHAUSTED"),
+                          ({"Subject": {"Key": "a", "Peer": "p"}}, "INVALID_ARGUMENT"), ({"Key": "a", "Datacenter": "dc2"}, "UNKNOWN")):
+        assert agent.subscribe(**request).error()[0] == code
+    assert agent.subscribe(Key="a", Token="cccccccc-0000-0000-0000-000000000003").error() == ("UNKNOWN", "ACL not found")
+    assert not agent.subscribe(Key="a" * 2000).snapshot().instances
+
+
+@pytest.mark.parametrize("declared", [False, True])
+def test_only_the_holder_of_the_lock_is_the_primary(cluster, agent, declared):
+    pg = Patroni(cluster, "streamed%d" % declared, declared)
+    pg.lead(1)
+    view = agent.subscribe(Key=pg.scope).snapshot()
+    assert view.primaries() == [1] and len(view.instances) == 2
+    for change, expected in ((lambda: pg.expire(1), [1, 2]), (lambda: pg.lead(2), [2])):
+        before = view.index
+        change()
+        assert view.next().Index > before and view.primaries() == expected
+
+
+def test_subscriptions_follow_acl_changes(cluster, agent):
+    server = cluster.servers[0]
+    rules = 'service "secret" { policy = "read" } node "%s" { policy = "read" }'
+    token, policy = grant(server, rules % "seen")
+    for node in ("seen", "hidden"):
+        register(server, node, "secret")
+    views = [agent.subscribe(Key="secret", Token=one).snapshot() for one in (token, token, "", MASTER)]
+    assert [sorted(view.instances) for view in views] == [["seen/secret"], ["seen/secret"], [], ["hidden/secret", "seen/secret"]]
+    grant(server, READ_CATALOG)  # This concerns no subscriber.
+    register(server, "hidden", {"Service": "secret", "Port": 1})
+    register(server, "seen", {"Service": "secret", "Port": 2})
+    for view in views[:2]:
+        assert [one.Update.Instance.Service.Port for one in view.next().Batch.Events] == [2]
+    name = server.get_json("/v1/acl/policy/" + policy)["Name"]
+    put(server, "/v1/acl/policy/" + policy, {"Name": name, "Rules": rules % "hidden"})
+    assert views[0].error()[0] == views[1].error()[0] == "ABORTED"
+    view = agent.subscribe(Key="secret", Token=token).snapshot()
+    assert list(view.instances) == ["hidden/secret"]
+    accessor = json.loads(server.request("GET", "/v1/acl/token/self", token=token)[2])["AccessorID"]
+    assert server.request("DELETE", "/v1/acl/token/" + accessor)[0] == 200
+    assert view.error()[0] == "ABORTED" and views[2].events.empty()
+
+
+def test_a_slow_agent_gets_the_latest_state_and_delays_nobody(cluster, agent):
+    server = cluster.servers[0]
+
+    def write(node, text):
+        register(server, node, "bulky", Check={"Name": "c", "Output": text * 4000})
+    for number in range(40):
+        write("bulky%d" % number, "a")
+    slow = h2.connection.H2Connection(h2.config.H2Configuration())
+    slow.initiate_connection()
+    slow.send_headers(1, [(":method", "POST"), (":scheme", "http"), (":authority", "server"), (":path", PATH)])
+    request = Request(Topic=1, Key="bulky", Token=MASTER).SerializeToString()
+    slow.send_data(1, len(request).to_bytes(5, "big") + request, end_stream=True)
+    body = b""
+    with connect(cluster.servers[1]) as link:
+        def read():
+            link.sendall(slow.data_to_send())
+            return b"".join(event.data for event in slow.receive_data(link.recv(65536)) if isinstance(event, h2.events.DataReceived))
+        while len(body) < 65535:
+            body += read()
+        view = agent.subscribe(Key="bulky").snapshot()
+        for text in "bcdef":
+            write("bulky0", text)
+            assert view.next().Batch.Events[0].Update.Instance.Checks[0].Output[0] == text
+        for stream in (None, 1):
+            slow.increment_flow_control_window(1 << 20, stream)
+        while len(events := list(messages(body))) < 42:
+            body += read()
+    assert events[40].End and [one.Update.Instance.Checks[0].Output[0] for one in events[41].Batch.Events] == ["f"]
+
+
+def test_a_restore_resets_the_subscriptions(cluster, agent):
+    server = cluster.servers[0]
+    archive = server.request("GET", "/v1/snapshot")[2]
+    register(server, "later", "undone")
+    view = agent.subscribe(Key="undone").snapshot()
+    assert view.instances and server.request("PUT", "/v1/snapshot", archive)[0] == 200
+    assert view.error()[0] == "ABORTED"
+    assert not agent.subscribe(Key="undone").snapshot().instances
+
+
+def greets(server, context=None):
+    """Returns whether the server begins HTTP/2 on a new connection."""
+    try:
+        with connect(server, context) as link:
+            return link.recv(9)[3:4] == b"\x04"
+    except OSError:
+        return False
+
+
+def test_a_server_without_a_leader_is_the_last_resort(cluster):
+    alone, *others = cluster.servers
+    register(alone, "kept", "outage")
+    with Agent(alone) as agent:
+        view = agent.subscribe(Key="outage").snapshot()
+        for server in others:
+            server.pause()
+        try:
+            assert view.error()[0] == "UNAVAILABLE"
+            assert agent.subscribe(Key="outage").snapshot().instances
+            assert agent.subscribe(Key="outage", Index=view.index + 1).error() == ("UNAVAILABLE", "No cluster leader")
+            assert [greets(alone) for _ in range(4)] == [False, True, False, True]
+        finally:
+            for server in others:
+                server.resume()
+    wait_for("the server to serve again", lambda: greets(alone) and greets(alone), 60)
+    with Agent(alone, *others) as agent:
+        view = agent.subscribe(Key="outage").snapshot()
+        alone.stop()
+        assert view.error()[0] == "UNAVAILABLE"
+        assert agent.subscribe(Key="outage", Index=view.index).snapshot().instances
+
+
+def test_the_server_port_authenticates_subscribers(tmp_path):
+    authority = Authority(tmp_path)
+    with Cluster(1, {**authority.files("server"), **STRICT, "encrypt": KEY}) as cluster:
+        server = cluster.servers[0]
+        with Agent(server, context=authority.context(authority.files("cli"))) as agent:
+            view = agent.subscribe(Key="secured").snapshot()
+            register(server, "db", "secured")
+            assert view.next() and list(view.instances) == ["db/secured"]
+        assert not greets(server) and not greets(server, authority.context())
+    for allowed in ([], ["127.0.0.0/8"]):
+        with Cluster(1, {"encrypt": KEY, "consul_agent_cidrs": allowed}) as cluster:
+            cluster.servers[0].store("ready", "1")
+            assert greets(cluster.servers[0]) == bool(allowed)

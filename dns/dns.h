@@ -166,9 +166,10 @@ uint16_t dns_server_port(const struct dns_server *dns);
 /* Copies a new configuration, which applies from the next query on. Returns DNS_ECONFIG and keeps
  * the old configuration if a name is invalid or memory runs out. */
 int dns_server_reload(struct dns_server *dns, const struct dns_config *config);
-/* Replaces the ACL permissions that apply to DNS queries (dns_config.rights) with a copy of
- * `rights`. dns_server_reload never changes them. Returns 0 or DNS_ENOMEM. */
-int dns_server_set_rights(struct dns_server *dns, struct slice rights);
+/* Replaces the ACL permissions that apply to DNS queries (dns_config.restricted and
+ * dns_config.rights) with `restricted` and a copy of `rights`. dns_server_reload never changes
+ * them. Returns 0 or DNS_ENOMEM. */
+int dns_server_set_rights(struct dns_server *dns, bool restricted, struct slice rights);
 /* Replaces the configured recursor at `index` with a copy of `address`, until the next reload. Call
  * it from the thread that calls dns_server_reload. Returns 0, or DNS_ENOMEM with nothing
  * changed. */
@@ -232,6 +233,7 @@ struct dns_stats {
     uint64_t udp_queries, tcp_queries;
     uint64_t domain_queries, reverse_queries; /* Queries in our domain, and reverse lookups. */
     uint64_t rcodes[DNS_RCODE_COUNT]; /* Responses by rcode, including those from recursors. */
+    uint64_t denied;                  /* Responses from which ACLs removed something. */
     uint64_t silent;                  /* Messages that were ignored without a response. */
     uint64_t omitted_meta; /* Responses that lack node metadata because it is too large. */
     uint64_t truncated;    /* Responses with the TC flag. */

@@ -250,12 +250,18 @@ def check_docs_paths():
             yield from check_target(source, path, anchor)
 
 
+def check_threat_model():
+    for file, test in re.findall(r"`(test_\w+\.py)::(\w+)`", read("docs/reference/threat-model.md")):
+        if "def %s(" % test not in read("tests/e2e/" + file):
+            yield "docs/reference/threat-model.md: %s has no test %s" % (file, test)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--write", action="store_true", help="regenerate the tables before checking")
     write = parser.parse_args().write
     checks = [check_table(path, name, header, rows(), write) for path, name, header, rows in GENERATED]
-    checks += [check_limits(), check_links(), check_docs_paths()]
+    checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     failed = 0
     for check in checks:
         problems = list(check)

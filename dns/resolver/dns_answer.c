@@ -224,6 +224,7 @@ size_t dns_resolver_answer(struct dns_resolver *r, struct dns_zone *zone, struct
     r->wanted_count = 0;
     r->from_store = false;
     r->omitted_meta = false;
+    r->denied = false;
     switch (verdict) {
     case DNS_QUERY_IGNORE:
         return 0;

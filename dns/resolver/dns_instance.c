@@ -260,7 +260,16 @@ bool dns_token_ok(struct dns_resolver *r)
     const bool known = r->zone->caller.unrestricted || r->zone->rights != NULL;
 
     r->failed = r->failed || !known;
+    r->denied = r->denied || !known;
     return known;
+}
+
+bool dns_token_sees(struct dns_resolver *r, struct slice node, struct slice service)
+{
+    const bool sees = caller_sees(&r->zone->caller, node, service);
+
+    r->denied = r->denied || !sees;
+    return sees;
 }
 
 int dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struct slice service)
@@ -280,7 +289,7 @@ int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct
 
     do {
         rc = catalog_instances_next(&reading->scan, &service, &node);
-    } while (rc == 0 && !caller_sees(&r->zone->caller, node.name, service.name));
+    } while (rc == 0 && !dns_token_sees(r, node.name, service.name));
     if (rc != 0 || (rc = primary_flags(r->txn, &service, &flags)) != 0) {
         return rc;
     }

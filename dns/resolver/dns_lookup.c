@@ -251,7 +251,7 @@ bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
     dns_mirror_note(r, DNS_MIRROR_NODE, target->node);
     return dns_mirror_has(r, DNS_MIRROR_NODE, target->node, &mirrored) &&
            dns_store_read_ok(r, catalog_node_find(r->txn, mirrored.name, out)) &&
-           caller_sees(&r->zone->caller, out->name, SLICE_EMPTY);
+           dns_token_sees(r, out->name, SLICE_EMPTY);
 }
 
 static void node_add_meta(struct dns_resolver *r, const struct catalog_node *node)

@@ -353,6 +353,7 @@ struct dns_resolver {
     /* True if the response depends on the catalog, so that stale data could affect it. */
     bool from_store;
     bool omitted_meta; /* True if node metadata was too large for a TXT record and was omitted. */
+    bool denied; /* The DNS token is unknown, or may not read a record that the query asked for. */
 
     /* The next three fields are outputs that say what the caller should send to the recursors. The
      * response that was written serves as a fallback if no recursor replies. */
@@ -495,6 +496,8 @@ bool dns_store_read_ok(struct dns_resolver *r, int rc);
 /* Returns true if ACLs are disabled or the DNS token is known. Otherwise sets r->failed, so that
  * the response is SERVFAIL. */
 bool dns_token_ok(struct dns_resolver *r);
+/* Like caller_sees for the DNS token, but also sets r->denied if the result is false. */
+bool dns_token_sees(struct dns_resolver *r, struct slice node, struct slice service);
 /* Returns true if the instance is healthy enough to appear in a response. It must not be critical.
  * With only_passing, it must be passing. */
 bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_instance *instance);

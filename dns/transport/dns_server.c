@@ -65,6 +65,9 @@ size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *aske
                                          : DNS_COUNT_DOMAIN);
         }
     }
+    if (resolver->denied) {
+        dns_worker_count(worker, DNS_COUNT_DENIED);
+    }
     if (answer_size == 0) {
         dns_worker_count(worker, DNS_COUNT_SILENT);
         return 0;
@@ -713,14 +716,14 @@ int dns_server_reload(struct dns_server *dns, const struct dns_config *config)
     return server_configure(dns, &next);
 }
 
-int dns_server_set_rights(struct dns_server *dns, struct slice rights)
+int dns_server_set_rights(struct dns_server *dns, bool restricted, struct slice rights)
 {
     struct dns_config next = dns->config->config;
+    const bool same = next.restricted == restricted && slice_equal(rights, next.rights);
 
+    next.restricted = restricted;
     next.rights = rights;
-    return slice_equal(rights, dns->config->config.rights) || server_configure(dns, &next) == 0
-               ? 0
-               : DNS_ENOMEM;
+    return same || server_configure(dns, &next) == 0 ? 0 : DNS_ENOMEM;
 }
 
 int dns_server_set_recursor(struct dns_server *dns, size_t index, const char *address)
@@ -763,6 +766,7 @@ void dns_server_stats(const struct dns_server *dns, struct dns_stats *out)
         .tcp_queries = server_sum(dns, DNS_COUNT_TCP),
         .domain_queries = server_sum(dns, DNS_COUNT_DOMAIN),
         .reverse_queries = server_sum(dns, DNS_COUNT_REVERSE),
+        .denied = server_sum(dns, DNS_COUNT_DENIED),
         .silent = server_sum(dns, DNS_COUNT_SILENT),
         .omitted_meta = server_sum(dns, DNS_COUNT_OMITTED_META),
         .truncated = server_sum(dns, DNS_COUNT_TRUNCATED),

@@ -258,6 +258,15 @@ static void agent_check_run(struct agent_check *check)
         .context = check, .report = agent_check_on_report, .ended = agent_check_on_ended};
 
     assert(check->script == NULL);
+    /* A reload may have disabled scripts since the check was registered. The check is not removed,
+     * because its service would then count as healthy. */
+    if (!check->from_config && !check->agent->scripts.remote) {
+        agent_check_schedule(check, agent_check_interval_ms(check));
+        agent_check_judge(
+            check, PROBE_CRITICAL,
+            SLICE_LITERAL("The script was not run, because enable_script_checks is false"));
+        return;
+    }
     check->script = script_start(check->agent->loop, &spec, &handlers);
     if (check->script == NULL) {
         agent_check_schedule(check, agent_check_interval_ms(check));

@@ -539,10 +539,12 @@ static int acl_set_agent_token(const struct cli_call *call)
                         call->argc == 0 ? "TYPE and TOKEN arguments" : "TOKEN argument");
     }
     const char *type = call->argv[0];
-    const bool recovery = strcmp(type, "master") == 0 || strcmp(type, "recovery") == 0;
+    const bool recovery = strcmp(type, "master") == 0 || strcmp(type, "recovery") == 0 ||
+                          strcmp(type, "agent_recovery") == 0;
 
     if (!recovery && strcmp(type, "default") != 0 && strcmp(type, "agent") != 0 &&
-        strcmp(type, "replication") != 0) {
+        strcmp(type, "replication") != 0 && strcmp(type, "dns") != 0 &&
+        strcmp(type, "config_file_service_registration") != 0) {
         return cli_fail("Unknown token type");
     }
     int status = cli_read_data(call->argv[1], &secret) ? 0 : 1;
@@ -773,8 +775,9 @@ const struct cli_command cli_acl_commands[] = {
     {.name = "set-agent-token",
      .synopsis = "Sets one of the ACL tokens in an agent's configuration",
      .arguments = "[options] TYPE TOKEN",
-     .about = "TYPE is default, agent, master or replication. TOKEN is the secret ID, @FILE to "
-              "read a file, or - to read standard input.",
+     .about = "TYPE is default, agent, recovery, dns, config_file_service_registration or "
+              "replication. TOKEN is the secret ID, @FILE to read a file, or - to read standard "
+              "input.",
      .examples = "acl set-agent-token agent @agent.token",
      .arguments_max = 2,
      .run = acl_set_agent_token},

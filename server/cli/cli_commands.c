@@ -341,8 +341,8 @@ static const struct cli_option snapshot_restore_options[] = {
      "Lists the locks that would change hands, and restores nothing. Pause and stop Patroni before "
      "you restore a snapshot that changes its locks."},
     {"without-acls", CLI_SWITCH, NULL,
-     "Restores a Consul snapshot that uses ACLs even though ACLs are disabled in this cluster. The "
-     "restored data is then unprotected."},
+     "Restores the snapshot even if this cluster has weaker ACL settings than the one that saved "
+     "it, or if the snapshot has no tokens to replace this cluster's."},
     CLI_END,
 };
 static const struct cli_option snapshot_save_options[] = {

@@ -308,6 +308,12 @@ int config_reload(const struct config *old, struct config **out, struct errmsg *
     return config_load(old->sources->argc, old->sources->argv, out, err);
 }
 
+void config_list_unapplied(const struct config *running, const struct config *reloaded,
+                           struct buffer *out)
+{
+    config_settings_compare(&running->sources->settings, &reloaded->sources->settings, out);
+}
+
 static void config_free_strings(char **strings, size_t count)
 {
     for (size_t i = 0; i < count; i++) {

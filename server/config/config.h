@@ -183,6 +183,8 @@ struct config {
     uint32_t https_handshake_ms; /* limits.https_handshake_timeout; default 5 s */
     /* http_config.allow_write_http_from: networks from which HTTP writes are allowed */
     struct cidr_list http_writers;
+    /* http_config.allowed_hosts, a Proconsul extension: an array of host names, or NULL */
+    const json_t *http_allowed_hosts;
     /* consul_agent_cidrs, a Proconsul extension: networks from which Consul agents may connect to
      * the server port */
     struct cidr_list consul_agents;
@@ -227,6 +229,10 @@ json_t *config_read_services(const char *path, struct errmsg *err);
 /* Loads a new configuration from the same arguments as `old`, which is not modified. This
  * implements SIGHUP. Ownership and errors are as in config_load. */
 int config_reload(const struct config *old, struct config **out, struct errmsg *err);
+/* Appends the path of each key that differs between `running` and `reloaded` and that a reload
+ * does not apply. Each path is preceded by a space. Sets out->failed if memory runs out. */
+void config_list_unapplied(const struct config *running, const struct config *reloaded,
+                           struct buffer *out);
 /* Frees a configuration. Accepts NULL. */
 void config_free(struct config *config);
 /* Prints one line of help for each flag. Write errors are ignored. */

@@ -64,6 +64,11 @@ static void build_acl(struct config_builder *builder)
     } else if (strcmp(down, "extend-cache") != 0 && strcmp(down, "async-cache") != 0) {
         builder_fail(builder, "Unsupported down ACL policy: %.100s", down);
     }
+    if (!acl->enabled && (!acl->allow || acl->key_list) && !builder->settings->quiet) {
+        log_write(LOG_WARN, "agent",
+                  "%s has no effect, because ACLs are disabled; set acl.enabled to true",
+                  acl->allow ? "acl.enable_key_list_policy" : "acl.default_policy");
+    }
     build_tokens(builder);
     /* Only a server checks ACLs when it answers DNS queries. A client agent gets its DNS data from
      * the servers, which have already removed what its token may not read. */
@@ -182,10 +187,33 @@ static void build_networks(struct config_builder *builder, const char *path, str
     }
 }
 
+static void build_allowed_hosts(struct config_builder *builder)
+{
+    static const char path[] = "http_config.allowed_hosts";
+    static const char letters[] =
+        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
+    const json_t *names = builder_get(builder, path);
+
+    for (size_t i = 0; i < json_array_size(names); i++) {
+        const char *name = json_slice(json_array_get(names, i)).data;
+        const char *rest = strncmp(name, "*.", 2) == 0 ? name + 2 : name;
+
+        if (strcmp(name, "*") != 0 && (rest[0] == '\0' || rest[strspn(rest, letters)] != '\0' ||
+                                       rest[strlen(rest) - 1] == '.')) {
+            builder_fail(builder,
+                         "%s: \"%.100s\" must be a host name such as consul.example.com or "
+                         "*.example.com, without a scheme or port",
+                         path, name);
+        }
+    }
+    builder->config->http_allowed_hosts = names;
+}
+
 void config_build_security(struct config_builder *builder)
 {
     build_acl(builder);
     build_tls_ports(builder);
+    build_allowed_hosts(builder);
     build_networks(builder, "http_config.allow_write_http_from", &builder->config->http_writers);
     build_networks(builder, "rpc_allowed_cidrs", &builder->config->rpc_allowed);
     build_networks(builder, "consul_agent_cidrs", &builder->config->consul_agents);

@@ -112,6 +112,10 @@ int config_settings_read(struct config_settings *settings, const char *name, str
 int config_settings_set(struct config_settings *settings, const char *name,
                         const struct config_key *key, json_t *value, struct errmsg *err);
 
+/* Implements config_list_unapplied for the settings of the two configurations. */
+void config_settings_compare(const struct config_settings *running,
+                             const struct config_settings *reloaded, struct buffer *out);
+
 /* The parsed command-line flags. Values are grouped by whether they are merged before or after the
  * configuration files. */
 struct config_flags {

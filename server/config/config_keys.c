@@ -199,6 +199,7 @@ const struct config_key config_keys[] = {
     {"http_config.block_endpoints", CONFIG_STRINGS, CONFIG_HONOURED, NULL},
     {"http_config.response_headers", CONFIG_MAP, CONFIG_HONOURED, NULL},
     {"http_config.allow_write_http_from", CONFIG_STRINGS, CONFIG_HONOURED, NULL},
+    {"http_config.allowed_hosts", CONFIG_STRINGS, CONFIG_HONOURED, NULL},
     {"http_config.use_cache", CONFIG_BOOL, CONFIG_IGNORED, "HTTP responses are never cached"},
     {"http_config.max_header_bytes", CONFIG_INT, CONFIG_IGNORED,
      "this limit is fixed; see docs/reference/limits.md"},

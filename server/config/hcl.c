@@ -32,6 +32,7 @@ struct hcl {
     struct errmsg *err;
     /* receives the position of each key, for error messages; NULL if positions are not needed */
     json_t *places;
+    enum hcl_repeats repeats;
     bool failed;
     size_t depth;
     struct hcl_frame frames[HCL_DEPTH_MAX];
@@ -396,6 +397,11 @@ static bool hcl_is_list(const char *key)
     return false;
 }
 
+static bool hcl_is_container(const json_t *value)
+{
+    return json_is_object(value) || json_is_array(value);
+}
+
 /* Takes ownership of `value` and adds it to the innermost open container. If the container is an
  * object, `key` is the member's name. If `block` is set, values with the same key are collected
  * into a list. */
@@ -405,6 +411,16 @@ static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
     json_t *before = json_is_object(parent) ? json_object_get(parent, key) : NULL;
     int rc;
 
+    if (before != NULL && hcl->repeats != HCL_REPEATS_REPLACE) {
+        if (hcl_is_container(before) && hcl_is_container(value)) {
+            block = true;
+        } else if (hcl->repeats == HCL_REPEATS_AGREE && !json_equal(before, value)) {
+            char what[128];
+
+            (void)snprintf(what, sizeof(what), "\"%.64s\" is given two different values", key);
+            hcl_fail(hcl, hcl->at, what);
+        }
+    }
     if (json_is_array(parent)) {
         rc = json_array_append_new(parent, value);
     } else if (block && json_is_array(before)) {
@@ -536,6 +552,107 @@ static void hcl_leave(struct hcl *hcl)
     } while (hcl->frames[hcl->depth - 1].end == ' ');
 }
 
+/* Reads the items of the open containers up to the end of the text. */
+static void hcl_read_items(struct hcl *hcl)
+{
+    while (!hcl->failed) {
+        const struct hcl_frame *frame = &hcl->frames[hcl->depth - 1];
+
+        hcl_skip(hcl, true);
+        if (hcl->failed) {
+            break;
+        }
+        if (hcl->at == hcl->end) {
+            if (frame->end != 0) {
+                hcl_fail(hcl, hcl->at,
+                         frame->end == ']' ? "a list is not closed: ']' is missing"
+                                           : "a block is not closed: '}' is missing");
+            }
+            break;
+        }
+        if (frame->end != 0 && *hcl->at == frame->end) {
+            hcl->at++;
+            hcl_leave(hcl);
+        } else if (json_is_array(frame->value)) {
+            hcl_read_value(hcl, "");
+        } else {
+            hcl_read_item(hcl);
+        }
+    }
+}
+
+/* --- JSON with repeated names --- */
+
+/* Lets jansson read the next string, number or literal. Returns an owned value, or NULL. */
+static json_t *hcl_json_scalar(struct hcl *hcl)
+{
+    json_error_t reason;
+    json_t *value = json_loadb(hcl->at, (size_t)(hcl->end - hcl->at),
+                               JSON_DECODE_ANY | JSON_DISABLE_EOF_CHECK, &reason);
+
+    if (value == NULL) {
+        hcl_fail(hcl, hcl->at, reason.text);
+    } else {
+        hcl->at += reason.position;
+    }
+    return value;
+}
+
+/* Reads the members of a JSON object, starting at its opening brace. jansson cannot do this,
+ * because it keeps only the last member of each name. It has already checked the syntax. */
+static void hcl_read_json(struct hcl *hcl)
+{
+    hcl_skip(hcl, false);
+    (void)hcl_take(hcl, "{");
+    while (!hcl->failed && hcl->depth > 0) {
+        json_t *name = NULL;
+
+        hcl_skip(hcl, true);
+        if (hcl_take(hcl, "}") || hcl_take(hcl, "]")) {
+            hcl->depth--;
+            continue;
+        }
+        if (json_is_object(hcl->frames[hcl->depth - 1].value)) {
+            name = hcl_json_scalar(hcl);
+            hcl_skip(hcl, false);
+            (void)hcl_take(hcl, ":");
+            hcl_skip(hcl, false);
+        }
+        json_t *value = hcl_take(hcl, "{")   ? json_object()
+                        : hcl_take(hcl, "[") ? json_array()
+                                             : hcl_json_scalar(hcl);
+        const bool enters = hcl_is_container(value);
+
+        hcl_put(hcl, json_slice(name).data, value, false);
+        if (enters && !hcl->failed) {
+            hcl_enter(hcl, value, '}');
+        }
+        json_decref(name);
+    }
+}
+
+/* --- Documents --- */
+
+static json_t *hcl_read(struct hcl hcl, struct slice text, void (*read)(struct hcl *hcl))
+{
+    json_t *root = json_object();
+
+    if (root == NULL) {
+        (void)errmsg_set(hcl.err, -1, "out of memory");
+        return NULL;
+    }
+    hcl.start = hcl.at = text.data;
+    hcl.end = text.data + text.size;
+    hcl_enter(&hcl, root, 0);
+    read(&hcl);
+    buffer_deinit(&hcl.text);
+    if (hcl.failed) {
+        json_decref(root);
+        root = NULL;
+    }
+    return root;
+}
+
 json_t *hcl_parse(struct slice text, struct errmsg *err)
 {
     return hcl_parse_placed(text, NULL, err);
@@ -543,48 +660,25 @@ json_t *hcl_parse(struct slice text, struct errmsg *err)
 
 json_t *hcl_parse_placed(struct slice text, json_t *places, struct errmsg *err)
 {
-    struct hcl hcl = {.start = text.data,
-                      .at = text.data,
-                      .end = text.data + text.size,
-                      .err = err,
-                      .places = places};
-    json_t *root = json_object();
+    return hcl_read((struct hcl){.err = err, .places = places}, text, hcl_read_items);
+}
 
-    if (root == NULL) {
-        (void)errmsg_set(err, -1, "out of memory");
-        return NULL;
-    }
-    hcl_enter(&hcl, root, 0);
-    while (!hcl.failed) {
-        const struct hcl_frame *frame = &hcl.frames[hcl.depth - 1];
+json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err)
+{
+    const bool json = hcl_is_json(text);
 
-        hcl_skip(&hcl, true);
-        if (hcl.failed) {
-            break;
+    if (json) {
+        json_error_t reason;
+        json_t *checked = json_loadb(text.data, text.size, 0, &reason);
+
+        if (checked == NULL) {
+            (void)errmsg_set(err, -1, "%s", reason.text);
+            return NULL;
         }
-        if (hcl.at == hcl.end) {
-            if (frame->end != 0) {
-                hcl_fail(&hcl, hcl.at,
-                         frame->end == ']' ? "a list is not closed: ']' is missing"
-                                           : "a block is not closed: '}' is missing");
-            }
-            break;
-        }
-        if (frame->end != 0 && *hcl.at == frame->end) {
-            hcl.at++;
-            hcl_leave(&hcl);
-        } else if (json_is_array(frame->value)) {
-            hcl_read_value(&hcl, "");
-        } else {
-            hcl_read_item(&hcl);
-        }
+        json_decref(checked);
     }
-    buffer_deinit(&hcl.text);
-    if (hcl.failed) {
-        json_decref(root);
-        root = NULL;
-    }
-    return root;
+    return hcl_read((struct hcl){.err = err, .repeats = repeats}, text,
+                    json ? hcl_read_json : hcl_read_items);
 }
 
 bool hcl_is_json(struct slice text)

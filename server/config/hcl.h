@@ -21,6 +21,18 @@ json_t *hcl_parse(struct slice text, struct errmsg *err);
  * to the JSON object `places`, from which hcl_place later gets the line and column for an error
  * message. */
 json_t *hcl_parse_placed(struct slice text, json_t *places, struct errmsg *err);
+
+/* The treatment of a name that is assigned twice in one object. */
+enum hcl_repeats {
+    HCL_REPEATS_REPLACE, /* The later value replaces the earlier one. */
+    /* Objects and lists are collected into a list, like repeated blocks. That list can contain
+     * lists. Any other value replaces the earlier one. */
+    HCL_REPEATS_COLLECT,
+    HCL_REPEATS_AGREE, /* Like HCL_REPEATS_COLLECT, but it is an error to replace a value. */
+};
+/* Parses HCL, or JSON if hcl_is_json says so. Ownership is as in hcl_parse. Returns NULL with a
+ * message in `err` if the text is malformed or violates `repeats`. */
+json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err);
 /* Records in `places` where each member name of a JSON document occurs in `text`, as
  * hcl_parse_placed does for HCL. `root` must be the result of parsing `text` with jansson. */
 void hcl_place_json(struct slice text, const json_t *root, json_t *places);

@@ -13,21 +13,43 @@
 struct policy_section {
     enum caller_resource resource;
     bool prefix;
+    /* Maps the name of each rule so far to its access level. NULL if rules may conflict. */
+    json_t *seen;
     struct buffer *out;
     struct errmsg *err;
 };
-
-/* Returns the block at `position`, or NULL after the last one. `value` is a single block, or a list
- * if the block was repeated. */
-static json_t *policy_block(json_t *value, size_t position)
-{
-    return json_is_array(value) ? json_array_get(value, position) : position == 0 ? value : NULL;
-}
 
 static int policy_malformed(const struct policy_section *section, const char *expected)
 {
     return errmsg_set(section->err, -1, "Failed to parse ACL rules: %s must have %s",
                       caller_resource_names[section->resource], expected);
+}
+
+/* Fails if an earlier rule for the same name has another access level. */
+static int policy_check_conflict(const struct policy_section *section, const char *name,
+                                 enum caller_access access)
+{
+    struct buffer rule = {0};
+    int rc = 0;
+
+    if (section->seen == NULL) {
+        return 0;
+    }
+    buffer_printf(&rule, "%s%s \"%s\"", caller_resource_names[section->resource],
+                  section->prefix ? "_prefix" : "", name);
+    buffer_append_char(&rule, '\0');
+    const json_t *before = rule.failed ? NULL : json_object_get(section->seen, rule.data);
+
+    if (before != NULL && json_integer_value(before) != access) {
+        rc = errmsg_set(section->err, -1,
+                        "Failed to parse ACL rules: %.200s has two conflicting rules; remove one",
+                        rule.data);
+    } else if (rule.failed ||
+               json_object_set_new_nocheck(section->seen, rule.data, json_integer(access)) != 0) {
+        rc = errmsg_set(section->err, -1, "out of memory");
+    }
+    buffer_deinit(&rule);
+    return rc;
 }
 
 static int policy_put(const struct policy_section *section, const char *name, const json_t *level)
@@ -44,6 +66,9 @@ static int policy_put(const struct policy_section *section, const char *name, co
                           caller_resource_names[section->resource],
                           section->prefix ? "_prefix" : "", name, key ? "list, " : "");
     }
+    if (policy_check_conflict(section, name, access) != 0) {
+        return -1;
+    }
     /* Consul accepts a capitalized access level such as `operator = "Read"`, but such a rule grants
      * nothing. */
     if (access != ACCESS_DENY && !caller_resource_is_named(section->resource) &&
@@ -55,9 +80,10 @@ static int policy_put(const struct policy_section *section, const char *name, co
     return 0;
 }
 
-static int policy_read_rule(const struct policy_section *section, const char *name,
-                            const json_t *rule)
+static int policy_read_rule(const struct policy_section *section, const char *name, json_t *rule)
 {
+    const char *member;
+    json_t *value;
     const json_t *level = json_find(rule, "policy");
     const struct slice intentions = json_slice(json_find(rule, "intentions"));
     const enum caller_access access = caller_access_from(intentions);
@@ -70,6 +96,14 @@ static int policy_read_rule(const struct policy_section *section, const char *na
     if (policy_put(section, name, level) != 0) {
         return -1;
     }
+    /* Member names ignore case, so "Policy" can contradict "policy". */
+    json_object_foreach(rule, member, value)
+    {
+        if (strcasecmp(member, "policy") == 0 &&
+            policy_check_conflict(section, name, caller_access_from(json_slice(value))) != 0) {
+            return -1;
+        }
+    }
     if (section->resource == RESOURCE_SERVICE && intentions.size > 0 &&
         (access == 0 || access == ACCESS_LIST)) {
         return errmsg_set(
@@ -81,53 +115,53 @@ static int policy_read_rule(const struct policy_section *section, const char *na
     return 0;
 }
 
+/* Reads the rules for `name` from `value`. If `name` is NULL, `value` maps names to their rules.
+ * Either can be a list, because blocks can be repeated. HCL_DEPTH_MAX bounds the recursion. */
+static int policy_read_blocks(const struct policy_section *section, const char *name, json_t *value)
+{
+    json_t *item;
+    int rc = 0;
+
+    if (json_is_array(value)) {
+        for (size_t i = 0; rc == 0 && i < json_array_size(value); i++) {
+            rc = policy_read_blocks(section, name, json_array_get(value, i));
+        }
+        return rc;
+    }
+    if (name != NULL) {
+        return policy_read_rule(section, name, value);
+    }
+    if (!json_is_object(value)) {
+        return policy_malformed(section, "a name and a block");
+    }
+    json_object_foreach(value, name, item)
+    {
+        rc = rc != 0 ? rc : policy_read_blocks(section, name, item);
+    }
+    return rc;
+}
+
 static int policy_read_section(const struct policy_section *section, json_t *value)
 {
-    json_t *block, *rules, *rule;
-    const char *name;
-
-    if (!caller_resource_is_named(section->resource)) {
-        const bool empty = json_is_string(value) && json_string_length(value) == 0;
-
-        return section->prefix || empty ? 0 : policy_put(section, "", value);
+    if (caller_resource_is_named(section->resource)) {
+        return policy_read_blocks(section, NULL, value);
     }
-    for (size_t i = 0; (block = policy_block(value, i)) != NULL; i++) {
-        if (!json_is_object(block)) {
-            return policy_malformed(section, "a name and a block");
-        }
-        json_object_foreach(block, name, rules)
-        {
-            for (size_t j = 0; (rule = policy_block(rules, j)) != NULL; j++) {
-                if (policy_read_rule(section, name, rule) != 0) {
-                    return -1;
-                }
-            }
-        }
-    }
-    return 0;
+    const bool empty = json_is_string(value) && json_string_length(value) == 0;
+
+    return section->prefix || empty ? 0 : policy_put(section, "", value);
 }
 
-/* Parses a policy and returns an owned value, or NULL on error. Duplicate JSON members are
- * rejected, because one could silently replace a deny rule. */
-static json_t *policy_parse(struct slice text, struct errmsg *err)
+int policy_compile(struct slice text, enum policy_origin origin, struct buffer *out,
+                   struct errmsg *err)
 {
-    struct errmsg reason;
-    json_error_t json_reason;
-    const bool json = hcl_is_json(text);
-    json_t *root = json ? json_loadb(text.data, text.size, JSON_REJECT_DUPLICATES, &json_reason)
-                        : hcl_parse(text, &reason);
-
-    if (root == NULL) {
-        (void)errmsg_set(err, -1, "Failed to parse ACL rules: %.300s",
-                         json ? json_reason.text : reason.text);
-    }
-    return root;
-}
-
-int policy_compile(struct slice text, struct buffer *out, struct errmsg *err)
-{
-    json_t *root = policy_parse(text, err);
-    int rc = root == NULL ? -1 : 0;
+    const bool strict = origin == POLICY_NEW;
+    struct errmsg reason = {"out of memory"};
+    json_t *root =
+        hcl_parse_either(text, strict ? HCL_REPEATS_AGREE : HCL_REPEATS_COLLECT, &reason);
+    json_t *seen = strict ? json_object() : NULL;
+    int rc = root == NULL || (strict && seen == NULL)
+                 ? errmsg_set(err, -1, "Failed to parse ACL rules: %.300s", reason.text)
+                 : 0;
     const char *name;
     json_t *value;
 
@@ -139,10 +173,11 @@ int policy_compile(struct slice text, struct buffer *out, struct errmsg *err)
             if (strncasecmp(name, caller_resource_names[resource], size) == 0 &&
                 (name[size] == '\0' || strcasecmp(name + size, "_prefix") == 0)) {
                 rc = policy_read_section(
-                    &(struct policy_section){resource, name[size] != '\0', out, err}, value);
+                    &(struct policy_section){resource, name[size] != '\0', seen, out, err}, value);
             }
         }
     }
+    json_decref(seen);
     json_decref(root);
     return rc;
 }

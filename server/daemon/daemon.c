@@ -254,6 +254,19 @@ void daemon_stop_agent(struct daemon *daemon)
     }
 }
 
+static void daemon_report_unapplied(const struct daemon *daemon, const struct config *config)
+{
+    struct buffer keys = {0};
+
+    config_list_unapplied(daemon->config, config, &keys);
+    if (keys.size > 0) {
+        log_write(LOG_WARN, "agent",
+                  "these changed config keys take effect only after a restart:%.*s", (int)keys.size,
+                  keys.data);
+    }
+    buffer_deinit(&keys);
+}
+
 int daemon_reload(struct daemon *daemon, struct errmsg *err)
 {
     struct daemon_certificates certificates;
@@ -292,10 +305,11 @@ int daemon_reload(struct daemon *daemon, struct errmsg *err)
     daemon->config->reloadable = config->reloadable;
     /* DNS was reloaded above, but the web UI reads only_passing from here. */
     daemon->config->dns.only_passing = config->dns.only_passing;
-    daemon_reload_http(daemon);
+    daemon_reload_http(daemon, config);
     daemon_watches_set(daemon, daemon->stopping ? NULL : config);
     config->services = services;
     config->checks = checks;
+    daemon_report_unapplied(daemon, config);
     config_free(config);
     log_write(LOG_INFO, "agent",
               "Configuration reload complete: services, checks, DNS, log level, limits, snapshots, "
@@ -400,6 +414,9 @@ static void daemon_on_watchdog(uv_timer_t *handle)
         daemon_metrics_tick(daemon, now_ms);
         daemon_coordinate_tick(daemon, now_ms);
         daemon_watches_tick(daemon);
+        if (daemon->http != NULL) {
+            http_server_check_follows(daemon->http);
+        }
         activation_tick();
     }
     if (now_ms >= life->pulse_ms) {

@@ -103,6 +103,7 @@ struct daemon {
     struct events *events;
     struct monitor *monitor; /* streams the log to HTTP clients */
     struct http_server *http;
+    struct http_hosts hosts; /* the names that `http` accepts; owned */
     struct daemon_coordinate coordinate;
     struct daemon_watch *watches; /* linked list of the configured watches */
     /* batches of metrics that wait for the statsd server's name to be resolved */

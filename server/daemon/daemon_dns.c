@@ -44,6 +44,8 @@ static const struct {
     {METRIC_DNS_UNCONFIRMED, offsetof(struct dns_stats, unconfirmed)},
 };
 
+enum { DENIED_WARN_MS = 60 * 1000 }; /* how often lookups that ACLs blocked are logged */
+
 struct daemon_dns {
     struct daemon *daemon;
     struct daemon_dns_source source;
@@ -60,7 +62,9 @@ struct daemon_dns {
     uint64_t metrics_ms;   /* when to update the metrics next */
     /* the histograms of query times as of the last metrics update */
     struct dns_times domain_times, reverse_times;
-    unsigned handles; /* number of open libuv handles */
+    unsigned handles;        /* number of open libuv handles */
+    uint64_t denied;         /* dns_stats.denied when it was last read */
+    uint64_t denied_warn_ms; /* earliest time for the next warning about blocked lookups */
 };
 
 static uint64_t dns_total(const struct dns_stats *stats, size_t index)
@@ -92,12 +96,33 @@ static void dns_tell_times(struct metrics *metrics, int metric, const struct dns
     *seen = *now;
 }
 
+void daemon_dns_denied(struct daemon_dns *dns)
+{
+    const struct acl_settings *acl = &dns->daemon->config->acl;
+    const uint64_t now_ms = uv_now(dns->daemon->loop);
+
+    if (now_ms >= dns->denied_warn_ms) {
+        dns->denied_warn_ms = now_ms + DENIED_WARN_MS;
+        log_write(
+            LOG_WARN, "agent.dns",
+            "DNS lookup blocked by ACLs, because the token is unknown or may not read the "
+            "service or its nodes; set one with `proconsul acl set-agent-token dns`: token=%s",
+            acl->tokens[ACL_USE_DNS][0] != '\0'       ? "dns"
+            : acl->tokens[ACL_USE_DEFAULT][0] != '\0' ? "default"
+                                                      : "anonymous");
+    }
+}
+
 static void dns_tell_metrics(struct daemon_dns *dns)
 {
     struct metrics *metrics = dns->daemon->metrics;
     struct dns_stats stats;
 
     dns_server_stats(dns->server, &stats);
+    if (stats.denied != dns->denied) {
+        dns->denied = stats.denied;
+        daemon_dns_denied(dns);
+    }
     metrics_count_total(metrics, METRIC_DNS_QUERIES, stats.udp_queries + stats.tcp_queries);
     dns_tell_times(metrics, METRIC_DNS_DOMAIN_QUERY, &stats.domain_times, &dns->domain_times);
     dns_tell_times(metrics, METRIC_DNS_PTR_QUERY, &stats.reverse_times, &dns->reverse_times);

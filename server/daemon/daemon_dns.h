@@ -49,5 +49,7 @@ void daemon_dns_reload(struct daemon_dns *dns, const struct config *config);
 /* Stops the DNS threads and frees `dns`. The source's callbacks are not called again. The event
  * loop must run once more to close the handles. Accepts NULL. */
 void daemon_dns_stop(struct daemon_dns *dns);
+/* Warns that ACLs have blocked a lookup, at most once a minute. */
+void daemon_dns_denied(struct daemon_dns *dns);
 
 #endif

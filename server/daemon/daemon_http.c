@@ -1,10 +1,14 @@
 /* Starts and stops the HTTP server, and connects its endpoints to the other components. */
 
 #include <signal.h>
+#include <string.h>
 #include <unistd.h>
 
+#include "server/base/file.h"
 #include "server/base/monitor.h"
 #include "server/daemon/daemon_internal.h"
+
+enum { HOSTS_FILE_BYTES_MAX = 256 * 1024 }; /* the part of /etc/hosts that is read */
 
 static int http_on_reload(void *context, struct errmsg *err)
 {
@@ -60,6 +64,55 @@ static struct http_limits http_limits(const struct config *config)
     };
 }
 
+/* Adds the names that /etc/hosts gives to loopback addresses. Debian maps the machine's fully
+ * qualified name to 127.0.1.1, and a client such as Patroni may be configured with that name. */
+static void hosts_add_loopback(json_t *names)
+{
+    struct buffer text = {0};
+    char *lines, *words;
+
+    (void)file_read("/etc/hosts", HOSTS_FILE_BYTES_MAX, &text); /* Use whatever could be read. */
+    buffer_append_char(&text, '\0');
+    for (char *line = text.failed ? NULL : strtok_r(text.data, "\n", &lines); line != NULL;
+         line = strtok_r(NULL, "\n", &lines)) {
+        line[strcspn(line, "#")] = '\0';
+        const char *word = strtok_r(line, " \t\r", &words);
+
+        if (word != NULL && (strncmp(word, "127.", 4) == 0 || strcmp(word, "::1") == 0)) {
+            while ((word = strtok_r(NULL, " \t\r", &words)) != NULL) {
+                (void)json_array_append_new(names, json_string(word));
+            }
+        }
+    }
+    buffer_deinit(&text);
+}
+
+/* Replaces daemon->hosts. If memory runs out, names are missing and their requests are rejected. */
+static void hosts_load(struct daemon *daemon, const struct config *reloaded)
+{
+    const struct config *config = daemon->config;
+    const char *const domains[] = {"localhost", config->dns.domain, config->dns.alt_domain};
+    json_t *own = json_array();
+    char host[CONFIG_HOST_BYTES_MAX + 1] = "";
+
+    (void)gethostname(host, sizeof(host) - 1);
+    (void)json_array_append_new(own, json_string(host));
+    (void)json_array_append_new(own, json_string(config->node_name));
+    (void)json_array_append_new(own, json_string(config->tls_server_name));
+    for (size_t i = 0; i < sizeof(domains) / sizeof(domains[0]); i++) {
+        const size_t size = domains[i] == NULL ? 0 : strlen(domains[i]);
+
+        if (size > 0) {
+            (void)json_array_append_new(
+                own, json_sprintf("*.%.*s", (int)size - (domains[i][size - 1] == '.'), domains[i]));
+        }
+    }
+    hosts_add_loopback(own);
+    json_decref(daemon->hosts.own);
+    json_decref(daemon->hosts.allowed);
+    daemon->hosts = (struct http_hosts){own, json_deep_copy(reloaded->http_allowed_hosts)};
+}
+
 int daemon_start_http(struct daemon *daemon, struct http_options *options, struct errmsg *err)
 {
     const struct config *config = daemon->config;
@@ -89,17 +142,22 @@ int daemon_start_http(struct daemon *daemon, struct http_options *options, struc
     options->acl = &config->acl;
     options->writers = config->http_writers.count > 0 ? &config->http_writers : NULL;
     options->tls = config->https_port > 0 ? &daemon->https : NULL;
+    hosts_load(daemon, config);
+    options->hosts = daemon->hosts;
     options->limits = http_limits(config);
     options->metrics = daemon->metrics;
     return http_server_new(options, &daemon->http, err);
 }
 
-void daemon_reload_http(struct daemon *daemon)
+void daemon_reload_http(struct daemon *daemon, const struct config *config)
 {
     const struct http_limits limits = http_limits(daemon->config);
 
     if (daemon->http != NULL) {
         http_server_limit(daemon->http, &limits);
+        hosts_load(daemon, config);
+        http_server_set_hosts(daemon->http, &daemon->hosts);
+        http_server_drop_unverified(daemon->http);
     }
 }
 
@@ -118,6 +176,9 @@ void daemon_stop_http(struct daemon *daemon)
         http_server_free(daemon->http);
         daemon->http = NULL;
     }
+    json_decref(daemon->hosts.own);
+    json_decref(daemon->hosts.allowed);
+    daemon->hosts = (struct http_hosts){0};
     events_free(daemon->events);
     daemon->events = NULL;
 }

@@ -7,8 +7,9 @@
 
 /* --- daemon_http.c --- */
 
-/* Applies the reloaded limits to the HTTP server. */
-void daemon_reload_http(struct daemon *daemon);
+/* Applies the reloaded limits and TLS settings, and the host names of `config`, to the HTTP
+ * server. */
+void daemon_reload_http(struct daemon *daemon, const struct config *config);
 
 /* --- daemon_metrics.c --- */
 

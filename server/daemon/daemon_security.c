@@ -63,20 +63,26 @@ void daemon_certificates_free(const struct daemon_certificates *certificates)
  * the new settings are moved into that one, because running health checks hold pointers to it. For
  * the same reason, an existing context is kept even if `context` is NULL because its files are no
  * longer configured. */
-static void certificates_take_port(struct tls_context **place, struct tls_context *context)
+static void certificates_take_port(struct tls_context **place, struct tls_context *context,
+                                   const char *port)
 {
     if (*place == NULL) {
         *place = context;
     } else if (context != NULL) {
         tls_context_replace(*place, context);
+    } else {
+        log_write(LOG_WARN, TLS_LOG,
+                  "the removal of ca_file, ca_path, cert_file and key_file takes effect only after "
+                  "a restart: port=%s",
+                  port);
     }
 }
 
 static void certificates_take(struct daemon *daemon, const struct config *config,
                               const struct daemon_certificates *certificates)
 {
-    certificates_take_port(&daemon->https.context, certificates->https);
-    certificates_take_port(&daemon->trust.certified, certificates->rpc);
+    certificates_take_port(&daemon->https.context, certificates->https, "https");
+    certificates_take_port(&daemon->trust.certified, certificates->rpc, "server");
     daemon->https.verify_incoming = config->tls_https.verify_incoming;
     daemon->https.handshake_ms = config->https_handshake_ms;
     daemon->trust.verify_incoming = config->tls_rpc.verify_incoming;
@@ -195,8 +201,15 @@ static void tokens_apply_kept(struct daemon *daemon)
 
         if (use != ACL_USES && json_string_length(value) > 0 &&
             acl_secret_valid(json_slice(value))) {
-            (void)slice_copy_text(json_slice(value), daemon->config->acl.tokens[use],
-                                  ACL_SECRET_BYTES_MAX + 1);
+            char *token = daemon->config->acl.tokens[use];
+
+            if (token[0] != '\0' && !slice_equal(json_slice(value), slice_from_text(token))) {
+                log_write(LOG_WARN, "agent",
+                          "the token in " TOKENS_FILE " overrides the one in the configuration; "
+                          "change it with `proconsul acl set-agent-token`: token=%s",
+                          name);
+            }
+            (void)slice_copy_text(json_slice(value), token, ACL_SECRET_BYTES_MAX + 1);
         }
     }
 }
@@ -220,6 +233,11 @@ static int tokens_keep(struct daemon *daemon, enum acl_use use, struct slice sec
                        struct errmsg *err)
 {
     json_t *next = json_is_object(daemon->tokens) ? json_copy(daemon->tokens) : json_object();
+
+    if (use == ACL_USE_RECOVERY) {
+        /* Consul 1.11 and later write this name. Its old value must not outlive the change. */
+        (void)json_object_del(next, "agent_recovery");
+    }
     char *text =
         json_object_set_new(next, acl_use_name(use), json_stringn(secret.data, secret.size)) == 0
             ? json_dumps(next, JSON_COMPACT)
@@ -298,7 +316,9 @@ int daemon_security_start(struct daemon *daemon, struct errmsg *err)
 void daemon_security_reload(struct daemon *daemon, const struct config *config,
                             const struct daemon_certificates *certificates)
 {
-    const bool redial = daemon->trust.verify_outgoing != config->tls_rpc.verify_outgoing;
+    const bool redial =
+        daemon->trust.verify_outgoing != config->tls_rpc.verify_outgoing ||
+        (!daemon->trust.verify_server_hostname && config->tls_rpc.verify_server_hostname);
     const struct acl_settings before = daemon->config->acl;
 
     secrets_guard(config);
@@ -323,14 +343,22 @@ void daemon_security_report(const struct daemon *daemon)
 {
     const struct config *config = daemon->config;
     const bool judged = config->acl.enabled && !config->acl.allow;
+    /* A client agent gets all permissions from the servers, so their default policy applies. */
+    const char *open_to =
+        config->server ? "anybody may read and write"
+        : config->acl.enabled
+            ? "the servers' ACLs apply"
+            : "anybody may control this agent, the servers' ACLs apply to the rest";
+    const char *http = config->http_address != NULL ? config->http_address : config->client_addr;
     struct buffer open = {0};
 
-    report_port(
-        &open, "HTTP", config->http_address != NULL ? config->http_address : config->client_addr,
-        config->http_port, judged ? "token required, not encrypted" : "anybody may read and write");
+    report_port(&open, "HTTP", http, config->http_port,
+                !config->acl.enabled ? open_to
+                : !config->server    ? "the servers' ACLs apply, not encrypted"
+                : judged             ? "token required, not encrypted"
+                                     : open_to);
     if (!judged && !daemon->https.verify_incoming) {
-        report_port(&open, "HTTPS", daemon->https.addresses, daemon->https.port,
-                    "anybody may read and write");
+        report_port(&open, "HTTPS", daemon->https.addresses, daemon->https.port, open_to);
     }
     if (!judged) {
         report_port(&open, "DNS",
@@ -351,6 +379,10 @@ void daemon_security_report(const struct daemon *daemon)
                !tls_context_is_for(daemon->trust.certified, daemon->trust.server_name)) {
         report_port(&open, "RPC", config->bind_addr, config->server_port,
                     "any certificate may act as a server");
+    } else if (config->server && !daemon->trust.verify_incoming &&
+               config->consul_agents.count > 0) {
+        report_port(&open, "RPC", config->bind_addr, config->server_port,
+                    "consul_agent_cidrs may act as client agents without the gossip key");
     }
     if (open.size > 0 && !open.failed) {
         log_write(LOG_INFO, "agent", "Open ports, see docs/how-to/security.md: %.*s",

@@ -949,6 +949,7 @@ static void call_on_end(void *context, const char *problem)
                            .status = answer_status(&parsed),
                            .index = call_index(slice_from(all.data, (size_t)(body - all.data) + 2)),
                            .body = answer_body(&parsed),
+                           .hidden = parsed.filtered,
                            .server = server});
     }
     answer_deinit(&parsed);

@@ -168,6 +168,7 @@ struct upstream_answer {
     uint64_t index;     /* Value of X-Consul-Index, or 0 if it is absent. */
     struct slice body;  /* The complete response body. */
     const char *server; /* Name of the server that responded, or NULL. */
+    bool hidden;        /* ACLs may have removed records from the response. */
 };
 
 struct upstream_call;

@@ -148,6 +148,13 @@ struct http_tls {
     uint32_t handshake_ms;
 };
 
+/* The names that clients on loopback may send as Host. Each field is a JSON array of strings, or
+ * NULL. A leading '*' in a name matches any text. */
+struct http_hosts {
+    json_t *own;     /* The names of this machine and of the DNS domain. */
+    json_t *allowed; /* The configured names. Pages of these sites may also write. */
+};
+
 /* Options for http_server_new. The server borrows all pointers for its lifetime, except `addresses`
  * and `response_headers`, which it uses only during that call. */
 struct http_options {
@@ -172,6 +179,7 @@ struct http_options {
     const struct acl_settings *acl; /* ACL settings. The tokens in them may change at any time. */
     /* Networks that may use methods other than GET, HEAD and OPTIONS. NULL allows all. */
     const struct cidr_list *writers;
+    struct http_hosts hosts;
     struct http_limits limits;
     /* On a client agent, the connection over which requests are forwarded to the servers. NULL on a
      * server. */
@@ -226,6 +234,17 @@ bool http_is_call(const struct http_request *request);
 /* Returns the node name of the agent that forwarded the request, or NULL if the request arrived on
  * this agent's own HTTP port. The string is valid until the response is sent. */
 const char *http_agent_node(const struct http_request *request);
+/* If HTTPS requires client certificates, closes the open connections that have none. Call it after
+ * http_tls.verify_incoming has changed. */
+void http_server_drop_unverified(struct http_server *http);
+/* Ends the open-ended responses (struct http_follow) whose tokens no longer permit them. Call it
+ * about once a second. */
+void http_server_check_follows(struct http_server *http);
+/* Applies a change of http_options.acl: forgets the cached permissions, and ends the blocking
+ * queries that were admitted with the old settings. */
+void http_server_acl_changed(struct http_server *http);
+/* Replaces the accepted host names. The arrays are borrowed until the next call. */
+void http_server_set_hosts(struct http_server *http, const struct http_hosts *hosts);
 /* Replaces the connection and rate limits with a copy of `limits`. */
 void http_server_limit(struct http_server *http, const struct http_limits *limits);
 /* Starts a graceful shutdown. Closes the listeners and idle connections, and completes blocking
@@ -350,6 +369,9 @@ bool http_shows(const struct http_request *request, bool may);
  * because the permissions may have changed. If the check fails, sends an error response and returns
  * false. http_read_start calls this function each time before it reads the store. */
 bool http_judge_again(struct http_request *request);
+/* Adds the header of http_shows for any caller. The decision to call this function must not depend
+ * on the hidden data. */
+void http_note_hidden(const struct http_request *request);
 
 /* --- responses --- */
 
@@ -547,6 +569,7 @@ void http_write_start(struct http_request *request, struct slice command,
 struct http_follow {
     TAILQ_ENTRY(http_follow) entry;
     struct http_request *request;
+    struct upstream_call *renewal; /* A client agent's pending request for the permissions. */
     bool listed;
     /* The response uses chunked encoding. If false (HTTP/1.0), closing the connection marks the end
      * of the response. */

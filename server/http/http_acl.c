@@ -136,6 +136,16 @@ static void tokens_on_change(struct watch *watch)
     }
 }
 
+void http_server_acl_changed(struct http_server *http)
+{
+    tokens_drop_all(http);
+    for (struct http_conn *conn = http->conns; conn != NULL; conn = conn->next) {
+        if (conn->private.phase == HTTP_PHASE_PARKED) {
+            http_conn_set_deadline(conn, 0);
+        }
+    }
+}
+
 void http_acl_close(struct http_server *http)
 {
     tokens_drop_all(http);
@@ -310,18 +320,25 @@ bool http_may(struct http_request *request, enum caller_resource resource, struc
     return may;
 }
 
-bool http_shows(const struct http_request *request, bool may)
+void http_note_hidden(const struct http_request *request)
 {
     static const struct slice header = SLICE_LITERAL("X-Consul-Results-Filtered-By-Acls: true\r\n");
-    const struct rights *rights = request->caller.rights;
     struct buffer *headers = &request->private->headers;
+
+    if (headers->size == 0 ||
+        memmem(headers->data, headers->size, header.data, header.size) == NULL) {
+        buffer_append_slice(headers, header);
+    }
+}
+
+bool http_shows(const struct http_request *request, bool may)
+{
+    const struct rights *rights = request->caller.rights;
 
     /* As in Consul, a client without a token does not learn that anything is hidden. */
     if (!may && rights != NULL && rights->accessor.size > 0 &&
-        !slice_equal(rights->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID)) &&
-        (headers->size == 0 ||
-         memmem(headers->data, headers->size, header.data, header.size) == NULL)) {
-        buffer_append_slice(headers, header);
+        !slice_equal(rights->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+        http_note_hidden(request);
     }
     return may;
 }
@@ -474,23 +491,31 @@ static bool server_is_needed(const struct http_request *request)
     return !server_is_optional(request) || upstream_server_name(http->options.upstream) != NULL;
 }
 
-static void server_on_answer(void *context, const struct upstream_answer *answer)
+/* Gives the request the permissions that a server returned. If the server did not respond, applies
+ * acl.down_policy. */
+static void server_take_answer(struct http_request *request, const struct upstream_answer *answer)
 {
-    struct http_request *request = context;
-    struct http_conn *conn = request->conn;
+    const struct acl_settings *acl = request->conn->http->options.acl;
     const struct slice secret = http_token_secret(request);
 
-    http_conn_enter(conn);
-    request->state = NULL;
-    request->on_cancel = NULL;
     if (answer->status == 200 || answer->status == 403) {
         request_grant(request, secret, answer->status == 200 ? rights_new(answer->body) : NULL,
                       true);
     } else if (!server_is_optional(request)) {
-        request_grant(request, secret,
-                      rights_made_up(conn->http->options.acl->down_policy == ACL_DOWN_ALLOW, NULL),
+        request_grant(request, secret, rights_made_up(acl->down_policy == ACL_DOWN_ALLOW, NULL),
                       false);
     }
+}
+
+static void server_on_answer(void *context, const struct upstream_answer *answer)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+
+    http_conn_enter(conn);
+    request->state = NULL;
+    request->on_cancel = NULL;
+    server_take_answer(request, answer);
     dispatch_now(request);
     http_conn_leave(conn);
 }
@@ -500,7 +525,9 @@ static void server_on_cancel(struct http_request *request)
     upstream_cancel(request->state);
 }
 
-static void server_ask(struct http_request *request)
+/* Requests the permissions of the request's token. Returns NULL if memory runs out. */
+static struct upstream_call *server_call(const struct http_request *request, upstream_done done,
+                                         void *context)
 {
     const struct upstream_request question = {
         .method = "GET",
@@ -508,8 +535,12 @@ static void server_ask(struct http_request *request)
         .token = http_token_secret(request),
         .answer_ms = server_is_optional(request) ? TOKEN_RENEWAL_MS : 0};
 
-    request->state =
-        upstream_call(request->conn->http->options.upstream, &question, server_on_answer, request);
+    return upstream_call(request->conn->http->options.upstream, &question, done, context);
+}
+
+static void server_ask(struct http_request *request)
+{
+    request->state = server_call(request, server_on_answer, request);
     if (request->state == NULL) {
         http_reply_error(request, 500, "out of memory");
     } else {
@@ -522,6 +553,10 @@ void http_acl_dispatch(struct http_request *request)
     const struct http_options *options = &request->conn->http->options;
     const struct http_route *route = request->private->route;
 
+    /* The cluster's ACL settings may have changed while the body was being read. */
+    if (!route->relayed && request->caller.unrestricted == options->acl->enabled) {
+        http_acl_identify(request);
+    }
     if (!options->acl->enabled || route->relayed || route->resource == RESOURCE_PUBLIC) {
         route->handler(request);
     } else if (options->upstream != NULL && server_is_needed(request)) {
@@ -532,5 +567,53 @@ void http_acl_dispatch(struct http_request *request)
                      leader_on_answer, request);
     } else {
         dispatch_now(request);
+    }
+}
+
+/* --- open-ended responses --- */
+
+static void follow_on_answer(void *context, const struct upstream_answer *answer)
+{
+    struct http_follow *follow = context;
+
+    follow->renewal = NULL;
+    server_take_answer(follow->request, answer);
+    if (!route_admits(follow->request)) {
+        http_follow_end(follow);
+    }
+}
+
+/* Returns false if the response must end. A client agent whose cached permissions have expired
+ * decides later, when a server has responded. */
+static bool follow_may_continue(struct http_follow *follow)
+{
+    struct http_request *request = follow->request;
+    struct http_server *http = request->conn->http;
+    const struct slice secret = http_token_secret(request);
+    bool cached;
+
+    if (request->caller.unrestricted) {
+        return false; /* The response began while ACLs were disabled, so its token is not known. */
+    }
+    (void)token_place(http, secret, &cached);
+    if (http->options.upstream == NULL || cached) {
+        request_resolve(request, secret);
+    }
+    if (http->options.upstream != NULL && server_is_needed(request)) {
+        follow->renewal = server_call(request, follow_on_answer, follow);
+        return true;
+    }
+    return route_admits(request);
+}
+
+void http_server_check_follows(struct http_server *http)
+{
+    struct http_follow *next;
+
+    for (struct http_follow *follow = TAILQ_FIRST(&http->follows); follow != NULL; follow = next) {
+        next = TAILQ_NEXT(follow, entry);
+        if (http->options.acl->enabled && follow->renewal == NULL && !follow_may_continue(follow)) {
+            http_follow_end(follow);
+        }
     }
 }

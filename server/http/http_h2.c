@@ -24,6 +24,7 @@ struct http_h2 {
     struct http_server *http;
     struct http_client *client; /* NULL if the address is unknown. */
     struct h2_session *session;
+    bool verifies; /* The TLS handshake required a client certificate. */
 };
 
 struct exchange {
@@ -413,6 +414,7 @@ static void exchange_on_headers(struct h2_stream *h2, struct strings headers, bo
         h2_release(h2);
         return;
     }
+    conn->is_h2 = true;
     exchange->h2 = h2;
     exchange->stream = &conn->stream;
     (void)uv_idle_init(owner->http->loop, &exchange->idle); /* Cannot fail. */
@@ -512,6 +514,7 @@ void http_h2_take(struct http_conn *conn)
 
     if (owner != NULL && (owner->session = h2_take(&conn->stream, &options)) != NULL) {
         owner->http = http;
+        owner->verifies = conn->verifies;
         owner->client = conn->client;
         conn->client = NULL;
         conn->share = HTTP_SHARE_NONE;
@@ -544,6 +547,18 @@ bool http_h2_is_quiet(const struct http_server *http)
         }
     }
     return true;
+}
+
+void http_h2_close_unverified(struct http_server *http)
+{
+    struct http_h2 *owner;
+
+    LIST_FOREACH(owner, &http->h2s, entry)
+    {
+        if (!owner->verifies) {
+            h2_close(owner->session);
+        }
+    }
 }
 
 void http_h2_close(struct http_server *http)

@@ -282,6 +282,8 @@ struct http_conn {
     /* The following fields describe the current request. */
     char method[HTTP_METHOD_BYTES_MAX + 1];
     bool http_1_0;
+    bool is_h2;    /* This is a stream of an HTTP/2 connection, which uses TLS. */
+    bool verifies; /* The TLS handshake requires a client certificate. */
     bool keep_alive;
     bool expects_continue;
     bool close_after; /* Close the connection after the current response. */
@@ -574,6 +576,8 @@ void http_h2_take(struct http_conn *conn);
 void http_h2_drain(struct http_server *http);
 /* Returns true if no HTTP/2 connection has a request in progress or a response left to send. */
 bool http_h2_is_quiet(const struct http_server *http);
+/* Closes the HTTP/2 connections that were accepted without a client certificate. */
+void http_h2_close_unverified(struct http_server *http);
 void http_h2_close(struct http_server *http);
 
 /* --- http_server.c --- */
@@ -831,5 +835,10 @@ void http_agents_hang_up(struct http_server *http);
 size_t http_call_cost(const struct http_conn *conn);
 /* Tells the adapter that the response has been sent. */
 void http_call_answered(struct http_conn *conn);
+
+/* --- http_browser.c --- */
+
+/* Rejects DNS rebinding and cross-site writes. Returns false if it has sent a response. */
+bool http_browser_check(struct http_request *request);
 
 #endif

@@ -2,6 +2,7 @@
  * Header names are capitalized as Go does it. */
 
 #include <assert.h>
+#include <ctype.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -307,14 +308,34 @@ static void put_denial(struct buffer *out, const struct caller *caller)
     }
 }
 
+/* Cuts `*error` off where it quotes the value of a query parameter literally. Returns whether the
+ * query has any value, which the error might also quote in part or escaped. */
+static bool reply_cut_values(const struct http_request *request, struct slice *error)
+{
+    bool any = false;
+
+    for (size_t i = 0; i < request->param_count; i++) {
+        const struct slice value = request->params[i].value;
+        const char *at =
+            value.size == 0 ? NULL : memmem(error->data, error->size, value.data, value.size);
+
+        any = any || value.size > 0;
+        /* A value of a few letters can occur by chance inside one of the error's own words. */
+        if (at != NULL && (at == error->data || !isalpha((unsigned char)at[-1]))) {
+            error->size = (size_t)(at - error->data);
+        }
+    }
+    return any;
+}
+
 /* Logs a failed request. To keep secrets out of the log, it omits the query, the end of a path
- * under /v1/acl/, and any error details that might quote a token or a key. */
+ * under /v1/acl/, and any error details that might quote a token, a key or a query parameter. */
 static void reply_log_failure(const struct http_request *request, int status, struct slice error)
 {
     static const struct rate lines = {.limited = true, .per_second = 1, .burst = 100};
     const struct caller *caller = &request->caller;
     const bool acl = slice_starts_with(request->path, SLICE_LITERAL("/v1/acl/"));
-    const bool secret = acl || http_has_param(request, "token") ||
+    const bool secret = reply_cut_values(request, &error) || acl ||
                         slice_starts_with(request->path, SLICE_LITERAL("/v1/agent/token/")) ||
                         slice_equal(request->path, SLICE_LITERAL("/v1/operator/keyring")) ||
                         memmem(error.data, error.size, " decode ", 8) != NULL;
@@ -328,7 +349,7 @@ static void reply_log_failure(const struct http_request *request, int status, st
     while (url_size < request->path.size && request->path.data[url_size] != '/') {
         url_size++;
     }
-    while (error_size < error.size && !(secret && strchr(":\"", error.data[error_size]) != NULL)) {
+    while (error_size < error.size && !(secret && strchr(":\"'", error.data[error_size]) != NULL)) {
         error_size++;
     }
     struct buffer denial = {0};

@@ -287,6 +287,9 @@ static bool route_is_hidden(const struct http_request *request, const struct htt
 
 bool http_route_check(struct http_request *request)
 {
+    if (!http_browser_check(request)) {
+        return false;
+    }
     if (request->method == HTTP_METHOD_OPTIONS && slice_equal(request->path, SLICE_LITERAL("*"))) {
         /* "OPTIONS *" only tests whether the server is reachable. */
         http_reply_empty(request, 200);

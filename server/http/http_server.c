@@ -341,6 +341,7 @@ static void conn_secure(struct http_conn *conn)
     if (tls != NULL) {
         tls_offer_h2(tls);
     }
+    conn->verifies = https->verify_incoming;
     if (tls == NULL || stream_secure(&conn->stream, tls) != 0) {
         http_conn_close(conn);
     } else {
@@ -525,6 +526,22 @@ int http_server_new(const struct http_options *options, struct http_server **out
 void http_server_limit(struct http_server *http, const struct http_limits *limits)
 {
     http->options.limits = *limits;
+}
+
+void http_server_drop_unverified(struct http_server *http)
+{
+    struct http_conn *next;
+
+    if (http->options.tls == NULL || !http->options.tls->verify_incoming) {
+        return;
+    }
+    http_h2_close_unverified(http);
+    for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
+        next = conn->next;
+        if (conn->agent == NULL && conn->stream.tls != NULL && !conn->verifies) {
+            http_conn_close(conn);
+        }
+    }
 }
 
 bool http_is_draining(const struct http_request *request)

@@ -47,6 +47,9 @@ enum message_type {
     /* One byte that asks whether the receiver is fit to serve client agents, or replies that the
      * sender is (replica_fitness.c). */
     MESSAGE_FITNESS,
+    /* Two bytes of enum acl_restriction: those in the sender's configuration, and those of the
+     * cluster as far as the sender knows. It is sent after each MESSAGE_PEER_STATUS. */
+    MESSAGE_ACL,
 };
 
 enum {

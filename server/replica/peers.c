@@ -130,7 +130,8 @@ static void peers_on_frame(void *context, struct link *link, uint8_t type, struc
     struct peers *peers = context;
 
     if (!peers_hears(peers, link_peer(link))) {
-        if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY) {
+        if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY ||
+            type == MESSAGE_ACL) {
             /* Drop these status messages without an error. The sender is probably a new server that
              * this one will soon learn about through gossip. */
             return;

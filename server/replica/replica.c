@@ -258,6 +258,7 @@ static void replica_act_on_leader_changed(struct replica *replica)
     replica_write_leader_changed(replica);
     replica_read_leader_changed(replica);
     replica_session_leader_changed(replica);
+    replica_acl_turn(replica, replica_now_ms(replica));
     replica_journal_turn(replica);
     if (replica->options.on_leader_changed != NULL) {
         replica->options.on_leader_changed(replica->options.context);
@@ -439,6 +440,7 @@ static void replica_turn(struct replica *replica)
         replica_session_sweep(replica, now_ms);
         replica_bootstrap_consider(replica);
         replica_cluster_turn(replica);
+        replica_acl_turn(replica, now_ms);
         replica_journal_sweep(replica, now_ms);
         replica_primary_turn(replica, now_ms);
         replica_autopilot_turn(replica, now_ms);
@@ -550,6 +552,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_PRIMARY:
         replica_on_primary(replica, from, payload);
+        break;
+    case MESSAGE_ACL:
+        replica_on_acl(replica, from, payload);
         break;
     case MESSAGE_FAILURE_REPORT:
         replica_on_failure_report(replica, from, payload);

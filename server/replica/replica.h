@@ -56,6 +56,7 @@ struct replica_options {
      * holder of its leader lock (state/primary_write.h). The leader turns the feature on only if
      * all servers set this. */
     bool primary_follows_lock;
+    uint8_t acl_restrictions; /* those of this server's configuration (enum acl_restriction) */
     /* Determines who may use the server port (net/port.h). NULL allows everyone. */
     const struct trust *trust;
     struct watch_table *watches;
@@ -65,6 +66,8 @@ struct replica_options {
     /* Called when another server reports that the set of gossip members that it cannot reach has
      * changed. May be NULL. */
     void (*on_failure_report)(void *context);
+    /* Called when the result of replica_acl_restrictions has changed. May be NULL. */
+    void (*on_acl_changed)(void *context);
     void *context;
 };
 
@@ -84,6 +87,9 @@ struct port *replica_port(const struct replica *replica);
 /* Returns the cluster ID, which is all zeros while it is unknown. The pointer is valid until
  * replica_free. */
 const struct uuid *replica_cluster_id(const struct replica *replica);
+/* Returns the ACL restrictions that this server must enforce (enum acl_restriction): those of its
+ * configuration and those of the cluster. The result is valid from replica_open on. */
+uint8_t replica_acl_restrictions(const struct replica *replica);
 /* Replaces the snapshot settings with a copy of `limits`. */
 void replica_set_limits(struct replica *replica, const struct replica_limits *limits);
 /* Prepares for a graceful stop. If this server is the leader, it transfers leadership, so that the

@@ -357,6 +357,10 @@ struct replica_peer_status {
      * it since it last connected. */
     bool knows_primary;
     bool wants_primary;
+    /* The restrictions in the server's configuration, if it has ever reported them. They are not
+     * forgotten when the server disconnects. */
+    bool knows_acl;
+    uint8_t acl_restrictions;
 };
 
 /* With primary_follows_lock, a service instance is omitted from the primary's DNS name while
@@ -683,6 +687,13 @@ struct replica_cluster {
     uint64_t term;  /* the last term in which this server, as leader, proposed a cluster ID */
 };
 
+struct replica_acl {
+    uint8_t cluster;               /* the cluster's restrictions (enum acl_restriction) */
+    bool unsaved;                  /* saving `cluster` has failed */
+    uint64_t warn_ms;              /* when to warn of weaker settings next */
+    uint64_t warned_configuration; /* index of the Raft configuration at the last warning */
+};
+
 /* Per-follower metrics. */
 struct replica_metrics {
     /* whether this server is the leader; atomic, because the log writer thread reads it */
@@ -732,6 +743,7 @@ struct replica {
     struct replica_autopilot autopilot;             /* replica_autopilot.c */
     struct replica_admission admission;             /* replica_membership.c */
     struct replica_cluster cluster;                 /* replica_cluster.c */
+    struct replica_acl acl;                         /* replica_acl.c */
     struct replica_journal journal;                 /* replica_journal.c */
     struct replica_primary primary;                 /* replica_primary.c */
     struct replica_metrics metrics;                 /* replica_metrics.c */
@@ -816,6 +828,8 @@ void replica_on_vitals(struct replica *replica, raft_id from, struct slice paylo
 bool replica_vitals_forget(struct replica *replica, raft_id id);
 /* Handles a MESSAGE_PRIMARY by recording whether server `from` has primary_follows_lock set. */
 void replica_on_primary(struct replica *replica, raft_id from, struct slice payload);
+/* Handles a MESSAGE_ACL from server `from`. */
+void replica_on_acl(struct replica *replica, raft_id from, struct slice payload);
 /* Sends this server's status to a server that has just connected. */
 void replica_peer_status_announce_to(struct replica *replica, raft_id id);
 void replica_peer_status_turn(struct replica *replica, uint64_t now_ms);
@@ -1032,6 +1046,18 @@ void replica_cluster_start(struct replica *replica, struct buffer *out);
 /* Runs periodically until the cluster ID is known. Checks whether an ID has appeared in the store,
  * and if not, the leader proposes one. */
 void replica_cluster_turn(struct replica *replica);
+
+/* replica_acl.c */
+/* Reads the cluster's ACL restrictions from data_dir. Returns 0, or an error code with `err` set.
+ */
+int replica_acl_open(struct replica *replica, struct errmsg *err);
+/* Sends a MESSAGE_ACL to server `to`, or to all servers if `to` is 0. */
+void replica_acl_announce(struct replica *replica, raft_id to);
+/* Takes in the payload of a MESSAGE_ACL from `peer`. */
+void replica_acl_hear(struct replica *replica, struct replica_peer_status *peer,
+                      struct slice payload);
+/* Lets the leader decide the cluster's restrictions, and warns of servers that lack some. */
+void replica_acl_turn(struct replica *replica, uint64_t now_ms);
 
 /* replica_primary.c */
 /* Tells the leader whether this server has primary_follows_lock set. */

@@ -322,6 +322,9 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     if (rc == 0) {
         rc = replica_cluster_open(replica, err);
     }
+    if (rc == 0) {
+        rc = replica_acl_open(replica, err);
+    }
     if (rc != 0) {
         return rc;
     }

@@ -54,6 +54,7 @@ static void peer_status_send(struct replica *replica, raft_id to,
     message_put_vitals(&replica->scratch, &condition);
     peer_status_send_scratch(replica, to, MESSAGE_VITALS);
     replica_primary_announce(replica);
+    replica_acl_announce(replica, to);
 }
 
 static struct message_peer_status peer_status_now(const struct replica *replica)
@@ -171,8 +172,19 @@ void replica_on_vitals(struct replica *replica, raft_id from, struct slice paylo
 {
     if (replica_peer_status_of(replica, from) != NULL) {
         struct replica_peer_status *peer_status = peer_status_slot(replica, from);
+        const bool first = !peer_status->has_vitals;
 
         peer_status->has_vitals = message_get_vitals(payload, &peer_status->condition);
+        if (first) {
+            replica_acl_announce(replica, from);
+        }
+    }
+}
+
+void replica_on_acl(struct replica *replica, raft_id from, struct slice payload)
+{
+    if (replica_peer_status_of(replica, from) != NULL) {
+        replica_acl_hear(replica, peer_status_slot(replica, from), payload);
     }
 }
 

@@ -34,6 +34,7 @@ enum {
 struct client_dns_fetch {
     struct client_dns *dns;
     struct upstream_call *call; /* NULL if no request is in progress */
+    enum dns_mirror_kind kind;
 };
 
 struct client_dns {
@@ -100,6 +101,12 @@ static void fetch_on_answer(void *context, const struct upstream_answer *answer)
     const bool good = answer->status == 200;
 
     fetch->call = NULL;
+    /* A node's entry also lists its services, which a lookup of the node does not need. */
+    if (dns->dns != NULL &&
+        (answer->status == 403 ||
+         (answer->hidden && (fetch->kind == DNS_MIRROR_SERVICE || answer->body.size == 0)))) {
+        daemon_dns_denied(dns->dns);
+    }
     mirror_answered(dns->mirror, dns_now_ms(), (unsigned)(fetch - dns->fetches),
                     good ? answer->index : 0, good ? answer->body : SLICE_EMPTY);
     dns_turn(dns);
@@ -143,6 +150,7 @@ static bool dns_fetch(void *context, unsigned place, const struct mirror_fetch *
     }
     request.target = buffer_slice(&target);
     fetch->dns = dns;
+    fetch->kind = what->kind;
     fetch->call =
         target.failed ? NULL : upstream_call(dns->upstream, &request, fetch_on_answer, fetch);
     buffer_deinit(&target);

@@ -79,6 +79,20 @@ static struct reconcile_limits server_reconcile_limits(const struct config *conf
                                      .leave_ends_sessions = config->reloadable.leave_ends_sessions};
 }
 
+static void server_on_acl_changed(void *context)
+{
+    struct server *server = context;
+
+    acl_restrict(&server->daemon.config->acl, replica_acl_restrictions(server->replica));
+    if (server->daemon.http != NULL) {
+        http_server_acl_changed(server->daemon.http);
+    }
+    server_acl_refresh(&server->acl);
+    if (server->daemon.agent != NULL) {
+        agent_catalog_changed(server->daemon.agent); /* Retry the registrations that were denied. */
+    }
+}
+
 static int server_open_replica(struct server *server, struct errmsg *err)
 {
     const struct config *config = server->daemon.config;
@@ -96,17 +110,24 @@ static int server_open_replica(struct server *server, struct errmsg *err)
         .state_bytes_max = config->state_bytes_max,
         .autopilot = config->autopilot,
         .limits = server_replica_limits(config),
+        .acl_restrictions = acl_restrictions(&config->acl),
         .trust = &server->daemon.trust,
         .watches = server->watches,
         .metrics = server->daemon.metrics,
         .on_leader_changed = server_on_leader_changed,
         .on_failure_report = server_on_leader_changed,
+        .on_acl_changed = server_on_acl_changed,
         .context = server,
     };
     const int rc = replica_open(&options, &server->replica, err);
 
     if (rc == 0) {
+        struct config *running = server->daemon.config;
+
         server->store = replica_store(server->replica);
+        server->acl.adopts = !running->acl.enabled;
+        acl_restrict(&running->acl, replica_acl_restrictions(server->replica));
+        running->dns.restricted = running->acl.enabled;
     }
     return rc;
 }

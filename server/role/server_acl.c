@@ -42,6 +42,15 @@ void server_acl_refresh(struct server_acl *acl)
     struct rights *rights =
         server_acl_resolve(config, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
 
+    /* A server that was configured without ACLs has no token for DNS. Treat the token as unknown:
+     * SERVFAIL makes resolvers try another server, whereas they would trust NXDOMAIN. */
+    if (acl->adopts && !config->acl.allow &&
+        !caller_may(&caller, RESOURCE_SERVICE, SLICE_EMPTY, ACCESS_READ) &&
+        slice_equal(acl_secret_for(&config->acl, ACL_USE_DNS),
+                    SLICE_LITERAL(ACL_ANONYMOUS_SECRET))) {
+        free(rights);
+        rights = NULL;
+    }
     /* If a built-in policy is missing, make the leader create the built-in ACL records again. This
      * happens after restoring a snapshot from a cluster without ACLs, or from an older one. */
     acl->initialized =
@@ -52,7 +61,8 @@ void server_acl_refresh(struct server_acl *acl)
     acl->watched = acl->watched ||
                    watch_add_prefix(acl->watches, &acl->watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
     if ((acl->dns == NULL ||
-         dns_server_set_rights(acl->dns, rights == NULL ? SLICE_EMPTY : rights->bytes) == 0) &&
+         dns_server_set_rights(acl->dns, config->acl.enabled,
+                               rights == NULL ? SLICE_EMPTY : rights->bytes) == 0) &&
         acl->watched) {
         acl->dns_due_ms = rights == NULL ? 0 : rights->expires_ms;
     }
@@ -172,7 +182,7 @@ void server_acl_turn(struct server_acl *acl)
     if (acl_is_expired(acl->dns_due_ms, wall_now_ms())) {
         server_acl_refresh(acl);
     }
-    if (!replica_is_leader(acl->replica)) {
+    if (!replica_is_leader(acl->replica) || !acl->daemon->config->acl.enabled) {
         acl->initialized = false;
     } else if (!acl->initialized && !acl->initializing) {
         acl_initialize(acl);
@@ -188,15 +198,14 @@ void server_acl_turn(struct server_acl *acl)
 void server_acl_start(struct server_acl *acl, struct daemon *daemon, struct replica *replica,
                       struct watch_table *watches, struct dns_server *dns)
 {
-    if (daemon->config->acl.enabled) {
-        *acl = (struct server_acl){.watch.on_wake = acl_on_change,
-                                   .daemon = daemon,
-                                   .replica = replica,
-                                   .watches = watches,
-                                   .dns = dns};
-        server_acl_refresh(acl);
-        server_acl_turn(acl);
-    }
+    *acl = (struct server_acl){.watch.on_wake = acl_on_change,
+                               .daemon = daemon,
+                               .replica = replica,
+                               .watches = watches,
+                               .dns = dns,
+                               .adopts = acl->adopts};
+    server_acl_refresh(acl);
+    server_acl_turn(acl);
 }
 
 void server_acl_stop(struct server_acl *acl)

@@ -20,10 +20,13 @@ struct server_acl {
     uint64_t reap_due_ms;   /* when to look for expired tokens next (uv_now) */
     unsigned reaped;        /* expired tokens found in the current pass */
     bool watched, initializing;
+    /* This server's own configuration disables ACLs, but those of the cluster may apply. Set it
+     * before server_acl_start. */
+    bool adopts;
     bool initialized; /* this leader has made sure that the built-in ACL policy and tokens exist */
 };
 
-/* Starts the background work, or does nothing if ACLs are disabled. `dns` may be NULL. All
+/* Starts the background work, which pauses while ACLs are disabled. `dns` may be NULL. All
  * arguments are borrowed, and `acl` must not move until the replica has stopped. */
 void server_acl_start(struct server_acl *acl, struct daemon *daemon, struct replica *replica,
                       struct watch_table *watches, struct dns_server *dns);

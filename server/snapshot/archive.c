@@ -295,7 +295,7 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
  * would only repeat the list of servers in another encoding. "Version" identifies the format of
  * state.bin (see ARCHIVE_VERSION). */
 static void put_meta(struct buffer *out, unsigned version, const struct snapshot_meta *meta,
-                     struct slice servers, int64_t now_ms)
+                     const struct archive_cluster *cluster, int64_t now_ms)
 {
     buffer_append_char(out, '{');
     json_member_u64(out, "Version", version);
@@ -306,10 +306,13 @@ static void put_meta(struct buffer *out, unsigned version, const struct snapshot
     json_member_text(out, "Peers", "");
     json_member_open(out, "Configuration", '{');
     json_member(out, "Servers");
-    buffer_append_slice(out, servers);
+    buffer_append_slice(out, cluster->servers);
     buffer_append_char(out, '}');
     json_member_u64(out, "ConfigurationIndex", meta->configuration.index);
     json_member_u64(out, "Size", meta->bytes);
+    if (version == ARCHIVE_VERSION && cluster->acl_restrictions != 0) {
+        json_member_u64(out, "ACLRestrictions", cluster->acl_restrictions);
+    }
     buffer_append_text(out, "}\n");
 }
 
@@ -326,7 +329,7 @@ static int sum_meta(const struct buffer *meta, char sum[SHA256_TEXT_BYTES + 1], 
 }
 
 static int writer_content(struct archive_writer *writer, const struct snapshot_meta *meta,
-                          struct slice servers)
+                          const struct archive_cluster *cluster)
 {
     static const uint8_t end[2 * TAR_BLOCK_BYTES];
     const int64_t now_ms = (int64_t)wall_now_ms();
@@ -335,7 +338,7 @@ static int writer_content(struct archive_writer *writer, const struct snapshot_m
     struct buffer sums = {0};
     int rc;
 
-    put_meta(&text, writer->version, meta, servers, now_ms);
+    put_meta(&text, writer->version, meta, cluster, now_ms);
     if (text.failed) {
         return errmsg_set(writer->err, SNAPSHOT_ENOMEM, "out of memory");
     }
@@ -363,8 +366,8 @@ static int writer_content(struct archive_writer *writer, const struct snapshot_m
 }
 
 static int archive_write(struct snapshot_file state, unsigned version,
-                         const struct snapshot_meta *meta, struct slice servers, int fd,
-                         uint64_t *bytes, struct errmsg *err)
+                         const struct snapshot_meta *meta, const struct archive_cluster *cluster,
+                         int fd, uint64_t *bytes, struct errmsg *err)
 {
     struct archive_writer *writer = calloc(1, sizeof(*writer));
     int rc = SNAPSHOT_ENOMEM;
@@ -375,7 +378,7 @@ static int archive_write(struct snapshot_file state, unsigned version,
         writer->err = err;
         writer->state = state;
         writer->version = version;
-        rc = writer_content(writer, meta, servers);
+        rc = writer_content(writer, meta, cluster);
         *bytes = writer->offset;
         /* The result is ignored: deflateEnd fails only if output is still pending, after an earlier
          * error. */
@@ -388,7 +391,7 @@ static int archive_write(struct snapshot_file state, unsigned version,
 }
 
 int archive_save(struct store *store, const struct raft_configuration *configuration,
-                 struct slice servers, archive_export exporter, const char *folder,
+                 const struct archive_cluster *cluster, archive_export exporter, const char *folder,
                  struct snapshot_meta *meta, int *fd, uint64_t *bytes, struct errmsg *err)
 {
     struct scratch scratch;
@@ -414,7 +417,7 @@ int archive_save(struct store *store, const struct raft_configuration *configura
         }
     }
     if (rc == SNAPSHOT_OK) {
-        rc = archive_write(state, exporter == NULL ? ARCHIVE_VERSION : 1, meta, servers, opened,
+        rc = archive_write(state, exporter == NULL ? ARCHIVE_VERSION : 1, meta, cluster, opened,
                            bytes, err);
     }
     if (state.fd >= 0) {
@@ -445,6 +448,7 @@ struct archive {
     struct buffer repaired; /* the current record without its invalid fields */
     struct buffer report;   /* one line for each of the first invalid records */
     uint64_t invalid_count;
+    struct archive_acls acls;
     /* If state.bin is in Consul's format, the following fields are used instead of `reader`. */
     struct archive_import *import;
     char *mapped; /* state.bin mapped into memory; NULL if it is in Proconsul's format */
@@ -766,6 +770,8 @@ static int archive_check_meta(struct archive *archive)
     archive->reader.meta.index = (uint64_t)json_integer_value(json_object_get(root, "Index"));
     archive->reader.meta.term = (uint64_t)json_integer_value(json_object_get(root, "Term"));
     archive->reader.meta.bytes = archive->state_bytes;
+    archive->acls.restrictions =
+        (uint8_t)json_integer_value(json_object_get(root, "ACLRestrictions"));
     json_decref(root);
     return SNAPSHOT_OK;
 }
@@ -846,6 +852,9 @@ static int archive_check_state(struct archive *archive)
         if (archive->repaired.failed) {
             return errmsg_set(archive->err, SNAPSHOT_ENOMEM, "out of memory");
         }
+        if (table == STORE_ACL) {
+            acl_summary_add(&archive->acls.records, key, value);
+        }
         restore_sum_add(&archive->sum, table, key, value);
         if (!archive_is_of_ties(table, value)) {
             restore_sum_add(&archive->sum_without_ties, table, key, value);
@@ -910,6 +919,11 @@ void archive_omit_ties(struct archive *archive)
 {
     archive->omits_ties = true;
     archive->sum = archive->sum_without_ties;
+}
+
+const struct archive_acls *archive_acls(const struct archive *archive)
+{
+    return &archive->acls;
 }
 
 const struct restore_sum *archive_sum(const struct archive *archive)

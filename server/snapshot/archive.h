@@ -16,6 +16,7 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "server/snapshot/snapshot.h"
+#include "server/state/acl.h"
 #include "server/state/restore.h"
 
 enum {
@@ -56,15 +57,21 @@ struct archive_import {
     struct restore_origin origin;
 };
 
+/* What meta.json records about the cluster that saved the archive. */
+struct archive_cluster {
+    struct slice servers;     /* the Raft configuration as a JSON array */
+    uint8_t acl_restrictions; /* enum acl_restriction; omitted from Consul's format */
+};
+
 /* Saves the state as an archive in an unlinked temporary file and fills `*meta`. The caller owns
- * `*fd`, whose file position is unspecified. `*bytes` receives the file size. `servers` is a JSON
- * array that describes the Raft configuration in meta.json. All temporary files are created in the
+ * `*fd`, whose file position is unspecified. `*bytes` receives the file size.
+ * All temporary files are created in the
  * directory `folder`. If the disk is full, fails with SNAPSHOT_EFULL and a message that says where
  * to free space. */
 int archive_save(struct store *store, const struct raft_configuration *configuration,
-                 struct slice servers, archive_export exporter /* NULL: Proconsul's format */,
-                 const char *folder, struct snapshot_meta *meta, int *fd, uint64_t *bytes,
-                 struct errmsg *err);
+                 const struct archive_cluster *cluster,
+                 archive_export exporter /* NULL: Proconsul's format */, const char *folder,
+                 struct snapshot_meta *meta, int *fd, uint64_t *bytes, struct errmsg *err);
 
 /* Removes the temporary archive files that a crash left in the directory `folder`. Errors are
  * ignored. No archive operation may be running in that directory. */
@@ -91,6 +98,13 @@ const struct restore_sum *archive_sum(const struct archive *archive);
 /* Appends a line to `out` for each catalog record that archive_next returns without its invalid
  * fields (validate_restored). Sets out->failed if memory runs out. */
 void archive_report(const struct archive *archive, struct buffer *out);
+/* How the archive's data was protected. */
+struct archive_acls {
+    struct acl_summary records;
+    uint8_t restrictions; /* those of archive_cluster; 0 for Consul and for Proconsul 0.3.0 */
+};
+/* The result is valid until archive_free. */
+const struct archive_acls *archive_acls(const struct archive *archive);
 /* Returns the unmodified content of meta.json. The result is valid until archive_free. */
 struct slice archive_description(const struct archive *archive);
 /* Returns the metadata of state.bin. For Consul's format, only index, term and size are set. The

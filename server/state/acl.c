@@ -123,6 +123,18 @@ bool acl_entry_valid(struct slice key, struct slice value)
     return acl_decode(value, &record) && slice_equal(key, key_of(&own, record.kind, record.id));
 }
 
+void acl_summary_add(struct acl_summary *summary, struct slice key, struct slice value)
+{
+    struct acl_record token;
+
+    if (slice_equal(key, ACL_BOOTSTRAP_KEY)) {
+        summary->bootstrapped = true;
+    } else if (key.size > 0 && key.data[0] == ACL_TOKEN && acl_decode(value, &token) &&
+               !slice_equal(token.id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+        summary->has_tokens = true;
+    }
+}
+
 void acl_put_entries(struct buffer *piece, const struct acl_record *record)
 {
     struct buffer bytes = {0};
@@ -629,6 +641,42 @@ int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
 
 /* --- settings --- */
 
+uint8_t acl_restrictions(const struct acl_settings *settings)
+{
+    if (!settings->enabled) {
+        return 0;
+    }
+    return ACL_RESTRICTS_TOKENS | (settings->allow ? 0 : ACL_RESTRICTS_DEFAULT) |
+           (settings->key_list ? ACL_RESTRICTS_LISTING : 0) |
+           (settings->down_policy == ACL_DOWN_ALLOW ? 0 : ACL_RESTRICTS_OUTAGE);
+}
+
+void acl_restrict(struct acl_settings *settings, uint8_t restrictions)
+{
+    settings->enabled = (restrictions & ACL_RESTRICTS_TOKENS) != 0;
+    settings->allow = (restrictions & ACL_RESTRICTS_DEFAULT) == 0;
+    settings->key_list = (restrictions & ACL_RESTRICTS_LISTING) != 0;
+    if ((restrictions & ACL_RESTRICTS_OUTAGE) == 0) {
+        settings->down_policy = ACL_DOWN_ALLOW;
+    } else if (settings->down_policy == ACL_DOWN_ALLOW) {
+        settings->down_policy = ACL_DOWN_EXTEND_CACHE;
+    }
+}
+
+void acl_put_restrictions(struct buffer *out, uint8_t restrictions)
+{
+    static const char *const keys[] = {"acl.enabled", "acl.default_policy",
+                                       "acl.enable_key_list_policy", "acl.down_policy"};
+    const char *comma = "";
+
+    for (unsigned bit = 0; bit < sizeof(keys) / sizeof(keys[0]); bit++) {
+        if ((restrictions >> bit & 1) != 0) {
+            buffer_printf(out, "%s%s", comma, keys[bit]);
+            comma = ",";
+        }
+    }
+}
+
 struct slice acl_secret_for(const struct acl_settings *settings, enum acl_use use)
 {
     const char *secret = settings->tokens[settings->tokens[use][0] != '\0' ? use : ACL_USE_DEFAULT];
@@ -646,10 +694,14 @@ bool acl_secret_valid(struct slice secret)
     return secret.size <= ACL_SECRET_BYTES_MAX;
 }
 
-static const char *const use_names[ACL_USES][2] = {
+/* The first name is the one in acl-tokens.json. Consul 1.8 and Proconsul 0.3.0 read the recovery
+ * token only as agent_master, and later versions accept that name too. */
+static const char *const use_names[ACL_USES][4] = {
     [ACL_USE_DEFAULT] = {"default", "acl_token"},
     [ACL_USE_AGENT] = {"agent", "acl_agent_token"},
-    [ACL_USE_RECOVERY] = {"agent_master", "acl_agent_master_token"},
+    [ACL_USE_RECOVERY] = {"agent_master", "agent_recovery", "acl_agent_master_token"},
+    [ACL_USE_DNS] = {"dns"},
+    [ACL_USE_FILES] = {"config_file_service_registration"},
     [ACL_USE_REPLICATION] = {"replication", "acl_replication_token"},
 };
 
@@ -661,9 +713,10 @@ const char *acl_use_name(enum acl_use use)
 enum acl_use acl_use_from(struct slice name)
 {
     for (enum acl_use use = 0; use < ACL_USES; use++) {
-        if (use_names[use][0] != NULL && (slice_equal(name, slice_from_text(use_names[use][0])) ||
-                                          slice_equal(name, slice_from_text(use_names[use][1])))) {
-            return use;
+        for (const char *const *known = use_names[use]; *known != NULL; known++) {
+            if (slice_equal(name, slice_from_text(*known))) {
+                return use;
+            }
         }
     }
     return ACL_USES;

@@ -140,6 +140,13 @@ bool acl_entry_valid(struct slice key, struct slice value);
  * that a snapshot restore sends to the servers (restore_record_put). Sets piece->failed if memory
  * runs out. */
 void acl_put_entries(struct buffer *piece, const struct acl_record *record);
+/* What a set of STORE_ACL entries contains. Initialize it to zero. */
+struct acl_summary {
+    bool has_tokens;   /* There is a token other than the anonymous one. */
+    bool bootstrapped; /* The entry ACL_BOOTSTRAP_KEY exists. */
+};
+/* Adds one entry to the summary. */
+void acl_summary_add(struct acl_summary *summary, struct slice key, struct slice value);
 /* Key of the entry that holds the index (u64) of the last bootstrap. */
 #define ACL_BOOTSTRAP_KEY SLICE_LITERAL("bootstrap")
 
@@ -169,6 +176,22 @@ struct acl_settings {
     uint32_t ttl_ms; /* How long a client agent caches a token's permissions. */
     char tokens[ACL_USES][ACL_SECRET_BYTES_MAX + 1];
 };
+
+/* The settings that restrict access to the cluster's data, as bits. The servers exchange and
+ * persist these values, so do not change them. */
+enum acl_restriction {
+    ACL_RESTRICTS_TOKENS = 1,  /* acl.enabled */
+    ACL_RESTRICTS_DEFAULT = 2, /* acl.default_policy is "deny" */
+    ACL_RESTRICTS_LISTING = 4, /* acl.enable_key_list_policy */
+    ACL_RESTRICTS_OUTAGE = 8,  /* acl.down_policy is not "allow" */
+};
+/* Returns the restrictions of `settings`. There are none while ACLs are disabled. */
+uint8_t acl_restrictions(const struct acl_settings *settings);
+/* Changes `settings` so that they have exactly these restrictions. */
+void acl_restrict(struct acl_settings *settings, uint8_t restrictions);
+/* Appends the configuration keys of the restrictions, separated by commas. Sets out->failed if
+ * memory runs out. */
+void acl_put_restrictions(struct buffer *out, uint8_t restrictions);
 
 /* Returns the secret configured for `use`. If there is none, returns the secret of the default
  * token or else of the anonymous token. The result borrows from `settings`. */

@@ -14,6 +14,7 @@ struct acl_form {
     const json_t *datacenters, *policies, *roles, *services, *nodes, *templates;
     struct slice auth_method, expiration;
     int64_t ttl_ns;
+    bool imported; /* The record comes from a Consul snapshot instead of a request. */
     struct buffer packed[7];
 };
 

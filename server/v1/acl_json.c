@@ -435,7 +435,9 @@ int acl_form_pack(struct acl_form *form, struct errmsg *err)
     struct acl_record *record = &form->record;
     struct buffer *packed = form->packed;
 
-    if (record->rules.size > 0 && policy_compile(record->rules, &packed[0], err) != 0) {
+    if (record->rules.size > 0 &&
+        policy_compile(record->rules, form->imported ? POLICY_IMPORTED : POLICY_NEW, &packed[0],
+                       err) != 0) {
         return -1;
     }
     record->compiled = buffer_slice(&packed[0]);

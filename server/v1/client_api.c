@@ -26,8 +26,9 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
     struct buffer *out = listing->out;
     const size_t start = out->size;
 
-    if (!caller_sees(&listing->request->caller, registration->node.name,
-                     registration->service.name)) {
+    if (!http_shows(listing->request,
+                    caller_sees(&listing->request->caller, registration->node.name,
+                                registration->service.name))) {
         return;
     }
     registration->checks = buffer_slice(&listing->scratch);
@@ -234,6 +235,10 @@ static int internal_piece_service(struct http_request *request, struct store_txn
 
 static void internal_service(struct http_request *request)
 {
+    /* This makes the agent warn of its DNS token, even if that token is anonymous or unknown. */
+    if (!caller_may(&request->caller, RESOURCE_SERVICE, request->rest, ACCESS_READ)) {
+        http_note_hidden(request);
+    }
     if (http_check_named(request, INTERNAL_FLAGS, "Missing service name")) {
         listing_start_service(request, INTERNAL_FLAGS, STORE_TOPIC_SERVICE, internal_piece_service);
     }

@@ -266,6 +266,7 @@ static bool take_acl(struct record *record, enum acl_kind kind)
                             .templates = json_object_get(in, "TemplatedPolicies"),
                             .expiration = text_of(in, "ExpirationTime")};
 
+    form.imported = true;
     record->import->had_acls = true;
     if (token && (form.record.rules.size > 0 || form.record.id.size == 0)) {
         record

@@ -60,6 +60,7 @@ struct snapshot_request {
     struct raft_configuration configuration;
     struct snapshot_meta meta;
     struct buffer servers; /* the Raft servers as a JSON array */
+    uint8_t acl_restrictions;
     archive_export exporter;
     /* This is a save that http_save_admit has admitted, so http_save_release must be called. */
     bool saves;
@@ -69,9 +70,10 @@ struct snapshot_request {
     struct http_spool *spool; /* the uploaded archive */
     uint64_t state_bytes_max; /* size limit for the unpacked state */
     struct consul_import import;
-    /* set by ?without-acls: a Consul snapshot with ACLs may be restored although ACLs are disabled
-     * here */
-    bool may_open;
+    bool may_open; /* set by ?without-acls: the restore may weaken the protection of the data */
+    /* The cluster's ACL_BOOTSTRAP_KEY entry, if it is restored in addition to the archive. */
+    bool keeps_bootstrap;
+    char bootstrap[sizeof(uint64_t)];
     struct archive *archive;
     struct uuid id;
     enum command_restore_step proposed;
@@ -156,10 +158,12 @@ static void snapshot_reply_saved(struct snapshot_request *snapshot)
 
 static void snapshot_save(struct snapshot_request *snapshot)
 {
-    snapshot->rc =
-        archive_save(snapshot->v1->store, &snapshot->configuration,
-                     buffer_slice(&snapshot->servers), snapshot->exporter, snapshot->v1->spool_dir,
-                     &snapshot->meta, &snapshot->fd, &snapshot->bytes, &snapshot->err);
+    const struct archive_cluster cluster = {buffer_slice(&snapshot->servers),
+                                            snapshot->acl_restrictions};
+
+    snapshot->rc = archive_save(snapshot->v1->store, &snapshot->configuration, &cluster,
+                                snapshot->exporter, snapshot->v1->spool_dir, &snapshot->meta,
+                                &snapshot->fd, &snapshot->bytes, &snapshot->err);
     if (snapshot->rc == SNAPSHOT_OK && snapshot->bytes > HTTP_ANSWER_BYTES_MAX) {
         snapshot->rc = errmsg_set(&snapshot->err, SNAPSHOT_EINVAL,
                                   "the snapshot exceeds the maximum size of an HTTP response");
@@ -324,6 +328,10 @@ static void restore_on_proposed(void *context, enum replica_error error,
     case COMMAND_RESTORE_ADD:
         if (snapshot_stopping(snapshot)) {
             snapshot_reply_error(snapshot, "the server is shutting down");
+        } else if (snapshot->proposed == COMMAND_RESTORE_BEGIN && snapshot->keeps_bootstrap) {
+            restore_record_put(&snapshot->records, STORE_ACL, ACL_BOOTSTRAP_KEY,
+                               slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
+            restore_propose(snapshot, COMMAND_RESTORE_ADD);
         } else {
             snapshot_start(snapshot, STEP_READ);
         }
@@ -342,11 +350,16 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
     const struct slice records = step == COMMAND_RESTORE_ADD || step == COMMAND_RESTORE_FINISH
                                      ? buffer_slice(&snapshot->records)
                                      : SLICE_EMPTY;
+    struct restore_sum sum = *archive_sum(snapshot->archive);
 
+    if (snapshot->keeps_bootstrap) {
+        restore_sum_add(&sum, STORE_ACL, ACL_BOOTSTRAP_KEY,
+                        slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
+    }
     snapshot->proposed = step;
     buffer_clear(&snapshot->command);
     command_encode_restore(&snapshot->command, step, &snapshot->id, records,
-                           step == COMMAND_RESTORE_FINISH ? archive_sum(snapshot->archive) : NULL);
+                           step == COMMAND_RESTORE_FINISH ? &sum : NULL);
     if (snapshot->command.failed || snapshot->records.failed) {
         snapshot_reply_error(snapshot, "out of memory");
         return;
@@ -388,6 +401,59 @@ static bool restore_may_send_ties(const struct snapshot_request *snapshot)
     return on;
 }
 
+/* Makes the restore keep the record that ACLs have been bootstrapped, if the archive lacks it.
+ * Otherwise anybody could create a management token afterwards. Returns 0 or a store error. */
+static int restore_keep_bootstrap(struct snapshot_request *snapshot)
+{
+    struct store_txn txn;
+    struct slice value;
+    int rc = store_read_begin(snapshot->v1->store, &txn);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = store_get(&txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
+    if (rc == STORE_OK && value.size == sizeof(snapshot->bootstrap)) {
+        memcpy(snapshot->bootstrap, value.data, value.size);
+        snapshot->keeps_bootstrap = !archive_acls(snapshot->archive)->records.bootstrapped;
+    }
+    store_read_end(&txn);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+/* Returns false and sets snapshot->err if the restore would weaken the protection of the snapshot's
+ * data or of this cluster, and the client has not agreed to that. */
+static bool restore_check_acls(struct snapshot_request *snapshot)
+{
+    const struct archive_acls *acls = archive_acls(snapshot->archive);
+    const struct acl_settings *here = &snapshot->v1->config->acl;
+    const unsigned lost = acls->restrictions & ~(unsigned)acl_restrictions(here);
+    const bool has_tokens = acls->records.has_tokens || snapshot->import.had_acls;
+    const char *loss = NULL;
+
+    if (restore_keep_bootstrap(snapshot) != STORE_OK) {
+        (void)errmsg_set(&snapshot->err, -1, "the store cannot be read");
+        return false;
+    }
+    if (!here->enabled && (has_tokens || (lost & ACL_RESTRICTS_DEFAULT) != 0)) {
+        loss = "the snapshot comes from a cluster with ACLs, but ACLs are disabled here, so its "
+               "data would be unprotected: set acl.enabled, or";
+    } else if (here->enabled && (lost & (ACL_RESTRICTS_DEFAULT | ACL_RESTRICTS_LISTING)) != 0) {
+        loss = "the snapshot comes from a cluster with stricter ACL settings, so its data would be "
+               "less protected here: set acl.default_policy and acl.enable_key_list_policy as in "
+               "that cluster, or";
+    } else if (here->enabled && snapshot->keeps_bootstrap && !acls->records.has_tokens) {
+        loss =
+            "the snapshot has no ACL tokens, so the restore would delete all tokens and policies "
+            "of this cluster: choose a later snapshot, or";
+    }
+    if (loss == NULL || snapshot->may_open) {
+        return true;
+    }
+    (void)errmsg_set(&snapshot->err, -1, "%s restore with -without-acls (?without-acls)", loss);
+    return false;
+}
+
 static void snapshot_work_done(uv_work_t *work, int status)
 {
     struct snapshot_request *snapshot = work->data;
@@ -410,12 +476,8 @@ static void snapshot_work_done(uv_work_t *work, int status)
         snapshot_reply_saved(snapshot);
     } else if (snapshot->step == STEP_READ) {
         restore_propose(snapshot, COMMAND_RESTORE_ADD);
-    } else if (snapshot->import.had_acls && !snapshot->v1->config->acl.enabled &&
-               !snapshot->may_open) {
-        snapshot_reply_error(snapshot,
-                             "the snapshot comes from a Consul cluster with ACLs, but ACLs are "
-                             "disabled here, so its data would be unprotected: set acl.enabled, or "
-                             "restore with -without-acls (?without-acls)");
+    } else if (!restore_check_acls(snapshot)) {
+        snapshot_reply_error(snapshot, snapshot->err.text);
     } else if (!restore_fits(snapshot)) {
         snapshot_reply_error(snapshot,
                              "not enough space to store the snapshot's state alongside the current "
@@ -508,6 +570,7 @@ static void snapshot_handle(struct http_request *request)
     }
     if (request->method == HTTP_METHOD_GET) {
         snapshot->saves = true;
+        snapshot->acl_restrictions = acl_restrictions(&snapshot->v1->config->acl);
         snapshot->exporter = format.size > 0 ? consul_export : NULL;
         replica_read(v1_of(request)->replica, &snapshot->read,
                      http_has_param(request, "stale") ? REPLICA_STALE : REPLICA_DEFAULT,
@@ -517,7 +580,9 @@ static void snapshot_handle(struct http_request *request)
     snapshot->spool = http_spool_take(request);
     snapshot->state_bytes_max = restore_bytes_max(snapshot);
     snapshot->import = consul_import_begin(snapshot->v1->config->datacenter);
-    snapshot->may_open = http_has_param(request, "without-acls");
+    snapshot->may_open =
+        http_has_param(request, "without-acls") &&
+        !slice_equal(http_param_value(request, "without-acls"), SLICE_LITERAL("false"));
     snapshot->id = random_uuid();
     snapshot_start(snapshot, STEP_OPEN);
 }

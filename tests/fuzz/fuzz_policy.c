@@ -34,7 +34,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct errmsg err = {""};
 
     rights_put_head(&bytes, SLICE_EMPTY, 0, size % 2);
-    const int rc = policy_compile(text, &bytes, &err);
+    const int rc = policy_compile(text, size % 3 == 0 ? POLICY_IMPORTED : POLICY_NEW, &bytes, &err);
 
     assert((rc == 0) == (err.text[0] == '\0'));
     assert(fuzz_judge(buffer_slice(&bytes), SLICE_LITERAL("a/b")));

@@ -170,7 +170,8 @@ static bool records_restore(struct http_fixture *fixture, bool consul_format, st
     uint64_t bytes;
     int fd;
     int rc =
-        archive_save(fixture->server.store, &configuration, SLICE_LITERAL("[]"),
+        archive_save(fixture->server.store, &configuration,
+                     &(struct archive_cluster){.servers = SLICE_LITERAL("[]")},
                      consul_format ? consul_export : NULL, fixture->dir, &meta, &fd, &bytes, &err);
 
     assert(rc == SNAPSHOT_OK);

@@ -66,8 +66,9 @@ static void save(struct fixture *fixture, struct buffer *out)
     }
     put(fixture, 5, "a", text("hello"));
     put(fixture, 6, "b", buffer_slice(&large));
-    if (archive_save(fixture->store, &configuration, text("[]"), NULL, fixture->dir, &meta, &fd,
-                     &bytes, &err) != SNAPSHOT_OK) {
+    if (archive_save(fixture->store, &configuration,
+                     &(struct archive_cluster){.servers = text("[]")}, NULL, fixture->dir, &meta,
+                     &fd, &bytes, &err) != SNAPSHOT_OK) {
         fail_msg("%s", err.text);
     }
     assert_int_equal(meta.index, 6);

@@ -1,0 +1,219 @@
+/* Keeps one ACL policy for the whole cluster, although each server has its own configuration.
+ *
+ * The leader decides the cluster's restrictions (enum acl_restriction). It adds those of its own
+ * configuration, and it drops one only when every server has reported a configuration without it.
+ * A misconfigured server therefore cannot open the cluster, not even by winning an election. A
+ * follower with stricter settings enforces them only itself, so that it cannot lock every client
+ * out.
+ *
+ * Each server enforces the cluster's restrictions in addition to its own. It also saves them in a
+ * file, because after a restart it serves stale reads before it hears from a leader. The Raft log
+ * is not used for this: servers of version 0.3.0 could not apply the command, and a server that
+ * replays the log would serve the data that precedes it. */
+
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/base/file.h"
+#include "server/base/log.h"
+#include "server/replica/replica_internal.h"
+#include "server/state/acl.h"
+
+#define ACL_FILE "acl-policy"
+#define ACL_LOG "agent.server.acl"
+
+enum { ACL_WARN_MS = 60 * 1000 }; /* how often a warning about weaker settings is repeated */
+
+/* --- the file --- */
+
+int replica_acl_open(struct replica *replica, struct errmsg *err)
+{
+    struct buffer content = {0};
+    char path[PATH_MAX];
+
+    if (replica->options.data_dir == NULL) {
+        return 0;
+    }
+    (void)snprintf(path, sizeof(path), "%s/raft/" ACL_FILE, replica->options.data_dir);
+    const int error = file_read(path, 1, &content);
+
+    if (error == 0 && content.size == 1) {
+        replica->acl.cluster = (uint8_t)content.data[0];
+    }
+    buffer_deinit(&content);
+    errno = error;
+    return error == 0 || error == ENOENT
+               ? 0
+               : errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
+}
+
+static void acl_save(struct replica *replica)
+{
+    char directory[PATH_MAX];
+
+    if (replica->options.data_dir == NULL) {
+        return;
+    }
+    (void)snprintf(directory, sizeof(directory), "%s/raft", replica->options.data_dir);
+    const int error =
+        file_replace(directory, ACL_FILE, slice_from((const char *)&replica->acl.cluster, 1), true);
+
+    replica->acl.unsaved = error != 0;
+    if (error != 0) {
+        log_write(LOG_WARN, ACL_LOG, "cannot save the cluster's ACL policy in %s/" ACL_FILE ": %s",
+                  directory, strerror(error));
+    }
+}
+
+/* --- agreeing on the restrictions --- */
+
+uint8_t replica_acl_restrictions(const struct replica *replica)
+{
+    return replica->options.acl_restrictions | replica->acl.cluster;
+}
+
+static void acl_set(struct replica *replica, uint8_t cluster)
+{
+    const uint8_t before = replica_acl_restrictions(replica);
+
+    if (cluster == replica->acl.cluster) {
+        return;
+    }
+    replica->acl.cluster = cluster;
+    replica->acl.warn_ms = 0;
+    acl_save(replica);
+    replica_acl_announce(replica, 0);
+    if (replica_acl_restrictions(replica) != before && replica->options.on_acl_changed != NULL) {
+        replica->options.on_acl_changed(replica->options.context);
+    }
+}
+
+static bool acl_is_follower(const struct replica *replica, raft_id id)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+
+    for (size_t i = 0; replica->role == RAFT_LEADER && i < configuration->count; i++) {
+        if (configuration->servers[i].id == id) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void replica_acl_announce(struct replica *replica, raft_id to)
+{
+    const uint8_t message[] = {replica->options.acl_restrictions, replica->acl.cluster};
+
+    for (size_t i = 0; i < replica->peer_statuses.count; i++) {
+        const struct replica_peer_status *peer = &replica->peer_statuses.list[i];
+
+        /* An older version closes the link on this frame if it does not know the sender yet. A
+         * follower gets the frame in any case, so that it precedes the log entries. A lost frame is
+         * sent again with the next peer status. */
+        if ((to == 0 || to == peer->id) &&
+            (peer->has_vitals || acl_is_follower(replica, peer->id))) {
+            (void)peers_send(replica->peers, peer->id, MESSAGE_ACL,
+                             slice_from((const char *)message, sizeof(message)));
+        }
+    }
+}
+
+void replica_acl_hear(struct replica *replica, struct replica_peer_status *peer,
+                      struct slice payload)
+{
+    if (payload.size < 2) {
+        return;
+    }
+    const uint8_t configured = (uint8_t)payload.data[0], cluster = (uint8_t)payload.data[1];
+
+    if (!peer->knows_acl || peer->acl_restrictions != configured) {
+        replica->acl.warn_ms = 0;
+    }
+    peer->knows_acl = true;
+    peer->acl_restrictions = configured;
+    if (peer->id == replica->leader) {
+        acl_set(replica, cluster);
+    } else if (replica->leader == 0 || replica->role == RAFT_LEADER) {
+        /* This server may have missed the last leader's decision. A leader accepts only what the
+         * peer is also configured with, so that it does not take back what it has just dropped. */
+        acl_set(replica,
+                replica->acl.cluster | (replica->leader == 0 ? cluster : cluster & configured));
+    }
+}
+
+/* Returns the restrictions that any server in the Raft configuration may be configured with. */
+static uint8_t acl_configured_anywhere(const struct replica *replica)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    uint8_t any = replica->options.acl_restrictions;
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct replica_peer_status *peer = replica_peer_status_of(replica, id);
+
+        if (id != replica->id) {
+            any |= peer != NULL && peer->knows_acl ? peer->acl_restrictions : UINT8_MAX;
+        }
+    }
+    return any;
+}
+
+/* --- warnings --- */
+
+static void acl_warn(const struct replica *replica, const char *server, uint8_t configured)
+{
+    struct buffer keys = {0};
+
+    acl_put_restrictions(&keys, replica->acl.cluster & (uint8_t)~configured);
+    if (keys.size > 0) {
+        log_write(LOG_WARN, ACL_LOG,
+                  "a server's ACL settings are weaker than the cluster's, so it enforces the "
+                  "cluster's; configure all servers alike: server=%s keys=%.*s",
+                  server, (int)keys.size, keys.data);
+    }
+    buffer_deinit(&keys);
+}
+
+static void acl_warn_of_followers(const struct replica *replica)
+{
+    struct replica_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = replica_peers(replica, peers, RAFT_SERVERS_MAX);
+    struct uuid id;
+
+    for (size_t i = 0; i < count; i++) {
+        const struct replica_peer_status *peer =
+            uuid_parse(slice_from_text(peers[i].id), &id)
+                ? replica_peer_status_of(replica, peers_id(&id))
+                : NULL;
+
+        if (peer != NULL && peer->knows_acl) {
+            acl_warn(replica, peers[i].name, peer->acl_restrictions);
+        }
+    }
+}
+
+void replica_acl_turn(struct replica *replica, uint64_t now_ms)
+{
+    const bool leads = replica->role == RAFT_LEADER;
+    const uint64_t configuration = raft_configuration(replica->raft)->index;
+
+    if (leads) {
+        acl_set(replica, replica->options.acl_restrictions |
+                             (replica->acl.cluster & acl_configured_anywhere(replica)));
+    }
+    if (replica->leader == 0 ||
+        (now_ms < replica->acl.warn_ms && configuration == replica->acl.warned_configuration)) {
+        return;
+    }
+    replica->acl.warn_ms = now_ms + ACL_WARN_MS;
+    replica->acl.warned_configuration = configuration;
+    if (replica->acl.unsaved) {
+        acl_save(replica);
+    }
+    acl_warn(replica, replica->options.self.name, replica->options.acl_restrictions);
+    if (leads) {
+        acl_warn_of_followers(replica);
+    }
+}

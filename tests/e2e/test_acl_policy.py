@@ -1,0 +1,177 @@
+"""Tests that neither a misconfigured server nor a restore weakens a cluster's ACLs, and that
+withdrawn permissions end."""
+import http.client
+import json
+import os
+import re
+
+import pytest
+
+from cluster import HTTP_PORT, Cluster, Server, wait_for
+from test_acl import MASTER, POLICIES, closed, grant, lookup, put, revoke, settings, start_agent, status
+
+STRICT = settings({"initial_management": MASTER, "agent": MASTER, "dns": MASTER}, enable_key_list_policy=True)
+
+
+class OwnSettings(Server):
+    own = {}
+
+    def config(self):
+        return {**super().config(), **self.own}
+
+
+def restart(server, acl):
+    server.stop()
+    server.own = {"acl": acl}
+    server.start()
+    wait_for("its HTTP port", lambda: status(server, "/v1/status/leader", "") == 200, 60)
+
+
+def warnings(server, about):
+    return set(re.findall(r"\[WARN\].*weaker than the cluster's.*server=%s keys=(\S+)" % about.name, server.log()))
+
+
+def test_a_weaker_server_enforces_the_settings_of_the_cluster():
+    with Cluster(3, STRICT, server_class=OwnSettings) as cluster:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        weak, other = (server for server in cluster.servers if server is not leader)
+        leader.store("dir/secret", "v")
+        reader = grant(leader, 'key_prefix "dir/" { policy = "read" }')
+        wait_for("the token", lambda: status(weak, "/v1/kv/dir/secret?stale", reader) == 200, 30)
+
+        def is_closed(server):
+            return [status(server, "/v1/kv/dir/" + path, token) for path, token in
+                    (("secret?stale", ""), ("?keys&stale", reader), ("secret?stale", reader))] == [403, 403, 200]
+
+        for acl, keys in (({**STRICT["acl"], "default_policy": "allow"}, "acl.default_policy"),
+                          ({**STRICT["acl"], "enable_key_list_policy": False}, "acl.enable_key_list_policy"),
+                          (None, "acl.enabled,acl.default_policy,acl.enable_key_list_policy,acl.down_policy")):
+            restart(weak, acl)
+            assert status(weak, "/v1/kv/dir/secret?stale", "") == 403
+            wait_for("both warnings", lambda keys=keys: keys in warnings(weak, weak) & warnings(cluster.wait_leader(), weak), 30)
+            assert is_closed(weak)
+        assert lookup(weak, "consul.service.consul") == "SERVFAIL"
+
+        # The server stays closed when it starts alone, and when it leads.
+        leader.kill()
+        other.kill()
+        restart(weak, None)
+        assert status(weak, "/v1/kv/dir/secret?stale", "") == 403
+        leader.start()
+        other.start()
+
+        def leads():
+            if cluster.wait_leader() is weak:
+                return True
+            peers = weak.get_json("/v1/operator/raft/configuration")["Servers"]
+            weak.request("POST", "/v1/operator/raft/transfer-leader?id=" + next(peer["ID"] for peer in peers if peer["Node"] == weak.name))
+            return False
+        wait_for("the weaker server to lead", leads, 60)
+        weak.store("dir/secret", "w")
+        assert all(is_closed(server) for server in cluster.servers)
+
+        # The cluster opens only with the last server, and then without another restart.
+        restart(leader, None)
+        assert status(leader, "/v1/kv/dir/secret", "") == 403
+        restart(other, None)
+        wait_for("an open cluster", lambda: {status(server, "/v1/kv/dir/secret", "") for server in cluster.servers} == {200}, 60)
+        wait_for("open DNS", lambda: lookup(weak, "consul.service.consul") == "NOERROR", 30)
+
+        # A stricter follower does not lock out the clients of the other servers.
+        follower = next(server for server in cluster.servers if server is not cluster.wait_leader())
+        restart(follower, STRICT["acl"])
+        assert [status(server, "/v1/kv/dir/secret", "") for server in cluster.servers] == [403 if server is follower else 200 for server in cluster.servers]
+
+
+@pytest.fixture(scope="module")
+def one():
+    with closed(1) as cluster:
+        cluster.wait_members()
+        yield cluster.servers[0]
+
+
+def test_a_restore_weakens_nothing_unless_it_is_told_to(one):
+    def restore(server, archive, query="", token=None):
+        return server.request("PUT", "/v1/snapshot" + query, archive, token=token)[::2]
+
+    protected = one.request("GET", "/v1/snapshot")[2]
+    with Cluster(1) as plain, Cluster(1, settings({"initial_management": MASTER}, default_policy="allow")) as allowing:
+        unprotected = plain.servers[0].request("GET", "/v1/snapshot")[2]
+        for cluster, why in ((plain, b"ACLs are disabled here"), (allowing, b"stricter ACL settings")):
+            server = cluster.servers[0]
+            server.store("own", "v")
+            for query in ("", "?without-acls=false"):
+                code, text = restore(server, protected, query)
+                assert code == 500 and why in text and status(server, "/v1/kv/own", None) == 200
+            assert restore(server, protected, "?without-acls")[0] == 200
+    with Cluster(1, settings()) as cluster:
+        server = cluster.servers[0]
+        first = put(server, "/v1/acl/bootstrap")["SecretID"]
+        code, text = restore(server, unprotected, token=first)
+        assert code == 500 and b"no ACL tokens" in text
+        assert restore(server, unprotected, "?without-acls", first)[0] == 200
+        assert status(server, "/v1/kv/a", first) == 403
+        code, _, text = server.request("PUT", "/v1/acl/bootstrap")
+        assert code == 403 and b"reset index" in text
+
+
+@pytest.fixture(scope="module")
+def agent(one):
+    return start_agent(one.cluster, token_ttl="1s", enable_token_persistence=True)
+
+
+def test_a_stream_ends_with_its_token(one, agent):
+    tokens = [grant(one, 'agent_prefix "" { policy = "read" }') for _ in range(2)]
+
+    def follow(member, path, token):
+        connection = http.client.HTTPConnection(member.address, HTTP_PORT, timeout=30)
+        connection.request("GET", "/v1/agent/" + path, headers={"X-Consul-Token": token})
+        response = connection.getresponse()
+        assert response.status == 200
+        return response
+
+    ended = [follow(member, path, tokens[0]) for member in (one, agent) for path in ("monitor?loglevel=error", "metrics/stream")]
+    continued = {member: follow(member, "monitor", tokens[1]) for member in (one, agent)}
+    revoke(one, tokens[0])
+    for response in ended:
+        assert any(not response.readline() for _ in range(5))
+    for member, response in continued.items():
+        assert member.reload()[0] == 200
+        assert any(b"Reloading configuration" in line for line in response)
+        response.close()
+
+
+def test_the_token_for_dns_is_missed_in_the_log_and_can_be_set(one, agent):
+    put(one, "/v1/catalog/register", {"Node": "n", "Address": "10.9.0.1", "Service": {"Service": "s"}})
+    without_nodes, complete = grant(one, 'service_prefix "" { policy = "read" }'), grant(one, POLICIES["dns.hcl"])
+    for member in (one, agent):
+        assert member.cli("acl", "set-agent-token", "dns", without_nodes).returncode == 0
+        assert lookup(member, "s.service.consul") == "NXDOMAIN"
+        wait_for("a warning", lambda member=member: re.search(r"\[WARN\].*DNS lookup blocked by ACLs.*token=dns", member.log()), 30)
+        assert member.cli("acl", "set-agent-token", "dns", complete).returncode == 0
+        wait_for("the name", lambda member=member: lookup(member, "s.service.consul") == "NOERROR", 30)
+
+
+def test_the_tokens_of_later_consul_versions_are_loaded_and_replaced(one, agent):
+    put(one, "/v1/catalog/register", {"Node": "m", "Address": "10.9.0.2"})
+    agent.kill()
+    with open(os.path.join(agent.data_dir, "acl-tokens.json"), "w", encoding="ascii") as file:
+        json.dump({"agent_recovery": "old", "dns": MASTER, "config_file_service_registration": MASTER}, file)
+    agent.extra["service"] = {"name": "from-file"}
+    agent.start()
+    wait_for("the service", lambda: one.get_json("/v1/catalog/service/from-file"), 60)
+    assert lookup(agent, "m.node.consul") == "NOERROR"
+    put(agent, "/v1/agent/token/agent_recovery", {"Token": "new"}, token="old")
+    assert agent.cli("acl", "set-agent-token", "config_file_service_registration", MASTER, token="new").returncode == 0
+    agent.kill()
+    agent.start()
+    wait_for("the new token alone", lambda: [status(agent, "/v1/agent/self", token) for token in ("old", "new")] == [403, 200], 60)
+
+
+def test_the_log_quotes_no_query_parameter(one):
+    for method, path in (("GET", "/v1/kv/a?index=%s"), ("GET", "/v1/kv/a?index=1&wait=%s"), ("PUT", "/v1/kv/a?acquire=%s"),
+                         ("PUT", "/v1/kv/a?flags=%s"), ("GET", "/v1/catalog/nodes?filter=%s==1"), ("GET", "/v1/agent/monitor?loglevel=%s")):
+        code, _, text = one.request(method, path % "hunter2")
+        assert code >= 400, text
+    assert "url=/v1/agent/monitor" in one.log() and "hunter2" not in one.log()

@@ -238,8 +238,6 @@ struct http_conn {
     struct http_conn *next, *previous;
     /* The resource accounting for the peer's IP address. NULL if the address is unknown. */
     struct http_client *client;
-    enum http_share share;
-    bool https; /* The connection arrived on an HTTPS listener. */
     /* The agent that forwards requests over this connection or channel. NULL for a connection to
      * the HTTP port. */
     struct http_agent *agent;
@@ -277,6 +275,8 @@ struct http_conn {
     /* A request that a client agent forwards is preceded by the original client's address. This
      * flag is set once that address has been read. */
     bool addressed;
+    bool https;         /* The connection arrived on an HTTPS listener. */
+    uint8_t share;      /* An enum http_share. */
     bool stream_closed; /* The stream's on_close has been called. */
 
     /* The following fields describe the current request. */

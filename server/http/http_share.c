@@ -84,7 +84,7 @@ static void share_set(struct http_conn *conn, enum http_share share)
     client->shares[share] += share != HTTP_SHARE_NONE;
     conn->http->watch_count -= conn->share == HTTP_SHARE_WATCH;
     conn->http->watch_count += share == HTTP_SHARE_WATCH;
-    conn->share = share;
+    conn->share = (uint8_t)share;
 }
 
 static void share_start_next(const struct http_server *http, struct http_client *client)

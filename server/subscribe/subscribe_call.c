@@ -483,17 +483,18 @@ static void calls_on_idle(uv_idle_t *idle)
 {
     struct subscribe *subscribe = idle->data;
     const uint64_t until_ns = uv_hrtime() + SUBSCRIBE_TURN_NS;
-    struct call *call;
 
-    while ((call = TAILQ_FIRST(&subscribe->due)) != NULL) {
-        call->due = false;
-        TAILQ_REMOVE(&subscribe->due, call, due_entry);
+    for (struct call *call = TAILQ_FIRST(&subscribe->due), *next; call != NULL; call = next) {
+        next = TAILQ_NEXT(call, due_entry); /* A step frees no other call than its own. */
+        call_unschedule(call);
         call_step(call);
         if (uv_hrtime() >= until_ns) {
-            return;
+            break;
         }
     }
-    (void)uv_idle_stop(idle); /* Cannot fail. */
+    if (TAILQ_EMPTY(&subscribe->due)) {
+        (void)uv_idle_stop(idle); /* Cannot fail. */
+    }
 }
 
 void call_on_sent(struct h2_stream *stream)

@@ -141,6 +141,16 @@ static int reading_add(struct reading *reading, struct catalog_scan *scan,
     return STORE_OK;
 }
 
+static void view_free(struct view *view)
+{
+    for (size_t i = 0; i < view->count; i++) {
+        if (--view->instances[i]->references == 0) {
+            free(view->instances[i]);
+        }
+    }
+    free(view);
+}
+
 int view_read(struct store_txn *txn, struct slice service, const char *datacenter,
               const struct view *previous, struct view **out)
 {
@@ -152,7 +162,6 @@ int view_read(struct store_txn *txn, struct slice service, const char *datacente
     if (view == NULL) {
         return STORE_ENOMEM;
     }
-    view->references = 1;
     int rc = catalog_index_service(txn, service, &view->index);
 
     if (rc == STORE_OK && (rc = catalog_instances_begin(&scan, txn, service)) == STORE_OK) {
@@ -165,13 +174,13 @@ int view_read(struct store_txn *txn, struct slice service, const char *datacente
     buffer_deinit(&reading.encoded);
     buffer_deinit(&reading.tags);
     if (rc != STORE_ENOTFOUND) {
-        view_unref(view);
+        view_free(view);
         return rc;
     }
     qsort(view->instances, view->count, POINTER_BYTES, instance_compare);
     /* An agent takes the index 0 to mean that it has no data yet. */
     view->index = view->index > 0 ? view->index : 1;
-    *out = view;
+    *out = view_ref(view);
     return STORE_OK;
 }
 
@@ -183,20 +192,14 @@ struct view *view_ref(struct view *view)
 
 void view_unref(struct view *view)
 {
-    if (view == NULL || --view->references > 0) {
-        return;
+    if (view != NULL && --view->references == 0) {
+        view_free(view);
     }
-    for (size_t i = 0; i < view->count; i++) {
-        if (--view->instances[i]->references == 0) {
-            free(view->instances[i]);
-        }
-    }
-    free(view);
 }
 
 static bool instance_is_visible(const struct view_instance *instance, const struct caller *caller)
 {
-    return instance != NULL && caller_sees(caller, instance->node, instance->service);
+    return caller_sees(caller, instance->node, instance->service);
 }
 
 void view_put_instance(struct buffer *out, const struct view *view, size_t at,
@@ -230,7 +233,7 @@ static void put_unshared(struct buffer *out, const struct view *view, const stru
         const struct view_instance *match = order == 0 ? other->instances[at++] : NULL;
 
         if (match != instance && instance_is_visible(instance, caller) &&
-            !(gone && instance_is_visible(match, caller))) {
+            !(gone && order == 0 && instance_is_visible(match, caller))) {
             const size_t event = protobuf_begin(out, 1);
 
             message_put_update(out, index, instance->encoded, gone);

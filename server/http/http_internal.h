@@ -250,6 +250,7 @@ struct http_conn {
     TAILQ_ENTRY(http_conn) deferred;
     size_t unread_bytes; /* Bytes at the end of `in` whose processing has been deferred. */
     bool unread_eof;     /* The end of the input follows those bytes. */
+    unsigned entered; /* Nesting depth of http_conn_enter. The next request waits until it is 0. */
 
     /* Input buffers. `in` starts at the first byte of the current request. Bytes that arrive while
      * the request is being handled go to `ahead`, because growing `in` would invalidate the
@@ -288,7 +289,6 @@ struct http_conn {
     bool expects_continue;
     bool close_after; /* Close the connection after the current response. */
     bool no_body;     /* The method is HEAD, so the response has no body. */
-    unsigned entered; /* Nesting depth of http_conn_enter. The next request waits until it is 0. */
     struct slice url; /* The raw request target. Valid during dispatch. */
     struct http_request request;
     struct http_request_private private;

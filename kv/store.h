@@ -107,6 +107,7 @@ enum store_topic {
     /* A service instance that may belong to Patroni, so that the state machine must recompute its
      * tie to a leader key. The key is as in STORE_SERVICE. */
     STORE_TOPIC_TIE,
+    STORE_TOPIC_AGENT_CA, /* The CAs for agents' certificates; the key is empty. */
     STORE_TOPIC_COUNT
 };
 

@@ -30,6 +30,7 @@ MODULES = (
     ("dns/transport", "", KV + " dns dns/resolver"),
     ("server/base", "*", "kv/util"),
     ("server/net", "*", BASE + " raft/crc32c.h"),
+    ("server/pki", "*", "kv/util"),
     ("server/state", "*", KV + " session server/base/duration.h server/base/rune.h"),
     ("server/regex", "regex.h", BASE),
     ("server/filter", "filter.h", BASE + " server/regex"),
@@ -49,15 +50,15 @@ MODULES = (
     ("server/http", "http.h", BASE + " server/net server/state server/snapshot server/forward server/replica"),
     ("server/rpc", "rpc.h", BASE + " server/net server/json server/http"),
     ("server/v1", "v1.h consul_state.h",
-     BASE + " session server/state server/regex server/filter server/json server/explain server/snapshot server/config"
+     BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
      " server/gossip/core server/gossip server/replica server/agent server/http"),
     ("server/daemon", "daemon.h daemon_dns.h",
      BASE + " dns/dns.h server/net server/state server/config server/gossip server/agent server/http server/v1"),
     ("server/role", "role.h",
-     BASE + " raft session dns/dns.h server/net server/state server/explain server/snapshot server/config server/gossip server/forward server/mirror"
+     BASE + " raft session dns/dns.h server/net server/pki server/state server/explain server/snapshot server/config server/gossip server/forward server/mirror"
      " server/replica server/reconcile server/subscribe server/agent server/http server/rpc server/v1 server/daemon"),
     ("server/cli", "cli.h",
-     BASE + " raft session server/net server/regex server/snapshot server/config server/check server/agent server/v1/consul_state.h server/v1/v1.h server/json"
+     BASE + " raft session server/net server/pki server/regex server/snapshot server/config server/check server/agent server/v1/consul_state.h server/v1/v1.h server/json"
      " server/role"),
     ("server", "", "kv/util server/cli"),
 )

@@ -143,10 +143,13 @@ static void check_settings(struct migration *migration)
          "to consul_agent_cidrs on the Proconsul servers"},
         {is(old, "Member.Tags.use_tls", "1") && is(ours, "DebugConfig.CertFile", ""),
          "the Consul servers use TLS. Give the Proconsul servers certificates from the same CA"},
-        {json_is_true(at(old, "DebugConfig.AutoEncryptAllowTLS")) ||
-             json_is_true(at(old, "DebugConfig.AutoConfig.Authorizer.Enabled")),
-         "agents that use auto_encrypt or auto_config could not restart after the migration. Give "
-         "them certificate and configuration files, and disable both features"},
+        {json_is_true(at(old, "DebugConfig.AutoEncryptAllowTLS")) &&
+             !json_is_true(at(ours, "DebugConfig.AutoEncryptAllowTLS")),
+         "the Consul servers issue the agents' certificates. Set auto_encrypt.allow_tls on the "
+         "Proconsul servers"},
+        {json_is_true(at(old, "DebugConfig.AutoConfig.Authorizer.Enabled")),
+         "agents that use auto_config could not restart after the migration. Give them certificate "
+         "and configuration files, and disable the feature"},
     };
 
     for (size_t i = 0; i < sizeof(obstacles) / sizeof(obstacles[0]); i++) {

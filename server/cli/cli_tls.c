@@ -11,6 +11,7 @@
 
 #include "kv/util/buffer.h"
 #include "server/cli/cli.h"
+#include "server/pki/certificate.h"
 
 enum { TLS_DAYS_MAX = 36500 }; /* maximum validity of a generated certificate, in days */
 
@@ -43,49 +44,13 @@ static const char *pair_name(struct tls_pair *pair, const char *first, const cha
                                                : NULL;
 }
 
-/* Adds an X.509 extension to the certificate. `value` uses OpenSSL's x509v3_config syntax. */
-static bool pair_extend(const struct tls_pair *pair, const struct tls_pair *issuer, int nid,
-                        const char *value)
+/* Generates a key and an unsigned certificate. `issuer` is NULL for a self-signed certificate. */
+static bool pair_begin(struct tls_pair *pair, X509 *issuer, const char *name, uint64_t days)
 {
-    X509V3_CTX context = {0};
-
-    X509V3_set_ctx(&context, issuer->certificate, pair->certificate, NULL, NULL, 0);
-    X509_EXTENSION *extension = X509V3_EXT_conf_nid(NULL, &context, nid, value);
-    const bool added = extension != NULL && X509_add_ext(pair->certificate, extension, -1) == 1;
-
-    X509_EXTENSION_free(extension);
-    return added;
-}
-
-/* Generates a key and an unsigned certificate. Pass `pair` as `issuer` for a self-signed
- * certificate. The validity period starts one minute in the past to allow for clock skew. */
-static bool pair_begin(struct tls_pair *pair, const struct tls_pair *issuer, const char *name,
-                       uint64_t days)
-{
-    X509 *made = pair->certificate = X509_new();
-    BIGNUM *serial = BN_new();
-    X509_NAME *subject = X509_NAME_new();
-
-    pair->key = EVP_PKEY_Q_keygen(NULL, NULL, "EC", "P-256");
-    const bool good =
-        made != NULL && serial != NULL && subject != NULL && pair->key != NULL &&
-        days <= TLS_DAYS_MAX && X509_set_version(made, X509_VERSION_3) == 1 &&
-        BN_rand(serial, 127, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1 &&
-        BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(made)) != NULL &&
-        X509_NAME_add_entry_by_txt(subject, "CN", MBSTRING_UTF8, (const unsigned char *)name,
-                                   (int)strnlen(name, ub_common_name), -1, 0) == 1 &&
-        X509_set_subject_name(made, subject) == 1 &&
-        X509_set_issuer_name(made, X509_get_subject_name(issuer->certificate)) == 1 &&
-        X509_gmtime_adj(X509_getm_notBefore(made), -60) != NULL &&
-        X509_time_adj_ex(X509_getm_notAfter(made), (int)days, 0, NULL) != NULL &&
-        X509_set_pubkey(made, pair->key) == 1 &&
-        pair_extend(pair, issuer, NID_subject_key_identifier, "hash") &&
-        pair_extend(pair, issuer, NID_authority_key_identifier,
-                    pair == issuer ? "keyid:always" : "keyid,issuer");
-
-    X509_NAME_free(subject);
-    BN_free(serial);
-    return good;
+    pair->key = certificate_key_new();
+    pair->certificate =
+        days <= TLS_DAYS_MAX ? certificate_new(pair->key, issuer, name, days * 24 * 3600) : NULL;
+    return pair->certificate != NULL;
 }
 
 /* Signs the certificate, and writes the certificate file and the key file. On failure, neither file
@@ -171,12 +136,10 @@ static int tls_ca_create(const struct cli_call *call)
     buffer_append_char(&names, '\0');
     const bool good =
         !names.failed &&
-        pair_begin(&ca, &ca, option_or(call, "common-name", "Consul Agent CA"),
-                   cli_option_uint(call, "days", 1825)) &&
-        pair_extend(&ca, &ca, NID_basic_constraints, "critical,CA:TRUE") &&
-        pair_extend(&ca, &ca, NID_key_usage, "critical,digitalSignature,keyCertSign,cRLSign") &&
+        pair_begin(&ca, NULL, option_or(call, "common-name", "Consul Agent CA"), cli_option_uint(call, "days", 1825)) &&
+        certificate_mark_ca(ca.certificate) &&
         (!cli_option_on(call, "name-constraint") ||
-         pair_extend(&ca, &ca, NID_name_constraints, names.data));
+         certificate_extend(ca.certificate, NID_name_constraints, names.data));
     const int status = pair_save(&ca, &ca, good);
 
     buffer_deinit(&names);
@@ -206,11 +169,10 @@ static int cert_make(const struct cli_call *call, const struct tls_pair *ca, con
     names_add(&names, call, "additional-ipaddress", "IP");
     buffer_append_char(&names, '\0');
     const bool good =
-        !names.failed && pair_begin(&pair, ca, name, cli_option_uint(call, "days", 365)) &&
-        pair_extend(&pair, ca, NID_basic_constraints, "critical,CA:FALSE") &&
-        pair_extend(&pair, ca, NID_key_usage, "critical,digitalSignature,keyEncipherment") &&
-        (!agent || pair_extend(&pair, ca, NID_ext_key_usage, "serverAuth,clientAuth")) &&
-        pair_extend(&pair, ca, NID_subject_alt_name, names.data);
+        !names.failed &&
+        pair_begin(&pair, ca->certificate, name, cli_option_uint(call, "days", 365)) &&
+        certificate_mark_leaf(pair.certificate, agent) &&
+        certificate_extend(pair.certificate, NID_subject_alt_name, names.data);
     const int status = pair_save(&pair, ca, good);
 
     buffer_deinit(&names);

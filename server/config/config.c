@@ -360,6 +360,8 @@ void config_free(struct config *config)
     json_decref(config->checks);
     config_free_tls(&config->tls_https);
     config_free_tls(&config->tls_rpc);
+    config_free_strings(config->auto_encrypt.dns_names, config->auto_encrypt.dns_name_count);
+    config_free_strings(config->auto_encrypt.ips, config->auto_encrypt.ip_count);
     free(config->tls_server_name);
     free(config->https_address);
     free(config->dns_domain);

@@ -86,6 +86,16 @@ struct config_tls {
     char *cipher_suites;
     bool only_1_3;
     bool verify_incoming, verify_outgoing, verify_server_hostname;
+    bool automatic; /* The port has no cert_file, and uses the certificate from auto_encrypt. */
+};
+
+/* The auto_encrypt settings, with which servers issue the certificates of client agents. */
+struct config_auto_encrypt {
+    bool tls;                /* This client agent asks for a certificate. */
+    bool allow_tls;          /* This server issues certificates. */
+    uint32_t lifetime_s;     /* how long they are valid; connect.ca_config.leaf_cert_ttl */
+    char **dns_names, **ips; /* dns_san and ip_san: further names for this agent's certificate */
+    size_t dns_name_count, ip_count;
 };
 
 struct config {
@@ -173,6 +183,7 @@ struct config {
     struct acl_settings acl; /* ACL settings. The tokens in them can change at run time. */
     /* the TLS settings of the HTTPS port and the server port, as they were at startup */
     struct config_tls tls_https, tls_rpc;
+    struct config_auto_encrypt auto_encrypt;
     /* enable_agent_tls_for_checks: health checks use the agent's TLS certificates */
     bool tls_for_checks;
     /* server_name: the name that health checks over TLS expect in a certificate. If NULL, the host

@@ -1,6 +1,7 @@
 /* Builds the access control settings: ACLs, TLS and network allow lists. Consul has renamed many of
  * these keys over time. If several names are set, the newest one wins. */
 
+#include <arpa/inet.h>
 #include <string.h>
 
 #include "server/base/json.h"
@@ -133,15 +134,58 @@ static void build_tls(struct config_builder *builder, const char *port, const ch
     tls->only_1_3 = tls_only_1_3(builder, json_slice(tls_get(builder, port, "tls_min_version")));
     tls->verify_incoming = json_is_true(tls_get(builder, port, "verify_incoming")) ||
                            builder_bool(builder, verify_key, false);
-    if (tls->verify_incoming && tls->ca_file == NULL && tls->ca_path == NULL) {
+    tls->automatic = builder->config->auto_encrypt.tls && tls->cert_file == NULL;
+    if (tls->verify_incoming && !builder->config->auto_encrypt.tls && tls->ca_file == NULL &&
+        tls->ca_path == NULL) {
         builder_fail(builder, "VerifyIncoming set but no CA certificates were provided");
     }
-    if (tls->verify_incoming && (tls->cert_file == NULL || tls->key_file == NULL)) {
-        builder_fail(builder, "VerifyIncoming requires either a Cert and Key pair in the "
-                              "configuration file: set cert_file and key_file");
+    if (tls->verify_incoming && !tls->automatic &&
+        (tls->cert_file == NULL || tls->key_file == NULL)) {
+        builder_fail(builder,
+                     "VerifyIncoming requires either a Cert and Key pair in the "
+                     "configuration file: set cert_file and key_file, or auto_encrypt.tls");
     }
     if ((tls->cert_file == NULL) != (tls->key_file == NULL)) {
         builder_fail(builder, "cert_file and key_file must be set together");
+    }
+}
+
+/* Maximum number of entries in auto_encrypt.dns_san, and in auto_encrypt.ip_san. */
+enum { CONFIG_SANS_MAX = 16 };
+
+static void build_auto_encrypt(struct config_builder *builder)
+{
+    struct config_auto_encrypt *wanted = &builder->config->auto_encrypt;
+    const json_t *ca = builder_get(builder, "connect.ca_config");
+    const json_t *ttl = json_object_get(ca, "leaf_cert_ttl");
+    int64_t ns = 72 * 3600 * CONFIG_SECOND_NS;
+    unsigned char address[sizeof(struct in6_addr)];
+    struct errmsg err;
+
+    wanted->tls = builder_bool(builder, "auto_encrypt.tls", false);
+    wanted->allow_tls = builder_bool(builder, "auto_encrypt.allow_tls", false);
+    if (builder->config->server ? wanted->tls : wanted->allow_tls) {
+        builder_fail(builder, "%s",
+                     builder->config->server
+                         ? "auto_encrypt.tls can only be used on a client."
+                         : "auto_encrypt.allow_tls can only be used on a server.");
+    }
+    if (wanted->allow_tls && ttl != NULL &&
+        (!duration_parse(json_slice(ttl), &ns, &err) || ns < 5 * CONFIG_SECOND_NS ||
+         ns > 365 * 24 * 3600 * CONFIG_SECOND_NS)) {
+        builder_fail(builder,
+                     "connect.ca_config.leaf_cert_ttl must be a duration from 5s to 8760h");
+    }
+    wanted->lifetime_s = (uint32_t)(ns / CONFIG_SECOND_NS);
+    builder_strings(builder, "auto_encrypt.dns_san", &wanted->dns_names, &wanted->dns_name_count,
+                    CONFIG_SANS_MAX);
+    builder_strings(builder, "auto_encrypt.ip_san", &wanted->ips, &wanted->ip_count,
+                    CONFIG_SANS_MAX);
+    for (size_t i = 0; i < wanted->ip_count; i++) {
+        if (inet_pton(AF_INET, wanted->ips[i], address) != 1 &&
+            inet_pton(AF_INET6, wanted->ips[i], address) != 1) {
+            builder_fail(builder, "auto_encrypt.ip_san: not an IP address: %.100s", wanted->ips[i]);
+        }
     }
 }
 
@@ -161,6 +205,11 @@ static void build_tls_ports(struct config_builder *builder)
                            rpc->verify_server_hostname || (config->server && rpc->verify_incoming);
     if (rpc->verify_outgoing && rpc->ca_file == NULL && rpc->ca_path == NULL) {
         builder_fail(builder, "VerifyOutgoing set, and no CA certificate provided!");
+    }
+    rpc->verify_outgoing = rpc->verify_outgoing || config->auto_encrypt.tls;
+    if (config->auto_encrypt.allow_tls &&
+        (rpc->cert_file == NULL || (rpc->ca_file == NULL && rpc->ca_path == NULL))) {
+        builder_fail(builder, "auto_encrypt.allow_tls needs a CA, cert_file and key_file");
     }
     config->tls_for_checks = builder_bool(builder, "enable_agent_tls_for_checks", false);
     config->tls_server_name = tls_copy(builder, builder_get(builder, "server_name"));
@@ -212,6 +261,7 @@ static void build_allowed_hosts(struct config_builder *builder)
 void config_build_security(struct config_builder *builder)
 {
     build_acl(builder);
+    build_auto_encrypt(builder);
     build_tls_ports(builder);
     build_allowed_hosts(builder);
     build_networks(builder, "http_config.allow_write_http_from", &builder->config->http_writers);

@@ -18,7 +18,8 @@ static const char note_no_sink[] =
 static const char note_check_types[] =
     "this check type is not supported; use an HTTP, TCP, TTL, script or alias check";
 static const char note_no_auto_config[] = "auto_config is not supported";
-static const char note_certificate_files[] = "the agent reads certificates only from files";
+static const char note_certificate_files[] =
+    "a port without cert_file always uses the certificate of auto_encrypt";
 
 const struct config_key config_keys[] = {
     {"server", CONFIG_BOOL, CONFIG_HONOURED, NULL},
@@ -304,12 +305,10 @@ const struct config_key config_keys[] = {
     {"tls.grpc.tls_cipher_suites", CONFIG_STRING, CONFIG_IGNORED, note_no_mesh},
     {"tls.grpc.tls_min_version", CONFIG_STRING, CONFIG_IGNORED, note_no_mesh},
     {"tls.grpc.use_auto_cert", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},
-    {"auto_encrypt.tls", CONFIG_BOOL, CONFIG_REFUSED,
-     "servers do not issue certificates; create them with `proconsul tls cert create`"},
-    {"auto_encrypt.allow_tls", CONFIG_BOOL, CONFIG_REFUSED,
-     "servers do not issue certificates; create them with `proconsul tls cert create`"},
-    {"auto_encrypt.dns_san", CONFIG_STRINGS, CONFIG_IGNORED, note_certificate_files},
-    {"auto_encrypt.ip_san", CONFIG_STRINGS, CONFIG_IGNORED, note_certificate_files},
+    {"auto_encrypt.tls", CONFIG_BOOL, CONFIG_HONOURED, NULL},
+    {"auto_encrypt.allow_tls", CONFIG_BOOL, CONFIG_HONOURED, NULL},
+    {"auto_encrypt.dns_san", CONFIG_STRINGS, CONFIG_HONOURED, NULL},
+    {"auto_encrypt.ip_san", CONFIG_STRINGS, CONFIG_HONOURED, NULL},
     {"auto_config.enabled", CONFIG_BOOL, CONFIG_REFUSED,
      "the agent reads its configuration only from files and flags; remove this key"},
     {"auto_config.intro_token", CONFIG_STRING, CONFIG_IGNORED, note_no_auto_config},
@@ -325,7 +324,8 @@ const struct config_key config_keys[] = {
     {"connect.enable_mesh_gateway_wan_federation", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},
     {"connect.enable_serverless_plugin", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},
     {"connect.ca_provider", CONFIG_STRING, CONFIG_IGNORED, note_no_mesh},
-    {"connect.ca_config", CONFIG_ANY, CONFIG_IGNORED, note_no_mesh},
+    {"connect.ca_config", CONFIG_ANY, CONFIG_HONOURED,
+     "only leaf_cert_ttl is used, as the lifetime of the certificates of auto_encrypt"},
     {"connect.test_ca_leaf_root_change_spread", CONFIG_DURATION, CONFIG_IGNORED, note_no_mesh},
     {"config_entries", CONFIG_ANY, CONFIG_IGNORED, note_no_mesh},
     {"enable_central_service_config", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},

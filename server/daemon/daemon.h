@@ -84,6 +84,14 @@ struct daemon_loss {
     uint64_t warned_ms; /* when loss was last logged; 0 if never */
 };
 
+/* What auto_encrypt adds to the configured certificates, as PEM text. Each member may be empty. */
+struct daemon_auto_encrypt {
+    struct buffer certificate, key; /* what the servers have issued to this client agent */
+    struct buffer server_cas;       /* the servers' CAs, if this client agent has none configured */
+    struct buffer agent_cas;        /* the CAs that sign agents' certificates */
+    bool verify_server_hostname;    /* The servers have this setting, so the agent adopts it. */
+};
+
 /* The state of a running agent. A component's pointer is NULL before the component starts and after
  * it stops. */
 struct daemon {
@@ -111,6 +119,7 @@ struct daemon {
     struct trust trust; /* authentication settings of the server port */
     struct daemon_loss loss;
     struct http_tls https;
+    struct daemon_auto_encrypt auto_encrypt;
     /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */
     json_t *tokens;
     uint64_t certificates_due_ms; /* when to log certificate problems again */
@@ -136,6 +145,20 @@ void daemon_drain(struct daemon *daemon);
  * credentials, watches and the role's own settings. Returns 0 on success. On failure, logs the
  * error, keeps the previous configuration, and returns -1 with `err` set. */
 int daemon_reload(struct daemon *daemon, struct errmsg *err);
+
+/* Makes the TLS listeners accept client certificates that the CAs in the PEM text `cas` have
+ * signed. Such a certificate never counts as a server's. Copies `cas`. Returns false if memory runs
+ * out. */
+bool daemon_trust_agents(struct daemon *daemon, struct slice cas);
+/* A server's reply to a client agent's request for a certificate. The slices are PEM text. */
+struct daemon_issued {
+    struct slice certificate, key, server_cas, agent_cas;
+    bool verify_server_hostname;
+};
+/* Uses the issued certificate for new connections on every port that has no cert_file. Copies
+ * `issued`. Returns 0, or -1 with `err` set if the certificate cannot be used. */
+int daemon_use_issued(struct daemon *daemon, const struct daemon_issued *issued,
+                      struct errmsg *err);
 
 /* --- components, in the order in which a role starts them --- */
 

@@ -42,6 +42,7 @@ int daemon_start_events(struct daemon *daemon, struct errmsg *err)
         .node_id = daemon->node_id_text,
         .spool_dir = config->data_dir != NULL ? config->data_dir : "/tmp",
         .metrics = daemon->metrics,
+        .trust = &daemon->trust,
         .context = daemon,
         .reload = http_on_reload,
         .set_token = daemon_set_token,

@@ -55,6 +55,13 @@ int daemon_set_token(void *context, enum acl_use use, struct slice secret, struc
 void daemon_certificates_watch(struct daemon *daemon);
 void daemon_security_stop(struct daemon *daemon);
 
+/* --- daemon_auto_encrypt.c --- */
+
+/* Adds daemon->auto_encrypt to the TLS contexts. Returns 0, or -1 with `err` set. */
+int daemon_auto_encrypt_apply(struct daemon *daemon, struct errmsg *err);
+/* Frees daemon->auto_encrypt. */
+void daemon_auto_encrypt_stop(struct daemon *daemon);
+
 /* --- daemon_watch.c --- */
 
 /* Stops all watches and starts those in `config`, which is borrowed for the call. If `config` is

@@ -16,7 +16,7 @@ enum { DAY_S = 24 * 3600, CERTIFICATE_WARN_DAYS = 30 };
 /* --- certificates --- */
 
 /* Creates the TLS context for one port. Sets `*out` to NULL if the port has no TLS settings, unless
- * `always` is true. */
+ * `always` is true. Such a context trusts the system's CAs. */
 static int certificates_read_port(const struct config_tls *tls, bool always,
                                   struct tls_context **out, struct errmsg *err)
 {
@@ -29,8 +29,8 @@ static int certificates_read_port(const struct config_tls *tls, bool always,
                                         .own_authorities = !always};
 
     *out = NULL;
-    return always || tls->ca_file != NULL || tls->ca_path != NULL || tls->cert_file != NULL ||
-                   tls->cipher_suites != NULL
+    return always || tls->automatic || tls->ca_file != NULL || tls->ca_path != NULL ||
+                   tls->cert_file != NULL || tls->cipher_suites != NULL
                ? tls_context_new(&options, out, err)
                : 0;
 }
@@ -81,6 +81,8 @@ static void certificates_take_port(struct tls_context **place, struct tls_contex
 static void certificates_take(struct daemon *daemon, const struct config *config,
                               const struct daemon_certificates *certificates)
 {
+    struct errmsg err;
+
     certificates_take_port(&daemon->https.context, certificates->https, "https");
     certificates_take_port(&daemon->trust.certified, certificates->rpc, "server");
     daemon->https.verify_incoming = config->tls_https.verify_incoming;
@@ -91,17 +93,22 @@ static void certificates_take(struct daemon *daemon, const struct config *config
     daemon->trust.allowed = config->rpc_allowed;
     daemon->trust.keyless = config->consul_agents;
     daemon->certificates_due_ms = 0;
+    if (daemon_auto_encrypt_apply(daemon, &err) != 0) {
+        log_write(LOG_ERROR, TLS_LOG, "cannot use the certificates of auto_encrypt: %s", err.text);
+    }
     daemon_certificates_watch(daemon);
 }
 
 /* Returns the number of certificate problems of one port: a missing certificate, if one is
  * `needed`, and a certificate or CA that has expired or expires soon. Logs the problems if `logs`
  * is true. Also lowers `*least_s` to the number of seconds until the certificate or CA expires, if
- * that is smaller. */
+ * that is smaller. A certificate that is `automatic` comes from auto_encrypt. It is always
+ * short-lived, so it is a problem only if it has expired. */
 static unsigned certificates_judge(const struct tls_context *context, const char *port, bool needed,
-                                   bool logs, int64_t *least_s)
+                                   bool automatic, bool logs, int64_t *least_s)
 {
-    unsigned faults = needed && (context == NULL || !tls_context_is_for(context, NULL));
+    unsigned faults =
+        needed && !automatic && (context == NULL || !tls_context_is_for(context, NULL));
 
     if (faults > 0 && logs) {
         log_write(
@@ -112,6 +119,9 @@ static unsigned certificates_judge(const struct tls_context *context, const char
     for (int authority = 0; context != NULL && authority < 2; authority++) {
         const int64_t left_s = tls_context_seconds_left(context, authority);
 
+        if (automatic && !authority && left_s >= 0) {
+            continue;
+        }
         *least_s = left_s < *least_s ? left_s : *least_s;
         faults += left_s < CERTIFICATE_WARN_DAYS * DAY_S;
         if (left_s < CERTIFICATE_WARN_DAYS * DAY_S && logs) {
@@ -131,11 +141,13 @@ void daemon_certificates_watch(struct daemon *daemon)
     const bool logs = uv_now(daemon->loop) >= daemon->certificates_due_ms;
     const bool server = daemon->config->server;
     int64_t least_s = INT64_MAX;
-    unsigned faults = certificates_judge(trust->certified, "server",
-                                         server && trust->verify_outgoing, logs, &least_s);
+    unsigned faults =
+        certificates_judge(trust->certified, "server", server && trust->verify_outgoing,
+                           daemon->config->tls_rpc.automatic, logs, &least_s);
 
     if (daemon->https.port >= 0) {
-        faults += certificates_judge(daemon->https.context, "https", true, logs, &least_s);
+        faults += certificates_judge(daemon->https.context, "https", true,
+                                     daemon->config->tls_https.automatic, logs, &least_s);
     }
     if (server && trust->verify_server_hostname &&
         !tls_context_is_for(trust->certified, trust->server_name)) {
@@ -284,7 +296,8 @@ static void secrets_guard(const struct config *config)
 {
     static const struct acl_settings none;
 
-    if (config->acl.enabled || memcmp(config->acl.tokens, none.tokens, sizeof(none.tokens)) != 0 ||
+    if (config->acl.enabled || config->auto_encrypt.tls ||
+        memcmp(config->acl.tokens, none.tokens, sizeof(none.tokens)) != 0 ||
         config->tls_rpc.key_file != NULL || config->tls_https.key_file != NULL) {
         process_keep_secrets();
     }
@@ -306,6 +319,13 @@ int daemon_security_start(struct daemon *daemon, struct errmsg *err)
     daemon->https.addresses =
         config->https_address != NULL ? config->https_address : config->client_addr;
     daemon->https.port = config->https_port;
+    daemon->trust.lacks_ca = config->auto_encrypt.tls && config->tls_rpc.ca_file == NULL &&
+                             config->tls_rpc.ca_path == NULL;
+    if (daemon->trust.lacks_ca) {
+        log_write(LOG_WARN, TLS_LOG,
+                  "auto_encrypt.tls is set without a CA, so the agent trusts the first server that "
+                  "responds; set ca_file");
+    }
     certificates_take(daemon, config, &certificates);
     if (config->acl.persist && config->data_dir != NULL) {
         tokens_load(daemon);
@@ -384,6 +404,10 @@ void daemon_security_report(const struct daemon *daemon)
         report_port(&open, "RPC", config->bind_addr, config->server_port,
                     "consul_agent_cidrs may act as client agents without the gossip key");
     }
+    if (config->auto_encrypt.allow_tls && !judged) {
+        report_port(&open, "auto_encrypt", config->bind_addr, config->server_port,
+                    "whoever may connect gets an agent's certificate");
+    }
     if (open.size > 0 && !open.failed) {
         log_write(LOG_INFO, "agent", "Open ports, see docs/how-to/security.md: %.*s",
                   (int)open.size, open.data);
@@ -397,4 +421,5 @@ void daemon_security_stop(struct daemon *daemon)
     tls_context_free(daemon->trust.certified);
     tls_context_free(daemon->trust.keyed);
     json_decref(daemon->tokens);
+    daemon_auto_encrypt_stop(daemon);
 }

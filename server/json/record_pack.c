@@ -40,6 +40,7 @@ static enum form form_of(struct slice name, enum form parent)
         IS("CreateTime", TIME), IS("ExpirationTime", TIME), IS("StableSince", TIME),
         IS("LastSuccess", TIME), IS("LastError", TIME),
         IS("Definition", DEFINITION), IS("TemplateVariables", VARIABLES), IS("LastContact", DURATION),
+        IS("NotBefore", TIME), IS("NotAfter", TIME), IS("ValidAfter", TIME), IS("ValidBefore", TIME),
         IS("DeregisterCriticalServiceAfter", DURATION), IS("LastContactThreshold", DURATION),
         IS("ServerStabilizationTime", DURATION),
         IS("LocallyRegisteredAsSidecar", UNSAID), IS("Syntax", UNSAID),

@@ -236,6 +236,19 @@ static void guest_refuse(struct port_guest *guest, const char *reason)
     guest_end(guest);
 }
 
+/* Passes the connection to the protocol's handler, and releases the guest. If the handler has moved
+ * the connection to its own stream, the connection stays open. Otherwise it is closed. */
+static void guest_take(struct port_guest *guest, uint8_t protocol)
+{
+    const struct port *port = guest->port;
+
+    stream_read_stop(&guest->stream);
+    if (port->protocols[protocol].take != NULL) {
+        port->protocols[protocol].take(port->protocols[protocol].context, &guest->stream);
+    }
+    guest_end(guest);
+}
+
 static void guest_on_secure(struct stream *stream, int status)
 {
     struct port_guest *guest = stream->context;
@@ -246,6 +259,8 @@ static void guest_on_secure(struct stream *stream, int status)
             guest, guest->keyed
                        ? "the peer has none of this server's gossip keys; check its encrypt setting"
                        : stream_strerror(stream, status));
+    } else if (guest->said[0] == PORT_BYTE_SIGN) {
+        guest_take(guest, PORT_BYTE_SIGN);
     } else if (stream_read_start(stream) != 0) {
         guest_end(guest);
     }
@@ -261,10 +276,11 @@ static void guest_secure(struct port_guest *guest, bool by_key)
                             : "the peer uses TLS, but cert_file is not set on this server");
         return;
     }
-    struct tls *tls =
-        by_key ? tls_keyed_new(trust->keyed, &trust->keys, false)
-               : tls_server_new(trust->certified,
-                                trust->verify_incoming ? TLS_CALLERS_VERIFIED : TLS_CALLERS_ASKED);
+    const enum tls_callers callers = guest->said[0] == PORT_BYTE_SIGN ? TLS_CALLERS_ANY
+                                     : trust->verify_incoming         ? TLS_CALLERS_VERIFIED
+                                                                      : TLS_CALLERS_ASKED;
+    struct tls *tls = by_key ? tls_keyed_new(trust->keyed, &trust->keys, false)
+                             : tls_server_new(trust->certified, callers);
 
     stream_read_stop(&guest->stream);
     if (tls == NULL || stream_secure(&guest->stream, tls) != 0) {
@@ -292,8 +308,9 @@ const char *port_link_objection(const struct trust *trust, const struct stream *
      * shows whether the other servers can be expected to have the server name. */
     const bool named = tls_context_is_for(trust->certified, trust->server_name);
 
-    return trust->verify_server_hostname || (named && ((trust->verify_incoming && !keyed) ||
-                                                       peer_is_client(trust, stream->tls)))
+    return trust->verify_server_hostname || tls_peer_is_agent(stream->tls) ||
+                   (named &&
+                    ((trust->verify_incoming && !keyed) || peer_is_client(trust, stream->tls)))
                ? "the peer connects as a server, but its certificate is not a server certificate"
                : NULL;
 }
@@ -331,21 +348,14 @@ static const char *guest_objection(const struct port_guest *guest, uint8_t proto
 
 static void guest_hand_over(struct port_guest *guest, uint8_t protocol)
 {
-    const struct port *port = guest->port;
     const char *objection = guest_objection(guest, protocol);
 
     if (objection != NULL) {
         guest_refuse(guest, objection);
         return;
     }
-    stream_read_stop(&guest->stream);
     guest->stream.admitted = true;
-    if (port->protocols[protocol].take != NULL) {
-        port->protocols[protocol].take(port->protocols[protocol].context, &guest->stream);
-    }
-    /* Release the guest. If the protocol's handler has moved the connection to its own stream, the
-     * connection stays open. Otherwise this closes it. */
-    guest_end(guest);
+    guest_take(guest, protocol);
 }
 
 static void guest_on_read(struct stream *stream, ssize_t count)
@@ -359,7 +369,13 @@ static void guest_on_read(struct stream *stream, ssize_t count)
     }
     if (count < 0) {
         guest_end(guest);
-    } else if (stream->tls == NULL && (first == PORT_BYTE_TLS || first == PORT_BYTE_KEY)) {
+    } else if (first == PORT_BYTE_SIGN &&
+               (stream->tls != NULL || guest->port->protocols[first].take == NULL)) {
+        guest_refuse(guest,
+                     "the peer asks for a certificate, but auto_encrypt.allow_tls is not set "
+                     "on this server");
+    } else if (stream->tls == NULL &&
+               (first == PORT_BYTE_TLS || first == PORT_BYTE_KEY || first == PORT_BYTE_SIGN)) {
         guest_secure(guest, first == PORT_BYTE_KEY);
     } else if (first != PORT_BYTE_KEY) {
         guest_hand_over(guest, first);
@@ -543,5 +559,23 @@ int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *lo
         tls_prove(tls, PORT_BYTE_KEY, &trust->keys);
     }
     stream_announce(stream, trust->verify_outgoing ? PORT_BYTE_TLS : PORT_BYTE_KEY, tls);
+    return 0;
+}
+
+int port_connect_to_sign(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
+                         const struct sockaddr *address, const struct stream_handlers *handlers,
+                         void *context)
+{
+    const int rc = stream_connect_from(stream, loop, &trust->source, address, handlers, context);
+    struct tls *tls =
+        rc != 0 ? NULL
+                : tls_client_new(trust->certified,
+                                 trust->verify_server_hostname ? trust->server_name : NULL,
+                                 trust->lacks_ca);
+
+    if (tls == NULL) {
+        return rc != 0 ? rc : UV_ENOMEM;
+    }
+    stream_announce(stream, PORT_BYTE_SIGN, tls);
     return 0;
 }

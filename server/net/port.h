@@ -32,6 +32,9 @@ enum {
     PORT_BYTE_CALLS = 0,    /* Consul's RPC (server/rpc). */
     PORT_BYTE_YAMUX = 4,    /* Consul's RPC over yamux. */
     PORT_BYTE_SNAPSHOT = 5, /* Consul's snapshot save and restore. */
+    /* Starts TLS without a client certificate, for one request for a certificate (auto_encrypt).
+     * No further protocol byte follows. */
+    PORT_BYTE_SIGN = 7,
     PORT_BYTE_GRPC = 8,     /* Consul's gRPC (server/subscribe). */
     /* Starts TLS that is authenticated with the gossip key. If this byte is sent inside TLS
      * instead, it is followed by proof that the peer has the key (see tls_prove). */
@@ -49,6 +52,8 @@ struct trust {
     bool verify_incoming;        /* Incoming connections need a certificate. */
     bool verify_outgoing;        /* Outgoing connections use TLS with certificates. */
     bool verify_server_hostname; /* A server's certificate must be valid for server_name. */
+    /* This agent uses auto_encrypt without a configured CA, and has not learned one yet. */
+    bool lacks_ca;
     /* The name that servers' certificates are issued for, for example "server.dc1.consul". */
     char server_name[512];
     /* The TLS context for connections that authenticate with the gossip key instead of a
@@ -77,6 +82,12 @@ struct trust {
 int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
                  const struct sockaddr *address, const struct stream_handlers *handlers,
                  void *context);
+
+/* Like port_connect, but for the protocol PORT_BYTE_SIGN, so the caller sends no protocol byte.
+ * trust->certified must not be NULL. The server is not verified if trust->lacks_ca is set. */
+int port_connect_to_sign(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
+                         const struct sockaddr *address, const struct stream_handlers *handlers,
+                         void *context);
 
 /* Returns why the certificate of the peer on `stream` rules out a link between servers, as a static
  * string. Returns NULL if it does not, or if the peer has no certificate. `keyed` says that the

@@ -17,13 +17,16 @@
 
 struct tls_context {
     SSL_CTX *ssl;
+    X509_STORE *agents; /* The CAs of tls_context_accept_agents, or NULL. */
 };
 
 struct tls {
     SSL *ssl;
-    BIO *in;    /* Encrypted input. Owned by `ssl`. */
-    BIO *out;   /* Encrypted output. Owned by `ssl`. */
-    bool begun; /* Some input has arrived. */
+    BIO *in;            /* Encrypted input. Owned by `ssl`. */
+    BIO *out;           /* Encrypted output. Owned by `ssl`. */
+    X509_STORE *agents; /* A reference to tls_context.agents in a server session, or NULL. */
+    bool agent;         /* The peer's certificate is signed by one of `agents`. */
+    bool begun;         /* Some input has arrived. */
     /* The client sent plain HTTP, and the error response has not been sent yet. */
     bool spoken_to_in_http;
     bool offers_h2;
@@ -96,6 +99,24 @@ static int tls_on_verify_step(int verified, X509_STORE_CTX *store)
     return verified;
 }
 
+/* Returns true if one of tls->agents has signed the client certificate that `failed` has rejected.
+ */
+static bool tls_verify_agent(struct tls *tls, X509_STORE_CTX *failed)
+{
+    X509_STORE_CTX *store = tls->agents == NULL ? NULL : X509_STORE_CTX_new();
+
+    tls->agent = store != NULL &&
+                 X509_STORE_CTX_init(store, tls->agents, X509_STORE_CTX_get0_cert(failed),
+                                     X509_STORE_CTX_get0_untrusted(failed)) == 1 &&
+                 X509_STORE_CTX_set_purpose(store, X509_PURPOSE_SSL_CLIENT) == 1 &&
+                 X509_verify_cert(store) == 1;
+    X509_STORE_CTX_free(store);
+    if (tls->agent) {
+        X509_STORE_CTX_set_error(failed, X509_V_OK);
+    }
+    return tls->agent;
+}
+
 /* Verifies the peer's chain and stops at the first error, which stays the session's result. A
  * server that only requests a certificate continues the handshake after an error, and tls_peer_is
  * then returns false. */
@@ -105,7 +126,7 @@ static int tls_verify_chain(X509_STORE_CTX *store, void *context)
 
     (void)context;
     X509_STORE_CTX_set_verify_cb(store, tls_on_verify_step);
-    return X509_verify_cert(store) == 1 ||
+    return X509_verify_cert(store) == 1 || tls_verify_agent(SSL_get_app_data(ssl), store) ||
            (SSL_is_server(ssl) == 1 &&
             (SSL_get_verify_mode(ssl) & SSL_VERIFY_FAIL_IF_NO_PEER_CERT) == 0);
 }
@@ -228,9 +249,94 @@ void tls_context_free(struct tls_context *context)
 {
     if (context != NULL) {
         SSL_CTX_free(context->ssl);
+        X509_STORE_free(context->agents);
         free(context);
     }
 }
+
+/* --- certificates of auto_encrypt --- */
+
+static BIO *pem_open(struct slice text)
+{
+    return text.size > 0 && text.size <= INT_MAX ? BIO_new_mem_buf(text.data, (int)text.size)
+                                                 : NULL;
+}
+
+/* Adds the certificates in `pem` to `store` and returns their number. Damaged ones are skipped. */
+static size_t store_add(X509_STORE *store, struct slice pem)
+{
+    BIO *in = pem_open(pem);
+    size_t count = 0;
+
+    while (in != NULL && BIO_eof(in) == 0) {
+        X509 *certificate = PEM_read_bio_X509(in, NULL, tls_no_password, NULL);
+
+        count += certificate != NULL && X509_STORE_add_cert(store, certificate) == 1;
+        X509_free(certificate);
+    }
+    BIO_free(in);
+    ERR_clear_error();
+    return count;
+}
+
+int tls_context_use(struct tls_context *context, struct slice certificate, struct slice key,
+                    struct errmsg *err)
+{
+    BIO *certificate_in = pem_open(certificate), *key_in = pem_open(key);
+    X509 *parsed = certificate_in == NULL
+                       ? NULL
+                       : PEM_read_bio_X509(certificate_in, NULL, tls_no_password, NULL);
+    EVP_PKEY *pair =
+        key_in == NULL ? NULL : PEM_read_bio_PrivateKey(key_in, NULL, tls_no_password, NULL);
+    const bool good = parsed != NULL && pair != NULL &&
+                      SSL_CTX_use_cert_and_key(context->ssl, parsed, pair, NULL, 1) == 1;
+
+    X509_free(parsed);
+    EVP_PKEY_free(pair);
+    BIO_free(certificate_in);
+    BIO_free(key_in);
+    return good ? 0 : tls_context_fail(err, "cannot use", "the issued certificate");
+}
+
+int tls_context_trust(struct tls_context *context, struct slice cas, struct errmsg *err)
+{
+    return store_add(SSL_CTX_get_cert_store(context->ssl), cas) > 0
+               ? 0
+               : errmsg_set(err, -1, "the server sent no CA certificate");
+}
+
+int tls_context_accept_agents(struct tls_context *context, struct slice cas, struct errmsg *err)
+{
+    X509_STORE *store = X509_STORE_new();
+
+    if (store == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    (void)X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN); /* Cannot fail. */
+    (void)store_add(store, cas); /* An empty store accepts nobody. */
+    X509_STORE_free(context->agents);
+    context->agents = store;
+    return 0;
+}
+
+void tls_context_write_authorities(const struct tls_context *context, struct buffer *out)
+{
+    STACK_OF(X509) *all = X509_STORE_get1_all_certs(SSL_CTX_get_cert_store(context->ssl));
+    BIO *pem = BIO_new(BIO_s_mem());
+    char *text = NULL;
+
+    out->failed |= all == NULL || pem == NULL;
+    for (int i = 0; !out->failed && i < sk_X509_num(all); i++) {
+        out->failed = PEM_write_bio_X509(pem, sk_X509_value(all, i)) != 1;
+    }
+    const long size = out->failed ? 0 : BIO_get_mem_data(pem, &text);
+
+    buffer_append(out, text, (size_t)size);
+    BIO_free(pem);
+    sk_X509_pop_free(all, X509_free);
+}
+
+/* --- properties and sessions --- */
 
 static int64_t certificate_seconds_left(const X509 *certificate)
 {
@@ -273,7 +379,13 @@ bool tls_context_is_for(const struct tls_context *context, const char *name)
 bool tls_peer_is(const struct tls *tls, const char *name)
 {
     return tls != NULL && SSL_get_verify_result(tls->ssl) == X509_V_OK &&
+           (name == NULL || !tls->agent) &&
            certificate_is_for(SSL_get0_peer_certificate(tls->ssl), name);
+}
+
+bool tls_peer_is_agent(const struct tls *tls)
+{
+    return tls != NULL && tls->agent;
 }
 
 /* Sets the host name or IP address that the server's certificate must match. */
@@ -304,7 +416,8 @@ static struct tls *tls_new(struct tls_context *context)
     tls->ssl = SSL_new(context->ssl);
     tls->in = BIO_new(BIO_s_mem());
     tls->out = BIO_new(BIO_s_mem());
-    if (tls->ssl == NULL || tls->in == NULL || tls->out == NULL) {
+    if (tls->ssl == NULL || tls->in == NULL || tls->out == NULL ||
+        SSL_set_app_data(tls->ssl, tls) != 1) {
         BIO_free(tls->in);
         BIO_free(tls->out);
         tls_free(tls);
@@ -340,6 +453,9 @@ struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers
 
         SSL_set_verify(tls->ssl, modes[callers], NULL);
         SSL_set_accept_state(tls->ssl);
+        if (context->agents != NULL && X509_STORE_up_ref(context->agents) == 1) {
+            tls->agents = context->agents;
+        }
     }
     return tls;
 }
@@ -467,8 +583,7 @@ struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *ke
     struct tls *tls =
         connects ? tls_client_new(context, NULL, false) : tls_server_new(context, TLS_CALLERS_ANY);
 
-    if (tls == NULL || SSL_set_app_data(tls->ssl, tls) != 1 ||
-        SSL_set_min_proto_version(tls->ssl, TLS1_3_VERSION) != 1 ||
+    if (tls == NULL || SSL_set_min_proto_version(tls->ssl, TLS1_3_VERSION) != 1 ||
         SSL_set_ciphersuites(tls->ssl, "TLS_AES_128_GCM_SHA256") != 1) {
         tls_free(tls);
         return NULL;
@@ -521,6 +636,7 @@ void tls_free(struct tls *tls)
 {
     if (tls != NULL) {
         SSL_free(tls->ssl);
+        X509_STORE_free(tls->agents);
         free(tls);
     }
 }

@@ -43,6 +43,22 @@ void tls_context_replace(struct tls_context *context, struct tls_context *from);
 /* Frees the context. Existing sessions are not affected. Accepts NULL. */
 void tls_context_free(struct tls_context *context);
 
+/* --- certificates of auto_encrypt. The arguments are PEM text and are borrowed for the call. Only
+ * new sessions are affected. The functions return 0, or -1 with `err` set. --- */
+
+/* Replaces this side's certificate and key. */
+int tls_context_use(struct tls_context *context, struct slice certificate, struct slice key,
+                    struct errmsg *err);
+/* Adds trusted CAs. Fails if `cas` holds none. */
+int tls_context_trust(struct tls_context *context, struct slice cas, struct errmsg *err);
+/* Sets the CAs that are trusted for the certificates of incoming connections only. Any agent can
+ * obtain such a certificate, so the names in it mean nothing to tls_peer_is. */
+int tls_context_accept_agents(struct tls_context *context, struct slice cas, struct errmsg *err);
+/* Appends the configured CAs to `out`. Sets out->failed if memory runs out. */
+void tls_context_write_authorities(const struct tls_context *context, struct buffer *out);
+
+/* --- properties and sessions --- */
+
 /* Returns the seconds until the context's own certificate expires. If `authorities` is true,
  * returns the seconds until the last of the context's CAs expires. The result is negative after
  * expiry, and INT64_MAX if there is no such certificate. */
@@ -63,6 +79,9 @@ struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers
 /* Returns true if the peer has presented a certificate that is signed by a trusted CA and matches
  * the host name `name`. A NULL `name` accepts any name. Returns false if `tls` is NULL. */
 bool tls_peer_is(const struct tls *tls, const char *name);
+/* Returns true if the peer's certificate is trusted only through tls_context_accept_agents. Accepts
+ * NULL. */
+bool tls_peer_is_agent(const struct tls *tls);
 /* Makes a new session negotiate HTTP/2 through ALPN (RFC 7301). A client offers only HTTP/2. A
  * server prefers it, and also accepts clients that do not offer it. If memory runs out, HTTP/2 is
  * not negotiated. */

@@ -244,6 +244,7 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_REAP:
     case COMMAND_RESTORE:
     case COMMAND_CLUSTER_ID:
+    case COMMAND_AGENT_CAS:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_ACL:

@@ -11,6 +11,7 @@
 #include "server/daemon/daemon.h"
 #include "server/forward/upstream.h"
 #include "server/role/client_catalog.h"
+#include "server/role/client_certificate.h"
 #include "server/role/client_dns.h"
 #include "server/role/client_ties.h"
 
@@ -22,6 +23,7 @@ struct client {
     struct upstream *upstream;
     struct client_catalog catalog;
     struct client_ties ties;
+    struct client_certificate certificate;
     struct client_dns *dns; /* NULL if DNS is off */
     /* The pending request that sends this node's coordinate or an event for the journal to a
      * server, or NULL. Only one such request runs at a time. */
@@ -44,6 +46,11 @@ static void client_on_member(void *context)
 
     if (membership == NULL) {
         /* Gossip is still starting. client_start calls this function again once it has started. */
+        return;
+    }
+    if (client->daemon.config->auto_encrypt.tls && !client->certificate.issued) {
+        /* The servers would refuse a connection without a certificate. */
+        client_certificate_turn(&client->certificate, false);
         return;
     }
     for (size_t i = 0; i < membership_count(membership) && count < UPSTREAM_SERVERS_MAX; i++) {
@@ -81,6 +88,18 @@ static void client_refresh(void *context)
     client_ties_refresh(&client->ties);
 }
 
+/* Called when auto_encrypt has installed a certificate. If the servers refused the previous one,
+ * the agent need not wait for its next attempt. An open connection is not disturbed. */
+static void client_on_certificate(void *context)
+{
+    struct client *client = context;
+
+    client_on_member(client);
+    if (upstream_server_name(client->upstream) == NULL) {
+        upstream_reconnect(client->upstream);
+    }
+}
+
 static const char *client_server_name(void *context)
 {
     const struct daemon *daemon = context;
@@ -104,6 +123,7 @@ static int client_start(void *context, struct errmsg *err)
         daemon_start_events(daemon, err) != 0 || daemon_start_membership(daemon, NULL, err) != 0) {
         return -1;
     }
+    client_certificate_start(&client->certificate, daemon, client_on_certificate, client);
     client_on_member(client);
     daemon->v1.server_name = client_server_name;
     client_catalog_init(&client->catalog, daemon->loop, client->upstream, &config->acl);
@@ -129,6 +149,7 @@ static void client_stop(void *context)
     struct daemon *daemon = &client->daemon;
 
     daemon_stop_monitor(daemon);
+    client_certificate_stop(&client->certificate);
     client_ties_stop(&client->ties);
     daemon_stop_agent(daemon);
     client_catalog_deinit(&client->catalog);
@@ -262,6 +283,7 @@ static void client_tick(void *context, uint64_t elapsed_ms)
     const uint64_t now_ms = uv_hrtime() / 1000000;
     char target[96];
 
+    client_certificate_turn(&client->certificate, upstream_server_name(client->upstream) != NULL);
     if (elapsed_ms >= CLIENT_PAUSE_MS && elapsed_ms > client->paused_ms) {
         client->paused_ms = elapsed_ms;
         client->woken_ms = now_ms;

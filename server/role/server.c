@@ -185,6 +185,7 @@ static int server_start(void *context, struct errmsg *err)
     }
     server_ties_start(&server->ties, daemon->agent, server->store, server->watches,
                       daemon->config->node_name);
+    server_ca_start(&server->ca, daemon, server->replica, server->watches);
     server->nodes_watch.on_wake = server_on_nodes_changed;
     server_watch_nodes(server);
     if (server_dns_start(daemon, server->replica, &server->dns, err) != 0) {
@@ -209,6 +210,7 @@ static void server_stop(void *context)
     }
     server_subscribe_stop(server);
     server_acl_stop(&server->acl);
+    server_ca_stop(&server->ca);
     server_ties_stop(&server->ties);
     daemon_stop_agent(daemon);
     patroni_survey_deinit(&server->survey);
@@ -366,6 +368,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     struct replica_freshness freshness;
 
     server_acl_turn(&server->acl);
+    server_ca_turn(&server->ca);
     server_ties_turn(&server->ties);
     server_survey(server, elapsed_ms);
     replica_freshness(server->replica, &freshness);

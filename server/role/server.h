@@ -14,6 +14,7 @@
 #include "server/replica/replica.h"
 #include "server/role/server_acl.h"
 #include "server/role/server_agent.h"
+#include "server/role/server_ca.h"
 #include "server/role/server_dns.h"
 #include "server/role/server_ties.h"
 #include "server/rpc/rpc.h"
@@ -28,6 +29,7 @@ struct server {
     struct watch nodes_watch; /* watches the nodes in the catalog */
     struct server_dns dns;
     struct server_acl acl;
+    struct server_ca ca;
     struct server_agent agent;
     struct server_ties ties;
     uint64_t leaderless_ms; /* how long this server has been without a leader */

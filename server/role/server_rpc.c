@@ -127,6 +127,11 @@ static void rpc_take_snapshot(void *context, struct stream *stream)
     rpc_take(context, stream, &rpc_snapshots);
 }
 
+static void rpc_take_signing(void *context, struct stream *stream)
+{
+    rpc_take(context, stream, &rpc_signing);
+}
+
 void server_rpc_start(struct server *server)
 {
     struct port *port = replica_port(server->replica);
@@ -140,4 +145,7 @@ void server_rpc_start(struct server *server)
     port_serve(port, PORT_BYTE_CALLS, rpc_take_calls, server);
     port_serve(port, PORT_BYTE_YAMUX, rpc_take_yamux, server);
     port_serve(port, PORT_BYTE_SNAPSHOT, rpc_take_snapshot, server);
+    if (server->daemon.config->auto_encrypt.allow_tls) {
+        port_serve(port, PORT_BYTE_SIGN, rpc_take_signing, server);
+    }
 }

@@ -41,6 +41,8 @@ struct call {
     bool uploads; /* The call restores a snapshot, so the input after it is the snapshot archive. */
     /* For a snapshot call, the reply header, which precedes any archive data, has been sent. */
     bool told;
+    /* The peer is not authenticated, so it may call only methods with the flag RPC_ANONYMOUS. */
+    bool anonymous;
 };
 
 static size_t call_cost(const void *state)
@@ -131,7 +133,9 @@ static void call_translate(const struct rpc *rpc, struct call *call, struct slic
         (call->method = rpc_method_find(name, &body, &call->error)) == NULL) {
         return;
     }
-    if (call_admit(rpc, call, &body, (call->method->flags & RPC_LOCAL) != 0)) {
+    if (call->anonymous && (call->method->flags & RPC_ANONYMOUS) == 0) {
+        buffer_printf(&call->error, "rpc: can't find service %s", call->name);
+    } else if (call_admit(rpc, call, &body, (call->method->flags & RPC_LOCAL) != 0)) {
         rpc_put_request(request, call->method, &body, &call->error);
     }
     if ((call->method->flags & RPC_MATCHES) != 0) {
@@ -334,6 +338,27 @@ const struct http_adapter rpc_calls = {false,    sizeof(struct call), call_hear,
                                        call_say, call_forget,         call_cost};
 const struct http_adapter rpc_yamux = {true,     sizeof(struct call), call_hear,
                                        call_say, call_forget,         call_cost};
+
+/* --- Requests for a certificate --- */
+
+/* Maximum size of a call on a connection that is not authenticated. */
+enum { RPC_SIGNING_BYTES_MAX = 16 * 1024 };
+
+static bool signing_hear(void *context, void *state, struct slice bytes, struct buffer *request)
+{
+    struct call *call = state;
+    const bool called = call->anonymous && call->values == 0;
+
+    if (bytes.size == 0) {
+        return true;
+    }
+    call->anonymous = true;
+    return !called && call->in.size + bytes.size <= RPC_SIGNING_BYTES_MAX &&
+           call_hear(context, state, bytes, request);
+}
+
+const struct http_adapter rpc_signing = {false, sizeof(struct call), signing_hear, call_say,
+                                         call_forget, call_cost};
 
 /* --- Snapshots --- */
 

@@ -45,5 +45,8 @@ struct rpc {
  * respectively. A connection's first byte (PORT_BYTE_CALLS, PORT_BYTE_YAMUX or PORT_BYTE_SNAPSHOT)
  * selects among them. */
 extern const struct http_adapter rpc_calls, rpc_yamux, rpc_snapshots;
+/* The adapter for PORT_BYTE_SIGN, whose peers are not authenticated. It accepts one small call of
+ * AutoEncrypt.Sign and nothing else. */
+extern const struct http_adapter rpc_signing;
 
 #endif

@@ -52,6 +52,8 @@ enum rpc_flags {
     RPC_MATCHES = 1 << 6,
     /* The RPC reply gets an extra member, SourceDatacenter, with this server's datacenter. */
     RPC_SOURCE = 1 << 7,
+    /* The method may be called on a connection that has no certificate (rpc_signing). */
+    RPC_ANONYMOUS = 1 << 8,
 };
 
 /* One row of the table that maps Consul's RPC methods to HTTP requests. `request` and `error` are

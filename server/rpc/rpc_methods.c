@@ -113,6 +113,10 @@ static const struct rpc_method methods[] = {
     {"ACL.RoleDelete", DELETE("acl/role/{RoleID}"), .answer = "\"\""},
     {"ACL.ReplicationStatus", READ("acl/replication", NULL)},
 
+    {"AutoEncrypt.Sign", PUT("internal/ca/sign/", "CSR"), .flags = RPC_RAW | RPC_LOCAL | RPC_ANONYMOUS},
+    {"ConnectCA.Sign", PUT("internal/ca/sign/leaf", "CSR"), .flags = RPC_RAW | RPC_LOCAL},
+    {"ConnectCA.Roots", READ("internal/ca/roots", NULL)},
+
     /* The remaining rows cover features that Proconsul deliberately omits. */
     {"ACL.AuthMethodList", READ("acl/auth-methods", "AuthMethods")},
     {"ACL.AuthMethodRead", READ("acl/auth-method/{AuthMethodName}", "AuthMethod")},
@@ -125,7 +129,6 @@ static const struct rpc_method methods[] = {
     /* All other ACL methods go to /v1/acl/list, which responds that legacy ACLs are not
      * supported. */
     {"ACL.", READ("acl/list", NULL)},
-    {"ConnectCA.Roots", NOTHING("Roots")},
     {"ConnectCA.", NO_CONNECT},
     {"DiscoveryChain.", NO_CONNECT},
     {"Intention.List", NOTHING("Intentions"), .flags = RPC_LIST},

@@ -449,6 +449,7 @@ struct archive {
     struct buffer report;   /* one line for each of the first invalid records */
     uint64_t invalid_count;
     struct archive_acls acls;
+    struct buffer agent_cas; /* the last valid record with the key AGENT_CA_KEY */
     /* If state.bin is in Consul's format, the following fields are used instead of `reader`. */
     struct archive_import *import;
     char *mapped; /* state.bin mapped into memory; NULL if it is in Proconsul's format */
@@ -834,6 +835,14 @@ static int archive_check_state(struct archive *archive)
 
     while (rc == SNAPSHOT_OK &&
            (rc = archive_record(archive, &table, &key, &value, archive->err)) == SNAPSHOT_OK) {
+        if (table == STORE_SETTING && slice_equal(key, AGENT_CA_KEY) &&
+            agent_cas_decode(value, &(struct agent_cas){0})) {
+            buffer_clear(&archive->agent_cas);
+            buffer_append_slice(&archive->agent_cas, value);
+        }
+        if (archive->agent_cas.failed) {
+            return errmsg_set(archive->err, SNAPSHOT_ENOMEM, "out of memory");
+        }
         if (!restore_takes(table)) {
             continue;
         }
@@ -940,6 +949,11 @@ void archive_report(const struct archive *archive, struct buffer *out)
     }
 }
 
+struct slice archive_agent_cas(const struct archive *archive)
+{
+    return buffer_slice(&archive->agent_cas);
+}
+
 struct slice archive_description(const struct archive *archive)
 {
     return buffer_slice(&archive->meta);
@@ -1033,6 +1047,7 @@ void archive_free(struct archive *archive)
     buffer_deinit(&archive->piece);
     buffer_deinit(&archive->repaired);
     buffer_deinit(&archive->report);
+    buffer_deinit(&archive->agent_cas);
     scratch_close(&archive->scratch);
     sha256_free(&archive->state_sha256);
     buffer_deinit(&archive->meta);

@@ -105,6 +105,9 @@ struct archive_acls {
 };
 /* The result is valid until archive_free. */
 const struct archive_acls *archive_acls(const struct archive *archive);
+/* Returns the archive's CAs for agents in the form of agent_cas_encode, or an empty slice. The
+ * result is valid until archive_free. */
+struct slice archive_agent_cas(const struct archive *archive);
 /* Returns the unmodified content of meta.json. The result is valid until archive_free. */
 struct slice archive_description(const struct archive *archive);
 /* Returns the metadata of state.bin. For Consul's format, only index, term and size are set. The

@@ -61,6 +61,7 @@ static int authorize_command(struct store_txn *txn, const struct caller *caller,
     case COMMAND_REAP:
     case COMMAND_COORDINATES:
     case COMMAND_CLUSTER_ID:
+    case COMMAND_AGENT_CAS:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_MEMBER:
@@ -404,6 +405,9 @@ static int apply_type(struct apply *apply, const struct command *command,
         return apply_acl(apply, command);
     case COMMAND_CLUSTER_ID:
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
+    case COMMAND_AGENT_CAS:
+        apply->result->ok = true;
+        return agent_cas_add(apply->txn, apply->index, &command->agent_cas);
     case COMMAND_PRIMARY_SWITCH:
         apply->result->ok = true;
         return primary_switch(primary, command->primary_on);

@@ -16,6 +16,7 @@
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "server/state/acl.h"
+#include "server/state/agent_ca.h"
 #include "server/state/autopilot.h"
 #include "server/state/catalog_write.h"
 #include "server/state/journal.h"
@@ -69,6 +70,7 @@ enum command_type {
     /* Sets whether a Patroni primary counts as healthy although its node's serfHealth check is
      * critical. That applies while the primary still renews its session. */
     COMMAND_PRIMARY_KEEP = 18,
+    COMMAND_AGENT_CAS = 19, /* Adds CAs for agents' certificates (state/agent_ca.h). */
 };
 
 enum command_kv_verb {
@@ -127,6 +129,9 @@ void command_encode_autopilot(struct buffer *out, enum autopilot_set_mode mode, 
 /* Encodes a command that sets the cluster ID unless one exists (cluster_id_set). `id` must not be
  * zero. The result's `ok` is true if the cluster had no ID yet. */
 void command_encode_cluster_id(struct buffer *out, const struct uuid *id);
+/* Encodes the addition of CAs for agents' certificates (agent_cas_add). Propose it only if every
+ * server's version supports it. */
+void command_encode_agent_cas(struct buffer *out, const struct agent_cas *cas);
 /* Encodes a command that turns on or off the rule that only the holder of a Patroni leader key is
  * listed as the primary (primary_switch). Propose it only if every server's version supports it. */
 void command_encode_primary_switch(struct buffer *out, bool on);

@@ -54,6 +54,7 @@ struct command {
             struct autopilot_config config;
         } autopilot;
         struct uuid cluster_id;
+        struct agent_cas agent_cas;
         bool primary_on;
         struct primary_keep keep;
         struct {

@@ -135,6 +135,12 @@ void command_encode_cluster_id(struct buffer *out, const struct uuid *id)
     put_uuid(out, id);
 }
 
+void command_encode_agent_cas(struct buffer *out, const struct agent_cas *cas)
+{
+    encode_header(out, COMMAND_AGENT_CAS);
+    agent_cas_encode(out, cas);
+}
+
 void command_encode_primary_switch(struct buffer *out, bool on)
 {
     encode_header(out, COMMAND_PRIMARY_SWITCH);
@@ -291,6 +297,7 @@ bool command_grows(struct slice command)
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_CLUSTER_ID:
+    case COMMAND_AGENT_CAS:
     case COMMAND_ATTESTED:
         break;
     }
@@ -473,6 +480,8 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_CLUSTER_ID:
         out->cluster_id = read_uuid(&reader);
         return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);
+    case COMMAND_AGENT_CAS:
+        return agent_cas_decode(rest, &out->agent_cas);
     case COMMAND_PRIMARY_SWITCH:
         return decode_last_flag(&reader, &out->primary_on);
     case COMMAND_PRIMARY_KEEP:

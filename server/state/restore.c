@@ -147,7 +147,7 @@ bool restore_record_valid(enum store_table table, struct slice key, struct slice
 void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
                         struct slice value)
 {
-    assert(restore_takes(table));
+    assert(restore_takes(table) || table == STORE_SETTING);
     buffer_put_u32(out, (uint32_t)key.size + 1);
     buffer_put_u8(out, (uint8_t)table);
     buffer_append_slice(out, key);
@@ -590,11 +590,16 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
 
 /* --- importing from Consul --- */
 
+/* This bit of an encoded origin's index says that CAs for agents follow. */
+#define RESTORE_HAS_AGENT_CAS (UINT64_C(1) << 63)
 #define RESTORE_OFFSET_NAME SLICE_LITERAL("offset")
 
 void restore_origin_encode(struct buffer *out, const struct restore_origin *origin)
 {
-    if (origin->index > 0) {
+    if (origin->agent_cas.size > 0) {
+        buffer_put_u64(out, origin->index | RESTORE_HAS_AGENT_CAS);
+        buffer_put_string(out, origin->agent_cas);
+    } else if (origin->index > 0) {
         buffer_put_u64(out, origin->index);
     }
     if (origin->has_autopilot) {
@@ -607,6 +612,14 @@ bool restore_origin_decode(struct slice bytes, struct restore_origin *out)
     struct reader it = reader_from(bytes);
 
     out->index = bytes.size == 0 ? 0 : reader_u64(&it);
+    out->agent_cas = SLICE_EMPTY;
+    if ((out->index & RESTORE_HAS_AGENT_CAS) != 0) {
+        struct agent_cas cas;
+
+        out->index &= ~RESTORE_HAS_AGENT_CAS;
+        out->agent_cas = reader_string(&it);
+        it.failed |= !agent_cas_decode(out->agent_cas, &cas);
+    }
     out->has_autopilot = !reader_done(&it);
     return (!out->has_autopilot || autopilot_config_read(&it, &out->autopilot)) &&
            reader_done(&it) && out->index <= RESTORE_INDEX_MAX;
@@ -906,6 +919,7 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
                    const struct restore_origin *origin, struct errmsg *err)
 {
     struct restore_head head = {.done = false};
+    struct agent_cas cas;
     int rc = head_expect(txn, id, &head, err);
 
     if (rc != 0 || head.done) {
@@ -920,6 +934,9 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     }
     if (rc == 0) {
         rc = primary_rebuild(&(struct primary_write){.txn = txn, .index = index});
+    }
+    if (rc == 0 && agent_cas_decode(origin->agent_cas, &cas)) {
+        rc = agent_cas_add(txn, index, &cas);
     }
     if (rc == 0) {
         rc = store_table_clear(txn, STORE_STAGED);

@@ -23,6 +23,7 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
+#include "server/state/agent_ca.h"
 #include "server/state/autopilot.h"
 #include "session/session.h"
 
@@ -43,8 +44,9 @@ bool restore_takes(enum store_table table);
 bool restore_record_valid(enum store_table table, struct slice key, struct slice value);
 
 /* Appends a record to a chunk of restore data. The record is encoded as two strings. The first
- * holds the table number (one byte) and the key, and the second holds the value. Sets out->failed
- * if memory runs out. */
+ * holds the table number (one byte) and the key, and the second holds the value. Only an import
+ * may pass STORE_SETTING, which the archive reads and does not pass on. Sets out->failed if memory
+ * runs out. */
 void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
                         struct slice value);
 /* Like restore_record_put, but builds the catalog key from `node` and `id`. `id` is a service ID, a
@@ -72,10 +74,14 @@ struct restore_origin {
     uint64_t index; /* Consul's last index, or 0 for a Proconsul backup. */
     bool has_autopilot;
     struct autopilot_config autopilot;
+    /* The archive's CAs for agents, in the form of agent_cas_encode, or empty. They are added to
+     * the cluster's own. A Proconsul backup may have them too. Version 0.3.0 does not accept them.
+     */
+    struct slice agent_cas;
 };
 /* Highest index that can be imported. JSON parsers that use doubles lose precision above it. */
 #define RESTORE_INDEX_MAX (UINT64_C(1) << 53)
-/* Appends the encoded origin to `out`. Appends nothing for a Proconsul backup. Sets out->failed if
+/* Appends the encoded origin to `out`. Appends nothing if it is all zero. Sets out->failed if
  * memory runs out. */
 void restore_origin_encode(struct buffer *out, const struct restore_origin *origin);
 /* Decodes the output of restore_origin_encode. Returns false if it is malformed or the index is too

@@ -248,6 +248,31 @@ static bool take_autopilot(struct record *record)
                            sizeof(out->upgrade_version_tag));
 }
 
+/* Imports a root certificate or a key of Consul's Connect CA, which signs the certificates of
+ * auto_encrypt. The active root goes first, so that it goes on signing. The key of an intermediate
+ * CA is left out. Its root is then only trusted, and the cluster's own CA signs. */
+static bool take_agent_ca(struct record *record)
+{
+    const struct slice in = record->packed;
+    struct agent_cas *all = &record->import->agent_cas;
+    struct agent_cas one = {.domain = pack_text(in, "ExternalTrustDomain"),
+                            .count = 1,
+                            .items = {{pack_text(in, "RootCert"), pack_text(in, "PrivateKey")}}};
+
+    if (one.items[0].certificate.size == 0 || pack_text(in, "IntermediateCert").size > 0) {
+        return true;
+    }
+    if (pack_number(in, "Active") != 0) {
+        agent_cas_merge(&one, all);
+        *all = one;
+    } else {
+        agent_cas_merge(all, &one);
+    }
+    agent_cas_encode(&record->bytes, all);
+    restore_record_put(record->piece, STORE_SETTING, AGENT_CA_KEY, buffer_slice(&record->bytes));
+    return !record->bytes.failed;
+}
+
 static bool take_acl(struct record *record, enum acl_kind kind)
 {
     const json_t *in = record->json;
@@ -347,6 +372,9 @@ static bool take(struct record *record, uint8_t type)
         return record_open(record, true) && take_coordinates(record);
     case CONSUL_AUTOPILOT:
         return take_autopilot(record);
+    case CONSUL_CA_ROOT:
+    case CONSUL_CA_KEY:
+        return take_agent_ca(record);
     case CONSUL_TOKEN:
     case CONSUL_POLICY:
     case CONSUL_ROLE:
@@ -447,6 +475,9 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
         buffer_append_text(out, " on node ");
         buffer_append_quoted(out, pack_text(import->skipped[i], "Node"));
         buffer_append_text(out, service.size > 0 ? ", with its checks\n" : "\n");
+    }
+    if (import->archive.origin.agent_cas.size > 0) {
+        buffer_printf(out, "From Consul: %zu CAs for auto_encrypt\n", import->agent_cas.count);
     }
     for (unsigned type = 0; type <= UINT8_MAX; type++) {
         if (import->dropped[type] > 0 && kinds[type] == NULL) {

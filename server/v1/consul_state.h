@@ -17,6 +17,8 @@ enum consul_type {
     CONSUL_OLD_TOKEN = 4,
     CONSUL_COORDINATES = 6,
     CONSUL_AUTOPILOT = 9,
+    CONSUL_CA_ROOT = 13,
+    CONSUL_CA_KEY = 14,
     CONSUL_INDEX = 16,
     CONSUL_TOKEN = 17,
     CONSUL_POLICY = 19,
@@ -41,6 +43,7 @@ struct consul_import {
     struct slice node;
     /* LastIndex from the header of state.bin; the default for records without an index */
     uint64_t last_index;
+    struct agent_cas agent_cas; /* the CAs so far, borrowed from the archive */
     uint64_t taken[STORE_TABLE_COUNT];
     uint64_t dropped[UINT8_MAX + 1]; /* number of skipped records of each type */
     /* The registrations that were left out as invalid, which point into state.bin. */

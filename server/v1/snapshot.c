@@ -454,6 +454,20 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
     return false;
 }
 
+/* Returns whether the restore brings the archive's CAs for agents along. It does if the cluster has
+ * a CA already, which shows that it uses auto_encrypt and that no server runs version 0.3.0. */
+static bool restore_takes_agent_cas(const struct snapshot_request *snapshot)
+{
+    struct agent_cas cas = {.count = 0};
+    struct store_txn txn;
+
+    if (store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
+        (void)agent_cas_get(&txn, &cas); /* An error leaves the list empty. */
+        store_read_end(&txn);
+    }
+    return cas.count > 0;
+}
+
 static void snapshot_work_done(uv_work_t *work, int status)
 {
     struct snapshot_request *snapshot = work->data;
@@ -478,11 +492,19 @@ static void snapshot_work_done(uv_work_t *work, int status)
         restore_propose(snapshot, COMMAND_RESTORE_ADD);
     } else if (!restore_check_acls(snapshot)) {
         snapshot_reply_error(snapshot, snapshot->err.text);
+    } else if (archive_agent_cas(snapshot->archive).size > 0 &&
+               snapshot->v1->config->auto_encrypt.allow_tls && !restore_takes_agent_cas(snapshot)) {
+        snapshot_reply_error(snapshot,
+                             "the snapshot has a CA for auto_encrypt, but the cluster cannot store "
+                             "one yet. Start all servers with auto_encrypt.allow_tls, then retry");
     } else if (!restore_fits(snapshot)) {
         snapshot_reply_error(snapshot,
                              "not enough space to store the snapshot's state alongside the current "
                              "state. Free disk space or raise limits.state_max_size");
     } else {
+        if (restore_takes_agent_cas(snapshot)) {
+            snapshot->import.archive.origin.agent_cas = archive_agent_cas(snapshot->archive);
+        }
         if (!restore_may_send_ties(snapshot)) {
             archive_omit_ties(snapshot->archive);
         }

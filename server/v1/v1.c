@@ -20,6 +20,7 @@ const struct http_route *const v1_routes[] = {
     v1_routes_journal,
     v1_routes_snapshot,
     v1_routes_coordinate,
+    v1_routes_auto_encrypt,
     v1_routes_internal, /* endpoints that only client agents call */
     NULL,
 };

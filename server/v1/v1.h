@@ -39,6 +39,7 @@ struct v1 {
     const char *node_id;
     /* directory for temporary files, such as snapshots, that can be as large as the whole state */
     const char *spool_dir;
+    const struct trust *trust; /* the TLS settings of the server port */
     struct store *store;
     struct replica *replica;
     struct membership *membership;
@@ -93,6 +94,7 @@ extern const struct http_route *const v1_routes[];
 extern const struct http_route *const v1_client_routes[];
 extern const struct http_route v1_routes_acl[];
 extern const struct http_route v1_routes_agent[];
+extern const struct http_route v1_routes_auto_encrypt[];
 extern const struct http_route v1_routes_catalog[];
 extern const struct http_route v1_routes_coordinate[];
 extern const struct http_route v1_routes_event[];

@@ -199,7 +199,7 @@ def test_values_and_snapshots_beyond_a_window(server):
         assert not differences(entries, caller("KVS.List", Key="big/")["Entries"], "", (), None)
     with pytest.raises(Refused, match="too large"):
         call("KVS.Apply", Op="set", DirEnt={"Key": "a", "Value": "v" * 900000})
-    # First byte 7 is auto_encrypt, which is not supported.
+    # First byte 7 is auto_encrypt, which this server has not enabled.
     assert snapshot(server, {"hex": ""}, first=b"\7") == (None, b"")
 
 

@@ -60,6 +60,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     fuzz_adapter(&rpc_yamux, bytes);
     fuzz_adapter(&rpc_snapshots, bytes);
+    fuzz_adapter(&rpc_signing, bytes);
     assert(!record_to_json(&json, bytes) || record_from_json(&packed, buffer_slice(&json)));
     (void)record_from_json(&packed, bytes);
     buffer_deinit(&json);

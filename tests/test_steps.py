@@ -187,7 +187,7 @@ def test_run_sh_installs_every_python_module_that_a_test_imports():
                 elif isinstance(node, ast.ImportFrom) and not node.level:
                     imported.add(node.module)
     modules = {name.split(".")[0] for name in imported} - sys.stdlib_module_names - {path.stem for path in files}
-    exceptions = {"dns": "python3-dnspython", "patroni": "patroni", "xdist": "python3-pytest-xdist"}
+    exceptions = {"dns": "python3-dnspython", "google": "python3-protobuf", "grpc": "python3-grpcio", "patroni": "patroni", "xdist": "python3-pytest-xdist"}
     needed = {exceptions.get(module, "python3-" + module) for module in modules}
     lists = re.findall(r'^packages(?:_full)?="(.*?)"', pathlib.Path(HERE, "run.sh").read_text(encoding="utf-8"), re.M | re.S)
     assert "python3-cryptography" in needed and needed <= set(" ".join(lists).split())

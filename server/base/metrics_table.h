@@ -84,7 +84,8 @@ METRIC(FSM_SESSION_DESTROY, SAMPLE, "fsm.session", "op=destroy",
        "Milliseconds to apply the creation or destruction of a session")
 METRIC(FSM_TXN, SAMPLE, "fsm.txn", "", "Milliseconds to apply a transaction")
 METRIC(HTTP_CONNECTIONS, GAUGE, "http.connections", "", "Open HTTP connections")
-METRIC(GRPC_CONNECTIONS, GAUGE, "grpc.server.connections", "", "gRPC connections from Consul agents")
+METRIC(GRPC_CONNECTIONS, GAUGE, "grpc.server.connections", "",
+       "gRPC connections from Consul agents")
 METRIC(GRPC_STREAMS, GAUGE, "grpc.server.streams", "", "Health subscriptions of Consul agents")
 METRIC(HTTP_PARKED, GAUGE, "http.parked", "", "Blocking queries that are currently waiting")
 METRIC(KVS_APPLY, SAMPLE, "kvs.apply", "", "Milliseconds to complete a key-value write")

@@ -86,14 +86,13 @@ static bool is(const json_t *value, const char *path, const char *text)
 
 static void check_members(struct migration *migration, const json_t *members)
 {
-    unsigned agents = 0, later = 0, ours = 0;
+    unsigned agents = 0, ours = 0;
     const json_t *member;
     size_t i;
 
     json_array_foreach(members, i, member)
     {
         const json_int_t status = json_integer_value(at(member, "Status"));
-        const char *minor = strchr(text_at(member, "Tags.build"), '.');
 
         if (at(member, "Tags.cluster") != NULL) {
             ours += status == SERF_ALIVE;
@@ -102,17 +101,10 @@ static void check_members(struct migration *migration, const json_t *members)
                                       json_integer(status));
         } else if (status == SERF_ALIVE) {
             agents++;
-            later += minor != NULL && strtol(minor + 1, NULL, 10) >= 10;
         }
     }
     say(migration, NULL, "Found Consul %s with %u client agents, and %u Proconsul servers",
         text_at(migration->old_self, "Config.Version"), agents, ours);
-    if (later > 0) {
-        say(migration, &migration->losses,
-            "Left out: streaming. %u agents run Consul 1.10 or later and need "
-            "use_streaming_backend = false",
-            later);
-    }
 }
 
 static void check_settings(struct migration *migration)

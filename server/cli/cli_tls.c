@@ -134,12 +134,12 @@ static int tls_ca_create(const struct cli_call *call)
     buffer_printf(&names, "critical,permitted;DNS:%s,permitted;DNS:localhost", domain);
     names_add(&names, call, "additional-name-constraint", "permitted;DNS");
     buffer_append_char(&names, '\0');
-    const bool good =
-        !names.failed &&
-        pair_begin(&ca, NULL, option_or(call, "common-name", "Consul Agent CA"), cli_option_uint(call, "days", 1825)) &&
-        certificate_mark_ca(ca.certificate) &&
-        (!cli_option_on(call, "name-constraint") ||
-         certificate_extend(ca.certificate, NID_name_constraints, names.data));
+    const bool good = !names.failed &&
+                      pair_begin(&ca, NULL, option_or(call, "common-name", "Consul Agent CA"),
+                                 cli_option_uint(call, "days", 1825)) &&
+                      certificate_mark_ca(ca.certificate) &&
+                      (!cli_option_on(call, "name-constraint") ||
+                       certificate_extend(ca.certificate, NID_name_constraints, names.data));
     const int status = pair_save(&ca, &ca, good);
 
     buffer_deinit(&names);

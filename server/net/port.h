@@ -35,7 +35,7 @@ enum {
     /* Starts TLS without a client certificate, for one request for a certificate (auto_encrypt).
      * No further protocol byte follows. */
     PORT_BYTE_SIGN = 7,
-    PORT_BYTE_GRPC = 8,     /* Consul's gRPC (server/subscribe). */
+    PORT_BYTE_GRPC = 8, /* Consul's gRPC (server/subscribe). */
     /* Starts TLS that is authenticated with the gossip key. If this byte is sent inside TLS
      * instead, it is followed by proof that the peer has the key (see tls_prove). */
     PORT_BYTE_KEY = 'K',

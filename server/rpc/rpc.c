@@ -357,8 +357,8 @@ static bool signing_hear(void *context, void *state, struct slice bytes, struct 
            call_hear(context, state, bytes, request);
 }
 
-const struct http_adapter rpc_signing = {false, sizeof(struct call), signing_hear, call_say,
-                                         call_forget, call_cost};
+const struct http_adapter rpc_signing = {false,    sizeof(struct call), signing_hear,
+                                         call_say, call_forget,         call_cost};
 
 /* --- Snapshots --- */
 

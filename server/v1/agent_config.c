@@ -163,8 +163,9 @@ static json_t *debug_security(const struct config *config)
     debug_addresses(addresses, "tcp",
                     config->https_address != NULL ? config->https_address : config->client_addr,
                     config->https_port);
-    return json_pack("{s:i, s:o, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b, s:b, s:b}",
-                     "HTTPSPort", config->https_port, "HTTPSAddrs", addresses, "ACLDefaultPolicy",
+    return json_pack("{s:b, s:i, s:o, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b, s:b, s:b}",
+                     "AutoEncryptAllowTLS", config->auto_encrypt.allow_tls, "HTTPSPort",
+                     config->https_port, "HTTPSAddrs", addresses, "ACLDefaultPolicy",
                      config->acl.allow ? "allow" : "deny", "ACLMasterToken", "hidden", "EncryptKey",
                      "hidden", "KeyFile", "hidden", "CAFile", debug_text(rpc->ca_file), "CertFile",
                      debug_text(rpc->cert_file), "VerifyIncoming",

@@ -324,8 +324,8 @@ const struct config_key config_keys[] = {
     {"connect.enable_mesh_gateway_wan_federation", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},
     {"connect.enable_serverless_plugin", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},
     {"connect.ca_provider", CONFIG_STRING, CONFIG_IGNORED, note_no_mesh},
-    {"connect.ca_config", CONFIG_ANY, CONFIG_HONOURED,
-     "only leaf_cert_ttl is used, as the lifetime of the certificates of auto_encrypt"},
+    /* Only leaf_cert_ttl is used, as the lifetime of the certificates of auto_encrypt. */
+    {"connect.ca_config", CONFIG_ANY, CONFIG_HONOURED, NULL},
     {"connect.test_ca_leaf_root_change_spread", CONFIG_DURATION, CONFIG_IGNORED, note_no_mesh},
     {"config_entries", CONFIG_ANY, CONFIG_IGNORED, note_no_mesh},
     {"enable_central_service_config", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},

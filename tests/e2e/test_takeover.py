@@ -48,10 +48,10 @@ def restore(server, data, query=""):
 def essence(value, without):
     if isinstance(value, dict):
         return {name: inner[:19] if name.endswith("Time") else essence(inner, without) for name, inner in value.items() if name not in without}
-    # Ignore the server's own node, which it registers again, and also legacy (pre-1.4) and expiring
-    # tokens.
+    # Ignore the server's own node, which it registers again, the policy that is built in since
+    # Consul 1.16, and also legacy (pre-1.4) and expiring tokens.
     if isinstance(value, list):
-        return sorted((essence(one, without) for one in value if not re.search("server-1|'Legacy': True|ExpirationTime", str(one))), key=lambda one: json.dumps(one, sort_keys=True))
+        return sorted((essence(one, without) for one in value if not re.search("server-1|builtin/global-read-only|'Legacy': True|ExpirationTime", str(one))), key=lambda one: json.dumps(one, sort_keys=True))
     return value
 
 
@@ -59,6 +59,7 @@ def assert_answers(server, name, paths):
     for path, answer in recorded(name).items():
         if re.match("/v1/(%s)" % paths, path) and answer["status"] in (200, 404):
             without = {"Hash", "consul", "Proxy", "ServiceProxy"} | ({"CreateIndex", "ModifyIndex"} if "autopilot" in path else set())
+            without |= {"SecretID"} if path == "/v1/acl/tokens" else set()  # Consul lists secrets since 1.10.
             assert essence(server.get_json(path), without) == essence(answer["body"] if answer["status"] == 200 else None, without), path
 
 

@@ -365,8 +365,15 @@ static bool route_admits(const struct http_request *request)
 
 bool http_judge_again(struct http_request *request)
 {
+    const struct acl_settings *acl = request->conn->http->options.acl;
     struct http_token *token = request->private->token;
 
+    /* The request began while ACLs were disabled, so its token is not known. The anonymous token
+     * is no substitute, because its filtered result would look like missing data. */
+    if (request->caller.unrestricted && acl->enabled && !acl->allow) {
+        http_reply_error(request, 500, "ACLs were enabled while the request waited, try again");
+        return false;
+    }
     if (request->caller.unrestricted) {
         return true;
     }

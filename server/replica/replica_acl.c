@@ -88,6 +88,13 @@ static void acl_set(struct replica *replica, uint8_t cluster)
     if (replica_acl_restrictions(replica) != before && replica->options.on_acl_changed != NULL) {
         replica->options.on_acl_changed(replica->options.context);
     }
+    /* The requests that wait for this server's first leader were admitted under settings that were
+     * weaker than the cluster's, and the leader does not authorize them again. */
+    if (!replica->acl.confirmed && (replica_acl_restrictions(replica) & ~before) != 0) {
+        replica_write_drop_queued(replica);
+        replica_read_drop_waiting(replica);
+        replica_operator_drop_queued(replica);
+    }
 }
 
 static bool acl_is_follower(const struct replica *replica, raft_id id)
@@ -135,6 +142,7 @@ void replica_acl_hear(struct replica *replica, struct replica_peer_status *peer,
     peer->acl_restrictions = configured;
     if (peer->id == replica->leader) {
         acl_set(replica, cluster);
+        replica->acl.confirmed = true;
     } else if (replica->leader == 0 || replica->role == RAFT_LEADER) {
         /* This server may have missed the last leader's decision. A leader accepts only what the
          * peer is also configured with, so that it does not take back what it has just dropped. */
@@ -202,6 +210,7 @@ void replica_acl_turn(struct replica *replica, uint64_t now_ms)
     if (leads) {
         acl_set(replica, replica->options.acl_restrictions |
                              (replica->acl.cluster & acl_configured_anywhere(replica)));
+        replica->acl.confirmed = true;
     }
     if (replica->leader == 0 ||
         (now_ms < replica->acl.warn_ms && configuration == replica->acl.warned_configuration)) {

@@ -689,6 +689,7 @@ struct replica_cluster {
 
 struct replica_acl {
     uint8_t cluster;               /* the cluster's restrictions (enum acl_restriction) */
+    bool confirmed;                /* a leader has confirmed `cluster` since this server started */
     bool unsaved;                  /* saving `cluster` has failed */
     uint64_t warn_ms;              /* when to warn of weaker settings next */
     uint64_t warned_configuration; /* index of the Raft configuration at the last warning */
@@ -956,6 +957,8 @@ void replica_write_deinit(struct replica *replica);
 bool replica_write_init(struct replica *replica);
 void replica_write_turn(struct replica *replica);
 void replica_write_sweep(struct replica *replica, uint64_t now_ms);
+/* Fails the writes that have not been sent to a leader with REPLICA_ENOLEADER. */
+void replica_write_drop_queued(struct replica *replica);
 void replica_write_leader_changed(struct replica *replica);
 void replica_write_peer_lost(struct replica *replica, raft_id id);
 void replica_write_stop(struct replica *replica);
@@ -973,6 +976,8 @@ void replica_read_init(struct replica *replica);
 void replica_read_recheck(struct replica *replica);
 void replica_read_turn(struct replica *replica);
 void replica_read_sweep(struct replica *replica, uint64_t now_ms);
+/* Fails the waiting reads as if they had timed out. */
+void replica_read_drop_waiting(struct replica *replica);
 void replica_read_leader_changed(struct replica *replica);
 void replica_read_stop(struct replica *replica);
 void replica_read_answered(struct replica *replica, const struct raft_read *read);
@@ -1123,6 +1128,8 @@ int replica_recover_end(struct replica *replica, struct errmsg *err);
 void replica_operator_init(struct replica *replica);
 void replica_operator_turn(struct replica *replica, uint64_t now_ms);
 void replica_operator_peer_lost(struct replica *replica, raft_id id);
+/* Fails the requests that have not been sent to a leader with REPLICA_ENOLEADER. */
+void replica_operator_drop_queued(struct replica *replica);
 void replica_operator_stop(struct replica *replica);
 void replica_on_operate(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_operated(struct replica *replica, raft_id from, struct slice payload);

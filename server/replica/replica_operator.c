@@ -372,6 +372,19 @@ void replica_operator_turn(struct replica *replica, uint64_t now_ms)
     }
 }
 
+void replica_operator_drop_queued(struct replica *replica)
+{
+    struct replica_request *next;
+
+    for (struct replica_request *request = TAILQ_FIRST(&replica->operators.requests);
+         request != NULL; request = next) {
+        next = TAILQ_NEXT(request, entry);
+        if (request->state == REQUEST_QUEUED) {
+            operator_finish(replica, request, replica_strerror(REPLICA_ENOLEADER), SLICE_EMPTY);
+        }
+    }
+}
+
 void replica_operator_stop(struct replica *replica)
 {
     while (!TAILQ_EMPTY(&replica->operators.requests)) {

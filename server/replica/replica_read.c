@@ -366,6 +366,17 @@ void replica_read_sweep(struct replica *replica, uint64_t now_ms)
     }
 }
 
+void replica_read_drop_waiting(struct replica *replica)
+{
+    struct replica_read *read;
+
+    TAILQ_FOREACH(read, &replica->reads.waiting, entry)
+    {
+        read->deadline_ms = 0;
+    }
+    replica_read_sweep(replica, replica_now_ms(replica));
+}
+
 void replica_read_stop(struct replica *replica)
 {
     while (!TAILQ_EMPTY(&replica->reads.waiting)) {

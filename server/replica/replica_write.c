@@ -710,6 +710,17 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
     }
 }
 
+void replica_write_drop_queued(struct replica *replica)
+{
+    /* A callback may queue another write, which must stay. */
+    for (size_t left = replica->writes.queued_count; left > 0; left--) {
+        struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
+
+        write_unqueue(replica, proposal);
+        write_fail(proposal, REPLICA_ENOLEADER);
+    }
+}
+
 void replica_write_stop(struct replica *replica)
 {
     while (!TAILQ_EMPTY(&replica->writes.queued)) {

@@ -87,6 +87,7 @@ static void server_on_acl_changed(void *context)
     if (server->daemon.http != NULL) {
         http_server_acl_changed(server->daemon.http);
     }
+    subscribe_acl_changed(server->subscribe);
     server_acl_refresh(&server->acl);
     if (server->daemon.agent != NULL) {
         agent_catalog_changed(server->daemon.agent); /* Retry the registrations that were denied. */

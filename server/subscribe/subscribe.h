@@ -44,6 +44,8 @@ struct subscribe *subscribe_new(const struct subscribe_options *options);
  * leaves the connection alone, so that the port closes it, if the agent should use another server
  * or memory runs out. */
 void subscribe_take(struct subscribe *subscribe, struct stream *stream);
+/* Applies a change of subscribe_options.acl: makes all agents subscribe again. Accepts NULL. */
+void subscribe_acl_changed(struct subscribe *subscribe);
 /* Ends all subscriptions and closes their connections. The memory is released later, once the event
  * loop has closed the handles. Accepts NULL. */
 void subscribe_free(struct subscribe *subscribe);

@@ -356,6 +356,13 @@ static void calls_on_acl_change(struct watch *watch)
     subscribe->acl_watched = false;
 }
 
+void subscribe_acl_changed(struct subscribe *subscribe)
+{
+    if (subscribe != NULL) {
+        calls_end(subscribe, GRPC_ABORTED, CALL_RESET);
+    }
+}
+
 static void calls_on_restore(struct watch *watch)
 {
     struct subscribe *subscribe =

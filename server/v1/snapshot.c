@@ -70,7 +70,8 @@ struct snapshot_request {
     struct http_spool *spool; /* the uploaded archive */
     uint64_t state_bytes_max; /* size limit for the unpacked state */
     struct consul_import import;
-    bool may_open; /* set by ?without-acls: the restore may weaken the protection of the data */
+    bool may_open;  /* set by ?without-acls: the restore may weaken the protection of the data */
+    bool unchecked; /* ACLs were disabled when the request was admitted */
     /* The cluster's ACL_BOOTSTRAP_KEY entry, if it is restored in addition to the archive. */
     bool keeps_bootstrap;
     char bootstrap[sizeof(uint64_t)];
@@ -352,6 +353,11 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
                                      : SLICE_EMPTY;
     struct restore_sum sum = *archive_sum(snapshot->archive);
 
+    /* The retries may outlast the moment at which this server learns the cluster's ACL settings. */
+    if (snapshot->unchecked && snapshot->v1->config->acl.enabled) {
+        snapshot_reply_error(snapshot, "ACLs were enabled during the restore, try again");
+        return;
+    }
     if (snapshot->keeps_bootstrap) {
         restore_sum_add(&sum, STORE_ACL, ACL_BOOTSTRAP_KEY,
                         slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
@@ -605,6 +611,7 @@ static void snapshot_handle(struct http_request *request)
     snapshot->may_open =
         http_has_param(request, "without-acls") &&
         !slice_equal(http_param_value(request, "without-acls"), SLICE_LITERAL("false"));
+    snapshot->unchecked = request->caller.unrestricted;
     snapshot->id = random_uuid();
     snapshot_start(snapshot, STEP_OPEN);
 }

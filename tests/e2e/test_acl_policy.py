@@ -1,5 +1,6 @@
 """Tests that neither a misconfigured server nor a restore weakens a cluster's ACLs, and that
 withdrawn permissions end."""
+import contextlib
 import http.client
 import json
 import os
@@ -7,7 +8,7 @@ import re
 
 import pytest
 
-from cluster import HTTP_PORT, Cluster, Server, wait_for
+from cluster import HTTP_PORT, PATIENT, Cluster, Server, wait_for
 from test_acl import MASTER, POLICIES, closed, grant, lookup, put, revoke, settings, start_agent, status
 
 STRICT = settings({"initial_management": MASTER, "agent": MASTER, "dns": MASTER}, enable_key_list_policy=True)
@@ -82,6 +83,25 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
         follower = next(server for server in cluster.servers if server is not cluster.wait_leader())
         restart(follower, STRICT["acl"])
         assert [status(server, "/v1/kv/dir/secret", "") for server in cluster.servers] == [403 if server is follower else 200 for server in cluster.servers]
+
+
+def test_requests_that_wait_on_a_new_server_without_acls_are_not_served():
+    with Cluster(1, STRICT, server_class=OwnSettings) as cluster, contextlib.ExitStack() as stack:
+        leader, weak = cluster.servers[0], OwnSettings(cluster, 2)
+        leader.store("secret", "v")
+        weak.own = {"acl": None, "bootstrap_expect": 0, "retry_join": [], **PATIENT}
+        cluster.servers.append(weak)
+        weak.start()
+        wait_for("its HTTP port", lambda: status(weak, "/v1/status/leader", "") == 200, 60)
+        waiting, archive = {}, leader.request("GET", "/v1/snapshot")[2]
+        for line in ("GET /v1/kv/secret", "GET /v1/kv/secret?stale&index=1", "GET /v1/snapshot", "PUT /v1/kv/planted",
+                     "GET /v1/operator/autopilot/health", "PUT /v1/snapshot?without-acls"):
+            waiting[line] = stack.enter_context(contextlib.closing(http.client.HTTPConnection(weak.address, HTTP_PORT, timeout=60)))
+            waiting[line].request(*line.split(), archive if line.startswith("PUT") else None)
+        assert status(weak, "/v1/agent/join/" + leader.address, "", "PUT") == 200
+        assert [line for line, one in waiting.items() if one.getresponse().status not in (403, 500)] == []
+        wait_for("the new server to follow", lambda: status(weak, "/v1/kv/secret", MASTER) == 200, 60)
+        assert leader.get_json("/v1/kv/planted") is None
 
 
 @pytest.fixture(scope="module")

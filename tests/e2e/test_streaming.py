@@ -14,6 +14,7 @@ import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 
 from cluster import PATIENT, SERVER_PORT, Cluster, wait_for
+from test_acl_policy import OwnSettings, restart
 from test_primary_name import ACL, MASTER, READ_CATALOG, Patroni, grant, put, wait_rule
 from test_tls import KEY, STRICT, Authority
 
@@ -305,6 +306,23 @@ def test_a_restore_resets_the_subscriptions(cluster, agent):
     assert view.instances and server.request("PUT", "/v1/snapshot", archive)[0] == 200
     assert view.error()[0] == "ABORTED"
     assert not agent.subscribe(Key="undone").snapshot().instances
+
+
+def test_a_subscription_ends_when_the_cluster_enables_acls():
+    with Cluster(3, server_class=OwnSettings) as cluster:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        weak, strict = (server for server in cluster.servers if server is not leader)
+        register(leader, "db", "closed")
+        restart(strict, {**ACL, "tokens": {"initial_management": MASTER}})
+        peers = leader.get_json("/v1/operator/raft/configuration")["Servers"]
+        path = "/v1/operator/raft/transfer-leader?id=" + next(peer["ID"] for peer in peers if peer["Node"] == strict.name)
+        with Agent(weak) as agent:
+            view = agent.subscribe(Key="closed", Token="").snapshot()
+            assert view.instances
+            wait_for("ACLs", lambda: leader.request("POST", path) and weak.request("GET", "/v1/kv/a?stale")[0] == 403, 60)
+            assert view.error()[0] == "ABORTED"
+            assert not agent.subscribe(Key="closed", Token="").snapshot().instances
 
 
 def greets(server, context=None):

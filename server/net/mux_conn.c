@@ -507,7 +507,7 @@ static void mux_conn_flush(struct mux_conn *conn)
     /* Responses fill the queue only up to its limit, so only control frames can go far beyond. An
      * exhausted budget must not end a connection that is merely busy. */
     if (out->size > MUX_CONN_QUEUE_BYTES_MAX + MUX_CONN_CONTROL_BYTES_MAX ||
-        (!budget_set(&conn->out_charge, out->size + repair_queue_bytes(&conn->repair)) &&
+        (!budget_set(&conn->out_charge, out->size + repair_held_bytes(&conn->repair)) &&
          repair_is_full(&conn->repair) && out->size > 2 * (size_t)MUX_CONN_QUEUE_BYTES_MAX)) {
         mux_conn_fail(conn, "the peer is not reading from the connection");
     }
@@ -523,7 +523,7 @@ static void mux_conn_flush(struct mux_conn *conn)
 
     mux_sent(&conn->mux);
     conn->wrote = true;
-    budget_force(&conn->out_charge, repair_queue_bytes(&conn->repair));
+    budget_force(&conn->out_charge, repair_held_bytes(&conn->repair));
     if (rc < 0) {
         mux_conn_fail(conn, uv_strerror(rc));
     }

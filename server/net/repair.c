@@ -208,6 +208,15 @@ size_t repair_queue_bytes(const struct repair *repair)
     return repair->out.flying.size;
 }
 
+size_t repair_held_bytes(const struct repair *repair)
+{
+    const struct buffer *history = &repair->out.history;
+
+    /* The history grows by doubling, so at least half of it has been used. */
+    return repair->out.flying.size +
+           (history->capacity <= KEEP_BYTES ? 0 : max_u64(history->size, history->capacity / 2));
+}
+
 int repair_write(struct repair *repair, struct buffer *bytes)
 {
     if (repair_is_full(repair)) {
@@ -336,6 +345,7 @@ static void repair_repeat(struct repair *repair)
 static void repair_check(struct repair *repair)
 {
     const bool was_full = repair_is_full(repair);
+    const size_t held_bytes = repair_held_bytes(repair);
     const uint64_t socket_acked = repair->out.socket_acked;
     const struct tcp_progress tcp = repair_poll(repair);
     const uint64_t delivered = repair_delivered(repair);
@@ -375,7 +385,7 @@ static void repair_check(struct repair *repair)
     } else if (repair->lost_ms != 0 || repair->out.path != REPAIR_PATH_SOCKET) {
         repair_schedule(repair, IDLE_CHECK_MS);
     }
-    if (was_full && !repair_is_full(repair)) {
+    if ((was_full && !repair_is_full(repair)) || repair_held_bytes(repair) < held_bytes) {
         repair->handlers->on_writable(repair);
     }
 }
@@ -501,6 +511,7 @@ static int repair_return(struct repair *repair, const struct repair_packet *pack
 static void repair_take_ack(struct repair *repair, const struct repair_packet *packet)
 {
     const bool was_full = repair_is_full(repair);
+    const size_t held_bytes = repair_held_bytes(repair);
 
     if (packet->received < repair->out.acked || packet->received > repair->out.end ||
         (repair->out.path == REPAIR_PATH_SOCKET && packet->received > repair->out.socket_end)) {
@@ -526,7 +537,7 @@ static void repair_take_ack(struct repair *repair, const struct repair_packet *p
             repair_send_window(repair);
         }
     }
-    if (was_full && !repair_is_full(repair)) {
+    if ((was_full && !repair_is_full(repair)) || repair_held_bytes(repair) < held_bytes) {
         repair->handlers->on_writable(repair);
     }
 }

@@ -177,6 +177,9 @@ int repair_write(struct repair *repair, struct buffer *bytes);
 bool repair_is_full(const struct repair *repair);
 /* Returns the size of the write that the socket has not completed yet, or 0. */
 size_t repair_queue_bytes(const struct repair *repair);
+/* Returns the memory that the output holds: the incomplete write, and the copy of the data that
+ * the peer may not have yet. on_writable is called when it has shrunk. */
+size_t repair_held_bytes(const struct repair *repair);
 /* Reports that `count` bytes were read from the socket. Returns how many of them, from the start,
  * on_data has already delivered. The owner must discard those. */
 size_t repair_read(struct repair *repair, size_t count);

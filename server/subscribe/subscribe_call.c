@@ -316,9 +316,12 @@ static bool call_charge(struct call *call, size_t more)
     const size_t view_bytes = call->sent == NULL || call->sent == call->topic->view
                                   ? 0
                                   : call->sent->count * sizeof(void *);
+    /* The topic and its watch each hold a copy of the name, which the agent has chosen. */
+    const size_t name_bytes = call->topic == NULL ? 0 : 2 * call->topic->size;
 
-    if (call->body.failed || !budget_set(&call->charge, SUBSCRIBE_CALL_BYTES + view_bytes +
-                                                            call->body.capacity + more)) {
+    if (call->body.failed ||
+        !budget_set(&call->charge,
+                    SUBSCRIBE_CALL_BYTES + view_bytes + name_bytes + call->body.capacity + more)) {
         call_end(call, GRPC_RESOURCE_EXHAUSTED,
                  "the server holds too much memory for this address, try again later");
         return false;

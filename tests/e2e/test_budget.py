@@ -89,6 +89,21 @@ def test_a_flood_holds_bounded_memory_and_locks_nobody_out(kind, hosts):
         assert peak_mib(server) - before < 1.3 * (PEER_MIB if len(set(hosts)) == 1 else TOTAL_MIB)
 
 
+def test_the_copies_for_stream_repair_count_against_the_limit():
+    offer = b"\1\1\1" + bytes(40)
+    flood = HELLO + struct.pack(">BBHII", 0, 0, 0, 0, len(offer)) + offer
+    flood += b"".join(channel(number, request(b"GET /v1/kv/large?raw")) for number in range(10))
+    with Cluster(1) as cluster, contextlib.ExitStack() as stack:
+        server = cluster.servers[0]
+        server.store("large", "x" * 200_000)
+        # The responses fit in the kernel's buffers, so the server itself keeps only the copies.
+        for _ in range(90):
+            link = stack.enter_context(socket.create_connection((server.address, SERVER_PORT), 60, ("127.0.200.1", 0)))
+            link.sendall(flood)
+            assert server.request("GET", "/v1/kv/large")[0] == 200
+        wait_for("the refusal", lambda: REFUSAL in server.log(), 10)
+
+
 def test_links_hold_bounded_memory():
     head = struct.pack("<IBBHI", 60 << 20, 1, 16, 0, 0)
     with Cluster(1) as cluster, contextlib.ExitStack() as stack:

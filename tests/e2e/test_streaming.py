@@ -325,6 +325,24 @@ def test_a_subscription_ends_when_the_cluster_enables_acls():
             assert not agent.subscribe(Key="closed", Token="").snapshot().instances
 
 
+def test_the_names_of_services_count_against_the_memory_limit():
+    def frame(kind, flags, stream, payload):
+        return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+
+    head = b"\x83\x86\x01\x01s\x04" + bytes([len(PATH)]) + PATH.encode()
+    with Cluster(1) as cluster, connect(cluster.servers[0]) as link:
+        link.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0, b""))
+        for stream in range(1, 19_000, 2):
+            request = Request(Topic=1, Key="%08000d" % stream).SerializeToString()
+            link.sendall(frame(1, 4, stream, head) + frame(0, 1, stream, len(request).to_bytes(5, "big") + request))
+            if stream % 100 == 1:  # Wait for the server, so that the connection's window stays open.
+                link.sendall(frame(6, 0, 0, stream.to_bytes(8, "big")))
+                received = b""
+                while frame(6, 1, 0, stream.to_bytes(8, "big")) not in received:
+                    received += link.recv(1 << 20) or pytest.fail("the server has closed the connection")
+        wait_for("the refusal", lambda: "they hold too much memory" in cluster.servers[0].log(), 10)
+
+
 def greets(server, context=None):
     """Returns whether the server begins HTTP/2 on a new connection."""
     try:

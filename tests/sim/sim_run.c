@@ -384,7 +384,9 @@ static void sim_demand_progress(struct sim *sim)
     const uint64_t bound_ms = sim->now_ms + 25 * election_ms + sim_catch_up_ms(sim);
     const uint64_t ghosts_ms = sim_ghosts_until_ms(sim);
 
-    while (!sim_progressed(sim, sim->healed_value, SIM_NODES_MAX)) {
+    /* A leader whose log still reports a full disk is not healthy, and rightly hands over. */
+    while (!sim_progressed(sim, sim->healed_value, SIM_NODES_MAX) ||
+           (sim->full != NULL && sim->full->servers[sim_leader_now(sim)].wal_full)) {
         sim_require(sim, sim->now_ms < bound_ms, "no progress although all faults have stopped");
         sim_advance(sim, sim->now_ms + election_ms / 2);
     }

@@ -12,15 +12,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/net/repair.h"
 #include "tests/sim/sim.h"
 
 enum {
     TCP_RTO_MS = 200,            /* Linux's shortest retransmission timeout */
     TCP_USER_TIMEOUT_MS = 10000, /* A connection that makes no progress for this long fails. */
-    REPAIR_STALL_MS = 60,
-    REPAIR_REPEAT_MS = 20,
-    REPAIR_QUICK_TRIES = 10,
-    REPAIR_PROBE_MS = 100,
 };
 
 struct sim_segment {

@@ -74,6 +74,7 @@ struct view {
     /* All servers have been healthy and reachable ever since the node's agent started. */
     bool started_in_reach;
     unsigned reachable; /* bit mask of the healthy servers that the node can reach */
+    unsigned repaired;  /* the last result of net_repaired_servers_of */
     uint64_t reachable_since, contact_since;
     /* Since when the node's agent has been running without being able to reach the server port of
      * any server. */
@@ -242,6 +243,7 @@ static void find_contact(const struct node *node)
     struct view *view = view_of(node);
     const bool runs = node_runs(node) && node->wanted;
     const unsigned reachable = runs ? servers_in_reach(node, TRAFFIC_ALL) : 0;
+    const unsigned repaired = runs && !node->server ? net_repaired_servers_of(node->agent) : 0;
     const bool was = view->contact_since != 0;
     bool contact = (healthy & bit_of(node)) != 0, stalled = false;
 
@@ -251,10 +253,12 @@ static void find_contact(const struct node *node)
         contact = used != 0 && !stalled && (used & ~servers_in_reach(node, TRAFFIC_SERVER)) == 0;
     }
     /* Restart the CONTACT_TIME_MAX period whenever the set of reachable servers changes, because
-     * the agent may have lost the server that it was using. */
-    if (reachable != view->reachable) {
+     * the agent may have lost the server that it was using. Stream repair postpones that loss if
+     * only the server port is blocked, so the period also restarts when such a connection ends. */
+    if (reachable != view->reachable || (view->repaired & ~repaired) != 0) {
         view->reachable_since = 0;
     }
+    view->repaired = repaired;
     view->reachable = reachable;
     contact |= lasting(reachable != 0 && !node->server, &view->reachable_since) > CONTACT_TIME_MAX;
     if (contact != was) {

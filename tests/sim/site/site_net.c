@@ -444,6 +444,23 @@ unsigned net_servers_of(const struct process *process, bool *stalled)
     return servers;
 }
 
+unsigned net_repaired_servers_of(const struct process *process)
+{
+    unsigned servers = 0;
+
+    for (int i = 0; i < descriptor_count; i++) {
+        const struct file *file = descriptors[i].file;
+
+        if (file != NULL && descriptors[i].process == process && file->peer != NULL &&
+            ntohs(file->remote.sin_port) == PORT_SERVER && !file->peer->closed &&
+            !net_passes(file->host, file->peer->host, TRAFFIC_SERVER) &&
+            net_passes(file->host, file->peer->host, TRAFFIC_GOSSIP)) {
+            servers |= 1U << file->peer->host->index;
+        }
+    }
+    return servers;
+}
+
 /* --- UDP --- */
 
 static void datagram_arrive(void *context)

@@ -710,6 +710,11 @@ bool link_is_up(const struct link *link)
     return link->state == LINK_UP && !link->freed;
 }
 
+bool link_delivers(const struct link *link)
+{
+    return link_is_up(link) && !repair_is_unanswered(&link->repair);
+}
+
 const struct link_identity *link_peer(const struct link *link)
 {
     return &link->peer;

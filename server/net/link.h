@@ -115,6 +115,8 @@ void link_endpoint(char *out, size_t out_bytes, const char *ip, uint16_t port);
 
 /* Returns true if the link is connected and the hellos have been exchanged. */
 bool link_is_up(const struct link *link);
+/* Returns true if the link is up and the peer has not stopped acknowledging its data. */
+bool link_delivers(const struct link *link);
 /* Returns the peer's identity. It is valid only while the link is up and during on_down. */
 const struct link_identity *link_peer(const struct link *link);
 /* Returns the dialed "host:port" or, for an incoming link, the peer's IP address. The link owns the

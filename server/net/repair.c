@@ -203,6 +203,11 @@ bool repair_is_full(const struct repair *repair)
                : repair->out.end - repair->out.needed >= REPAIR_BYPASS_BYTES_MAX;
 }
 
+bool repair_is_unanswered(const struct repair *repair)
+{
+    return repair->out.stalled && repair->out.tries >= REPAIR_QUICK_TRIES;
+}
+
 size_t repair_queue_bytes(const struct repair *repair)
 {
     return repair->out.flying.size;

@@ -300,6 +300,11 @@ bool peers_is_up(const struct peers *peers, raft_id id)
     return peer != NULL && peer->link != NULL && link_is_up(peer->link);
 }
 
+bool peers_reaches(const struct peers *peers, raft_id id)
+{
+    return peers_is_up(peers, id) && link_delivers(peers_find(peers, id)->link);
+}
+
 void peers_cluster_id(struct peers *peers, const struct uuid *id)
 {
     peers->self.cluster_id = *id;

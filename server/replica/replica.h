@@ -222,7 +222,7 @@ bool replica_has_state(const struct replica *replica);
 
 /* Whether this server can serve client agents and, if not, what it knows about the others. */
 enum replica_fitness {
-    /* It has a leader, applies what is committed, and can write its log and its state. */
+    /* It reaches a leader, applies what is committed, and can write its log and its state. */
     REPLICA_FIT,
     REPLICA_UNFIT,            /* It has a leader, and knows of no server that is fit. */
     REPLICA_UNFIT_LEADERLESS, /* It may be cut off, so servers that it cannot reach may be fit. */

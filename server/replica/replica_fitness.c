@@ -57,6 +57,14 @@ static uint64_t fitness_majority_silent_ms(const struct replica *replica, uint64
     return voters == 0 ? UINT64_MAX : silent_ms[voters / 2];
 }
 
+/* Returns true if this server leads, or can forward requests to the leader. Each direction has its
+ * own link, so a follower may hear from a leader that it cannot reach. */
+static bool fitness_reaches_leader(const struct replica *replica)
+{
+    return replica->leader != 0 &&
+           (replica->role == RAFT_LEADER || peers_reaches(replica->peers, replica->leader));
+}
+
 /* Advances current_ms. A busy server never reaches the latest commit index, so it is measured
  * against a goal that stays fixed until it is reached. */
 static void fitness_advance(struct replica *replica, uint64_t now_ms, uint64_t silent_ms)
@@ -83,7 +91,7 @@ static void fitness_advance(struct replica *replica, uint64_t now_ms, uint64_t s
 static const char *fitness_problem(struct replica *replica, uint64_t now_ms)
 {
     const struct replica_fitness_state *state = &replica->fitness;
-    const uint64_t silent_ms = replica->leader == 0 ? UINT64_MAX
+    const uint64_t silent_ms = !fitness_reaches_leader(replica) ? UINT64_MAX
                                : replica->role == RAFT_LEADER
                                    ? fitness_majority_silent_ms(replica, now_ms)
                                    : raft_last_contact_ms(replica->raft, now_ms);
@@ -138,7 +146,7 @@ enum replica_fitness replica_fitness(struct replica *replica)
     if (state->replied_ms != 0 && duration_since_ms(state->replied_ms, now_ms) < FITNESS_REPLY_MS) {
         return REPLICA_UNFIT_OTHERS_FIT;
     }
-    return replica->leader == 0 ? REPLICA_UNFIT_LEADERLESS : REPLICA_UNFIT;
+    return fitness_reaches_leader(replica) ? REPLICA_UNFIT : REPLICA_UNFIT_LEADERLESS;
 }
 
 void replica_on_fitness(struct replica *replica, raft_id from, struct slice payload)

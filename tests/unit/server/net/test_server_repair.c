@@ -403,9 +403,11 @@ static void an_outage_costs_few_datagrams_and_ends_promptly(void **state)
     network.tcp_loss = network.udp_loss = 100;
     run(5000, 100);
     assert_in_range(ends[0].sent, 1, REPAIR_QUICK_TRIES + 5000 / REPAIR_PROBE_MS);
+    assert_true(repair_is_unanswered(&ends[0].repair));
     network.udp_loss = 0;
     run(2 * REPAIR_PROBE_MS, 0);
     assert_all_delivered();
+    assert_false(repair_is_unanswered(&ends[0].repair));
     /* TCP's own timeout is now long, so repair must detect a peer that is gone. */
     network.udp_loss = 100;
     run(TIMEOUT_MS, 100);

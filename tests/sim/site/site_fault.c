@@ -317,6 +317,9 @@ static void set_defect(struct node *node, enum defect defect, bool on)
                                                "is cut off from the leader"};
     const struct node *leader = check_leader();
     struct host *host = node->host;
+    /* Stream repair bridges a blocked server port for ten seconds or more, so most cuts include
+     * the gossip port. */
+    const unsigned traffic = !on ? 0 : one_in(3) ? TRAFFIC_SERVER : TRAFFIC_ALL;
 
     trace("%s %s", host->name, on ? texts[defect] : "is repaired");
     host->disk_full = on && defect == DEFECT_FULL;
@@ -326,8 +329,8 @@ static void set_defect(struct node *node, enum defect defect, bool on)
             defect == DEFECT_CUT_OFF || (defect == DEFECT_LEADER_LINK && other == leader);
 
         if (other != node && (cut || !on)) {
-            host->blocked[other->host->index] = on ? TRAFFIC_SERVER : 0;
-            other->host->blocked[host->index] = on ? TRAFFIC_SERVER : 0;
+            host->blocked[other->host->index] = traffic;
+            other->host->blocked[host->index] = traffic;
         }
     }
 }

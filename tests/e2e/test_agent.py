@@ -254,7 +254,7 @@ def test_a_script_check_reports_its_exit_status_and_ends_with_its_time(cluster):
         except FileNotFoundError:
             return True
     wait_for("the script's child to be killed", child_is_dead, 60)
-    for name in scripts:
+    for name in scripts.keys() - {"slow"}:
         put(server, "/v1/agent/check/deregister/" + name)
 
 

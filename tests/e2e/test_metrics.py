@@ -101,7 +101,8 @@ def test_what_only_a_leader_knows_ends_with_its_leadership():
                  lambda: gauges(heir).get("consul.autopilot.healthy") == 1, 60)
         # The former leader must have the same gauges as a server that has never led.
         wait_for("equal gauges", lambda: set(gauges(leader)) == set(gauges(down)), 60)
-        assert set(gauges(heir)) - set(gauges(leader)) == {
+        # The Patroni gauges appear only after the new leader's first scan.
+        assert {name for name in set(gauges(heir)) - set(gauges(leader)) if ".patroni." not in name} == {
             "consul.autopilot.failure_tolerance", "consul.autopilot.healthy",
             "consul.raft.commitNumLogs", "consul.raft.leader.dispatchNumLogs"}
         assert "consul_autopilot_healthy" not in exposed(leader)

@@ -145,6 +145,7 @@ def test_a_reload_fails_whenever_the_agent_rejects_the_configuration(machine):
     acl = 'acl { enabled = true, default_policy = "deny", tokens { initial_management = "secret" } }\n'
     machine.configure(acl)
     machine.run("systemctl start proconsul")
+    wait_for("the management token", lambda: machine.run("proconsul acl token read -self -token secret", check=False).returncode == 0, 60)
     pid = machine.show("MainPID")
     for text, reason in (("no_such_key = 1\n", "no_such_key"),
                          ('check { name = "c", args = ["true"], interval = "1s" }\n', "Scripts are disabled"),

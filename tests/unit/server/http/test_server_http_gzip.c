@@ -592,8 +592,10 @@ static void many_answers_at_once_are_all_right(void **state)
             assert_int_equal(write(clients[i].fd, text, sizeof(text) - 1), sizeof(text) - 1);
         }
     }
-    /* Verify that the server has deferred some responses to a later event loop iteration. */
-    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams));
+    /* Verify that the server has deferred some responses to a later event loop iteration. In a
+     * slow build, the time for requests runs out before the time for compression does. */
+    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams) ||
+                            !TAILQ_EMPTY(&fixture->server.http->queues));
     for (size_t i = 0; i < CLIENTS; i++) {
         for (size_t j = 0; j < EACH; j++) {
             expect_answer(fixture, &clients[i], false, &packed);

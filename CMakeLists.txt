@@ -131,7 +131,7 @@ proconsul_module(net           server/net         base raft llhttp PkgConfig::OP
 proconsul_module(pki           server/pki         kv_util PkgConfig::OPENSSL)
 proconsul_module(state         server/state       session kv_acl base PkgConfig::OPENSSL)
 proconsul_module(regex         server/regex       base)
-proconsul_module(filter        server/filter      regex)
+proconsul_module(filter        server/filter      regex kv_catalog)
 proconsul_module(json          server/json        state)
 proconsul_module(explain       server/explain     state)
 proconsul_module(snapshot      server/snapshot    state raft PkgConfig::ZLIB)

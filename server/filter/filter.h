@@ -1,8 +1,8 @@
 #ifndef SERVER_FILTER_FILTER_H
 #define SERVER_FILTER_FILTER_H
 
-/* Parses Consul's filter expressions (?filter=) and evaluates them against JSON objects. The module
- * does no I/O. An example:
+/* Parses Consul's filter expressions (?filter=) and evaluates them against catalog records. The
+ * module does no I/O. An example:
  *
  *   Meta.role == db and not (Port != 5432 or "v1" in Tags) or Checks.Output matches "lag [0-9]+"
  *
@@ -16,6 +16,7 @@
 #include <jansson.h>
 #include <stdbool.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 
@@ -41,6 +42,16 @@ enum filter_kind {
     FILTER_MEMBER,       /* agent/members */
 };
 
+/* The object that a filter tests. Only the parts that belong to the filter's kind must be set, and
+ * all of them are borrowed. */
+struct filter_record {
+    const struct catalog_node *node;       /* FILTER_NODE, FILTER_INSTANCE and FILTER_HEALTH */
+    const struct catalog_service *service; /* FILTER_NODE_SERVICE, FILTER_INSTANCE, FILTER_HEALTH */
+    const struct catalog_check *checks;    /* one for FILTER_CHECK, a list for FILTER_HEALTH */
+    size_t check_count;
+    const json_t *member; /* FILTER_MEMBER: the object as agent/members shows it */
+};
+
 struct filter;
 
 /* Parses `expression`, which is borrowed for the call. The caller frees the result with
@@ -50,8 +61,11 @@ struct filter;
 struct filter *filter_new(enum filter_kind kind, struct slice expression, struct errmsg *err);
 /* Frees a filter and its compiled regular expressions. Accepts NULL. */
 void filter_free(struct filter *filter);
-/* Returns whether `object` satisfies the filter. Cannot fail. Matching uses scratch space in the
+/* Returns whether a filter of kind FILTER_HEALTH looks at the checks. If it does not, the caller
+ * can test an instance before reading them. */
+bool filter_selects_checks(const struct filter *filter);
+/* Returns whether `record` satisfies the filter. Cannot fail. Matching uses scratch space in the
  * filter, so two threads must not share one. */
-bool filter_matches(struct filter *filter, const json_t *object);
+bool filter_matches(struct filter *filter, const struct filter_record *record);
 
 #endif

@@ -21,9 +21,23 @@ enum filter_type {
     TYPE_LIST,   /* list of structs described by `fields` */
 };
 
+/* Where the value of a field is kept. */
+enum filter_source {
+    SOURCE_JSON,    /* in the enclosing JSON object, under the field's name */
+    SOURCE_NESTED,  /* nowhere, because the field only groups other fields */
+    SOURCE_NODE,    /* at `offset` in struct catalog_node */
+    SOURCE_SERVICE, /* at `offset` in struct catalog_service */
+    SOURCE_CHECK,   /* at `offset` in struct catalog_check */
+    SOURCE_CHECKS,  /* the record's list of checks */
+    SOURCE_EXTRA,   /* in the service's `extra` JSON, under the field's name without "Service" */
+    SOURCE_ENTRY,   /* string number `offset` after the key of the enclosing map entry */
+};
+
 struct filter_field {
     const char *name; /* NULL in the last entry of a table */
     enum filter_type type;
+    enum filter_source source;
+    size_t offset;
     const struct filter_field *fields;
 };
 
@@ -57,11 +71,8 @@ struct filter_selector {
 struct filter_match {
     enum filter_comparison comparison;
     enum filter_type type;
-    /* The selector includes a map key, as in Meta.role, and an object may lack that key. */
-    bool of_map;
-    /* If the selector passes through a list, this is the index of the component that names the
-     * list. Otherwise it equals selector.count. */
-    size_t list_piece;
+    /* The field that each component of the selector names, or NULL for a map key. */
+    const struct filter_field *path[FILTER_PIECES_MAX];
     struct filter_selector selector;
     struct slice value;
     int64_t number;

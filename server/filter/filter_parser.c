@@ -55,22 +55,17 @@ static bool match_resolve(const struct filter_field *fields, struct filter_match
 {
     enum filter_type type = TYPE_STRUCT;
 
-    match->of_map = false;
-    match->list_piece = match->selector.count;
     if (match->selector.count > FILTER_PIECES_MAX) {
         return false; /* No field is nested that deeply. */
     }
     for (size_t i = 0; i < match->selector.count; i++) {
         if (type == TYPE_MAP) {
-            match->of_map = true;
+            match->path[i] = NULL;
             type = fields == NULL ? TYPE_STRING : TYPE_STRUCT;
             continue;
         }
         if (type != TYPE_STRUCT && type != TYPE_LIST) {
             return false;
-        }
-        if (type == TYPE_LIST) {
-            match->list_piece = i - 1;
         }
         while (fields->name != NULL &&
                !slice_equal(slice_from_text(fields->name), match->selector.pieces[i])) {
@@ -79,6 +74,7 @@ static bool match_resolve(const struct filter_field *fields, struct filter_match
         if (fields->name == NULL) {
             return false;
         }
+        match->path[i] = fields;
         type = fields->type;
         fields = fields->fields;
     }

@@ -73,6 +73,20 @@ static void agent_put_member(struct buffer *out, const struct http_request *requ
     buffer_deinit(&name);
 }
 
+/* Returns whether the member that `body` ends with, from offset `object`, matches ?filter. */
+static bool agent_member_matches(const struct http_request *request, const struct buffer *body,
+                                 size_t object)
+{
+    if (request->filter == NULL || body->failed) {
+        return true;
+    }
+    json_t *json = json_loadb(body->data + object, body->size - object, JSON_ALLOW_NUL, NULL);
+    const bool matches = listing_filter_matches(request, &(struct filter_record){.member = json});
+
+    json_decref(json);
+    return matches;
+}
+
 static void agent_members(struct http_request *request)
 {
     const struct membership *membership = v1_of(request)->membership;
@@ -112,7 +126,9 @@ static void agent_members(struct http_request *request)
             const size_t object = body.size;
 
             agent_put_member(&body, request, member, wan);
-            listing_filter_from(request, &body, start, object);
+            if (!agent_member_matches(request, &body, object)) {
+                body.size = start;
+            }
         }
     }
     buffer_append_char(&body, ']');

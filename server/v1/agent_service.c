@@ -158,14 +158,13 @@ void v1_agent_services(struct http_request *request)
     buffer_append_char(&body, '{');
     while ((service = agent_service_next(v1_of(request)->agent, &position)) != NULL) {
         if (!http_shows(request, caller_may(&request->caller, RESOURCE_SERVICE,
-                                            agent_service_record(service)->name, ACCESS_READ))) {
+                                            agent_service_record(service)->name, ACCESS_READ)) ||
+            !listing_filter_matches(
+                request, &(struct filter_record){.service = agent_service_record(service)})) {
             continue;
         }
-        const size_t start = body.size;
         json_member_named(&body, agent_service_record(service)->id);
-        const size_t object = body.size;
         v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, false);
-        listing_filter_from(request, &body, start, object);
     }
     buffer_append_char(&body, '}');
     http_reply_json(request, buffer_slice(&body));
@@ -363,14 +362,13 @@ void v1_agent_checks(struct http_request *request)
     }
     buffer_append_char(&body, '{');
     while (agent_check_next(v1_of(request)->agent, &position, &record)) {
-        if (!http_shows(request, caller_sees_check(&request->caller, &record))) {
+        if (!http_shows(request, caller_sees_check(&request->caller, &record)) ||
+            !listing_filter_matches(request,
+                                    &(struct filter_record){.checks = &record, .check_count = 1})) {
             continue;
         }
-        const size_t start = body.size;
         json_member_named(&body, record.id);
-        const size_t object = body.size;
         catalog_json_check(&body, &record);
-        listing_filter_from(request, &body, start, object);
     }
     buffer_append_char(&body, '}');
     http_reply_json(request, buffer_slice(&body));

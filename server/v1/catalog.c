@@ -55,12 +55,12 @@ static int catalog_put_node(struct listing *listing)
     struct catalog_node node;
     const int rc = catalog_nodes_next(&listing->scan, &node);
 
-    if (rc != STORE_OK || !listing_meta_matches(listing->request, node.meta)) {
+    if (rc != STORE_OK || !listing_meta_matches(listing->request, node.meta) ||
+        !listing_admit(listing, node.name, SLICE_EMPTY, &(struct filter_record){.node = &node})) {
         return rc;
     }
     listing_open(listing);
     catalog_json_node(listing->out, &node, catalog_datacenter(listing->request));
-    listing_close(listing, node.name, SLICE_EMPTY);
     return STORE_OK;
 }
 
@@ -122,10 +122,10 @@ static int catalog_put_service(struct listing *listing)
     struct catalog_service service;
     const int rc = catalog_services_next(&listing->scan, &service);
 
-    if (rc == STORE_OK) {
+    if (rc == STORE_OK && listing_admit(listing, service.node, service.name,
+                                        &(struct filter_record){.service = &service})) {
         listing_open(listing);
         listing_put_service(listing, &service);
-        listing_close(listing, service.node, service.name);
     }
     return rc;
 }
@@ -135,10 +135,10 @@ static int catalog_put_service_by_id(struct listing *listing)
     struct catalog_service service;
     const int rc = catalog_services_next(&listing->scan, &service);
 
-    if (rc == STORE_OK) {
+    if (rc == STORE_OK && listing_admit(listing, service.node, service.name,
+                                        &(struct filter_record){.service = &service})) {
         listing_open_member(listing, service.id);
         listing_put_service(listing, &service);
-        listing_close(listing, service.node, service.name);
     }
     return rc;
 }
@@ -357,7 +357,7 @@ static void catalog_put_name(struct buffer *out, struct slice name, json_t *tags
 
 /* Returns whether the instance, together with its node, matches ?filter. */
 static bool catalog_filter_takes(struct http_request *request, struct store_txn *txn,
-                                 const struct catalog_service *service, struct buffer *scratch)
+                                 const struct catalog_service *service)
 {
     struct catalog_node node;
 
@@ -368,10 +368,8 @@ static bool catalog_filter_takes(struct http_request *request, struct store_txn 
         !caller_sees(&request->caller, node.name, SLICE_EMPTY)) {
         return false; /* A filter must not reveal data of a node that the caller cannot read. */
     }
-    buffer_clear(scratch);
-    catalog_json_instance(scratch, &node, service, catalog_datacenter(request));
-    listing_filter_from(request, scratch, 0, 0);
-    return scratch->size > 0;
+    return listing_filter_matches(request,
+                                  &(struct filter_record){.node = &node, .service = service});
 }
 
 /* Scans service instances and collects their names and tags in `names`. Stops when all instances
@@ -392,7 +390,7 @@ static int catalog_collect_names(struct listing *listing, struct catalog_names *
         if (meta_matches &&
             http_shows(request,
                        caller_may(&request->caller, RESOURCE_SERVICE, service.name, ACCESS_READ)) &&
-            catalog_filter_takes(request, listing->txn, &service, &listing->scratch)) {
+            catalog_filter_takes(request, listing->txn, &service)) {
             rc = catalog_collect_service(names, &service);
         }
         if (rc == STORE_OK && listing_full(listing)) {
@@ -484,10 +482,11 @@ static int catalog_put_instance(struct listing *listing)
     bool wanted;
     const int rc = listing_instance_next(listing, false, &service, &node, &wanted);
 
-    if (rc == STORE_OK && wanted) {
+    if (rc == STORE_OK && wanted &&
+        listing_admit(listing, node.name, service.name,
+                      &(struct filter_record){.node = &node, .service = &service})) {
         listing_open(listing);
         catalog_json_instance(listing->out, &node, &service, catalog_datacenter(listing->request));
-        listing_close(listing, node.name, service.name);
     }
     return rc;
 }

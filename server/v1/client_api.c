@@ -386,10 +386,11 @@ static int dump_put_service(struct listing *listing)
     if (address.size == 0) {
         return v1_put_health(listing, &node, &service);
     }
-    listing_open(listing);
-    catalog_json_instance(listing->out, &node, &service,
-                          v1_of(listing->request)->config->datacenter);
-    listing_close(listing, node.name, service.name);
+    if (listing_admit(listing, node.name, service.name, NULL)) {
+        listing_open(listing);
+        catalog_json_instance(listing->out, &node, &service,
+                              v1_of(listing->request)->config->datacenter);
+    }
     return STORE_OK;
 }
 
@@ -427,7 +428,8 @@ static int dump_put_node(struct listing *listing)
     struct catalog_node node;
     int rc = catalog_nodes_next(&listing->scan, &node);
 
-    if (rc != STORE_OK || (name.size > 0 && !slice_equal_nocase(name, node.name))) {
+    if (rc != STORE_OK || (name.size > 0 && !slice_equal_nocase(name, node.name)) ||
+        !listing_admit(listing, node.name, SLICE_EMPTY, NULL)) {
         return rc;
     }
     listing_open(listing);
@@ -436,7 +438,6 @@ static int dump_put_node(struct listing *listing)
     rc = dump_put_parts(listing, node.name, false);
     rc = rc != STORE_OK ? rc : dump_put_parts(listing, node.name, true);
     buffer_append_char(out, '}');
-    listing_close(listing, node.name, SLICE_EMPTY);
     return rc;
 }
 

@@ -372,10 +372,10 @@ static int coordinate_nodes_put(struct listing *listing)
     struct coordinate coordinate;
     const int rc = coordinates_next(&listing->scan, &coordinate);
 
-    if (rc == STORE_OK && segment_wanted(listing->request)) {
+    if (rc == STORE_OK && segment_wanted(listing->request) &&
+        listing_admit(listing, coordinate.node, SLICE_EMPTY, NULL)) {
         listing_open(listing);
         v1_put_coordinate(listing->out, &coordinate);
-        listing_close(listing, coordinate.node, SLICE_EMPTY);
     }
     return rc;
 }

@@ -60,10 +60,11 @@ static int health_put_check(struct listing *listing,
     const int rc = catalog_checks_next(&listing->scan, &check);
 
     if (rc == STORE_OK && wanted(listing->request, &check) &&
-        health_check_meta_matches(listing->request, listing->txn, &check)) {
+        health_check_meta_matches(listing->request, listing->txn, &check) &&
+        listing_admit(listing, check.node, check.service_name,
+                      &(struct filter_record){.checks = &check, .check_count = 1})) {
         listing_open(listing);
         listing_put_check(listing, &check);
-        listing_close(listing, check.node, check.service_name);
     }
     return rc;
 }
@@ -176,36 +177,74 @@ static void health_service_checks(struct http_request *request)
 
 static bool health_parse_passing(const struct http_request *request, bool *passing);
 
-/* Appends one of a service instance's checks. Returns false if the check's status excludes the
- * instance from the response, for example a failing check with ?passing. */
-static bool health_put_instance_check(struct listing *listing, const struct catalog_check *check)
+/* Returns whether the status of `check` excludes its instance from the response, for example a
+ * failing check with ?passing. */
+static bool health_check_excludes(const struct http_request *request,
+                                  const struct catalog_check *check)
 {
-    const struct http_request *request = listing->request;
+    bool passing;
+
+    if (catalog_check_is_passing(check)) {
+        return false;
+    }
     /* RPC calls from newer Consul agents include a HealthFilterType, which arrives here as
      * ?health-filter. 1 excludes critical instances, and 2 keeps only passing ones. */
     const struct slice filter =
         http_is_call(request) ? http_param_value(request, "health-filter") : SLICE_EMPTY;
-    bool passing;
 
-    listing_put_check(listing, check);
-    return catalog_check_is_passing(check) ||
-           !((health_parse_passing(request, &passing) && passing) ||
-             slice_equal(filter, SLICE_LITERAL("2")) ||
-             (slice_equal(filter, SLICE_LITERAL("1")) && catalog_check_is_critical(check)));
+    return (health_parse_passing(request, &passing) && passing) ||
+           slice_equal(filter, SLICE_LITERAL("2")) ||
+           (slice_equal(filter, SLICE_LITERAL("1")) && catalog_check_is_critical(check));
+}
+
+/* Adds the instance's checks to `record`, as the response shows them. They borrow from
+ * listing->scratch and from `added`. */
+static int health_read_checks(struct listing *listing, struct filter_record *record,
+                              struct primary_check *added)
+{
+    struct buffer *checks = &listing->scratch;
+    const struct catalog_check *check;
+    unsigned flags;
+    int rc = catalog_health_begin(&listing->health, listing->txn, record->node->name,
+                                  record->service->id);
+
+    if (rc != STORE_OK || (rc = primary_flags(listing->txn, record->service, &flags)) != STORE_OK) {
+        return rc;
+    }
+    buffer_clear(checks);
+    while ((check = catalog_health_next(&listing->health)) != NULL) {
+        const struct catalog_check shown = primary_check_shown(flags, check);
+
+        buffer_append(checks, &shown, sizeof(shown));
+    }
+    if (primary_adds_check(flags)) {
+        primary_check_make(added, record->service);
+        buffer_append(checks, &added->check, sizeof(added->check));
+    }
+    record->checks = (const void *)checks->data;
+    record->check_count = checks->size / sizeof(*check);
+    return checks->failed ? STORE_ENOMEM : STORE_OK;
 }
 
 int v1_put_health(struct listing *listing, const struct catalog_node *node,
                   const struct catalog_service *service)
 {
     const struct http_request *request = listing->request;
-    const struct catalog_check *check;
+    const bool filters_checks = request->filter != NULL && filter_selects_checks(request->filter);
+    struct filter_record record = {.node = node, .service = service};
     struct buffer *out = listing->out;
-    bool wanted = true;
-    unsigned flags;
-    int rc = catalog_health_begin(&listing->health, listing->txn, node->name, service->id);
+    struct primary_check added;
+    /* Reading the checks costs most, so it waits for the filter's result whenever possible. */
+    int rc = filters_checks ? health_read_checks(listing, &record, &added) : STORE_OK;
 
-    if (rc != STORE_OK || (rc = primary_flags(listing->txn, service, &flags)) != STORE_OK) {
+    if (rc != STORE_OK || !listing_admit(listing, node->name, service->name, &record) ||
+        (!filters_checks && (rc = health_read_checks(listing, &record, &added)) != STORE_OK)) {
         return rc;
+    }
+    for (size_t i = 0; i < record.check_count; i++) {
+        if (health_check_excludes(request, &record.checks[i])) {
+            return STORE_OK;
+        }
     }
     listing_open(listing);
     buffer_append_char(out, '{');
@@ -214,23 +253,10 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
     json_member(out, "Service");
     listing_put_service(listing, service);
     json_member_open(out, "Checks", '[');
-    while ((check = catalog_health_next(&listing->health)) != NULL) {
-        const struct catalog_check shown = primary_check_shown(flags, check);
-
-        wanted = health_put_instance_check(listing, &shown) && wanted;
-    }
-    if (primary_adds_check(flags)) {
-        struct primary_check added;
-
-        primary_check_make(&added, service);
-        wanted = health_put_instance_check(listing, &added.check) && wanted;
+    for (size_t i = 0; i < record.check_count; i++) {
+        listing_put_check(listing, &record.checks[i]);
     }
     buffer_append_text(out, "]}");
-    if (wanted) {
-        listing_close(listing, node->name, service->name);
-    } else {
-        listing_drop(listing);
-    }
     return STORE_OK;
 }
 

@@ -144,22 +144,15 @@ bool listing_order_next(struct listing_order *order, struct slice *text)
 
 void listing_open(struct listing *listing)
 {
-    listing->start = listing->out->size;
     buffer_append_char(listing->out, listing->piece->begun ? ',' : '[');
-    listing->object = listing->out->size;
+    listing->piece->begun = true;
 }
 
 void listing_open_member(struct listing *listing, struct slice name)
 {
-    listing->start = listing->out->size;
     buffer_append_char(listing->out, listing->piece->begun ? ',' : '{');
+    listing->piece->begun = true;
     json_member_named(listing->out, name);
-    listing->object = listing->out->size;
-}
-
-void listing_drop(struct listing *listing)
-{
-    listing->out->size = listing->start;
 }
 
 /* Returns the network distance between `node` and the node named by ?near. Nodes without a
@@ -177,33 +170,26 @@ static double listing_distance(const struct listing *listing, struct slice node)
                : INFINITY;
 }
 
-void listing_close(struct listing *listing, struct slice node, struct slice service)
+bool listing_admit(struct listing *listing, struct slice node, struct slice service,
+                   const struct filter_record *record)
 {
-    struct buffer *out = listing->out;
-
-    if (out->failed) {
-        return;
-    }
-    if (!http_shows(listing->request, caller_sees(&listing->request->caller, node, service))) {
-        listing_drop(listing);
-        return;
+    if (listing->out->failed ||
+        !http_shows(listing->request, caller_sees(&listing->request->caller, node, service))) {
+        return false;
     }
     /* A listing sorted by ?near takes two passes: the first selects and sorts the records, and the
-     * second writes them. ?filter is applied only in the first pass. */
-    if (listing->order == NULL || listing->ordering) {
-        listing_filter_from(listing->request, out, listing->start, listing->object);
+     * second writes them. */
+    if (listing->order != NULL && !listing->ordering) {
+        return true;
     }
-    if (out->size <= listing->object) {
-        return;
+    if (record != NULL && !listing_filter_matches(listing->request, record)) {
+        return false;
     }
-    if (listing->ordering) {
-        assert(listing->order != NULL);
-        out->size = listing->start;
-        out->failed = listing_order_add(listing->order, listing_distance(listing, node),
-                                        listing->scan.key) != STORE_OK;
-        return;
+    if (listing->order != NULL) {
+        listing->out->failed = listing_order_add(listing->order, listing_distance(listing, node),
+                                                 listing->scan.key) != STORE_OK;
     }
-    listing->piece->begun = true;
+    return listing->order == NULL;
 }
 
 void listing_put_service(struct listing *listing, const struct catalog_service *service)
@@ -602,22 +588,20 @@ bool listing_filter_begin(struct http_request *request, enum filter_kind kind, b
     return false;
 }
 
-void listing_filter_from(const struct http_request *request, struct buffer *out, size_t start,
-                         size_t object)
+bool listing_filter_matches(const struct http_request *request, const struct filter_record *record)
 {
-    struct filter *filter = request->filter;
+    struct filter_record shown = *record;
+    struct catalog_node node;
 
-    assert(start <= object && object <= out->size);
-    if (filter == NULL || out->failed) {
-        return;
+    if (request->filter == NULL) {
+        return true;
     }
-    json_t *json = json_loadb(out->data + object, out->size - object, JSON_ALLOW_NUL, NULL);
-    const bool keep = json != NULL && filter_matches(filter, json);
-
-    json_decref(json);
-    if (!keep) {
-        out->size = start;
+    if (record->node != NULL && record->node->datacenter.size == 0) {
+        node = *record->node;
+        node.datacenter = slice_from_text(v1_of(request)->config->datacenter);
+        shown.node = &node;
     }
+    return filter_matches(request->filter, &shown);
 }
 
 /* --- Name lookups --- */

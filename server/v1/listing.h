@@ -36,9 +36,6 @@ struct listing {
      * nothing */
     bool ordering;
     struct coordinate from; /* the coordinate of the ?near node */
-    /* offset in `out` of the comma or bracket that precedes the element being written */
-    size_t start;
-    size_t object; /* offset in `out` where the JSON object of the element being written begins */
     /* listing_full uses these fields to decide when the current chunk ends: the size of `out` when
      * the chunk began, the number of records read since then, and the chunk's deadline. */
     size_t began_bytes;
@@ -53,8 +50,8 @@ struct listing {
 struct listing_source {
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index);
     int (*begin)(struct http_request *request, struct store_txn *txn, struct catalog_scan *scan);
-    /* Reads the scan's next record. To list it, the callback calls listing_open, appends the object
-     * and calls listing_close. Returns STORE_ENOTFOUND at the end of the scan. */
+    /* Reads the scan's next record. To list it, the callback calls listing_admit and listing_open
+     * and appends the object. Returns STORE_ENOTFOUND at the end of the scan. */
     int (*put)(struct listing *listing);
     /* The response is a JSON object instead of an array, and `put` calls listing_open_member. */
     bool by_name;
@@ -78,17 +75,16 @@ bool listing_is_waited_for(
     struct http_request *request, struct store_txn *txn, struct http_piece *piece,
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc);
 
-/* Starts an array element. The caller appends the object to listing->out, and then calls
- * listing_close or listing_drop. */
+/* Returns whether the scan's current record is to be written now. It is not if ACLs hide the `node`
+ * or `service` that it belongs to, or if it does not match the filter. `service` is empty if there
+ * is none, and `record` is NULL if the endpoint has no filter. An error sets
+ * `listing->out->failed`. */
+bool listing_admit(struct listing *listing, struct slice node, struct slice service,
+                   const struct filter_record *record);
+/* Starts an array element. The caller appends the object to listing->out. */
 void listing_open(struct listing *listing);
 /* Like listing_open, but starts the object member `name`. */
 void listing_open_member(struct listing *listing, struct slice name);
-/* Finishes the current element. `node` and `service` name the node and the service that the element
- * belongs to. `service` is empty if there is none. The element is removed if ACLs hide that node or
- * service, or if the element does not match the filter. An error sets `listing->out->failed`. */
-void listing_close(struct listing *listing, struct slice node, struct slice service);
-/* Removes the current element from the output. */
-void listing_drop(struct listing *listing);
 
 /* Appends a service as JSON. The format depends on whether the request came from an HTTP client or
  * was translated from a Consul agent's RPC call, which must preserve the difference between null
@@ -168,9 +164,7 @@ bool listing_tags_match(const struct http_request *request, struct strings tags)
  * invalid, sends an error response and returns false. If `index_headers` is set, the error response
  * includes the index headers, as Consul's catalog errors do. */
 bool listing_filter_begin(struct http_request *request, enum filter_kind kind, bool index_headers);
-/* Applies the request's filter to the JSON object that extends from offset `object` to the end of
- * `out`. If the object does not match, truncates `out` to `start`. */
-void listing_filter_from(const struct http_request *request, struct buffer *out, size_t start,
-                         size_t object);
+/* Returns whether `record` matches the request's filter, or true if there is none. */
+bool listing_filter_matches(const struct http_request *request, const struct filter_record *record);
 
 #endif

@@ -10,14 +10,21 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    static json_t *object;
+    static const char pairs[] = "\1\0\0\0k\1\0\0\0v\1\0\0\0k";
+    const struct strings list = strings_from_packed(SLICE_LITERAL(pairs), 3);
+    const struct catalog_node node = {.name = SLICE_LITERAL("n"), .meta = list};
+    const struct catalog_service service = {
+        .tags = list,
+        .tagged_addresses = list,
+        .port = 1,
+        .extra = SLICE_LITERAL("{\"Proxy\":{\"Upstreams\":[{},1]},\"Connect\":[]}")};
+    const struct catalog_check check = {.status = SLICE_LITERAL("passing"),
+                                        .output = SLICE_LITERAL("aaa\naa\u00e9b")};
+    static json_t *member;
     struct errmsg err = {""};
 
-    if (object == NULL) {
-        object = json_loads("{\"Node\":\"n\",\"Meta\":{\"a\":\"b\"},\"Tags\":[\"x\"],\"Port\":1,"
-                            "\"Checks\":[{\"Status\":\"passing\",\"Output\":\"aaa\\naa\u00e9b\"}],"
-                            "\"Status\":\"passing\",\"ServicePort\":1,\"ServiceTags\":null}",
-                            0, NULL);
+    if (member == NULL) {
+        member = json_loads("{\"Name\":\"n\",\"Tags\":{\"k\":\"v\"},\"Port\":1}", 0, NULL);
     }
     if (size == 0) {
         return 0;
@@ -26,12 +33,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     char *copy = malloc(size);
     assert(copy != NULL);
     memcpy(copy, data, size);
-    struct filter *filter = filter_new((enum filter_kind)(data[0] % (FILTER_HEALTH + 1)),
+    struct filter *filter = filter_new((enum filter_kind)(data[0] % (FILTER_MEMBER + 1)),
                                        slice_from(copy + 1, size - 1), &err);
     if (filter == NULL) {
         assert(err.text[0] != '\0');
     } else {
-        (void)filter_matches(filter, object);
+        (void)filter_matches(filter, &(struct filter_record){.node = &node,
+                                                             .service = &service,
+                                                             .checks = &check,
+                                                             .check_count = 1,
+                                                             .member = member});
     }
     filter_free(filter);
     free(copy);

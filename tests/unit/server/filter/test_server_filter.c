@@ -12,18 +12,31 @@
 #include "server/filter/filter.h"
 #include "server/regex/regex.h"
 
-static const char node_json[] =
-    "{\"ID\":\"\",\"Node\":\"fn\",\"Address\":\"10.0.0.1\",\"Datacenter\":\"dc1\","
-    "\"TaggedAddresses\":null,\"Meta\":{\"a-b\":\"c\",\"os\":\"\",\"role\":\"db\"}}";
-static const char instance_json[] =
-    "{\"Node\":\"fn\",\"NodeMeta\":{\"role\":\"db\"},\"ServiceTags\":[\"v1\",\"prod\"],"
-    "\"ServicePort\":81,\"ServiceMeta\":{\"ver\":\"3\"},\"ServiceEnableTagOverride\":false,"
-    "\"ServiceTaggedAddresses\":{\"lan\":{\"Address\":\"1.2.3.4\",\"Port\":5}},"
-    "\"ServiceConnect\":{},\"ServiceWeights\":{\"Passing\":1,\"Warning\":1}}";
-static const char health_json[] =
-    "{\"Node\":{\"Node\":\"fn\",\"Meta\":{\"role\":\"db\"}},\"Service\":{\"Port\":81,\"Tags\":["
-    "\"v1\"]},"
-    "\"Checks\":[{\"Status\":\"warning\",\"ServiceTags\":[\"v1\"]},{\"Status\":\"passing\"}]}";
+#define TEXT(text) {.data = (text), .size = sizeof(text) - 1}
+/* `bytes` holds `n` strings, each preceded by its size as a little-endian u32. */
+#define PACKED(n, bytes) {.count = (n), .packed = TEXT(bytes)}
+
+static const struct catalog_node node = {
+    .name = TEXT("fn"),
+    .address = TEXT("10.0.0.1"),
+    .datacenter = TEXT("dc1"),
+    .meta = PACKED(6, "\3\0\0\0a-b\1\0\0\0c\2\0\0\0os\0\0\0\0\4\0\0\0role\2\0\0\0db"),
+};
+static const struct catalog_service service = {
+    .node = TEXT("fn"),
+    .tags = PACKED(2, "\2\0\0\0v1\4\0\0\0prod"),
+    .meta = PACKED(2, "\3\0\0\0ver\1\0\0\0003"),
+    .tagged_addresses = PACKED(3, "\3\0\0\0lan\7\0\0\0001.2.3.4\1\0\0\0005"),
+    .port = 81,
+    .weight_passing = 3,
+    .weight_warning = 1,
+};
+static const struct catalog_check checks[] = {
+    {.status = TEXT("warning"), .service_tags = PACKED(1, "\2\0\0\0v1")},
+    {.status = TEXT("passing")},
+};
+static const struct filter_record instance = {
+    .node = &node, .service = &service, .checks = checks, .check_count = 2};
 
 struct filter_case {
     const char *expression;
@@ -32,22 +45,19 @@ struct filter_case {
     const char *expected;
 };
 
-static void check_cases(enum filter_kind kind, const char *text, const struct filter_case *cases)
+static void check_cases(enum filter_kind kind, const struct filter_record *record,
+                        const struct filter_case *cases)
 {
-    json_t *json = json_loads(text, 0, NULL);
-
-    assert_non_null(json);
     for (; cases->expression != NULL; cases++) {
         struct errmsg err = {""};
         struct filter *filter = filter_new(kind, slice_from_text(cases->expression), &err);
-        const char *got = filter == NULL ? err.text : filter_matches(filter, json) ? "yes" : "no";
+        const char *got = filter == NULL ? err.text : filter_matches(filter, record) ? "yes" : "no";
 
         if (strncmp(got, cases->expected, strlen(cases->expected)) != 0) {
             fail_msg("%s: got \"%s\", expected \"%s\"", cases->expression, got, cases->expected);
         }
         filter_free(filter);
     }
-    json_decref(json);
 }
 
 static void nodes_are_filtered_as_by_consul(void **state)
@@ -125,7 +135,7 @@ static void nodes_are_filtered_as_by_consul(void **state)
     };
 
     (void)state;
-    check_cases(FILTER_NODE, node_json, cases);
+    check_cases(FILTER_NODE, &instance, cases);
 }
 
 static void instances_are_filtered_as_by_consul(void **state)
@@ -163,6 +173,10 @@ static void instances_are_filtered_as_by_consul(void **state)
         {"lan in ServiceTaggedAddresses", "yes"},
         {"ServiceTaggedAddresses.nope.Port == 0", "no"},
         {"ServiceTaggedAddresses.nope.Port != 5", "yes"},
+        {"ServiceTaggedAddresses.lan.Address == \"1.2.3.4\"", "yes"},
+        {"\"1.2.3.4\" in ServiceTaggedAddresses", "no"},
+        {"db in NodeMeta", "no"},
+        {"ServiceMeta.ver == 3 and ServiceWeights.Passing == 3", "yes"},
         {"ServiceKind == \"\"", "yes"},
         {"ServiceConnect.Native == false", "yes"},
         {"ServiceProxy.Upstreams is empty", "yes"},
@@ -177,7 +191,24 @@ static void instances_are_filtered_as_by_consul(void **state)
     };
 
     (void)state;
-    check_cases(FILTER_INSTANCE, instance_json, cases);
+    check_cases(FILTER_INSTANCE, &instance, cases);
+}
+
+static void fields_that_are_stored_as_json_are_filtered(void **state)
+{
+    static const struct catalog_service proxy = {
+        .extra = TEXT("{\"Connect\":{\"Native\":true},\"Proxy\":{\"Upstreams\":["
+                      "{\"LocalBindPort\":1},{\"LocalBindPort\":2}]}}")};
+    static const struct filter_case cases[] = {
+        {"ServiceConnect.Native == true", "yes"},
+        {"ServiceProxy.Upstreams is empty", "no"},
+        {"ServiceProxy.Upstreams.LocalBindPort == 2", "yes"},
+        {"ServiceProxy.Upstreams.LocalBindPort == 3", "no"},
+        {NULL, NULL},
+    };
+
+    (void)state;
+    check_cases(FILTER_INSTANCE, &(struct filter_record){.node = &node, .service = &proxy}, cases);
 }
 
 static void a_selector_through_a_list_asks_for_any(void **state)
@@ -197,7 +228,7 @@ static void a_selector_through_a_list_asks_for_any(void **state)
     };
 
     (void)state;
-    check_cases(FILTER_HEALTH, health_json, cases);
+    check_cases(FILTER_HEALTH, &instance, cases);
 }
 
 /* A filter that exceeds a limit on its length, nesting or complexity must be rejected with an error
@@ -360,6 +391,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(nodes_are_filtered_as_by_consul),
         cmocka_unit_test(instances_are_filtered_as_by_consul),
+        cmocka_unit_test(fields_that_are_stored_as_json_are_filtered),
         cmocka_unit_test(a_selector_through_a_list_asks_for_any),
         cmocka_unit_test(what_is_too_large_is_refused),
         cmocka_unit_test(expressions_match_as_in_go),

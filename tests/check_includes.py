@@ -40,7 +40,7 @@ MODULES = (
     ("server/config", "config.h metadata.h policy.h", BASE + " dns/dns.h server/state"),
     ("server/gossip/core", "gossip.h gossip_message.h keyring.h", BASE),
     ("server/gossip", "membership.h pool.h events.h", BASE + " server/net server/gossip/core"),
-    ("server/forward", "upstream.h", BASE + " server/net"),
+    ("server/forward", "upstream.h router.h", BASE + " server/net"),
     ("server/check", "probe.h script.h", BASE + " server/net"),
     ("server/mirror", "mirror.h", BASE + " dns/dns.h server/state"),
     ("server/replica", "replica.h", BASE + " raft session server/net server/state server/snapshot server/gossip"),
@@ -51,7 +51,7 @@ MODULES = (
     ("server/rpc", "rpc.h", BASE + " server/net server/json server/http"),
     ("server/v1", "v1.h consul_state.h",
      BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
-     " server/gossip/core server/gossip server/replica server/agent server/http"),
+     " server/gossip/core server/gossip server/forward server/replica server/agent server/http"),
     ("server/daemon", "daemon.h daemon_dns.h",
      BASE + " dns/dns.h server/net server/state server/config server/gossip server/agent server/http server/v1"),
     ("server/role", "role.h",

@@ -1,23 +1,16 @@
-/* Chooses a server for a client agent, keeps a connection to it, and retries requests that fail. */
-
-#include "server/forward/upstream.h"
+/* Chooses a server and keeps a connection to it. */
 
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/queue.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
+#include "server/forward/upstream_internal.h"
 #include "server/net/hello.h"
-#include "server/net/http_response.h"
-#include "server/net/mux_conn.h"
 #include "server/net/port.h"
-
-#define LOG_MODULE "agent.client.manager"
-#define NS_PER_MS 1000000
 
 enum {
     /* If a connection attempt has not succeeded after this time, another server is dialed in
@@ -36,112 +29,21 @@ enum {
     /* After this time plus up to 50% jitter, the agent picks a server at random again, to spread
      * the load. */
     UPSTREAM_REBALANCE_MS = 120 * 1000,
-    /* Maximum number of retries of a request whose attempts keep failing within a second. */
-    UPSTREAM_TRIES_MAX = 8,
     /* Interval of the upstream's timer while requests are waiting for a server, or while the agent
      * is looking for a fit server. */
     UPSTREAM_STEP_MS = 50,
     /* Interval of the upstream's timer while no request is waiting, but the agent has no server or
      * still has a replaced connection to close. */
     UPSTREAM_IDLE_MS = 1000,
-    UPSTREAM_READ_BYTES = 64 * 1024,
-    /* Maximum amount of unsent data of a request whose body is streamed. Beyond this amount, the
-     * sender must wait. */
-    UPSTREAM_SEND_BYTES_MAX = 128 * 1024,
+    /* A server of another datacenter that leaves a ping unanswered for this long counts as silent,
+     * and the other servers there are dialed. */
+    UPSTREAM_SILENT_MS = 1000,
 };
 
-struct upstream_peer {
-    struct uuid id;
-    char name[256];
-    char address[64];
-    uint16_t port;
-    struct sockaddr_storage endpoint;
-    uint64_t retry_ms; /* The server is not dialed before this time (uv_now). */
-    /* How long this server will be avoided after its next failure. The delay doubles with each
-     * failure. */
-    uint64_t pause_ms;
-};
-
-/* A connection to a server. */
-struct line {
-    LIST_ENTRY(line) entry;
-    struct upstream *upstream;
-    struct mux_conn *mux_conn;
-    struct uuid server;
-    bool up;
-    /* This connection was dialed to spread the load over the servers, so it replaces the current
-     * connection as soon as it is established. */
-    bool preferred;
-    bool unfit;         /* The server has reported that it cannot serve requests. */
-    bool retired;       /* The connection only finishes its requests, and gets no new ones. */
-    uint64_t usable_ms; /* The connection does not become the current one before this time. */
-};
-
-enum exchange_state {
-    EXCHANGE_WAITING, /* Waiting for a server. */
-    EXCHANGE_SENT,
-    EXCHANGE_ANSWERED, /* The response has started to arrive. */
-};
-
-struct upstream_exchange {
-    TAILQ_ENTRY(upstream_exchange) entry; /* Entry in upstream->waiting. */
-    LIST_ENTRY(upstream_exchange) member; /* Entry in upstream->exchanges. */
-    struct upstream *upstream;
-    const struct upstream_handlers *handlers;
-    void *context;
-    enum exchange_state state;
-    bool repeatable, waits, open_ended;
-    /* `paused` means that the caller has stopped the delivery of the response with upstream_pause.
-     * `crowded` means that too much of a streamed request body is still unsent, so the caller must
-     * wait for the on_room callback before it sends more. */
-    bool paused, crowded;
-    bool writing;
-    bool hurried; /* The blocking query must not wait any more (upstream_hurry). */
-    bool closed;  /* The caller has closed the exchange or has received on_end. */
-    struct uuid server;
-    unsigned tries;
-    uint64_t begin_ms;     /* The time from which the ?wait of a blocking query is measured. */
-    uint64_t try_ms;       /* Time of the last attempt. */
-    uint64_t give_up_ms;   /* Deadline for finding a server. */
-    struct buffer request; /* The request, kept for a retry until the response starts. */
-    /* Offset of the HTTP request line in `request`. The buffer starts with the IP address of the
-     * original client. */
-    size_t request_at;
-    struct buffer more; /* Unsent data of a request whose body is streamed. */
-    struct stream_write write;
-    /* Must be the last field. A yamux channel needs only the first part of struct stream, so the
-     * rest is not allocated. */
-    struct stream stream;
-};
-
-struct upstream {
-    struct upstream_options options;
-    struct mux_conns mux_conns;
-    struct buffer hello;
-    struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
-    size_t server_count;
-    LIST_HEAD(, line) lines;
-    struct line *line; /* The connection for new requests, or NULL if none is up. */
-    TAILQ_HEAD(, upstream_exchange) waiting;
-    LIST_HEAD(, upstream_exchange) exchanges;
-    LIST_HEAD(, upstream_call) calls;
-    uv_timer_t timer;
-    uint64_t dialled_ms;
-    uint64_t rebalance_ms;
-    /* Called when the agent connects to a server after having had no connection. Set by
-     * upstream_watch. */
-    void (*on_connected)(void *context);
-    void *on_connected_context;
-    char problem[160]; /* Description of the last connection failure. */
-    bool freed;
-    bool mux_conns_closed, timer_closed;
-};
-
-/* All exchanges share this read buffer. That is safe because each read is processed before the next
- * one, on the same thread. */
-static char upstream_input[UPSTREAM_READ_BYTES];
-
-static void upstream_look(struct upstream *upstream, uint64_t after_ms);
+static const char *upstream_log_module(const struct upstream *upstream)
+{
+    return upstream_is_remote(upstream) ? "agent.router" : "agent.client.manager";
+}
 
 /* --- servers --- */
 
@@ -155,7 +57,7 @@ static struct upstream_peer *upstream_find(struct upstream *upstream, const stru
     return NULL;
 }
 
-static const char *upstream_name(const struct upstream *upstream, const struct uuid *id)
+const char *upstream_name(const struct upstream *upstream, const struct uuid *id)
 {
     for (size_t i = 0; i < upstream->server_count; i++) {
         if (uuid_equal(&upstream->servers[i].id, id)) {
@@ -206,10 +108,17 @@ static void server_failed(struct upstream_peer *server, uint64_t now_ms)
 
 /* --- connections --- */
 
+static void upstream_note_loss(struct upstream *upstream)
+{
+    if (upstream->lost_ms == UINT64_MAX) {
+        upstream->lost_ms = uv_now(upstream->options.loop);
+    }
+}
+
 static void line_free(struct upstream *upstream, struct line *line)
 {
     if (upstream->line == line) {
-        upstream->line = NULL;
+        upstream_retire(upstream);
     }
     LIST_REMOVE(line, entry);
     assert(LIST_FIRST(&upstream->lines) != line);
@@ -223,20 +132,18 @@ static void line_end(struct upstream *upstream, struct line *line)
     line_free(upstream, line);
 }
 
-static void exchange_start(struct upstream_exchange *exchange);
-
-/* Stops using the current connection for new requests. */
-static void upstream_retire(struct upstream *upstream)
+void upstream_retire(struct upstream *upstream)
 {
     if (upstream->line != NULL) {
         upstream->line->retired = true;
         upstream->line = NULL;
+        upstream_note_loss(upstream);
     }
 }
 
 static bool upstream_has_fit_server(const struct upstream *upstream)
 {
-    return upstream->line != NULL && !upstream->line->unfit;
+    return upstream->line != NULL && !upstream->line->unfit && !upstream->line->silent;
 }
 
 /* Returns the connection that should replace the current one, or NULL. A fit server replaces an
@@ -250,7 +157,7 @@ static struct line *upstream_better_line(const struct upstream *upstream, uint64
 
     LIST_FOREACH(line, &upstream->lines, entry)
     {
-        if (!line->up || line->retired || line == upstream->line) {
+        if (!line->up || line->retired || line->silent || line == upstream->line) {
             continue;
         }
         if (line->unfit) {
@@ -258,7 +165,7 @@ static struct line *upstream_better_line(const struct upstream *upstream, uint64
             unfit_count++;
             searched = searched || now_ms >= line->usable_ms;
         } else if (upstream->line == NULL || line->preferred ||
-                   (upstream->line->unfit && now_ms >= line->usable_ms)) {
+                   (!upstream_has_fit_server(upstream) && now_ms >= line->usable_ms)) {
             return line;
         }
     }
@@ -275,7 +182,7 @@ static void upstream_recall(struct upstream *upstream)
 
     LIST_FOREACH(line, &upstream->lines, entry)
     {
-        if (!line->unfit || !upstream_has_fit_server(upstream)) {
+        if ((!line->unfit && !line->silent) || !upstream_has_fit_server(upstream)) {
             continue;
         }
         LIST_FOREACH(exchange, &upstream->exchanges, member)
@@ -301,7 +208,6 @@ static void upstream_select(struct upstream *upstream)
     const uint64_t now_ms = uv_now(upstream->options.loop);
     struct line *line = upstream_better_line(upstream, now_ms);
     const bool reconnected = !upstream_has_fit_server(upstream);
-    struct upstream_exchange *exchange;
 
     if (line == NULL) {
         return;
@@ -311,20 +217,18 @@ static void upstream_select(struct upstream *upstream)
     /* The server must still be in the list, because upstream_set_servers closes the connection to
      * any server that it removes. */
     assert(server != NULL);
-    log_write(LOG_INFO, LOG_MODULE, "using server: name=%s address=%s:%u", server->name,
-              server->address, server->port);
+    log_write(LOG_INFO, upstream_log_module(upstream), "using server: name=%s address=%s:%u",
+              server->name, server->address, server->port);
     upstream_retire(upstream);
     upstream->line = line;
+    upstream->lost_ms = UINT64_MAX;
     upstream->rebalance_ms =
         now_ms + UPSTREAM_REBALANCE_MS + upstream_random(UPSTREAM_REBALANCE_MS / 2);
     if (reconnected) {
         upstream_report_connected(upstream);
     }
     upstream_recall(upstream);
-    while (upstream->line == line && (exchange = TAILQ_FIRST(&upstream->waiting)) != NULL) {
-        TAILQ_REMOVE(&upstream->waiting, exchange, entry);
-        exchange_start(exchange);
-    }
+    upstream_send_waiting(upstream);
 }
 
 static void line_on_up(struct mux_conn *mux_conn)
@@ -356,7 +260,7 @@ static void line_on_status(struct mux_conn *mux_conn, uint32_t status)
     }
     line->unfit = unfit;
     if (line == upstream->line) {
-        log_write(unfit ? LOG_WARN : LOG_INFO, LOG_MODULE, "%s: name=%s",
+        log_write(unfit ? LOG_WARN : LOG_INFO, upstream_log_module(upstream), "%s: name=%s",
                   unfit ? "the server cannot serve requests, looking for another one"
                         : "the server can serve requests again",
                   upstream_name(upstream, &line->server));
@@ -381,10 +285,10 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
     /* A stopping server still completes the requests that it already has. */
     line->retired = true;
     if (upstream->line == line) {
-        upstream->line = NULL;
+        upstream_retire(upstream);
     }
     if (server != NULL && reason != MUX_STOPPING) {
-        log_write(LOG_ERROR, LOG_MODULE,
+        log_write(LOG_ERROR, upstream_log_module(upstream),
                   "server rejected this agent: name=%s address=%s:%u reason=\"%s\"", server->name,
                   server->address, server->port,
                   reason == MUX_OTHER_DATACENTER ? "the server is in another datacenter"
@@ -411,7 +315,7 @@ static void line_on_down(struct mux_conn *mux_conn, const char *reason)
         server_failed(server, uv_now(upstream->options.loop));
         (void)snprintf(upstream->problem, sizeof(upstream->problem), "dial tcp %s:%u: connect: %s",
                        server->address, server->port, reason);
-        log_write(line->up ? LOG_WARN : LOG_DEBUG, LOG_MODULE,
+        log_write(line->up ? LOG_WARN : LOG_DEBUG, upstream_log_module(upstream),
                   "%s: name=%s address=%s:%u error=\"%s\"",
                   line->up ? "lost the connection to a server" : "cannot reach a server",
                   server->name, server->address, server->port, reason);
@@ -450,359 +354,16 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
     LIST_INSERT_HEAD(&upstream->lines, line, entry);
 }
 
-/* --- exchanges --- */
-
-/* Returns Consul's error text for a request that found no server. It may use `out` as storage. */
-static const char *upstream_problem(const struct upstream *upstream, char *out, size_t out_bytes)
-{
-    if (upstream->server_count == 0 || upstream->problem[0] == '\0') {
-        return "No known Consul servers";
-    }
-    (void)snprintf(out, out_bytes, "rpc error getting client: failed to get conn: %s",
-                   upstream->problem);
-    return out;
-}
-
-static void exchange_free(struct upstream_exchange *exchange)
-{
-    if (!exchange->stream.open && !exchange->stream.closing) {
-        LIST_REMOVE(exchange, member);
-        buffer_deinit(&exchange->request);
-        buffer_deinit(&exchange->more);
-        free(exchange);
-    }
-}
-
-static void exchange_end(struct upstream_exchange *exchange, const char *problem)
-{
-    assert(!exchange->closed);
-    exchange->closed = true;
-    exchange->handlers->on_end(exchange->context, problem);
-    stream_close(&exchange->stream);
-    exchange_free(exchange);
-}
-
-/* Queues the exchange until a server is available. */
-static void exchange_wait(struct upstream_exchange *exchange)
-{
-    struct upstream *upstream = exchange->upstream;
-    const uint64_t hold_ms = upstream->options.hold_ms;
-
-    exchange->state = EXCHANGE_WAITING;
-    exchange->give_up_ms =
-        uv_now(upstream->options.loop) +
-        (exchange->waits && hold_ms < UPSTREAM_HOLD_MS_MIN ? UPSTREAM_HOLD_MS_MIN : hold_ms);
-    TAILQ_INSERT_TAIL(&upstream->waiting, exchange, entry);
-    upstream_look(upstream, 0);
-}
-
-/* Replaces `size` bytes at `at` in the request with a ?wait of `wait_ms`, between `prefix` and
- * `suffix`. If memory runs out, the request stays as it is. */
-static void exchange_put_wait(struct upstream_exchange *exchange, const char *at, size_t size,
-                              const char *prefix, uint64_t wait_ms, const char *suffix)
-{
-    struct buffer *request = &exchange->request;
-    struct buffer changed = {0};
-
-    buffer_append(&changed, request->data, (size_t)(at - request->data));
-    buffer_printf(&changed, "%s%llums%s", prefix, (unsigned long long)wait_ms, suffix);
-    buffer_append(&changed, at + size, request->size - (size_t)(at + size - request->data));
-    if (changed.failed) {
-        buffer_deinit(&changed);
-        return;
-    }
-    buffer_deinit(request);
-    *request = changed;
-    exchange->begin_ms = uv_now(exchange->upstream->options.loop);
-}
-
-/* Subtracts the elapsed time from a blocking query's ?wait, so that the retried query ends when its
- * client expects. */
-static void exchange_shorten_wait(struct upstream_exchange *exchange)
-{
-    const struct buffer *request = &exchange->request;
-    const char *line = request->data + exchange->request_at;
-    const size_t left = request->size - exchange->request_at;
-    const char *line_end = memchr(line, '\n', left);
-    const char *at = memchr(line, '?', left);
-    const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
-    const uint64_t passed_ms = duration_since_ms(exchange->begin_ms, now_ms);
-    struct errmsg err;
-    int64_t ns;
-
-    if (exchange->hurried && at != NULL && line_end != NULL && at < line_end) {
-        /* The first ?wait counts, so this one overrides the client's own and the default. */
-        exchange_put_wait(exchange, at + 1, 0, "wait=", 1, "&");
-        return;
-    }
-    while (at != NULL && line_end != NULL && at + 6 < line_end && memcmp(at + 1, "wait=", 5) != 0) {
-        at = memchr(at + 1, '&', (size_t)(line_end - at - 1));
-    }
-    if (at == NULL || line_end == NULL || at + 6 >= line_end) {
-        return;
-    }
-    at += 6;
-    const size_t size = strcspn(at, "&; \r\n"); /* This stops at the line's LF at the latest. */
-
-    if (!duration_parse(slice_from(at, size), &ns, &err) || ns <= 0) {
-        return;
-    }
-    const uint64_t wait_ms = (uint64_t)ns / NS_PER_MS;
-
-    exchange_put_wait(exchange, at, size, "", wait_ms > passed_ms ? wait_ms - passed_ms : 1, "");
-}
-
-/* Handles a channel that ended without a complete response, by retrying or failing the request. */
-static void exchange_failed(struct upstream_exchange *exchange, int error)
-{
-    /* A refused channel means that the server never saw the request. */
-    const bool repeats = exchange->repeatable || error == UV_ECONNREFUSED;
-    const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
-
-    exchange->tries =
-        duration_since_ms(exchange->try_ms, now_ms) > UPSTREAM_IDLE_MS ? 1 : exchange->tries + 1;
-    if (exchange->state == EXCHANGE_ANSWERED || !repeats || exchange->open_ended ||
-        exchange->tries > UPSTREAM_TRIES_MAX) {
-        exchange_end(exchange, "rpc error making call: EOF");
-        return;
-    }
-    /* Once the channel has closed, exchange_on_close retries the request. */
-    stream_close(&exchange->stream);
-}
-
-static uv_buf_t exchange_on_alloc(struct stream *stream)
-{
-    (void)stream;
-    return uv_buf_init(upstream_input, sizeof(upstream_input));
-}
-
-static void exchange_on_read(struct stream *stream, ssize_t count)
-{
-    struct upstream_exchange *exchange = stream->context;
-
-    if (count > 0) {
-        if (exchange->state == EXCHANGE_SENT) {
-            exchange->state = EXCHANGE_ANSWERED;
-            if (!exchange->writing && !exchange->open_ended) {
-                buffer_deinit(&exchange->request);
-            }
-        }
-        exchange->handlers->on_answer(exchange->context, slice_from(upstream_input, (size_t)count));
-    } else if (count == UV_EOF && exchange->state == EXCHANGE_ANSWERED) {
-        exchange_end(exchange, NULL);
-    } else if (count < 0) {
-        exchange_failed(exchange, (int)count);
-    }
-}
-
-static void exchange_on_close(struct stream *stream)
-{
-    struct upstream_exchange *exchange = stream->context;
-
-    if (exchange->closed) {
-        exchange_free(exchange);
-        return;
-    }
-    if (exchange->waits) {
-        exchange_shorten_wait(exchange);
-    }
-    exchange_start(exchange);
-}
-
-static const struct stream_handlers exchange_stream_handlers = {
-    .on_alloc = exchange_on_alloc,
-    .on_read = exchange_on_read,
-    .on_close = exchange_on_close,
-};
-
-static void exchange_write(struct upstream_exchange *exchange)
-{
-    const uv_buf_t all = stream_part(buffer_slice(&exchange->request));
-
-    /* A write failure is also reported to exchange_on_read. */
-    exchange->writing = stream_write(&exchange->stream, &exchange->write, &all, 1) == 0;
-}
-
-/* Writes the buffered part of a streamed request body. The buffer whose write has completed is
- * reused to collect the next part. */
-static void exchange_write_more(struct upstream_exchange *exchange)
-{
-    const struct buffer sent = exchange->request;
-
-    if (exchange->more.size > 0 && !exchange->more.failed) {
-        exchange->request = exchange->more;
-        exchange->more = sent;
-        buffer_clear(&exchange->more);
-        exchange_write(exchange);
-    }
-}
-
-static void exchange_on_written(struct stream_write *write, int status)
-{
-    struct upstream_exchange *exchange = write->context;
-
-    exchange->writing = false;
-    if (exchange->closed || status != 0) {
-        return;
-    }
-    if (exchange->open_ended) {
-        exchange_write_more(exchange);
-    } else if (exchange->state == EXCHANGE_ANSWERED) {
-        buffer_deinit(&exchange->request);
-    }
-    if (exchange->crowded) {
-        exchange->crowded = false;
-        exchange->handlers->on_room(exchange->context);
-    }
-}
-
-/* Sends the request to the current server, or queues it until there is one. */
-static void exchange_start(struct upstream_exchange *exchange)
-{
-    const struct line *line = exchange->upstream->line;
-
-    if (line == NULL ||
-        !mux_conn_open(line->mux_conn, &exchange->stream, &exchange_stream_handlers, exchange)) {
-        /* Either there is no current connection, or it has no free channel. In both cases, queue
-         * the request until a new connection has been dialed. */
-        upstream_retire(exchange->upstream);
-        exchange_wait(exchange);
-        return;
-    }
-    exchange->state = EXCHANGE_SENT;
-    exchange->try_ms = uv_now(exchange->upstream->options.loop);
-    exchange->server = line->server;
-    if (!exchange->paused) {
-        (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
-    }
-    exchange_write(exchange);
-}
-
-struct upstream_exchange *upstream_open(struct upstream *upstream,
-                                        const struct upstream_terms *terms, struct buffer *request,
-                                        const struct upstream_handlers *handlers, void *context)
-{
-    struct upstream_exchange *exchange =
-        mux_conn_channel_owner(offsetof(struct upstream_exchange, stream));
-    struct buffer bytes = {0};
-
-    assert(!upstream->freed);
-    assert(terms->client_bytes == 4 || terms->client_bytes == 16);
-    buffer_put_u8(&bytes, (uint8_t)terms->client_bytes);
-    (void)buffer_reserve(&bytes, terms->client_bytes + request->size);
-    buffer_append(&bytes, terms->client, terms->client_bytes);
-    buffer_append_slice(&bytes, buffer_slice(request));
-    if (exchange == NULL || bytes.failed || request->failed) {
-        free(exchange);
-        buffer_deinit(&bytes);
-        buffer_deinit(request);
-        return NULL;
-    }
-    buffer_deinit(request);
-    LIST_INSERT_HEAD(&upstream->exchanges, exchange, member);
-    exchange->upstream = upstream;
-    exchange->handlers = handlers;
-    exchange->context = context;
-    exchange->repeatable = terms->repeatable;
-    exchange->waits = terms->waits;
-    exchange->open_ended = terms->open_ended;
-    /* The caller must not send more of a streamed body until the first write has completed, which
-     * clears this flag. */
-    exchange->crowded = terms->open_ended;
-    exchange->begin_ms = uv_now(upstream->options.loop);
-    exchange->request = bytes;
-    exchange->request_at = 1 + terms->client_bytes;
-    exchange->write = (struct stream_write){.on_written = exchange_on_written, .context = exchange};
-    exchange_start(exchange);
-    return exchange;
-}
-
-bool upstream_send(struct upstream_exchange *exchange, struct slice bytes)
-{
-    assert(exchange->open_ended);
-    buffer_append_slice(&exchange->more, bytes);
-    if (!exchange->writing && exchange->state != EXCHANGE_WAITING) {
-        exchange_write_more(exchange);
-    }
-    exchange->crowded = exchange->crowded || exchange->more.size > UPSTREAM_SEND_BYTES_MAX;
-    return !exchange->crowded;
-}
-
-void upstream_hurry(struct upstream_exchange *exchange)
-{
-    if (!exchange->waits || exchange->hurried || exchange->closed || exchange->open_ended) {
-        return;
-    }
-    exchange->hurried = true;
-    if (exchange->state == EXCHANGE_WAITING) {
-        exchange_shorten_wait(exchange);
-    } else if (exchange->state == EXCHANGE_SENT) {
-        stream_close(&exchange->stream); /* exchange_on_close resends the query. */
-    }
-}
-
-void upstream_pause(struct upstream_exchange *exchange)
-{
-    exchange->paused = true;
-    stream_read_stop(&exchange->stream);
-}
-
-void upstream_resume(struct upstream_exchange *exchange)
-{
-    exchange->paused = false;
-    (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
-}
-
-const char *upstream_exchange_server(const struct upstream_exchange *exchange)
-{
-    return upstream_name(exchange->upstream, &exchange->server);
-}
-
-void upstream_close(struct upstream_exchange *exchange)
-{
-    if (exchange->closed) {
-        return;
-    }
-    exchange->closed = true;
-    if (exchange->state == EXCHANGE_WAITING) {
-        TAILQ_REMOVE(&exchange->upstream->waiting, exchange, entry);
-    }
-    stream_close(&exchange->stream);
-    exchange_free(exchange);
-}
-
 /* --- timer --- */
 
 static void upstream_on_timer(uv_timer_t *timer);
 
-/* Makes the timer fire within `after_ms` milliseconds. */
-static void upstream_look(struct upstream *upstream, uint64_t after_ms)
+void upstream_look(struct upstream *upstream, uint64_t after_ms)
 {
     if (!upstream->freed && (!uv_is_active((uv_handle_t *)&upstream->timer) ||
                              uv_timer_get_due_in(&upstream->timer) > after_ms)) {
         (void)uv_timer_start(&upstream->timer, upstream_on_timer, after_ms, 0);
     }
-}
-
-/* Fails the requests that have waited too long for a server. */
-static void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
-{
-    struct upstream_exchange *exchange = TAILQ_FIRST(&upstream->waiting);
-    char text[256];
-
-    /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it does not see that TAILQ_REMOVE unlinks. */
-    while (exchange != NULL) {
-        if (exchange->give_up_ms > now_ms) {
-            exchange = TAILQ_NEXT(exchange, entry);
-            continue;
-        }
-        TAILQ_REMOVE(&upstream->waiting, exchange, entry);
-        exchange_end(exchange, upstream_problem(upstream, text, sizeof(text)));
-        /* Restart from the head of the list, because the on_end callback may have removed other
-         * exchanges. */
-        exchange = TAILQ_FIRST(&upstream->waiting);
-    }
-    /* NOLINTEND(clang-analyzer-unix.Malloc) */
 }
 
 /* Closes the connections that are not needed and have no requests left. Connections to unfit
@@ -826,11 +387,36 @@ static bool upstream_end_old(struct upstream *upstream)
     return remain;
 }
 
+/* Notices when a server of another datacenter falls silent. The search for another one then starts
+ * seconds before the connection times out. If it finds none, the requests fail with the connection
+ * and need not wait for a second timeout. */
+static void upstream_check_silence(struct upstream *upstream)
+{
+    struct line *line;
+
+    LIST_FOREACH(line, &upstream->lines, entry)
+    {
+        const bool was_silent = line->silent;
+
+        line->silent = line->up && mux_conn_unanswered_ms(line->mux_conn) >= UPSTREAM_SILENT_MS;
+        if (line == upstream->line && line->silent) {
+            upstream_note_loss(upstream);
+        } else if (line == upstream->line && was_silent) {
+            upstream->lost_ms = UINT64_MAX;
+            upstream_report_connected(upstream);
+            upstream_send_waiting(upstream);
+        }
+    }
+}
+
 static void upstream_on_timer(uv_timer_t *timer)
 {
     struct upstream *upstream = timer->data;
     const uint64_t now_ms = uv_now(upstream->options.loop);
 
+    if (upstream_is_remote(upstream)) {
+        upstream_check_silence(upstream);
+    }
     upstream_select(upstream);
     upstream_give_up(upstream, now_ms);
     const bool others = upstream_end_old(upstream);
@@ -853,160 +439,16 @@ static void upstream_on_timer(uv_timer_t *timer)
         upstream_dial(upstream, server, rebalances);
     }
     if (!TAILQ_EMPTY(&upstream->waiting) || (searches && (others || server != NULL))) {
-        upstream_look(upstream, UPSTREAM_STEP_MS);
-    } else if (others || (searches && upstream->server_count > 0)) {
+        /* A WAN outage can last for days, so it gets the short interval only for requests. */
+        upstream_look(upstream, upstream_is_remote(upstream) && TAILQ_EMPTY(&upstream->waiting)
+                                    ? UPSTREAM_RACE_MS
+                                    : UPSTREAM_STEP_MS);
+    } else if (others ||
+               ((searches || upstream_is_remote(upstream)) && upstream->server_count > 0)) {
         upstream_look(upstream, UPSTREAM_IDLE_MS);
     } else if (upstream->line != NULL) {
         upstream_look(upstream, upstream->rebalance_ms - now_ms);
     }
-}
-
-/* --- calls --- */
-
-struct upstream_call {
-    LIST_ENTRY(upstream_call) entry;
-    struct upstream *upstream;
-    struct upstream_exchange *exchange; /* NULL once the exchange has ended. */
-    uv_timer_t timer;                   /* Timeout for the whole response. */
-    size_t answer_bytes_max;
-    struct buffer answer; /* The raw response. */
-    upstream_done done;
-    void *context;
-};
-
-static void call_on_closed(uv_handle_t *handle)
-{
-    struct upstream_call *call = handle->data;
-
-    buffer_deinit(&call->answer);
-    free(call);
-}
-
-void upstream_cancel(struct upstream_call *call)
-{
-    if (call->exchange != NULL) {
-        upstream_close(call->exchange);
-    }
-    LIST_REMOVE(call, entry);
-    uv_close((uv_handle_t *)&call->timer, call_on_closed);
-}
-
-static void call_end(struct upstream_call *call, const struct upstream_answer *answer)
-{
-    call->done(call->context, answer);
-    upstream_cancel(call);
-}
-
-static void call_fail(struct upstream_call *call, const char *problem)
-{
-    call_end(call, &(struct upstream_answer){.body = slice_from_text(problem)});
-}
-
-/* Returns the value of X-Consul-Index in a response head, or 0. */
-static uint64_t call_index(struct slice head)
-{
-    static const struct slice name = SLICE_LITERAL("\nX-Consul-Index: ");
-    const char *at = memmem(head.data, head.size, name.data, name.size);
-    uint64_t index = 0;
-
-    for (at = at == NULL ? "" : at + name.size; *at >= '0' && *at <= '9'; at++) {
-        index = index * 10 + (uint64_t)(*at - '0');
-    }
-    return index;
-}
-
-static void call_on_answer(void *context, struct slice bytes)
-{
-    struct upstream_call *call = context;
-
-    buffer_append_slice(&call->answer, bytes);
-    if (call->answer.failed || call->answer.size > call->answer_bytes_max) {
-        call_fail(call,
-                  call->answer.failed ? "out of memory" : "the server's response is too large");
-    }
-}
-
-static void call_on_end(void *context, const char *problem)
-{
-    struct upstream_call *call = context;
-    struct answer parsed = {0};
-    const char *server = upstream_exchange_server(call->exchange);
-
-    call->exchange = NULL;
-    if (problem != NULL) {
-        call_fail(call, problem);
-        return;
-    }
-    const struct slice all = buffer_slice(&call->answer);
-    const char *body = memmem(all.data, all.size, "\r\n\r\n", 4);
-
-    answer_begin(&parsed, false, call->answer_bytes_max, UINT64_MAX);
-    if ((!answer_feed(&parsed, all, &problem) && !answer_end(&parsed)) || problem != NULL ||
-        !answer_has_status(&parsed) || body == NULL) {
-        call_fail(call, problem != NULL ? problem : "the server's response is malformed");
-    } else {
-        call_end(call, &(struct upstream_answer){
-                           .status = answer_status(&parsed),
-                           .index = call_index(slice_from(all.data, (size_t)(body - all.data) + 2)),
-                           .body = answer_body(&parsed),
-                           .hidden = parsed.filtered,
-                           .server = server});
-    }
-    answer_deinit(&parsed);
-}
-
-static const struct upstream_handlers call_handlers = {
-    .on_answer = call_on_answer,
-    .on_end = call_on_end,
-};
-
-static void call_on_timer(uv_timer_t *timer)
-{
-    call_fail(timer->data, "timed out waiting for the server's response");
-}
-
-struct upstream_call *upstream_call(struct upstream *upstream,
-                                    const struct upstream_request *request, upstream_done done,
-                                    void *context)
-{
-    static const unsigned char localhost[4] = {127, 0, 0, 1};
-    const bool reads = strcmp(request->method, "GET") == 0;
-    const struct upstream_terms terms = {.client = localhost,
-                                         .client_bytes = sizeof(localhost),
-                                         .repeatable =
-                                             !request->once && (reads || request->repeatable),
-                                         .waits = reads && request->answer_ms > 0};
-    struct upstream_call *call = calloc(1, sizeof(*call));
-    struct buffer bytes = {0};
-
-    if (call == NULL) {
-        return NULL;
-    }
-    buffer_printf(&bytes, "%s %.*s HTTP/1.1\r\nHost: consul\r\nContent-Length: %zu\r\n",
-                  request->method, (int)request->target.size, request->target.data,
-                  request->body.size);
-    if (request->token.size > 0) {
-        buffer_printf(&bytes, "X-Consul-Token: %.*s\r\n", (int)request->token.size,
-                      request->token.data);
-    }
-    buffer_append_text(&bytes, "\r\n");
-    buffer_append_slice(&bytes, request->body);
-    (void)uv_timer_init(upstream->options.loop, &call->timer); /* Cannot fail. */
-    call->timer.data = call;
-    call->upstream = upstream;
-    call->done = done;
-    call->context = context;
-    call->answer_bytes_max =
-        request->answer_bytes_max == 0 ? UPSTREAM_ANSWER_BYTES_MAX : request->answer_bytes_max;
-    LIST_INSERT_HEAD(&upstream->calls, call, entry);
-    call->exchange = upstream_open(upstream, &terms, &bytes, &call_handlers, call);
-    if (call->exchange == NULL) {
-        upstream_cancel(call);
-        return NULL;
-    }
-    (void)uv_timer_start(&call->timer, call_on_timer,
-                         request->answer_ms == 0 ? UPSTREAM_ANSWER_MS : request->answer_ms, 0);
-    return call;
 }
 
 /* --- lifecycle --- */
@@ -1021,10 +463,17 @@ int upstream_new(const struct upstream_options *options, struct upstream **out, 
     upstream->options = *options;
     TAILQ_INIT(&upstream->waiting);
     LIST_INIT(&upstream->lines);
-    buffer_put_u8(&upstream->hello, PORT_BYTE_AGENT);
-    hello_agent_put(&upstream->hello, options->datacenter, options->node_name);
+    if (upstream_is_remote(upstream)) {
+        buffer_put_u8(&upstream->hello, PORT_BYTE_REMOTE);
+        hello_remote_put(&upstream->hello, options->datacenter, options->node_name,
+                         options->origin);
+    } else {
+        buffer_put_u8(&upstream->hello, PORT_BYTE_AGENT);
+        hello_agent_put(&upstream->hello, options->datacenter, options->node_name);
+    }
     mux_conns_init(&upstream->mux_conns, options->loop);
     upstream->mux_conns.trust = options->trust;
+    upstream->mux_conns.datacenter = upstream_is_remote(upstream) ? options->datacenter : NULL;
     (void)uv_timer_init(options->loop, &upstream->timer); /* Cannot fail. */
     upstream->timer.data = upstream;
     uv_unref((uv_handle_t *)&upstream->timer);
@@ -1086,6 +535,9 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
     for (size_t i = 0; i < count && upstream->server_count < UPSTREAM_SERVERS_MAX; i++) {
         struct upstream_peer *server = &upstream->servers[upstream->server_count];
 
+        if (servers[i].consul) {
+            continue; /* It does not speak this protocol. */
+        }
         memset(server, 0, sizeof(*server));
         server->id = servers[i].id;
         server->port = servers[i].port;
@@ -1110,6 +562,9 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
         if (server == NULL) {
             line_end(upstream, line);
         }
+    }
+    if (old_count == 0 && upstream->server_count > 0) {
+        upstream->lost_ms = uv_now(upstream->options.loop); /* The new servers get their chance. */
     }
     upstream_look(upstream, 0);
 }
@@ -1144,4 +599,19 @@ void upstream_watch(struct upstream *upstream, void (*on_connected)(void *contex
 const char *upstream_server_name(const struct upstream *upstream)
 {
     return upstream->line == NULL ? NULL : upstream_name(upstream, &upstream->line->server);
+}
+
+uint64_t upstream_lost_ms(const struct upstream *upstream)
+{
+    return duration_since_ms(upstream->lost_ms, uv_now(upstream->options.loop));
+}
+
+bool upstream_is_reachable(const struct upstream *upstream)
+{
+    return upstream->server_count > 0 && upstream_lost_ms(upstream) < upstream->options.hold_ms;
+}
+
+size_t upstream_exchange_count(const struct upstream *upstream)
+{
+    return upstream->exchange_count;
 }

@@ -1,7 +1,8 @@
 #ifndef SERVER_FORWARD_UPSTREAM_H
 #define SERVER_FORWARD_UPSTREAM_H
 
-/* Sends the requests of a client agent to the servers.
+/* Sends the requests of a client agent to the servers. A server reaches another datacenter in the
+ * same way (router.h).
  *
  * The agent keeps one multiplexed connection to its current server, with one channel per request.
  * The agent switches to another server when the current one fails, leaves or stops responding. The
@@ -43,17 +44,27 @@ enum {
     UPSTREAM_HOLD_MS_MIN = 1000,
 };
 
+/* Why a request to another datacenter fails. The first two are Consul's texts. */
+#define UPSTREAM_NO_PATH "No path to datacenter"
+#define UPSTREAM_UNREACHABLE "Remote DC has no server currently reachable"
+#define UPSTREAM_SURPLUS_FORMAT "too many requests are waiting for datacenter %s; try again later"
+
 struct trust;
 struct upstream;
 
 /* Options for upstream_new. The pointers are borrowed for the lifetime of the upstream. */
 struct upstream_options {
     uv_loop_t *loop;
-    const char *datacenter;
+    const char *datacenter; /* The datacenter of the servers. */
+    /* If that is another datacenter, the name of this server's own. Otherwise NULL. */
+    const char *origin;
     const char *node_name; /* This agent's node name. */
     /* TLS settings for the connections to the servers. NULL means that they are unencrypted. */
     const struct trust *trust;
-    uint64_t hold_ms; /* How long a request waits for a server (rpc_hold_timeout). */
+    /* How long a request waits for a server (rpc_hold_timeout). For another datacenter, the time
+     * counts from the start of the outage. */
+    uint64_t hold_ms;
+    size_t exchanges_max; /* Requests beyond this number fail. 0 means no limit. */
 };
 
 /* Describes a server for upstream_set_servers, which copies the strings. */
@@ -62,6 +73,7 @@ struct upstream_server {
     const char *name;    /* The server's node name, for logging. */
     const char *address; /* The server's IP address. */
     uint16_t port;       /* The server port, usually 8300. */
+    bool consul;         /* The server runs Consul. */
 };
 
 /* Creates an upstream with no servers. Returns 0 and stores it in `*out`, to be freed with
@@ -90,6 +102,12 @@ void upstream_watch(struct upstream *upstream, void (*on_connected)(void *contex
 /* Returns the name of the current server, or NULL if none is connected. The string is valid until
  * the next event loop iteration. */
 const char *upstream_server_name(const struct upstream *upstream);
+/* Returns for how many milliseconds no server has responded, or 0 while one does. */
+uint64_t upstream_lost_ms(const struct upstream *upstream);
+/* Returns true if servers are listed, and one has responded within upstream_options.hold_ms. */
+bool upstream_is_reachable(const struct upstream *upstream);
+/* Returns the number of exchanges and calls in progress. */
+size_t upstream_exchange_count(const struct upstream *upstream);
 
 /* --- raw exchanges, used by http_relay.c and by the calls below --- */
 

@@ -37,6 +37,7 @@ struct http_server;
 struct http_conn;
 struct http_request;
 struct port;
+struct router;
 struct stream;
 struct upstream;
 
@@ -184,6 +185,8 @@ struct http_options {
     /* On a client agent, the connection over which requests are forwarded to the servers. NULL on a
      * server. */
     struct upstream *upstream;
+    /* On a server, the connections to other datacenters. NULL on a client agent. */
+    struct router *router;
     /* The store that serves reads. `store`, `replica` and `watches` are NULL on a client agent,
      * whose local endpoints do not need them. */
     struct store *store;
@@ -231,6 +234,8 @@ void http_server_take(struct http_server *http, struct stream *stream,
  * list and an empty list. */
 bool http_is_call(const struct http_request *request);
 
+/* Returns true if a Proconsul server of another datacenter has sent or forwarded the request. */
+bool http_is_remote(const struct http_request *request);
 /* Returns the node name of the agent that forwarded the request, or NULL if the request arrived on
  * this agent's own HTTP port. The string is valid until the response is sent. */
 const char *http_agent_node(const struct http_request *request);

@@ -9,6 +9,8 @@
  * the server closes a channel without responding, the agent retries the request on another server
  * if that is safe.
  *
+ * A server of another datacenter connects in the same way, and adds its datacenter to the hello.
+ *
  * The server reports on the connection whether it is fit to serve (replica_fitness), and the agent
  * chooses its server accordingly. */
 
@@ -40,6 +42,7 @@ struct http_agent {
     /* Reference count: one for the multiplexed connection and one for each http_conn. */
     size_t references;
     char node[256];
+    bool remote;       /* The peer is a server of another datacenter. */
     bool reads_status; /* The agent leaves an unfit server by itself. */
     /* Translates the agent's protocol, such as Consul's RPC, to HTTP. NULL for a Proconsul agent,
      * which sends HTTP. */
@@ -72,6 +75,11 @@ void http_agent_forget(struct http_conn *conn)
 const char *http_agent_node(const struct http_request *request)
 {
     return request->conn->agent == NULL ? NULL : request->conn->agent->node;
+}
+
+bool http_is_remote(const struct http_request *request)
+{
+    return request->conn->agent != NULL && request->conn->agent->remote;
 }
 
 bool http_agent_take_address(struct http_conn *conn)
@@ -181,7 +189,9 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
 {
     struct http_agent *agent = mux_conn_context(mux_conn);
     struct hello_agent hello;
-    const int size = hello_agent_get(bytes, &hello);
+    struct slice origin = SLICE_EMPTY;
+    const int size =
+        agent->remote ? hello_remote_get(bytes, &hello, &origin) : hello_agent_get(bytes, &hello);
 
     if (size < 0) {
         log_write(LOG_WARN, LOG_MODULE, "rejected a client agent that sent a malformed handshake");
@@ -197,6 +207,17 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
                   (int)hello.node.size, hello.node.data, (int)hello.datacenter.size,
                   hello.datacenter.data);
         return -MUX_OTHER_DATACENTER;
+    }
+    const char *objection = agent->remote ? port_remote_objection(agent->http->mux_conns.trust,
+                                                                  mux_conn_socket(mux_conn), origin)
+                                          : NULL;
+
+    if (objection != NULL) {
+        log_write(
+            LOG_WARN, LOG_MODULE,
+            "rejected a server of another datacenter: node=%.*s datacenter=%.*s reason=\"%s\"",
+            (int)hello.node.size, hello.node.data, (int)origin.size, origin.data, objection);
+        return -MUX_BAD_HELLO;
     }
     /* The copy cannot fail. The hello stores the name's length in one byte, and the buffer has
      * 256. */
@@ -256,8 +277,8 @@ static const struct mux_conn_handlers adapter_mux_conn_handlers = {
     .on_down = agent_on_down,
 };
 
-void http_server_take(struct http_server *http, struct stream *stream,
-                      const struct http_adapter *adapter, void *context)
+static void agent_new(struct http_server *http, struct stream *stream,
+                      const struct http_adapter *adapter, void *context, bool remote)
 {
     struct http_agent *agent = malloc(sizeof(*agent));
     struct sockaddr_storage from;
@@ -268,8 +289,12 @@ void http_server_take(struct http_server *http, struct stream *stream,
     }
     /* http_client_put frees a client whose connection count drops to 0. This client is embedded in
      * the agent and must not be freed that way, so its count starts at 1. */
-    *agent = (struct http_agent){
-        .http = http, .references = 1, .client.count = 1, .adapter = adapter, .context = context};
+    *agent = (struct http_agent){.http = http,
+                                 .references = 1,
+                                 .client.count = 1,
+                                 .remote = remote,
+                                 .adapter = adapter,
+                                 .context = context};
     budget_attach(&agent->charge, stream_budget(stream));
     if (adapter != NULL && stream_peer(stream, &from) == 0) {
         stream_address_bytes(&from, agent->client.address);
@@ -292,9 +317,20 @@ void http_server_take(struct http_server *http, struct stream *stream,
     }
 }
 
+void http_server_take(struct http_server *http, struct stream *stream,
+                      const struct http_adapter *adapter, void *context)
+{
+    agent_new(http, stream, adapter, context, false);
+}
+
 static void agents_take(void *context, struct stream *stream)
 {
-    http_server_take(context, stream, NULL, NULL);
+    agent_new(context, stream, NULL, NULL, false);
+}
+
+static void agents_take_remote(void *context, struct stream *stream)
+{
+    agent_new(context, stream, NULL, NULL, true);
 }
 
 /* Makes the agents that do not read the server's status use another server. A Proconsul agent gets
@@ -372,6 +408,7 @@ void http_server_serve_agents(struct http_server *http, struct port *port)
     mux_conns_init(&http->mux_conns, http->loop);
     http->mux_conns.trust = port_trust(port);
     port_serve(port, PORT_BYTE_AGENT, agents_take, http);
+    port_serve(port, PORT_BYTE_REMOTE, agents_take_remote, http);
 }
 
 void http_agents_drain(struct http_server *http)
@@ -384,6 +421,7 @@ void http_agents_drain(struct http_server *http)
 
     if (http->port != NULL) {
         port_serve(http->port, PORT_BYTE_AGENT, NULL, NULL);
+        port_serve(http->port, PORT_BYTE_REMOTE, NULL, NULL);
         http->port = NULL;
     }
     /* Consul agents would just reconnect. They change servers only after an error response. */

@@ -126,3 +126,26 @@ int hello_agent_get(struct slice bytes, struct hello_agent *out)
                ? -1
                : (int)(reader.at - bytes.data);
 }
+
+void hello_remote_put(struct buffer *out, const char *datacenter, const char *node,
+                      const char *origin)
+{
+    hello_agent_put(out, datacenter, node);
+    hello_put_text(out, origin);
+}
+
+int hello_remote_get(struct slice bytes, struct hello_agent *out, struct slice *origin)
+{
+    const int size = hello_agent_get(bytes, out);
+
+    if (size <= 0) {
+        return size;
+    }
+    struct reader reader = reader_from(slice_from(bytes.data + size, bytes.size - (size_t)size));
+
+    *origin = reader_bytes(&reader, reader_u8(&reader));
+    if (reader.failed) {
+        return 0;
+    }
+    return hello_is_bad_text(*origin) ? -1 : (int)(reader.at - bytes.data);
+}

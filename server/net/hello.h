@@ -44,4 +44,11 @@ void hello_agent_put(struct buffer *out, const char *datacenter, const char *nod
  * is needed, or -1 if it is malformed. */
 int hello_agent_get(struct slice bytes, struct hello_agent *out);
 
+/* Appends the hello of a server that connects to another datacenter. It is a client agent's hello
+ * for `datacenter`, followed by `origin`, the server's own datacenter. */
+void hello_remote_put(struct buffer *out, const char *datacenter, const char *node,
+                      const char *origin);
+/* Decodes that hello, with the results of hello_agent_get. `*origin` is borrowed from `bytes`. */
+int hello_remote_get(struct slice bytes, struct hello_agent *out, struct slice *origin);
+
 #endif

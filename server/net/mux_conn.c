@@ -673,7 +673,7 @@ static void mux_conn_offer_repair(struct mux_conn *conn)
     const struct trust *trust = conn->owner->trust;
     struct buffer offer = {0};
 
-    if (trust != NULL &&
+    if (trust != NULL && conn->owner->datacenter == NULL &&
         repair_offer(&conn->repair, trust->repairs, MUX_CONN_UNACKNOWLEDGED_MS, &offer) &&
         !offer.failed) {
         mux_note(&conn->mux, buffer_slice(&offer));
@@ -871,8 +871,8 @@ struct mux_conn *mux_conn_connect(struct mux_conns *conns, const struct sockaddr
         return NULL;
     }
     buffer_append_slice(&conn->mux.out, hello);
-    const int rc = port_connect(conns->trust, &conn->stream, conns->loop, address,
-                                &mux_conn_stream_handlers, conn);
+    const int rc = port_connect_to(conns->trust, conns->datacenter, &conn->stream, conns->loop,
+                                   address, &mux_conn_stream_handlers, conn);
 
     if (rc < 0) {
         conn->failure = uv_strerror(rc);
@@ -909,6 +909,11 @@ struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
 void *mux_conn_context(const struct mux_conn *conn)
 {
     return conn->context;
+}
+
+const struct stream *mux_conn_socket(const struct mux_conn *conn)
+{
+    return &conn->stream;
 }
 
 size_t mux_conn_channel_count(const struct mux_conn *conn)

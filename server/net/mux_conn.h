@@ -49,6 +49,9 @@ struct mux_conns {
     /* The TLS and authentication settings that mux_conn_connect uses, and the stream repair of all
      * connections. The caller sets this field. NULL means no encryption and no repair. */
     const struct trust *trust;
+    /* The datacenter of the servers that mux_conn_connect dials, or NULL for this agent's own. The
+     * caller sets this field. Connections to another datacenter use no stream repair. */
+    const char *datacenter;
     /* The remaining members are private. */
     uv_loop_t *loop;
     /* Runs the deferred work of the connections in `due`, such as callbacks and writes, before the
@@ -105,6 +108,9 @@ struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
                                const struct mux_conn_handlers *handlers, void *context);
 /* Returns the context that was passed to mux_conn_connect or mux_conn_take. */
 void *mux_conn_context(const struct mux_conn *conn);
+/* Returns the socket that carries the connection, for examining the peer's address and
+ * certificate. */
+const struct stream *mux_conn_socket(const struct mux_conn *conn);
 /* Returns the number of open channels. */
 size_t mux_conn_channel_count(const struct mux_conn *conn);
 /* Returns the milliseconds since the peer was pinged. Returns 0 if no ping is outstanding, which is

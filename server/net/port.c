@@ -19,7 +19,7 @@
 
 static const struct trust anybody;
 
-enum { PORT_BACKLOG = 128, PORT_BUCKETS = 64 };
+enum { PORT_BACKLOG = 128, PORT_BUCKETS = 64, PORT_NAME_BYTES = 1024 };
 
 /* A client address with at least one open connection. */
 struct port_client {
@@ -288,31 +288,65 @@ static void guest_secure(struct port_guest *guest, bool by_key)
     }
 }
 
-/* Returns true if the peer's certificate was issued for a client agent or the command line. */
-static bool peer_is_client(const struct trust *trust, const struct tls *tls)
+/* Returns the domain of trust->server_name with its leading dot, such as ".consul". */
+static const char *trust_domain(const struct trust *trust)
 {
-    const char *domain = trust->server_name + strcspn(trust->server_name, ".");
-    char client[sizeof(trust->server_name) + sizeof("client")], cli[sizeof(client)];
+    const char *datacenter = trust->server_name + strcspn(trust->server_name, ".");
 
-    (void)snprintf(client, sizeof(client), "client%s", domain);
-    (void)snprintf(cli, sizeof(cli), "cli%s", domain);
-    return tls_peer_is(tls, client) || tls_peer_is(tls, cli);
+    return *datacenter == '\0' ? datacenter : datacenter + 1 + strcspn(datacenter + 1, ".");
 }
 
-const char *port_link_objection(const struct trust *trust, const struct stream *stream, bool keyed)
+/* Writes the name for which the servers of `datacenter` have their certificates. */
+static void trust_server_name(const struct trust *trust, struct slice datacenter,
+                              char out[static PORT_NAME_BYTES])
 {
-    if (!tls_peer_is(stream->tls, NULL) || tls_peer_is(stream->tls, trust->server_name)) {
+    (void)snprintf(out, PORT_NAME_BYTES, "server.%.*s%s", (int)datacenter.size, datacenter.data,
+                   trust_domain(trust));
+}
+
+/* Returns true if the peer's certificate was issued for a server, a client agent or the command
+ * line, in any datacenter. */
+static bool peer_has_role(const struct trust *trust, const struct tls *tls)
+{
+    const char *domain = trust_domain(trust);
+
+    return tls_peer_is_between(tls, "server.", domain) ||
+           tls_peer_is_between(tls, "client.", domain) || tls_peer_is_between(tls, "cli.", domain);
+}
+
+/* Returns why the peer cannot be the server that has its certificate for `name`, or NULL. */
+static const char *server_objection(const struct trust *trust, const struct stream *stream,
+                                    const char *name, bool keyed)
+{
+    if (!tls_peer_is(stream->tls, NULL) || tls_peer_is(stream->tls, name)) {
         return NULL;
     }
     /* Some sites give all hosts certificates without a role. Only this server's own certificate
      * shows whether the other servers can be expected to have the server name. */
     const bool named = tls_context_is_for(trust->certified, trust->server_name);
 
-    return trust->verify_server_hostname || tls_peer_is_agent(stream->tls) ||
-                   (named &&
-                    ((trust->verify_incoming && !keyed) || peer_is_client(trust, stream->tls)))
-               ? "the peer connects as a server, but its certificate is not a server certificate"
-               : NULL;
+    if (!trust->verify_server_hostname && !tls_peer_is_agent(stream->tls) &&
+        !(named && ((trust->verify_incoming && !keyed) || peer_has_role(trust, stream->tls)))) {
+        return NULL;
+    }
+    return tls_peer_is_between(stream->tls, "server.", trust_domain(trust))
+               ? "the peer connects as a server, but its certificate is for another datacenter"
+               : "the peer connects as a server, but its certificate is not a server certificate";
+}
+
+const char *port_link_objection(const struct trust *trust, const struct stream *stream, bool keyed)
+{
+    return server_objection(trust, stream, trust->server_name, keyed);
+}
+
+const char *port_remote_objection(const struct trust *trust, const struct stream *stream,
+                                  struct slice datacenter)
+{
+    char name[PORT_NAME_BYTES];
+
+    trust_server_name(trust, datacenter, name);
+    /* If the gossip key is required, guest_objection has admitted the peer only with it. */
+    return server_objection(trust, stream, name, trust->key_incoming);
 }
 
 /* Returns the reason why the connection may not use this protocol, or NULL if it may. */
@@ -325,10 +359,10 @@ static const char *guest_objection(const struct port_guest *guest, uint8_t proto
         return "Non-TLS connection attempted with VerifyIncoming set";
     }
     /* A required certificate replaces the gossip key for Consul's protocols, which cannot prove the
-     * key. For Proconsul's own protocols, only a server's certificate does. */
+     * key. For Proconsul's own protocols, only a server's certificate of this datacenter does. */
     const bool own = protocol == PORT_BYTE_LINK || protocol == PORT_BYTE_AGENT;
-    const bool vouched =
-        trust->verify_incoming && (!own || tls_peer_is(guest->stream.tls, trust->server_name));
+    const bool vouched = trust->verify_incoming && protocol != PORT_BYTE_REMOTE &&
+                         (!own || tls_peer_is(guest->stream.tls, trust->server_name));
 
     if (trust->key_incoming && !guest->keyed && !vouched) {
         struct sockaddr_storage from;
@@ -540,16 +574,27 @@ int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *lo
                  const struct sockaddr *address, const struct stream_handlers *handlers,
                  void *context)
 {
+    return port_connect_to(trust, NULL, stream, loop, address, handlers, context);
+}
+
+int port_connect_to(const struct trust *trust, const char *datacenter, struct stream *stream,
+                    uv_loop_t *loop, const struct sockaddr *address,
+                    const struct stream_handlers *handlers, void *context)
+{
+    char remote_name[PORT_NAME_BYTES];
     const int rc = stream_connect_from(stream, loop, trust != NULL ? &trust->source : NULL, address,
                                        handlers, context);
 
     if (rc != 0 || trust == NULL || (!trust->verify_outgoing && !trust->key_outgoing)) {
         return rc;
     }
+    if (datacenter != NULL) {
+        trust_server_name(trust, slice_from_text(datacenter), remote_name);
+    }
+    const char *name = datacenter != NULL ? remote_name : trust->server_name;
     struct tls *tls =
         trust->verify_outgoing
-            ? tls_client_new(trust->certified,
-                             trust->verify_server_hostname ? trust->server_name : NULL, false)
+            ? tls_client_new(trust->certified, trust->verify_server_hostname ? name : NULL, false)
             : tls_keyed_new(trust->keyed, &trust->keys, true);
 
     if (tls == NULL) {

@@ -39,8 +39,9 @@ enum {
     /* Starts TLS that is authenticated with the gossip key. If this byte is sent inside TLS
      * instead, it is followed by proof that the peer has the key (see tls_prove). */
     PORT_BYTE_KEY = 'K',
-    PORT_BYTE_LINK = 'P',  /* A link between servers (link.h). */
-    PORT_BYTE_AGENT = 'A', /* The requests of a client agent (mux_conn.h). */
+    PORT_BYTE_LINK = 'P',   /* A link between servers (link.h). */
+    PORT_BYTE_AGENT = 'A',  /* The requests of a client agent (mux_conn.h). */
+    PORT_BYTE_REMOTE = 'D', /* The requests of a server in another datacenter (mux_conn.h). */
 };
 
 /* The settings with which agents authenticate each other on the server port. They may change
@@ -83,6 +84,12 @@ int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *lo
                  const struct sockaddr *address, const struct stream_handlers *handlers,
                  void *context);
 
+/* Like port_connect, for a server of `datacenter`, whose certificate must be for that datacenter's
+ * server name. NULL stands for this agent's own datacenter. */
+int port_connect_to(const struct trust *trust, const char *datacenter, struct stream *stream,
+                    uv_loop_t *loop, const struct sockaddr *address,
+                    const struct stream_handlers *handlers, void *context);
+
 /* Like port_connect, but for the protocol PORT_BYTE_SIGN, so the caller sends no protocol byte.
  * trust->certified must not be NULL. The server is not verified if trust->lacks_ca is set. */
 int port_connect_to_sign(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
@@ -93,6 +100,10 @@ int port_connect_to_sign(const struct trust *trust, struct stream *stream, uv_lo
  * string. Returns NULL if it does not, or if the peer has no certificate. `keyed` says that the
  * gossip key also authenticates the peer. */
 const char *port_link_objection(const struct trust *trust, const struct stream *stream, bool keyed);
+
+/* Like port_link_objection, for a peer that claims to be a server of another `datacenter`. */
+const char *port_remote_objection(const struct trust *trust, const struct stream *stream,
+                                  struct slice datacenter);
 
 struct port;
 

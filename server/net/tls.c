@@ -383,6 +383,46 @@ bool tls_peer_is(const struct tls *tls, const char *name)
            certificate_is_for(SSL_get0_peer_certificate(tls->ssl), name);
 }
 
+static bool name_is_between(const ASN1_STRING *text, struct slice prefix, struct slice suffix)
+{
+    const char *name = (const char *)ASN1_STRING_get0_data(text);
+    const size_t size = (size_t)ASN1_STRING_length(text);
+
+    return size > prefix.size + suffix.size &&
+           slice_equal_nocase(slice_from(name, prefix.size), prefix) &&
+           slice_equal_nocase(slice_from(name + size - suffix.size, suffix.size), suffix) &&
+           memchr(name + prefix.size, '.', size - prefix.size - suffix.size) == NULL;
+}
+
+bool tls_peer_is_between(const struct tls *tls, const char *prefix, const char *suffix)
+{
+    if (!tls_peer_is(tls, NULL) || tls->agent) {
+        return false;
+    }
+    const X509 *certificate = SSL_get0_peer_certificate(tls->ssl);
+    const X509_NAME *subject = X509_get_subject_name(certificate);
+    const int common = X509_NAME_get_index_by_NID(subject, NID_commonName, -1);
+    GENERAL_NAMES *names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
+    const struct slice before = slice_from_text(prefix), after = slice_from_text(suffix);
+    bool has_host_name = false, found = false;
+
+    for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
+        const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
+
+        if (name->type == GEN_DNS) {
+            has_host_name = true;
+            found = found || name_is_between(name->d.dNSName, before, after);
+        }
+    }
+    GENERAL_NAMES_free(names);
+    /* As in X509_check_host, the common name counts only if there is no other host name. */
+    if (!has_host_name && common >= 0) {
+        found = name_is_between(X509_NAME_ENTRY_get_data(X509_NAME_get_entry(subject, common)),
+                                before, after);
+    }
+    return found;
+}
+
 bool tls_peer_is_agent(const struct tls *tls)
 {
     return tls != NULL && tls->agent;

@@ -79,6 +79,9 @@ struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers
 /* Returns true if the peer has presented a certificate that is signed by a trusted CA and matches
  * the host name `name`. A NULL `name` accepts any name. Returns false if `tls` is NULL. */
 bool tls_peer_is(const struct tls *tls, const char *name);
+/* Returns true if tls_peer_is holds for a host name that consists of `prefix`, one label and
+ * `suffix`, such as "server.", "dc2" and ".consul". */
+bool tls_peer_is_between(const struct tls *tls, const char *prefix, const char *suffix);
 /* Returns true if the peer's certificate is trusted only through tls_context_accept_agents. Accepts
  * NULL. */
 bool tls_peer_is_agent(const struct tls *tls);

@@ -137,9 +137,12 @@ static int server_open_replica(struct server *server, struct errmsg *err)
 
 static int server_start_http(struct server *server, struct errmsg *err)
 {
-    struct http_options options = {
-        .store = server->store, .replica = server->replica, .watches = server->watches};
+    struct http_options options = {.store = server->store,
+                                   .replica = server->replica,
+                                   .router = server->router,
+                                   .watches = server->watches};
 
+    server->daemon.v1.router = server->router;
     server->daemon.v1.coordinates = v1_coordinates_new(server->daemon.loop, server->replica);
     if (server->daemon.v1.coordinates == NULL) {
         return errmsg_set(err, -1, "out of memory");
@@ -160,7 +163,11 @@ static int server_start(void *context, struct errmsg *err)
     struct server *server = context;
     struct daemon *daemon = &server->daemon;
 
-    if (watch_table_new(&server->watches) != 0) {
+    server->router = router_new(&(struct router_options){.loop = daemon->loop,
+                                                         .datacenter = daemon->config->datacenter,
+                                                         .node_name = daemon->config->node_name,
+                                                         .trust = &daemon->trust});
+    if (server->router == NULL || watch_table_new(&server->watches) != 0) {
         return errmsg_set(err, -1, "out of memory");
     }
     if (daemon_start_events(daemon, err) != 0 || server_open_replica(server, err) != 0 ||
@@ -222,6 +229,8 @@ static void server_stop(void *context)
     }
     daemon_stop_membership(daemon);
     daemon_stop_http(daemon);
+    router_free(server->router);
+    server->router = daemon->v1.router = NULL;
     v1_coordinates_free(daemon->v1.coordinates);
     if (server->replica != NULL) {
         replica_free(server->replica);

@@ -10,6 +10,7 @@
 #include "server/base/version.h"
 #include "server/daemon/daemon.h"
 #include "server/explain/survey.h"
+#include "server/forward/router.h"
 #include "server/reconcile/reconcile.h"
 #include "server/replica/replica.h"
 #include "server/role/server_acl.h"
@@ -25,6 +26,7 @@ struct server {
     struct store *store; /* owned by the replica */
     struct watch_table *watches;
     struct replica *replica;
+    struct router *router; /* the connections to other datacenters */
     struct reconcile reconcile;
     struct watch nodes_watch; /* watches the nodes in the catalog */
     struct server_dns dns;

@@ -42,6 +42,7 @@ struct v1 {
     const struct trust *trust; /* the TLS settings of the server port */
     struct store *store;
     struct replica *replica;
+    struct router *router; /* the connections to other datacenters; NULL on a client agent */
     struct membership *membership;
     struct agent *agent;
     struct events *events; /* the recent user events; created by v1_events_new */

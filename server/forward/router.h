@@ -1,0 +1,101 @@
+#ifndef SERVER_FORWARD_ROUTER_H
+#define SERVER_FORWARD_ROUTER_H
+
+/* Sends the requests of a server to other datacenters.
+ *
+ * The router keeps one upstream (upstream.h), and so one connection, for each datacenter that it is
+ * told about. Everything that crosses the WAN is an HTTP request on that connection. The other side
+ * authorizes the request by its token, and never passes it on to a third datacenter.
+ *
+ * When a link fails, the requests in progress fail after about six seconds. Later requests fail at
+ * once until a server responds again. The router keeps dialing meanwhile.
+ *
+ * Datacenter names are case-sensitive. All code runs on the event loop thread. No function in this
+ * header invokes a callback before it returns. */
+
+#include "server/forward/upstream.h"
+
+enum {
+    /* Maximum number of other datacenters. Further ones are ignored. */
+    ROUTER_DATACENTERS_MAX = 64,
+    /* Maximum length of a datacenter's name. */
+    ROUTER_NAME_BYTES_MAX = 255,
+    /* Maximum number of requests that one server has in progress in one other datacenter. Further
+     * requests fail. */
+    ROUTER_REQUESTS_MAX = 8192,
+    /* After the last server of a datacenter has stopped responding, requests wait this long for
+     * another one. The datacenter then counts as unreachable. */
+    ROUTER_HOLD_MS = 2000,
+};
+
+struct router;
+
+/* Options for router_new. The pointers are borrowed for the lifetime of the router. */
+struct router_options {
+    uv_loop_t *loop;
+    const char *datacenter; /* This server's datacenter. */
+    const char *node_name;
+    const struct trust *trust; /* NULL means that the connections are unencrypted. */
+};
+
+enum router_state {
+    ROUTER_UNKNOWN, /* The datacenter was never heard of, or all its servers have left. */
+    ROUTER_LOCAL,   /* It is this server's own datacenter. */
+    /* A server there responds, or the connection is still being set up (ROUTER_HOLD_MS). */
+    ROUTER_REACHABLE,
+    ROUTER_UNREACHABLE,
+};
+
+/* Creates a router that knows no other datacenter, and has no timer or connection. Returns NULL if
+ * memory runs out. */
+struct router *router_new(const struct router_options *options);
+/* Closes all connections and cancels pending calls without invoking their callbacks. All exchanges
+ * must already be closed. Accepts NULL. */
+void router_free(struct router *router);
+
+/* Makes `datacenter` known and replaces its servers. Pass those that have neither failed nor left.
+ * With no servers, the datacenter is known but unreachable. Copies the arguments, and ignores the
+ * own datacenter. Returns false if the name is empty or too long, if there are too many datacenters
+ * or if memory runs out. */
+bool router_set_servers(struct router *router, struct slice datacenter,
+                        const struct upstream_server *servers, size_t count);
+/* Makes `datacenter` unknown. Its requests fail. */
+void router_forget(struct router *router, struct slice datacenter);
+/* Sets the round-trip time to a known datacenter, in seconds, for router_datacenters. */
+void router_set_distance(struct router *router, struct slice datacenter, double distance_s);
+
+/* Stores the names of the known datacenters in `names` and returns their number. The own one comes
+ * first, and the others follow nearest first. Those without a distance come last, by name. The
+ * names are valid until the next router_set_servers. */
+size_t router_datacenters(const struct router *router,
+                          const char *names[static ROUTER_DATACENTERS_MAX + 1]);
+enum router_state router_state(const struct router *router, struct slice datacenter);
+/* Returns true if the last servers that were set for `datacenter` all run Consul. */
+bool router_runs_consul(const struct router *router, struct slice datacenter);
+
+/* Notifies a module when a server of another datacenter responds after none did. As with
+ * upstream_watch, that datacenter may have been rebuilt meanwhile. The callback may use router_call
+ * and upstream_cancel. The caller owns the struct and sets the first two members. */
+struct router_watch {
+    void (*on_connected)(void *context, const char *datacenter);
+    void *context;
+    struct router_watch *next; /* Private. */
+};
+/* Adds `watch`, which is borrowed until router_unwatch or router_free. */
+void router_watch(struct router *router, struct router_watch *watch);
+/* Removes `watch`. Does nothing if it was not added. */
+void router_unwatch(struct router *router, struct router_watch *watch);
+
+/* Sends one request to another datacenter, with the contract of upstream_call. Cancel it with
+ * upstream_cancel. The target needs no ?dc. The token is sent as it is, so the caller must not pass
+ * a local token. If no server responds, the status is 0 and the body is UPSTREAM_NO_PATH for an
+ * unknown datacenter (or the own one), and usually UPSTREAM_UNREACHABLE for a known one. Returns
+ * NULL without calling `done` if memory runs out. */
+struct upstream_call *router_call(struct router *router, struct slice datacenter,
+                                  const struct upstream_request *request, upstream_done done,
+                                  void *context);
+/* Returns the upstream of a known other datacenter, or NULL. It is valid until the next
+ * router_set_servers, and for as long as it has an open exchange or call. */
+struct upstream *router_upstream(const struct router *router, struct slice datacenter);
+
+#endif

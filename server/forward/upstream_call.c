@@ -1,0 +1,157 @@
+/* Composes the agent's own requests, and collects and parses their responses. */
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/forward/upstream_internal.h"
+#include "server/net/http_response.h"
+
+struct upstream_call {
+    LIST_ENTRY(upstream_call) entry;
+    struct upstream *upstream;
+    struct upstream_exchange *exchange; /* NULL once the exchange has ended. */
+    uv_timer_t timer;                   /* Timeout for the whole response. */
+    size_t answer_bytes_max;
+    struct buffer answer; /* The raw response. */
+    upstream_done done;
+    void *context;
+};
+
+static void call_on_closed(uv_handle_t *handle)
+{
+    struct upstream_call *call = handle->data;
+
+    buffer_deinit(&call->answer);
+    free(call);
+}
+
+void upstream_cancel(struct upstream_call *call)
+{
+    if (call->exchange != NULL) {
+        upstream_close(call->exchange);
+    }
+    LIST_REMOVE(call, entry);
+    uv_close((uv_handle_t *)&call->timer, call_on_closed);
+}
+
+static void call_end(struct upstream_call *call, const struct upstream_answer *answer)
+{
+    call->done(call->context, answer);
+    upstream_cancel(call);
+}
+
+static void call_fail(struct upstream_call *call, const char *problem)
+{
+    call_end(call, &(struct upstream_answer){.body = slice_from_text(problem)});
+}
+
+/* Returns the value of X-Consul-Index in a response head, or 0. */
+static uint64_t call_index(struct slice head)
+{
+    static const struct slice name = SLICE_LITERAL("\nX-Consul-Index: ");
+    const char *at = memmem(head.data, head.size, name.data, name.size);
+    uint64_t index = 0;
+
+    for (at = at == NULL ? "" : at + name.size; *at >= '0' && *at <= '9'; at++) {
+        index = index * 10 + (uint64_t)(*at - '0');
+    }
+    return index;
+}
+
+static void call_on_answer(void *context, struct slice bytes)
+{
+    struct upstream_call *call = context;
+
+    buffer_append_slice(&call->answer, bytes);
+    if (call->answer.failed || call->answer.size > call->answer_bytes_max) {
+        call_fail(call,
+                  call->answer.failed ? "out of memory" : "the server's response is too large");
+    }
+}
+
+static void call_on_end(void *context, const char *problem)
+{
+    struct upstream_call *call = context;
+    struct answer parsed = {0};
+    const char *server = upstream_exchange_server(call->exchange);
+
+    call->exchange = NULL;
+    if (problem != NULL) {
+        call_fail(call, problem);
+        return;
+    }
+    const struct slice all = buffer_slice(&call->answer);
+    const char *body = memmem(all.data, all.size, "\r\n\r\n", 4);
+
+    answer_begin(&parsed, false, call->answer_bytes_max, UINT64_MAX);
+    if ((!answer_feed(&parsed, all, &problem) && !answer_end(&parsed)) || problem != NULL ||
+        !answer_has_status(&parsed) || body == NULL) {
+        call_fail(call, problem != NULL ? problem : "the server's response is malformed");
+    } else {
+        call_end(call, &(struct upstream_answer){
+                           .status = answer_status(&parsed),
+                           .index = call_index(slice_from(all.data, (size_t)(body - all.data) + 2)),
+                           .body = answer_body(&parsed),
+                           .hidden = parsed.filtered,
+                           .server = server});
+    }
+    answer_deinit(&parsed);
+}
+
+static const struct upstream_handlers call_handlers = {
+    .on_answer = call_on_answer,
+    .on_end = call_on_end,
+};
+
+static void call_on_timer(uv_timer_t *timer)
+{
+    call_fail(timer->data, "timed out waiting for the server's response");
+}
+
+struct upstream_call *upstream_call(struct upstream *upstream,
+                                    const struct upstream_request *request, upstream_done done,
+                                    void *context)
+{
+    static const unsigned char localhost[4] = {127, 0, 0, 1};
+    const bool reads = strcmp(request->method, "GET") == 0;
+    /* A request to another datacenter must fail at once during an outage, unless it blocks. */
+    const bool waits = reads && request->answer_ms > 0 &&
+                       (!upstream_is_remote(upstream) ||
+                        memmem(request->target.data, request->target.size, "index=", 6) != NULL);
+    const struct upstream_terms terms = {.client = localhost,
+                                         .client_bytes = sizeof(localhost),
+                                         .repeatable =
+                                             !request->once && (reads || request->repeatable),
+                                         .waits = waits};
+    struct upstream_call *call = calloc(1, sizeof(*call));
+    struct buffer bytes = {0};
+
+    if (call == NULL) {
+        return NULL;
+    }
+    buffer_printf(&bytes, "%s %.*s HTTP/1.1\r\nHost: consul\r\nContent-Length: %zu\r\n",
+                  request->method, (int)request->target.size, request->target.data,
+                  request->body.size);
+    if (request->token.size > 0) {
+        buffer_printf(&bytes, "X-Consul-Token: %.*s\r\n", (int)request->token.size,
+                      request->token.data);
+    }
+    buffer_append_text(&bytes, "\r\n");
+    buffer_append_slice(&bytes, request->body);
+    (void)uv_timer_init(upstream->options.loop, &call->timer); /* Cannot fail. */
+    call->timer.data = call;
+    call->upstream = upstream;
+    call->done = done;
+    call->context = context;
+    call->answer_bytes_max =
+        request->answer_bytes_max == 0 ? UPSTREAM_ANSWER_BYTES_MAX : request->answer_bytes_max;
+    LIST_INSERT_HEAD(&upstream->calls, call, entry);
+    call->exchange = upstream_open(upstream, &terms, &bytes, &call_handlers, call);
+    if (call->exchange == NULL) {
+        upstream_cancel(call);
+        return NULL;
+    }
+    (void)uv_timer_start(&call->timer, call_on_timer,
+                         request->answer_ms == 0 ? UPSTREAM_ANSWER_MS : request->answer_ms, 0);
+    return call;
+}

@@ -1,0 +1,123 @@
+#ifndef SERVER_FORWARD_UPSTREAM_INTERNAL_H
+#define SERVER_FORWARD_UPSTREAM_INTERNAL_H
+
+/* The state that the choice of a server (upstream.c) shares with the requests that are sent to it
+ * (upstream_exchange.c and upstream_call.c). */
+
+#include <sys/queue.h>
+
+#include "server/forward/upstream.h"
+#include "server/net/mux_conn.h"
+
+struct upstream_peer {
+    struct uuid id;
+    char name[256];
+    char address[64];
+    uint16_t port;
+    struct sockaddr_storage endpoint;
+    uint64_t retry_ms; /* The server is not dialed before this time (uv_now). */
+    /* How long this server will be avoided after its next failure. The delay doubles with each
+     * failure. */
+    uint64_t pause_ms;
+};
+
+/* A connection to a server. */
+struct line {
+    LIST_ENTRY(line) entry;
+    struct upstream *upstream;
+    struct mux_conn *mux_conn;
+    struct uuid server;
+    bool up;
+    /* This connection was dialed to spread the load over the servers, so it replaces the current
+     * connection as soon as it is established. */
+    bool preferred;
+    bool unfit;         /* The server has reported that it cannot serve requests. */
+    bool silent;        /* The server is in another datacenter, and a ping to it is overdue. */
+    bool retired;       /* The connection only finishes its requests, and gets no new ones. */
+    uint64_t usable_ms; /* The connection does not become the current one before this time. */
+};
+
+enum exchange_state {
+    EXCHANGE_WAITING, /* Waiting for a server. */
+    EXCHANGE_SENT,
+    EXCHANGE_ANSWERED, /* The response has started to arrive. */
+};
+
+struct upstream_exchange {
+    TAILQ_ENTRY(upstream_exchange) entry; /* Entry in upstream->waiting. */
+    LIST_ENTRY(upstream_exchange) member; /* Entry in upstream->exchanges. */
+    struct upstream *upstream;
+    const struct upstream_handlers *handlers;
+    void *context;
+    enum exchange_state state;
+    bool repeatable, waits, open_ended;
+    /* `paused` means that the caller has stopped the delivery of the response with upstream_pause.
+     * `crowded` means that too much of a streamed request body is still unsent, so the caller must
+     * wait for the on_room callback before it sends more. */
+    bool paused, crowded;
+    bool writing;
+    bool hurried; /* The blocking query must not wait any more (upstream_hurry). */
+    bool surplus; /* The exchange exceeds upstream_options.exchanges_max, and is about to fail. */
+    bool closed;  /* The caller has closed the exchange or has received on_end. */
+    struct uuid server;
+    unsigned tries;
+    uint64_t begin_ms;     /* The time from which the ?wait of a blocking query is measured. */
+    uint64_t try_ms;       /* Time of the last attempt. */
+    uint64_t give_up_ms;   /* Deadline for finding a server. */
+    struct buffer request; /* The request, kept for a retry until the response starts. */
+    /* Offset of the HTTP request line in `request`. The buffer starts with the IP address of the
+     * original client. */
+    size_t request_at;
+    struct buffer more; /* Unsent data of a request whose body is streamed. */
+    struct stream_write write;
+    /* Must be the last field. A yamux channel needs only the first part of struct stream, so the
+     * rest is not allocated. */
+    struct stream stream;
+};
+
+struct upstream {
+    struct upstream_options options;
+    struct mux_conns mux_conns;
+    struct buffer hello;
+    struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
+    size_t server_count;
+    LIST_HEAD(, line) lines;
+    struct line *line; /* The connection for new requests, or NULL if none is up. */
+    TAILQ_HEAD(, upstream_exchange) waiting;
+    LIST_HEAD(, upstream_exchange) exchanges;
+    size_t exchange_count; /* Number of exchanges that are not closed. */
+    LIST_HEAD(, upstream_call) calls;
+    uv_timer_t timer;
+    uint64_t dialled_ms;
+    uint64_t rebalance_ms;
+    /* Since when no server of another datacenter has responded. UINT64_MAX while one does. */
+    uint64_t lost_ms;
+    /* Called when the agent connects to a server after having had no connection. Set by
+     * upstream_watch. */
+    void (*on_connected)(void *context);
+    void *on_connected_context;
+    char problem[160]; /* Description of the last connection failure. */
+    bool freed;
+    bool mux_conns_closed, timer_closed;
+};
+
+static inline bool upstream_is_remote(const struct upstream *upstream)
+{
+    return upstream->options.origin != NULL;
+}
+
+/* --- upstream.c --- */
+/* Returns the name of the server with this ID, or NULL if it is not listed. */
+const char *upstream_name(const struct upstream *upstream, const struct uuid *id);
+/* Stops using the current connection for new requests. */
+void upstream_retire(struct upstream *upstream);
+/* Makes the timer fire within `after_ms` milliseconds. */
+void upstream_look(struct upstream *upstream, uint64_t after_ms);
+
+/* --- upstream_exchange.c --- */
+/* Sends the requests that wait for a server on the current connection. */
+void upstream_send_waiting(struct upstream *upstream);
+/* Fails the requests that have waited too long for a server. */
+void upstream_give_up(struct upstream *upstream, uint64_t now_ms);
+
+#endif

@@ -180,15 +180,43 @@ static void agent_check_on_probed(void *context, enum probe_status status, struc
     agent_check_ran(check);
 }
 
-/* Returns whether the check must wait for the CA certificates to be loaded. Only https:// checks
- * wait. An http:// check could be redirected to TLS, but that is rare. */
-static bool agent_check_waits_for_tls(struct agent_check *check)
+/* Returns whether the check must wait for the CA certificates to be loaded. An http:// check only
+ * starts the loading. It could be redirected to TLS, but that is rare. */
+static bool agent_check_waits_for_tls(struct agent *agent, const struct probe_spec *spec)
 {
     const struct slice https = SLICE_LITERAL("https:");
-    const struct slice url = check->spec.http;
+    const struct slice url = spec->http;
 
-    return check->type == AGENT_CHECK_HTTP && !agent_tls_prepare(check->agent) &&
-           url.size > https.size && slice_equal_nocase(slice_from(url.data, https.size), https);
+    if (url.size == 0) {
+        return spec->use_tls && !agent_tls_prepare(agent);
+    }
+    return !agent_tls_prepare(agent) && url.size > https.size &&
+           slice_equal_nocase(slice_from(url.data, https.size), https);
+}
+
+static void agent_check_set_target(const struct agent_check *check, struct probe_spec *out)
+{
+    const struct agent_check_definition *spec = &check->spec;
+
+    if (check->type == AGENT_CHECK_HTTP) {
+        out->http = spec->http;
+    } else if (check->type == AGENT_CHECK_TCP) {
+        out->protocol = PROBE_TCP;
+        out->address = spec->tcp;
+        out->use_tls = spec->tcp_use_tls;
+    } else if (check->type == AGENT_CHECK_UDP) {
+        out->protocol = PROBE_UDP;
+        out->address = spec->udp;
+    } else if (check->type == AGENT_CHECK_GRPC) {
+        out->protocol = PROBE_GRPC;
+        out->address = spec->grpc;
+        out->use_tls = spec->grpc_use_tls;
+    } else {
+        assert(check->type == AGENT_CHECK_H2PING);
+        out->protocol = PROBE_H2PING;
+        out->address = spec->h2ping;
+        out->use_tls = spec->h2ping_use_tls;
+    }
 }
 
 static struct slice agent_check_server_name(const struct agent_check *check)
@@ -202,9 +230,7 @@ static struct slice agent_check_server_name(const struct agent_check *check)
 static void agent_check_probe(struct agent_check *check)
 {
     const uint64_t timeout_ms = agent_ms_from_ns(check->spec.timeout_ns);
-    const struct probe_spec spec = {
-        .http = check->type == AGENT_CHECK_HTTP ? check->spec.http : SLICE_EMPTY,
-        .tcp = check->type == AGENT_CHECK_TCP ? check->spec.tcp : SLICE_EMPTY,
+    struct probe_spec spec = {
         .method = check->spec.method,
         .body = check->spec.body,
         .header = check->spec.header,
@@ -217,7 +243,8 @@ static void agent_check_probe(struct agent_check *check)
     };
 
     assert(check->probe == NULL);
-    if (agent_check_waits_for_tls(check)) {
+    agent_check_set_target(check, &spec);
+    if (agent_check_waits_for_tls(check->agent, &spec)) {
         agent_check_schedule(check, AGENT_TLS_MS);
         return;
     }
@@ -308,6 +335,9 @@ static void agent_check_on_due(uv_timer_t *timer)
         break;
     case AGENT_CHECK_HTTP:
     case AGENT_CHECK_TCP:
+    case AGENT_CHECK_UDP:
+    case AGENT_CHECK_GRPC:
+    case AGENT_CHECK_H2PING:
         agent_check_probe(check);
         break;
     case AGENT_CHECK_SCRIPT:
@@ -337,6 +367,9 @@ void agent_check_start(struct agent_check *check)
         break;
     case AGENT_CHECK_HTTP:
     case AGENT_CHECK_TCP:
+    case AGENT_CHECK_UDP:
+    case AGENT_CHECK_GRPC:
+    case AGENT_CHECK_H2PING:
     case AGENT_CHECK_SCRIPT:
         /* Start at a random point in the interval, so that checks registered together do not always
          * run at the same moment. */
@@ -355,8 +388,7 @@ void agent_check_run_now(struct agent_check *check)
 
 void agent_check_hurry(struct agent_check *check, uint64_t until_ms)
 {
-    if (check->type != AGENT_CHECK_HTTP && check->type != AGENT_CHECK_TCP &&
-        check->type != AGENT_CHECK_SCRIPT) {
+    if (!agent_check_type_repeats(check->type)) {
         return;
     }
     check->hurry_until_ms = until_ms;

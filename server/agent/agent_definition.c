@@ -57,14 +57,18 @@ static const struct json_field check_fields[] = {
     CHECK_FIELD("docker_container_id", JSON_FIELD_STRING, docker),
     CHECK_FIELD("tls_skip_verify", JSON_FIELD_BOOL, tls_skip_verify),
     CHECK_FIELD("tls_server_name", JSON_FIELD_STRING, tls_server_name),
+    CHECK_FIELD("tcp_use_tls", JSON_FIELD_BOOL, tcp_use_tls),
+    CHECK_FIELD("grpc_use_tls", JSON_FIELD_BOOL, grpc_use_tls),
+    CHECK_FIELD("h2ping_use_tls", JSON_FIELD_BOOL, h2ping_use_tls),
     CHECK_FIELD("deregister_critical_service_after", JSON_FIELD_DURATION, deregister_ns),
     CHECK_FIELD("FailuresBeforeWarning", JSON_FIELD_INT, failures_before_warning),
     CHECK_FIELD("DisableRedirects", JSON_FIELD_BOOL, disable_redirects),
     CHECK_FIELD("UDP", JSON_FIELD_STRING, udp),
     CHECK_FIELD("H2PING", JSON_FIELD_STRING, h2ping),
     CHECK_FIELD("OSService", JSON_FIELD_STRING, os_service),
-    {"GRPCUseTLS", JSON_FIELD_ANY, 0},
-    {"H2PingUseTLS", JSON_FIELD_ANY, 0},
+    CHECK_FIELD("TCPUseTLS", JSON_FIELD_BOOL, tcp_use_tls),
+    CHECK_FIELD("GRPCUseTLS", JSON_FIELD_BOOL, grpc_use_tls),
+    CHECK_FIELD("H2PingUseTLS", JSON_FIELD_BOOL, h2ping_use_tls),
     {"Shell", JSON_FIELD_ANY, 0},
     {"Token", JSON_FIELD_ANY, 0},
 };
@@ -143,6 +147,7 @@ int agent_definition_read_check(const json_t *json, enum agent_origin origin,
         .tls_server_name = SLICE_EMPTY,
         .udp = SLICE_EMPTY,
         .h2ping = SLICE_EMPTY,
+        .h2ping_use_tls = true,
         .os_service = SLICE_EMPTY,
     };
     if (!agent_definition_decode(origin, json, fields, count, out, &cause)) {
@@ -225,6 +230,12 @@ const char *agent_check_type_text(enum agent_check_type type)
         return "http";
     case AGENT_CHECK_TCP:
         return "tcp";
+    case AGENT_CHECK_UDP:
+        return "udp";
+    case AGENT_CHECK_GRPC:
+        return "grpc";
+    case AGENT_CHECK_H2PING:
+        return "h2ping";
     case AGENT_CHECK_SCRIPT:
         return "script";
     case AGENT_CHECK_ALIAS:
@@ -233,6 +244,12 @@ const char *agent_check_type_text(enum agent_check_type type)
         return "maintenance";
     }
     return "";
+}
+
+bool agent_check_type_repeats(enum agent_check_type type)
+{
+    return type != AGENT_CHECK_NONE && type != AGENT_CHECK_TTL && type != AGENT_CHECK_ALIAS &&
+           type != AGENT_CHECK_MAINTENANCE;
 }
 
 int agent_definition_check_type(const struct agent_check_definition *check,
@@ -271,12 +288,15 @@ int agent_definition_check_type(const struct agent_check_definition *check,
     if (problem != NULL) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid check: %s", problem);
     }
-    *out = check->ttl_ns > 0      ? AGENT_CHECK_TTL
-           : check->http.size > 0 ? AGENT_CHECK_HTTP
-           : check->tcp.size > 0  ? AGENT_CHECK_TCP
-           : alias                ? AGENT_CHECK_ALIAS
-           : script               ? AGENT_CHECK_SCRIPT
-                                  : AGENT_CHECK_NONE;
+    *out = check->ttl_ns > 0        ? AGENT_CHECK_TTL
+           : check->http.size > 0   ? AGENT_CHECK_HTTP
+           : check->tcp.size > 0    ? AGENT_CHECK_TCP
+           : check->udp.size > 0    ? AGENT_CHECK_UDP
+           : check->grpc.size > 0   ? AGENT_CHECK_GRPC
+           : alias                  ? AGENT_CHECK_ALIAS
+           : script                 ? AGENT_CHECK_SCRIPT
+           : check->h2ping.size > 0 ? AGENT_CHECK_H2PING
+                                    : AGENT_CHECK_NONE;
     return AGENT_OK;
 }
 
@@ -289,26 +309,23 @@ int agent_definition_refuse_kinds(const struct agent_check_definition *check,
         const char *name;
     } kinds[] = {
         {check->docker.size > 0, "Docker"},
-        {check->grpc.size > 0, "gRPC"},
-        {check->udp.size > 0, "UDP"},
-        {check->h2ping.size > 0, "HTTP/2 ping"},
         {check->os_service.size > 0, "Operating system service"},
     };
 
+    for (size_t i = 0; i < COUNT(kinds); i++) {
+        if (kinds[i].asked) {
+            return errmsg_set(err, AGENT_EINTERNAL,
+                              "%s checks are not part of Proconsul: use HTTP, TCP, UDP, gRPC, "
+                              "H2PING, TTL, script or alias checks",
+                              kinds[i].name);
+        }
+    }
     if (json_array_size(check->args) > 0 && !(local ? scripts->local : scripts->remote)) {
         return errmsg_set(err, AGENT_EINTERNAL, "%s",
                           local ? "Scripts are disabled on this agent; to enable, configure "
                                   "'enable_script_checks' or 'enable_local_script_checks' to true"
                                 : "Scripts are disabled on this agent from remote calls; to "
                                   "enable, configure 'enable_script_checks' to true");
-    }
-    for (size_t i = 0; i < COUNT(kinds); i++) {
-        if (kinds[i].asked) {
-            return errmsg_set(err, AGENT_EINTERNAL,
-                              "%s checks are not part of Proconsul: use HTTP, TCP, TTL, script or "
-                              "alias checks",
-                              kinds[i].name);
-        }
     }
     return AGENT_OK;
 }

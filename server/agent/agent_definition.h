@@ -25,10 +25,13 @@ enum agent_origin {
 };
 
 enum agent_check_type {
-    AGENT_CHECK_NONE,
+    AGENT_CHECK_NONE, /* a saved check that the agent cannot run, and that stays critical */
     AGENT_CHECK_TTL,
     AGENT_CHECK_HTTP,
     AGENT_CHECK_TCP,
+    AGENT_CHECK_UDP,
+    AGENT_CHECK_GRPC,
+    AGENT_CHECK_H2PING,
     AGENT_CHECK_SCRIPT,
     AGENT_CHECK_ALIAS,
     AGENT_CHECK_MAINTENANCE,
@@ -51,6 +54,12 @@ struct agent_check_definition {
     struct slice method;
     struct slice body;
     struct slice tcp;
+    struct slice udp;
+    struct slice grpc;
+    struct slice h2ping;
+    bool tcp_use_tls;
+    bool grpc_use_tls;
+    bool h2ping_use_tls;
     const json_t *header; /* JSON object of string arrays, or NULL */
     int64_t interval_ns;
     int64_t timeout_ns;
@@ -73,9 +82,6 @@ struct agent_check_definition {
     struct slice alias_service;
     /* These fields select kinds of check that Consul supports and Proconsul rejects. */
     struct slice docker;
-    struct slice grpc;
-    struct slice udp;
-    struct slice h2ping;
     struct slice os_service;
 };
 
@@ -99,7 +105,7 @@ int agent_definition_read_service(const json_t *json, enum agent_origin origin,
  * Consul's "Invalid check: ..." message in `err` if the fields are inconsistent. */
 int agent_definition_check_type(const struct agent_check_definition *check,
                                 enum agent_check_type *out, struct errmsg *err);
-/* Rejects the kinds of check that Proconsul does not run (Docker, gRPC, UDP, HTTP/2 ping and
+/* Rejects the kinds of check that Proconsul does not run (Docker and
  * operating system services), and script checks that are not enabled. `local` means that the
  * definition comes from a configuration file. Returns AGENT_OK, or AGENT_EINTERNAL with a message
  * in `err`. */
@@ -109,6 +115,8 @@ int agent_definition_refuse_kinds(const struct agent_check_definition *check,
 /* Returns the static name of a check type as the catalog's Type field shows it, such as "ttl". The
  * name of AGENT_CHECK_NONE is "". */
 const char *agent_check_type_text(enum agent_check_type type);
+/* Returns whether the agent runs checks of this type at an interval. */
+bool agent_check_type_repeats(enum agent_check_type type);
 
 /* Validates a service's name, address, weights, ports and metadata, in the same order as Consul,
  * and rejects service mesh definitions. As in Consul, addresses such as 0.0.0.0 are accepted from

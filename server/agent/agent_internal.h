@@ -387,8 +387,9 @@ void agent_wake(struct agent *agent, uint64_t now_ms);
 /* Registers the services and checks in the configuration. Returns an error at the first invalid
  * definition. */
 int agent_load_config(struct agent *agent, const struct config *config, struct errmsg *err);
-/* These functions register a service or check that was saved to disk. An invalid definition is
- * logged and skipped. `context` is the agent. */
+/* These functions register a service or check that was saved to disk. An invalid service is logged
+ * and skipped. A check that cannot run is registered as critical, with the reason. `context` is the
+ * agent. */
 void agent_load_service(void *context, const json_t *document);
 void agent_load_check(void *context, const json_t *document);
 /* Restores the last status that a client sent for a TTL check, unless the TTL has expired. */
@@ -454,9 +455,9 @@ int agent_refuse(struct errmsg *err, int code, const char *before, struct slice 
 
 /* Starts running a check. Its spec, type and status must already be set. */
 void agent_check_start(struct agent_check *check);
-/* Schedules an immediate run of an HTTP, TCP or script check. No run may be in progress. */
+/* Schedules an immediate run of a check that has an interval. No run may be in progress. */
 void agent_check_run_now(struct agent_check *check);
-/* Runs an HTTP, TCP or script check now, and then every AGENT_HURRY_MS until it passes or uv_now()
+/* Runs a check that has an interval now, and then every AGENT_HURRY_MS until it passes or uv_now()
  * reaches `until_ms`. Meanwhile, other results leave its status unchanged. Has no effect on other
  * types of check. */
 void agent_check_hurry(struct agent_check *check, uint64_t until_ms);

@@ -7,6 +7,7 @@
 #include <time.h>
 
 #include "server/agent/agent_internal.h"
+#include "server/base/json.h"
 #include "server/base/log.h"
 
 enum { NS_PER_S = 1000 * 1000 * 1000 };
@@ -65,6 +66,42 @@ void agent_load_service(void *context, const json_t *document)
     }
 }
 
+/* Registers a critical check in place of a saved one that cannot run. Without it, the service would
+ * count as healthy. The saved file stays, so that a later start can still load it. The substitute
+ * has no DeregisterCriticalServiceAfter, because its status says nothing about the service. */
+static void agent_load_substitute(struct agent *agent, const json_t *saved, const char *reason)
+{
+    const struct slice id = json_slice(json_object_get(saved, "CheckID"));
+    const struct slice name = json_slice(json_object_get(saved, "Name"));
+    json_t *json = json_object();
+    const struct agent_check_input input = {
+        .json = json,
+        .token = agent_token_given(NULL, saved),
+        .id = id,
+        .name = name.size > 0 && name.size <= AGENT_ID_BYTES_MAX ? name : id,
+        .service_id = json_slice(json_object_get(saved, "ServiceID")),
+        .type = AGENT_CHECK_NONE,
+    };
+    struct errmsg output, err;
+
+    (void)errmsg_set(&output, 0,
+                     "The saved check cannot run; register it again or deregister it: %s", reason);
+    /* The notes repeat the reason, because discard_check_output removes the output. */
+    (void)json_object_set_new(json, "Notes", json_string(output.text));
+    if ((input.service_id.size > 0 && agent_service_find(agent, input.service_id) == NULL) ||
+        agent_check_add(agent, &input, &err) != AGENT_OK) {
+        log_write(LOG_ERROR, "agent", "skipping check %s saved in data_dir: %s", id.data, reason);
+    } else {
+        log_write(LOG_ERROR, "agent",
+                  "check %s saved in data_dir cannot run and stays critical; register it again or "
+                  "deregister it: %s",
+                  id.data, reason);
+        agent_check_update(agent_check_find(agent, id), PROBE_CRITICAL,
+                           slice_from_text(output.text));
+    }
+    json_decref(json);
+}
+
 void agent_load_check(void *context, const json_t *document)
 {
     struct agent *agent = context;
@@ -100,7 +137,7 @@ void agent_load_check(void *context, const json_t *document)
         rc = agent_check_add_json(agent, NULL, json, AGENT_ORIGIN_FILE, false, false, &err);
     }
     if (rc != AGENT_OK) {
-        log_write(LOG_ERROR, "agent", "skipping check %s saved in data_dir: %s", id, err.text);
+        agent_load_substitute(agent, json, err.text);
         return;
     }
     struct agent_check *check = agent_check_find(agent, slice_from_text(id));

@@ -6,13 +6,6 @@
 
 #include "server/agent/agent_internal.h"
 
-/* Returns whether the agent runs this check itself, and so can get a new result immediately. */
-static bool settle_runs(const struct agent_check *check)
-{
-    return check->type == AGENT_CHECK_HTTP || check->type == AGENT_CHECK_TCP ||
-           check->type == AGENT_CHECK_SCRIPT;
-}
-
 void agent_settle(struct agent *agent)
 {
     const uint64_t now_ms = uv_now(agent->loop);
@@ -23,7 +16,7 @@ void agent_settle(struct agent *agent)
     for (size_t i = 0; i < agent->check_count; i++) {
         struct agent_check *check = agent->checks[i];
 
-        check->ran = !settle_runs(check);
+        check->ran = !agent_check_type_repeats(check->type);
         if (!check->ran && check->probe == NULL && check->script == NULL) {
             agent_check_run_now(check);
         }

@@ -31,6 +31,8 @@ enum {
 };
 
 static const char *const folder_names[] = {"services", "checks", "check-states"};
+/* Consul saves the states of TTL checks in this subdirectory of "checks". */
+#define CONSUL_STATES "state"
 
 /* One file to write, or to remove if `text` is NULL. */
 struct agent_store_job {
@@ -198,8 +200,8 @@ void agent_store_free(struct agent_store *store)
 
 static int agent_store_is_file(const struct dirent *entry)
 {
-    /* Skip temporary files left behind by a crash. */
-    return entry->d_name[0] != '.' && strchr(entry->d_name, '.') == NULL;
+    /* Names with a dot are those of temporary files left behind by a crash. */
+    return strchr(entry->d_name, '.') == NULL && strcmp(entry->d_name, CONSUL_STATES) != 0;
 }
 
 static json_t *agent_store_read(const char *path, char *problem, size_t problem_bytes)
@@ -222,14 +224,34 @@ static json_t *agent_store_read(const char *path, char *problem, size_t problem_
     return document;
 }
 
+/* Removes the members that have Go's zero value. Consul writes every field that it knows, and a
+ * field of a later release must not make a definition invalid unless it is used. */
+static void agent_store_drop_unset(json_t *definition)
+{
+    const char *name;
+    json_t *value;
+    void *next;
+
+    json_object_foreach_safe(definition, next, name, value)
+    {
+        const bool unset = json_is_null(value) || json_is_false(value) ||
+                           (json_is_integer(value) && json_integer_value(value) == 0) ||
+                           (json_is_string(value) && json_string_length(value) == 0);
+
+        /* H2PingUseTLS is the only field whose default is not the zero value. */
+        if (unset && strcmp(name, "H2PingUseTLS") != 0) {
+            (void)json_object_del(definition, name);
+        }
+    }
+}
+
 /* Converts a service or check document that a Consul agent saved into Proconsul's format, in place.
  * Returns the id of the service or check, or an empty slice if the document is already in
  * Proconsul's format. */
 static struct slice agent_store_translate(json_t *document)
 {
     static const char *const of_check[] = {"CheckID", "Name", "Notes", "ServiceID"};
-    static const char *const unwanted[] = {"Service", "CreateIndex", "ModifyIndex", "PeerName",
-                                           "TCPUseTLS"};
+    static const char *const unwanted[] = {"Service", "CreateIndex", "ModifyIndex", "PeerName"};
     json_t *service = json_object_get(document, "Service"),
            *check = json_object_get(document, "Check");
     json_t *definition = json_object_get(document, "ChkType");
@@ -249,10 +271,9 @@ static struct slice agent_store_translate(json_t *document)
     }
     (void)json_object_set(definition, "Token", json_object_get(document, "Token"));
     for (size_t i = 0; i < sizeof(unwanted) / sizeof(unwanted[0]); i++) {
-        if (!json_is_true(json_object_get(definition, unwanted[i]))) {
-            (void)json_object_del(definition, unwanted[i]);
-        }
+        (void)json_object_del(definition, unwanted[i]);
     }
+    agent_store_drop_unset(definition);
     return json_slice(json_object_get(definition, definition == service ? "ID" : "CheckID"));
 }
 
@@ -261,7 +282,9 @@ static struct slice agent_store_translate(json_t *document)
 static void agent_store_adopt(const struct agent_store *store, enum agent_store_folder folder,
                               const char *path, json_t *document)
 {
-    const struct slice id = agent_store_translate(document);
+    const struct slice id = folder == AGENT_STORE_STATES
+                                ? json_slice(json_object_get(document, "CheckID"))
+                                : agent_store_translate(document);
     char name[AGENT_STORE_NAME_BYTES], ours[AGENT_STORE_PATH_BYTES_MAX];
 
     agent_store_name(id, name);
@@ -272,16 +295,12 @@ static void agent_store_adopt(const struct agent_store *store, enum agent_store_
     }
 }
 
-int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
-                     void (*visit)(void *context, const json_t *document), void *context,
-                     struct errmsg *err)
+static int agent_store_load_directory(struct agent_store *store, enum agent_store_folder folder,
+                                      const char *folder_path,
+                                      void (*visit)(void *context, const json_t *document),
+                                      void *context, struct errmsg *err)
 {
-    char folder_path[AGENT_STORE_PATH_BYTES_MAX];
     struct dirent **entries = NULL;
-
-    if (!agent_store_path(store, folder, "", folder_path)) {
-        return errmsg_set(err, AGENT_EINTERNAL, "data_dir is too long");
-    }
     const int count = scandir(folder_path, &entries, agent_store_is_file, alphasort);
 
     if (count < 0) {
@@ -292,8 +311,8 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
         char problem[256] = "the path is too long, or the directory has too many files";
         json_t *document = NULL;
 
-        if (i < AGENT_STORE_FILES_MAX &&
-            agent_store_path(store, folder, entries[i]->d_name, path)) {
+        if (i < AGENT_STORE_FILES_MAX && snprintf(path, sizeof(path), "%s/%s", folder_path,
+                                                  entries[i]->d_name) < (int)sizeof(path)) {
             document = agent_store_read(path, problem, sizeof(problem));
         }
         if (document == NULL) {
@@ -308,6 +327,26 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
     }
     free(entries);
     return AGENT_OK;
+}
+
+int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
+                     void (*visit)(void *context, const json_t *document), void *context,
+                     struct errmsg *err)
+{
+    char path[AGENT_STORE_PATH_BYTES_MAX];
+
+    if (!agent_store_path(store, folder, "", path)) {
+        return errmsg_set(err, AGENT_EINTERNAL, "data_dir is too long");
+    }
+    const int rc = agent_store_load_directory(store, folder, path, visit, context, err);
+
+    /* Loading moves Consul's files away, so any that exist are newer than Proconsul's. */
+    if (rc == AGENT_OK && folder == AGENT_STORE_STATES &&
+        agent_store_path(store, AGENT_STORE_CHECKS, CONSUL_STATES, path) &&
+        access(path, R_OK) == 0) {
+        return agent_store_load_directory(store, folder, path, visit, context, err);
+    }
+    return rc;
 }
 
 /* Returns the queued job for the file `name` if that job has not started yet, or NULL. A new write

@@ -1,4 +1,4 @@
-/* Runs one HTTP or TCP check, follows redirects, and builds the check's output. */
+/* Runs one check over the network, follows HTTP redirects, and builds the check's output. */
 
 #include "server/check/probe.h"
 
@@ -7,6 +7,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/errmsg.h"
+#include "server/check/probe_h2.h"
 #include "server/check/probe_request.h"
 #include "server/check/probe_stream.h"
 #include "server/check/probe_url.h"
@@ -29,8 +31,11 @@ struct probe {
     bool over; /* The probe has finished or was cancelled, and libuv is closing its handles. */
 
     bool http;
+    enum probe_protocol protocol; /* unless `http` is set */
+    bool use_tls;
+    bool connected;
     struct buffer url;     /* the URL from the check definition, used in the output */
-    struct buffer current; /* the URL after any redirects, or "host:port" for a TCP check */
+    struct buffer current; /* the URL after any redirects, or the address of another check */
     unsigned redirects;
     struct probe_request request;
     struct answer answer;
@@ -40,6 +45,7 @@ struct probe {
     struct tls_context *tls_context; /* borrowed from the agent, which outlives its probes */
     struct probe_stream_target target;
     struct probe_stream *stream; /* NULL if there is no connection */
+    struct probe_h2 *h2; /* has the connection of a gRPC or H2PING check once it is established */
 
     probe_done done;
     void *context;
@@ -86,6 +92,7 @@ static void probe_end(struct probe *probe)
     assert(!probe->over);
     probe->over = true;
     probe_close_stream(probe);
+    probe_h2_close(probe->h2);
     uv_close((uv_handle_t *)&probe->timer, probe_on_timer_closed);
 }
 
@@ -101,8 +108,8 @@ void probe_cancel(struct probe *probe)
     probe_end(probe);
 }
 
-/* Finishes the probe as critical. For an HTTP check, the output starts with `Get "http://...": `,
- * like the errors of Go's HTTP client. */
+/* Finishes the probe as critical. The output starts as Consul's does for the protocol, for example
+ * with `Get "http://...": `. */
 static void probe_fail(struct probe *probe, const char *text)
 {
     buffer_clear(&probe->output);
@@ -116,6 +123,15 @@ static void probe_fail(struct probe *probe, const char *text)
         buffer_append_text(&probe->output, " \"");
         probe_url_put_masked(&probe->output, buffer_slice(&probe->current));
         buffer_append_text(&probe->output, "\": ");
+    } else if (probe->protocol == PROBE_GRPC) {
+        buffer_printf(&probe->output, "rpc error: code = %s desc = ",
+                      probe->connected ? "DeadlineExceeded" : "Unavailable");
+    } else if (probe->protocol == PROBE_H2PING && probe->connected) {
+        buffer_append_text(&probe->output, "HTTP2 ping failed: ");
+    } else if (probe->protocol == PROBE_H2PING) {
+        buffer_append_text(&probe->output, "Failed to dial to ");
+        buffer_append_slice(&probe->output, buffer_slice(&probe->current));
+        buffer_append_text(&probe->output, ": ");
     }
     buffer_append_text(&probe->output, text);
     probe_finish(probe, PROBE_CRITICAL);
@@ -206,11 +222,27 @@ static struct probe *probe_of(void *context)
     return probe;
 }
 
+/* Finishes a TCP or UDP check as passing. */
+static void probe_pass(struct probe *probe)
+{
+    buffer_append_text(&probe->output, probe->protocol == PROBE_UDP ? "UDP"
+                                       : probe->use_tls             ? "TCP+TLS"
+                                                                    : "TCP");
+    buffer_append_text(&probe->output, " connect ");
+    buffer_append_slice(&probe->output, buffer_slice(&probe->current));
+    buffer_append_text(&probe->output, ": Success");
+    probe_finish(probe, PROBE_PASSING);
+}
+
 static void probe_on_receive(void *context, struct slice bytes)
 {
     struct probe *probe = probe_of(context);
     const char *problem = NULL;
 
+    if (!probe->http) {
+        probe_pass(probe); /* Any response to a datagram will do. */
+        return;
+    }
     if (!answer_feed(&probe->answer, bytes, &problem)) {
         return;
     }
@@ -235,16 +267,35 @@ static void probe_on_end(void *context, const char *problem)
     }
 }
 
+static void probe_on_h2_done(void *context, bool passing, struct slice output)
+{
+    struct probe *probe = probe_of(context);
+
+    buffer_append_slice(&probe->output, output);
+    probe_finish(probe, passing ? PROBE_PASSING : PROBE_CRITICAL);
+}
+
 static void probe_on_connect(void *context)
 {
     struct probe *probe = probe_of(context);
 
     assert(!probe->http);
-    buffer_clear(&probe->output);
-    buffer_append_text(&probe->output, "TCP connect ");
-    buffer_append_slice(&probe->output, buffer_slice(&probe->current));
-    buffer_append_text(&probe->output, ": Success");
-    probe_finish(probe, PROBE_PASSING);
+    if (probe->target.h2) {
+        const struct probe_h2_spec spec = {.grpc = probe->protocol == PROBE_GRPC,
+                                           .secure = probe->use_tls,
+                                           .target = buffer_slice(&probe->current),
+                                           .done = probe_on_h2_done,
+                                           .context = probe};
+
+        probe->h2 = probe_h2_start(probe_stream_connection(probe->stream), &spec);
+        probe_close_stream(probe);
+        if (probe->h2 == NULL) {
+            probe_fail(probe, "out of memory");
+        }
+    } else if (probe->protocol == PROBE_TCP) {
+        probe_pass(probe);
+    }
+    probe->connected = true;
 }
 
 /* --- the request --- */
@@ -281,14 +332,25 @@ static void probe_prepare_http(struct probe *probe, struct buffer *request, stru
     }
 }
 
-static void probe_prepare_tcp(struct probe *probe, struct buffer *problem)
+static const char *probe_network(const struct probe *probe)
+{
+    return probe->protocol == PROBE_UDP ? "udp" : "tcp";
+}
+
+static void probe_prepare_address(struct probe *probe, struct buffer *problem)
 {
     struct slice host, port;
-    const struct slice text = buffer_slice(&probe->current);
+    const struct slice target = buffer_slice(&probe->current);
+    const struct slice text = probe->protocol == PROBE_GRPC ? probe_grpc_address(target) : target;
 
-    if (!address_split(text, &host, &port) || !probe_port_is_valid(port) ||
-        !probe_set_target(probe, host.size > 0 ? host : SLICE_LITERAL("localhost"), port)) {
-        buffer_append_text(problem, "dial tcp: address ");
+    probe->target.tls = probe->use_tls ? probe->tls_context : NULL;
+    probe->target.datagram = probe->protocol == PROBE_UDP;
+    probe->target.h2 = probe->protocol == PROBE_GRPC || probe->protocol == PROBE_H2PING;
+    if (probe->use_tls && probe->tls_context == NULL) {
+        buffer_append_text(problem, "TLS is not available");
+    } else if (!address_split(text, &host, &port) || !probe_port_is_valid(port) ||
+               !probe_set_target(probe, host.size > 0 ? host : SLICE_LITERAL("localhost"), port)) {
+        buffer_printf(problem, "dial %s: address ", probe_network(probe));
         buffer_append_slice(problem, text);
         buffer_append_text(problem,
                            port.size == 0 ? ": missing port in address" : ": invalid address");
@@ -312,7 +374,7 @@ static void probe_ask(struct probe *probe)
     if (probe->http) {
         probe_prepare_http(probe, &request, &problem);
     } else {
-        probe_prepare_tcp(probe, &problem);
+        probe_prepare_address(probe, &problem);
     }
     if (problem.size == 0 && !problem.failed) {
         rc = probe_stream_open(probe->loop, &probe->target, &request, &events, probe,
@@ -332,15 +394,16 @@ static void probe_ask(struct probe *probe)
 
 static void probe_timed_out(struct probe *probe)
 {
-    if (!probe->http) {
-        struct buffer text = {0};
+    if (probe->connected && probe->protocol == PROBE_UDP) {
+        probe_pass(probe); /* Most UDP services ignore an empty datagram. */
+    } else if (probe->connected) {
+        probe_fail(probe, "context deadline exceeded");
+    } else if (!probe->http) {
+        struct errmsg text;
 
-        buffer_append_text(&text, "dial tcp ");
-        buffer_append_slice(&text, buffer_slice(&probe->current));
-        buffer_append_text(&text, ": i/o timeout");
-        buffer_append_char(&text, '\0');
-        probe_fail(probe, text.failed ? "i/o timeout" : text.data);
-        buffer_deinit(&text);
+        (void)errmsg_set(&text, 0, "dial %s %.*s: i/o timeout", probe_network(probe),
+                         (int)probe->current.size, probe->current.data);
+        probe_fail(probe, text.text);
     } else {
         /* A timeout makes the check critical even if status 200 has arrived, because the service is
          * hanging. Consul would consider only the HTTP status. */
@@ -393,6 +456,8 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
     probe->done = done;
     probe->context = context;
     probe->http = spec->http.size > 0;
+    probe->protocol = spec->protocol;
+    probe->use_tls = spec->use_tls && spec->protocol != PROBE_UDP;
     probe->timeout_ms = spec->timeout_ms;
     probe->output_bytes_max = probe_output_bytes_max(spec);
     probe->redirects = spec->disable_redirects ? PROBE_REDIRECTS_MAX : 0;
@@ -402,8 +467,8 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
      * then match the URL's host. */
     (void)slice_copy_text(spec->tls_server_name, probe->target.tls_server_name,
                           sizeof(probe->target.tls_server_name));
-    buffer_append_slice(&probe->url, probe->http ? spec->http : spec->tcp);
-    buffer_append_slice(&probe->current, probe->http ? spec->http : spec->tcp);
+    buffer_append_slice(&probe->url, probe->http ? spec->http : spec->address);
+    buffer_append_slice(&probe->current, probe->http ? spec->http : spec->address);
     probe_request_init(&probe->request, spec->method, spec->header, spec->body);
 
     /* Start from a timer, so that `done` is never called from inside this function. */

@@ -1,9 +1,9 @@
 #ifndef SERVER_CHECK_PROBE_H
 #define SERVER_CHECK_PROBE_H
 
-/* One run of an HTTP or TCP health check. A probe connects, sends the request, reads the response
- * and reports a status with the same output text as Consul. The response is untrusted, and its size
- * is limited. */
+/* One run of a health check that uses the network. A probe connects, sends the request, reads the
+ * response and reports a status with the same output text as Consul. The response is untrusted, and
+ * its size is limited. */
 
 #include <jansson.h>
 #include <stdint.h>
@@ -26,11 +26,22 @@ enum probe_status { PROBE_PASSING, PROBE_WARNING, PROBE_CRITICAL };
 /* Returns the static name of a status: "passing", "warning" or "critical". */
 const char *probe_status_text(enum probe_status status);
 
+/* What a probe does with an address that is not a URL. */
+enum probe_protocol {
+    PROBE_TCP,    /* Connects. */
+    PROBE_UDP,    /* Sends an empty datagram, and fails only if the host rejects it. */
+    PROBE_GRPC,   /* Calls the standard gRPC health service. */
+    PROBE_H2PING, /* Sends an HTTP/2 ping. */
+};
+
 /* Describes a probe. Everything is borrowed only for the call to probe_start(), except `tls`, which
  * must outlive the probe. */
 struct probe_spec {
     struct slice http; /* URL of an HTTP check, or empty */
-    struct slice tcp;  /* "host:port" of a TCP check, or empty */
+    /* If `http` is empty: "host:port", which for gRPC may be followed by "/service". */
+    struct slice address;
+    enum probe_protocol protocol;
+    bool use_tls; /* Connect to `address` with TLS. */
     struct slice method;
     struct slice body;
     const json_t *header; /* JSON object of string arrays, or NULL */
@@ -38,10 +49,10 @@ struct probe_spec {
     /* size limit of the body in the output; 0 for PROBE_OUTPUT_BYTES_DEFAULT */
     uint64_t output_bytes_max;
     bool disable_redirects;
-    /* TLS context for https:// URLs. If it is NULL, such a check is critical. */
+    /* TLS context for https:// URLs and `use_tls`. If it is NULL, such a check is critical. */
     struct tls_context *tls;
     bool tls_skip_verify;
-    /* name that the server's certificate must have; if empty, the URL's host */
+    /* name that the server's certificate must have; if empty, the host */
     struct slice tls_server_name;
 };
 
@@ -52,7 +63,7 @@ struct probe;
 typedef void (*probe_done)(void *context, enum probe_status status, struct slice output);
 /* Starts a probe. spec->timeout_ms must be positive. `done` is called once on the event loop, never
  * before this function returns. An invalid URL, a network error or a timeout is reported as
- * critical. Returns NULL if memory runs out. */
+ * critical, except that a UDP check passes without a response. Returns NULL if memory runs out. */
 struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_done done,
                           void *context);
 /* Stops a probe without calling `done`. The probe is freed when libuv has closed its handles, so

@@ -19,6 +19,8 @@ struct probe_stream {
     uv_loop_t *loop;
     uv_getaddrinfo_t lookup;
     struct stream tcp;
+    uv_udp_t udp;
+    bool udp_open;   /* `udp` has been initialized, and has not finished closing. */
     bool looking_up; /* A name lookup is in progress. */
     bool closed; /* The caller has closed the stream, but libuv callbacks may still be pending. */
 
@@ -39,7 +41,8 @@ struct probe_stream {
 
 static void probe_stream_free_when_idle(struct probe_stream *stream)
 {
-    if (!stream->closed || stream->looking_up || stream->tcp.open || stream->tcp.closing) {
+    if (!stream->closed || stream->looking_up || stream->tcp.open || stream->tcp.closing ||
+        stream->udp_open) {
         return;
     }
     buffer_deinit(&stream->request);
@@ -57,15 +60,39 @@ static struct probe_stream *probe_stream_of(void *data)
     return stream;
 }
 
-static void probe_stream_on_closed(struct stream *tcp)
+static void probe_stream_socket_closed(struct probe_stream *stream)
 {
-    struct probe_stream *stream = probe_stream_of(tcp->context);
-
     if (stream->closed) {
         probe_stream_free_when_idle(stream);
     } else {
         probe_stream_try_address(stream);
     }
+}
+
+static void probe_stream_on_closed(struct stream *tcp)
+{
+    probe_stream_socket_closed(probe_stream_of(tcp->context));
+}
+
+static void probe_stream_on_udp_closed(uv_handle_t *handle)
+{
+    struct probe_stream *stream = probe_stream_of(handle->data);
+
+    stream->udp_open = false;
+    probe_stream_socket_closed(stream);
+}
+
+static void probe_stream_close_socket(struct probe_stream *stream)
+{
+    if (stream->udp_open && !uv_is_closing((uv_handle_t *)&stream->udp)) {
+        uv_close((uv_handle_t *)&stream->udp, probe_stream_on_udp_closed);
+    }
+    stream_close(&stream->tcp);
+}
+
+struct stream *probe_stream_connection(struct probe_stream *stream)
+{
+    return &stream->tcp;
 }
 
 void probe_stream_close(struct probe_stream *stream)
@@ -81,7 +108,7 @@ void probe_stream_close(struct probe_stream *stream)
          * does not matter. */
         (void)uv_cancel((uv_req_t *)&stream->lookup);
     }
-    stream_close(&stream->tcp);
+    probe_stream_close_socket(stream);
     probe_stream_free_when_idle(stream);
 }
 
@@ -138,9 +165,13 @@ static void probe_stream_on_read(struct stream *tcp, ssize_t count)
     }
 }
 
-/* Sends the request. The TLS handshake, if any, has completed. */
+/* Sends the request, if there is one. The TLS handshake, if any, has completed. */
 static void probe_stream_ask(struct probe_stream *stream)
 {
+    if (stream->request.size == 0) {
+        stream->events->on_connect(stream->context);
+        return;
+    }
     int rc = stream_read_start(&stream->tcp);
 
     if (rc == 0) {
@@ -164,10 +195,6 @@ static void probe_stream_connected(struct probe_stream *stream)
 {
     const struct probe_stream_target *target = &stream->target;
 
-    if (stream->request.size == 0) {
-        stream->events->on_connect(stream->context);
-        return;
-    }
     if (target->tls == NULL) {
         probe_stream_ask(stream);
         return;
@@ -175,6 +202,10 @@ static void probe_stream_connected(struct probe_stream *stream)
     struct tls *tls = tls_client_new(
         target->tls, target->tls_server_name[0] != '\0' ? target->tls_server_name : target->host,
         target->tls_skip_verify);
+
+    if (tls != NULL && target->h2) {
+        tls_offer_h2(tls);
+    }
     const int rc = tls == NULL ? UV_ENOMEM : stream_secure(&stream->tcp, tls);
 
     if (rc != 0) {
@@ -186,9 +217,10 @@ static void probe_stream_connected(struct probe_stream *stream)
 
 /* Formats a connection error like Go: "dial tcp 127.0.0.1:80: connect: ..." or "dial tcp [::1]:80:
  * connect: ...". */
-static void probe_stream_explain(const struct sockaddr_storage *address, int uv_code,
-                                 struct errmsg *err)
+static void probe_stream_explain(const struct probe_stream *stream, int uv_code, struct errmsg *err)
 {
+    const struct sockaddr_storage *address = &stream->addresses[stream->address_next - 1];
+    const char *network = stream->target.datagram ? "udp" : "tcp";
     const char *text = probe_stream_errno_text(uv_code);
     char name[INET6_ADDRSTRLEN + 1] = "";
 
@@ -196,13 +228,13 @@ static void probe_stream_explain(const struct sockaddr_storage *address, int uv_
         struct sockaddr_in6 in6;
         memcpy(&in6, address, sizeof(in6));
         (void)uv_ip6_name(&in6, name, sizeof(name));
-        (void)errmsg_set(err, uv_code, "dial tcp [%s]:%u: connect: %s", name,
+        (void)errmsg_set(err, uv_code, "dial %s [%s]:%u: connect: %s", network, name,
                          (unsigned)ntohs(in6.sin6_port), text);
     } else {
         struct sockaddr_in in;
         memcpy(&in, address, sizeof(in));
         (void)uv_ip4_name(&in, name, sizeof(name));
-        (void)errmsg_set(err, uv_code, "dial tcp %s:%u: connect: %s", name,
+        (void)errmsg_set(err, uv_code, "dial %s %s:%u: connect: %s", network, name,
                          (unsigned)ntohs(in.sin_port), text);
     }
 }
@@ -212,11 +244,10 @@ static void probe_stream_explain(const struct sockaddr_storage *address, int uv_
 static void probe_stream_address_failed(struct probe_stream *stream, int uv_code)
 {
     if (stream->first_error.text[0] == '\0') {
-        probe_stream_explain(&stream->addresses[stream->address_next - 1], uv_code,
-                             &stream->first_error);
+        probe_stream_explain(stream, uv_code, &stream->first_error);
     }
     if (stream->address_next < stream->address_count) {
-        stream_close(&stream->tcp); /* probe_stream_on_closed() tries the next address. */
+        probe_stream_close_socket(stream); /* probe_stream_socket_closed() tries the next one. */
     } else {
         probe_stream_end(stream, stream->first_error.text);
     }
@@ -233,6 +264,50 @@ static void probe_stream_on_connect(struct stream *tcp, int status)
     }
 }
 
+static void probe_stream_on_udp_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
+{
+    struct probe_stream *stream = probe_stream_of(handle->data);
+
+    (void)suggested;
+    *buffer = uv_buf_init(stream->read_buffer, sizeof(stream->read_buffer));
+}
+
+static void probe_stream_on_datagram(uv_udp_t *udp, ssize_t count, const uv_buf_t *buffer,
+                                     const struct sockaddr *sender, unsigned flags)
+{
+    struct probe_stream *stream = probe_stream_of(udp->data);
+
+    (void)flags;
+    if (count < 0) {
+        probe_stream_address_failed(stream, (int)count);
+    } else if (sender != NULL) {
+        stream->events->on_receive(stream->context, slice_from(buffer->base, (size_t)count));
+    }
+}
+
+/* The socket is connected, because only then does the kernel report ICMP errors to it. */
+static void probe_stream_send_datagram(struct probe_stream *stream, const struct sockaddr *address)
+{
+    const uv_buf_t empty = uv_buf_init(stream->read_buffer, 0);
+
+    (void)uv_udp_init(stream->loop, &stream->udp); /* Cannot fail: it opens no socket yet. */
+    stream->udp.data = stream;
+    stream->udp_open = true;
+    int rc = uv_udp_connect(&stream->udp, address);
+
+    if (rc == 0) {
+        rc = uv_udp_recv_start(&stream->udp, probe_stream_on_udp_alloc, probe_stream_on_datagram);
+    }
+    if (rc == 0) {
+        rc = uv_udp_try_send(&stream->udp, &empty, 1, NULL);
+    }
+    if (rc < 0) {
+        probe_stream_address_failed(stream, rc);
+    } else {
+        stream->events->on_connect(stream->context);
+    }
+}
+
 static void probe_stream_try_address(struct probe_stream *stream)
 {
     static const struct stream_handlers handlers = {
@@ -246,6 +321,10 @@ static void probe_stream_try_address(struct probe_stream *stream)
     assert(stream->address_next < stream->address_count);
     const struct sockaddr_storage *address = &stream->addresses[stream->address_next++];
 
+    if (stream->target.datagram) {
+        probe_stream_send_datagram(stream, (const struct sockaddr *)address);
+        return;
+    }
     const int rc = stream_connect(&stream->tcp, stream->loop, (const struct sockaddr *)address,
                                   &handlers, stream);
 
@@ -273,7 +352,8 @@ static void probe_stream_on_lookup(uv_getaddrinfo_t *lookup, int status, struct 
     } else if (stream->address_count == 0) {
         struct errmsg err;
 
-        (void)errmsg_set(&err, 0, "dial tcp: lookup %s: no such host", stream->target.host);
+        (void)errmsg_set(&err, 0, "dial %s: lookup %s: no such host",
+                         stream->target.datagram ? "udp" : "tcp", stream->target.host);
         probe_stream_end(stream, err.text);
     } else {
         probe_stream_try_address(stream);

@@ -1,7 +1,7 @@
 #ifndef SERVER_CHECK_PROBE_STREAM_H
 #define SERVER_CHECK_PROBE_STREAM_H
 
-/* The TCP or TLS connection of a health check. A stream resolves the host name and tries each
+/* The TCP, TLS or UDP connection of a health check. A stream resolves the host name and tries each
  * address until one accepts the connection. It then sends the request and passes on the received
  * bytes. The caller is responsible for the timeout. */
 
@@ -26,13 +26,17 @@ struct probe_stream_target {
     /* name that the server's certificate must have; if empty, `host` */
     char tls_server_name[PROBE_HOST_BYTES_MAX + 1];
     bool tls_skip_verify;
+    bool h2; /* Offer HTTP/2 in the TLS handshake. */
+    /* Use UDP, and send one empty datagram. The request must be empty, and `tls` NULL. */
+    bool datagram;
 };
 
 /* The callbacks of a stream. They run on the event loop and never inside probe_stream_open(). Each
  * of them may close the stream. */
 struct probe_stream_events {
-    /* Called when the connection is established, but only if the request is empty. No other
-     * callback follows. */
+    /* Called when the connection is established and any TLS handshake has completed, but only if
+     * the request is empty. No other callback follows. For UDP, it is called whenever the datagram
+     * has been sent to an address, and the other callbacks may follow. */
     void (*on_connect)(void *context);
     /* Delivers received bytes, which are borrowed for the call. */
     void (*on_receive)(void *context, struct slice bytes);
@@ -52,6 +56,10 @@ struct probe_stream;
 int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
                       struct buffer *request, const struct probe_stream_events *events,
                       void *context, struct probe_stream **out);
+
+/* Returns the TCP connection after on_connect. The caller may move it with stream_take(), and must
+ * then close the stream at once. */
+struct stream *probe_stream_connection(struct probe_stream *stream);
 
 /* Closes the stream. No callback is called afterwards. The memory is freed when libuv has finished
  * with it, so the event loop must keep running. Accepts NULL. */

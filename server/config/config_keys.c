@@ -16,7 +16,8 @@ static const char note_consul_internal[] = "this setting is internal to Consul";
 static const char note_no_sink[] =
     "Circonus and statsite are not supported; use statsd or /v1/agent/metrics";
 static const char note_check_types[] =
-    "this check type is not supported; use an HTTP, TCP, TTL, script or alias check";
+    "this check type is not supported; use an HTTP, TCP, UDP, gRPC, H2PING, TTL, script or alias "
+    "check";
 static const char note_no_auto_config[] = "auto_config is not supported";
 static const char note_certificate_files[] =
     "a port without cert_file always uses the certificate of auto_encrypt";
@@ -475,15 +476,15 @@ const struct config_key config_check_keys[] = {
     {"script", CONFIG_STRING, CONFIG_REFUSED, "list the program and its arguments in args instead"},
     {"docker_container_id", CONFIG_STRING, CONFIG_REFUSED, note_check_types},
     {"shell", CONFIG_STRING, CONFIG_REFUSED, note_check_types},
-    {"grpc", CONFIG_STRING, CONFIG_REFUSED, note_check_types},
-    {"udp", CONFIG_STRING, CONFIG_REFUSED, note_check_types},
-    {"h2ping", CONFIG_STRING, CONFIG_REFUSED, note_check_types},
+    {"grpc", CONFIG_STRING, CONFIG_HONOURED, NULL},
+    {"udp", CONFIG_STRING, CONFIG_HONOURED, NULL},
+    {"h2ping", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"os_service", CONFIG_STRING, CONFIG_REFUSED, note_check_types},
     {"alias_node", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"alias_service", CONFIG_STRING, CONFIG_HONOURED, NULL},
-    {"grpc_use_tls", CONFIG_BOOL, CONFIG_REFUSED, note_check_types},
-    {"h2ping_use_tls", CONFIG_BOOL, CONFIG_REFUSED, note_check_types},
-    {"tcp_use_tls", CONFIG_BOOL, CONFIG_REFUSED, note_check_types},
+    {"grpc_use_tls", CONFIG_BOOL, CONFIG_HONOURED, NULL},
+    {"h2ping_use_tls", CONFIG_BOOL, CONFIG_HONOURED, NULL},
+    {"tcp_use_tls", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"disable_redirects", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"failures_before_warning", CONFIG_INT, CONFIG_HONOURED, NULL},
     {"tls_server_name", CONFIG_STRING, CONFIG_HONOURED, NULL},

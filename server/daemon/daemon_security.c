@@ -222,6 +222,11 @@ static void tokens_apply_kept(struct daemon *daemon)
                           name);
             }
             (void)slice_copy_text(json_slice(value), token, ACL_SECRET_BYTES_MAX + 1);
+        } else if (!json_is_string(value) || json_string_length(value) > 0) {
+            log_write(LOG_ERROR, "agent",
+                      "ignoring a token in " TOKENS_FILE
+                      ", because its type is unknown or its secret is invalid: token=%s",
+                      name);
         }
     }
 }

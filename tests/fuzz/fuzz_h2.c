@@ -1,7 +1,8 @@
-/* Fuzzes the server side of an HTTP/2 session and the decoding of subscription requests. The input
- * follows the connection preface, and is fed in chunks to a session that has no socket. A request's
- * path selects how it is answered. */
+/* Fuzzes the server side of an HTTP/2 session and the decoding of subscription requests and gRPC
+ * health responses. The input follows the connection preface, and is fed in chunks to a session
+ * that has no socket. A request's path selects how it is answered. */
 
+#include "server/check/probe_h2.h"
 #include "server/net/h2.c" /* for its static input functions */
 #include "server/subscribe/subscribe_internal.h"
 
@@ -74,6 +75,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct message_request request;
 
     (void)message_get_request(input, &request);
+    (void)probe_grpc_serving_status(input);
     session_feed(session, SLICE_LITERAL(NGHTTP2_CLIENT_MAGIC));
     for (size_t at = 0; at < size && !session->closing; at += 61) {
         session_feed(session, slice_from(input.data + at, size - at < 61 ? size - at : 61));

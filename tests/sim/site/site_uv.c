@@ -446,6 +446,14 @@ int uv_udp_bind(uv_udp_t *handle, const struct sockaddr *addr, unsigned flags)
     return net_bind(socket_of(handle), ipv4(addr));
 }
 
+/* Only UDP checks connect a socket, and no simulated agent has one. */
+int uv_udp_connect(uv_udp_t *handle, const struct sockaddr *addr)
+{
+    (void)handle;
+    (void)addr;
+    return UV_ENOSYS;
+}
+
 int uv_udp_recv_start(uv_udp_t *handle, uv_alloc_cb alloc_cb, uv_udp_recv_cb recv_cb)
 {
     handle->alloc_cb = alloc_cb;

@@ -471,7 +471,7 @@ static void probe_connects_over_tcp(void **state)
     (void)state;
     peer_open(&peer);
     (void)snprintf(target, sizeof(target), "127.0.0.1:%u", (unsigned)peer.port);
-    const struct probe_spec spec = {.tcp = slice_from_text(target), .timeout_ms = TIMEOUT_MS};
+    const struct probe_spec spec = {.address = slice_from_text(target), .timeout_ms = TIMEOUT_MS};
     run(&peer, &spec, &outcome);
     assert_int_equal(outcome.status, PROBE_PASSING);
     (void)snprintf(expected, sizeof(expected), "TCP connect %s: Success", target);
@@ -488,7 +488,8 @@ static void probe_connects_over_tcp(void **state)
     assert_int_equal(uv_tcp_bind(&held, (const struct sockaddr *)&address, 0), 0);
     assert_int_equal(uv_tcp_getsockname(&held, (struct sockaddr *)&address, &size), 0);
     (void)snprintf(target, sizeof(target), "127.0.0.1:%u", (unsigned)ntohs(address.sin_port));
-    const struct probe_spec refused = {.tcp = slice_from_text(target), .timeout_ms = TIMEOUT_MS};
+    const struct probe_spec refused = {.address = slice_from_text(target),
+                                       .timeout_ms = TIMEOUT_MS};
     run(&peer, &refused, &outcome);
     assert_int_equal(outcome.status, PROBE_CRITICAL);
     (void)snprintf(expected, sizeof(expected), "dial tcp %s: connect: connection refused", target);
@@ -528,7 +529,7 @@ static void probe_tells_what_cannot_be_asked(void **state)
         print_message("  %s\n", cases[i].name);
         peer_open(&peer);
         const struct probe_spec spec = {.http = slice_from_text(cases[i].http),
-                                        .tcp = slice_from_text(cases[i].tcp),
+                                        .address = slice_from_text(cases[i].tcp),
                                         .timeout_ms = TIMEOUT_MS};
         run(&peer, &spec, &outcome);
         assert_int_equal(outcome.status, PROBE_CRITICAL);

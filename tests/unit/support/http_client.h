@@ -56,8 +56,11 @@ HELPER void client_read(struct client *client)
     ssize_t count;
 
     while ((count = recv(client->fd, block, sizeof(block), 0)) > 0) {
-        client->data = realloc(client->data, client->size + (size_t)count + 1);
-        assert_non_null(client->data);
+        /* The sanitizers' realloc() always copies, so growing by one block would be quadratic. */
+        if (malloc_usable_size(client->data) <= client->size + (size_t)count) {
+            client->data = realloc(client->data, 2 * (client->size + (size_t)count));
+            assert_non_null(client->data);
+        }
         memcpy(client->data + client->size, block, (size_t)count);
         client->size += (size_t)count;
         client->data[client->size] = '\0';

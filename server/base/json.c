@@ -11,7 +11,6 @@
 #include "server/base/rune.h"
 
 static const char HEX[] = "0123456789abcdef";
-static const char BASE64[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 static void json_put_escape(struct buffer *out, unsigned char c)
 {
@@ -82,48 +81,6 @@ void json_put_string(struct buffer *out, struct slice text)
         }
     }
     buffer_append_char(out, '"');
-}
-
-void json_put_base64(struct buffer *out, struct slice bytes)
-{
-    const unsigned char *in = (const unsigned char *)bytes.data;
-    const size_t size = (bytes.size + 2) / 3 * 4 + 2;
-    size_t at = 0;
-
-    if (bytes.size == 0) {
-        buffer_append_text(out, "null");
-        return;
-    }
-    char *to = buffer_reserve(out, size);
-
-    if (to == NULL) {
-        return; /* buffer_reserve has set out->failed. */
-    }
-    *to++ = '"';
-    for (; at + 3 <= bytes.size; at += 3) {
-        const unsigned v = (unsigned)in[at] << 16 | (unsigned)in[at + 1] << 8 | in[at + 2];
-
-        *to++ = BASE64[v >> 18];
-        *to++ = BASE64[(v >> 12) & 63];
-        *to++ = BASE64[(v >> 6) & 63];
-        *to++ = BASE64[v & 63];
-    }
-    if (bytes.size - at == 1) {
-        *to++ = BASE64[in[at] >> 2];
-        *to++ = BASE64[(in[at] & 3) << 4];
-        *to++ = '=';
-        *to++ = '=';
-    } else if (bytes.size - at == 2) {
-        const unsigned v = (unsigned)in[at] << 8 | in[at + 1];
-
-        *to++ = BASE64[v >> 10];
-        *to++ = BASE64[(v >> 4) & 63];
-        *to++ = BASE64[(v & 15) << 2];
-        *to++ = '=';
-    }
-    *to++ = '"';
-    out->size += size;
-    assert(to == out->data + out->size);
 }
 
 void json_put_u64(struct buffer *out, uint64_t value)
@@ -292,58 +249,6 @@ static void json_indent_line(struct buffer *out, size_t depth, size_t blanks)
     for (size_t i = 0; i < depth; i++) {
         buffer_append(out, "    ", blanks);
     }
-}
-
-static int base64_digit(char c)
-{
-    if (c >= 'A' && c <= 'Z') {
-        return c - 'A';
-    }
-    if (c >= 'a' && c <= 'z') {
-        return c - 'a' + 26;
-    }
-    if (c >= '0' && c <= '9') {
-        return c - '0' + 52;
-    }
-    return c == '+' ? 62 : c == '/' ? 63 : -1;
-}
-
-bool json_base64_decode(struct buffer *out, struct slice text, struct errmsg *err)
-{
-    unsigned digits = 0; /* number of base64 digits read of the current group of four */
-    unsigned padding = 0;
-    uint32_t group = 0;
-    /* set after a group that ends in '=' padding, which must be the last group */
-    bool over = false;
-
-    for (size_t at = 0; at < text.size; at++) {
-        const char c = text.data[at];
-        const int digit = base64_digit(c);
-        const bool pads = c == '=' && digits >= 2;
-
-        if (c == '\r' || c == '\n') {
-            continue;
-        }
-        if (over || (digit < 0 && !pads) || (padding > 0 && !pads)) {
-            (void)errmsg_set(err, -1, "illegal base64 data at input byte %zu", at);
-            return false;
-        }
-        group = group << 6 | (pads ? 0 : (uint32_t)digit);
-        padding += pads;
-        if (++digits == 4) {
-            for (unsigned i = 0; i < 3 - padding; i++) {
-                buffer_put_u8(out, (uint8_t)(group >> (16 - 8 * i)));
-            }
-            over = padding > 0;
-            digits = 0;
-            group = 0;
-        }
-    }
-    if (digits != 0) {
-        (void)errmsg_set(err, -1, "illegal base64 data at input byte %zu", text.size);
-        return false;
-    }
-    return true;
 }
 
 /* Returns the index just past the string literal that starts at `at`. */

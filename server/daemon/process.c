@@ -35,14 +35,16 @@ enum {
      * anyway, because a disk may be hung. */
     PROCESS_STOP_MS_MAX = 10 * 1000,
     /* malloc's mmap threshold: blocks of this size or more get their own mapping, and so go back to
-     * the system when they are freed. */
-    PROCESS_MAPPED_BYTES_MIN = 1 << 20,
+     * the system when they are freed. LMDB allocates 2 MiB for each nested transaction. */
+    PROCESS_MAPPED_BYTES_MIN = 4 << 20,
     PROCESS_TABLE_BYTES_MIN = 1 << 14, /* the lower mmap threshold that applies during startup */
     /* malloc's trim threshold: once this much memory is free at the top of the heap, it is returned
-     * to the system. */
-    PROCESS_TRIMMED_BYTES_MIN = 1 << 19,
-    /* Number of malloc arenas: one for the event loop, and one for all other threads. */
-    PROCESS_ARENAS_MAX = 2,
+     * to the system at once. Less waits for process_trim, so that consecutive large requests reuse
+     * their pages. Faulting them in again would cost more than the requests themselves. */
+    PROCESS_TRIMMED_BYTES_MIN = 16 << 20,
+    PROCESS_PAD_BYTES = 1 << 17, /* The heap grows by at least this much at a time. */
+    /* Number of malloc arenas. malloc_trim shrinks only the first one. */
+    PROCESS_ARENAS_MAX = 1,
     /* An open file limit below this value causes a warning. It is too low for the permitted number
      * of connections. */
     PROCESS_OPEN_FILES_WARN = 4096
@@ -62,7 +64,7 @@ void process_tame_allocator(bool started)
     (void)mallopt(M_MMAP_THRESHOLD, started ? PROCESS_MAPPED_BYTES_MIN : PROCESS_TABLE_BYTES_MIN);
     (void)mallopt(M_TRIM_THRESHOLD, PROCESS_TRIMMED_BYTES_MIN);
     (void)mallopt(M_ARENA_MAX, PROCESS_ARENAS_MAX);
-    (void)mallopt(M_TOP_PAD, started ? PROCESS_TRIMMED_BYTES_MIN / 4 : 0);
+    (void)mallopt(M_TOP_PAD, started ? PROCESS_PAD_BYTES : 0);
 #else
     (void)started;
 #endif

@@ -580,8 +580,9 @@ bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err)
 
 json_t *http_body_json(struct http_request *request, const char *error_prefix)
 {
+    const size_t flags = JSON_DISABLE_EOF_CHECK | JSON_DECODE_ANY | JSON_ALLOW_NUL;
+    const struct slice body = request->body;
     struct buffer repaired = {0};
-    struct slice body = request->body;
     json_error_t error;
     json_t *root;
 
@@ -589,16 +590,15 @@ json_t *http_body_json(struct http_request *request, const char *error_prefix)
         http_reply_error(request, 400, "%s: EOF", error_prefix);
         return NULL;
     }
-    if (json_repair(&repaired, body)) {
+    root = json_loadb(body.data, body.size, flags, &error);
+    if (root == NULL && json_repair(&repaired, body)) {
         if (repaired.failed) {
             buffer_deinit(&repaired);
             http_reply_error(request, 500, "out of memory");
             return NULL;
         }
-        body = buffer_slice(&repaired);
+        root = json_loadb(repaired.data, repaired.size, flags, &error);
     }
-    root = json_loadb(body.data, body.size,
-                      JSON_DISABLE_EOF_CHECK | JSON_DECODE_ANY | JSON_ALLOW_NUL, &error);
     buffer_deinit(&repaired);
     if (root == NULL) {
         http_reply_error(request, 400, "%s: invalid JSON: %s", error_prefix, error.text);

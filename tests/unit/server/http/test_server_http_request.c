@@ -8,6 +8,7 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <openssl/evp.h>
 
 #include "tests/unit/support/http_fixture.h"
 
@@ -280,6 +281,35 @@ static void test_base64_of_all_remainders(void **state)
     }
 }
 
+/* The sizes cover every split between the vector loop and the plain one, and the bytes produce
+ * every digit. */
+static void base64_agrees_with_openssl(void **state)
+{
+    unsigned char bytes[300];
+    unsigned char expected[sizeof(bytes) / 3 * 4 + 1];
+
+    (void)state;
+    for (size_t size = 1; size <= sizeof(bytes); size++) {
+        struct buffer text = {0};
+        struct buffer decoded = {0};
+        struct errmsg err;
+
+        for (size_t i = 0; i < size; i++) {
+            bytes[i] = (unsigned char)(i * 167 + size);
+        }
+        json_put_base64(&text, slice_from((const char *)bytes, size));
+        const struct slice digits = slice_from(text.data + 1, text.size - 2);
+
+        assert_int_equal(digits.size, EVP_EncodeBlock(expected, bytes, (int)size));
+        assert_memory_equal(digits.data, expected, digits.size);
+        assert_true(json_base64_decode(&decoded, digits, &err));
+        assert_int_equal(decoded.size, size);
+        assert_memory_equal(decoded.data, bytes, size);
+        buffer_deinit(&text);
+        buffer_deinit(&decoded);
+    }
+}
+
 static void test_pretty_is_gos_indent(void **state)
 {
     static const struct {
@@ -349,10 +379,12 @@ static void base64_is_read_as_by_go(void **state)
     static const struct {
         const char *text, *expected; /* `expected` is NULL if the text is invalid */
     } cases[] = {
-        {"", ""},          {"YQ==", "a"}, {"YWI=", "ab"}, {"YWJj", "abc"}, {"YWJjZA==", "abcd"},
-        {"YW\nJj", "abc"}, {"YQ", NULL},  {"YQ=", NULL},  {"YQ===", NULL}, {"YQ==YQ==", NULL},
-        {"!!!", NULL},     {"=", NULL},   {"Y===", NULL}, {"YQ=a", NULL},  {"YW J", NULL},
-        {"__==", NULL},
+        {"", ""},           {"YQ==", "a"},         {"YWI=", "ab"},
+        {"YWJj", "abc"},    {"YWJjZA==", "abcd"},  {"YW\nJj", "abc"},
+        {"YQ", NULL},       {"YQ=", NULL},         {"YQ===", NULL},
+        {"YQ==YQ==", NULL}, {"!!!", NULL},         {"=", NULL},
+        {"Y===", NULL},     {"YQ=a", NULL},        {"YW J", NULL},
+        {"__==", NULL},     {"YWJj\xc1WJj", NULL},
     };
 
     (void)state;
@@ -383,6 +415,7 @@ int main(void)
         cmocka_unit_test(test_parameters_are_limited),
         cmocka_unit_test(test_strings_are_escaped_as_go_escapes_them),
         cmocka_unit_test(test_base64_of_all_remainders),
+        cmocka_unit_test(base64_agrees_with_openssl),
         cmocka_unit_test(test_pretty_is_gos_indent),
         cmocka_unit_test(test_commas_stand_between_members_and_items_alone),
         cmocka_unit_test(test_members_match_without_case_and_the_last_wins),

@@ -141,6 +141,17 @@ void upstream_retire(struct upstream *upstream)
     }
 }
 
+void upstream_avoid(struct upstream *upstream, const struct uuid *id)
+{
+    if (upstream->server_count > 1 && upstream->line != NULL &&
+        uuid_equal(&upstream->line->server, id)) {
+        server_failed(upstream_find(upstream, id), uv_now(upstream->options.loop));
+        upstream_retire(upstream);
+        upstream->dialled_ms = 0;
+        upstream_look(upstream, 0);
+    }
+}
+
 static bool upstream_has_fit_server(const struct upstream *upstream)
 {
     return upstream->line != NULL && !upstream->line->unfit && !upstream->line->silent;
@@ -188,7 +199,7 @@ static void upstream_recall(struct upstream *upstream)
         LIST_FOREACH(exchange, &upstream->exchanges, member)
         {
             if (exchange->state == EXCHANGE_SENT && exchange->repeatable && !exchange->open_ended &&
-                exchange->stream.open && exchange->stream.mux_conn == line->mux_conn) {
+                exchange->stream.open && exchange->mux_conn == line->mux_conn) {
                 stream_close(&exchange->stream); /* exchange_on_close resends the request. */
             }
         }
@@ -332,6 +343,12 @@ static const struct mux_conn_handlers line_handlers = {
     .on_down = line_on_down,
 };
 
+static const struct mux_conn_handlers consul_line_handlers = {
+    .on_up = line_on_up,
+    .on_go_away = line_on_go_away,
+    .on_down = line_on_down,
+};
+
 static void upstream_dial(struct upstream *upstream, const struct upstream_peer *server,
                           bool preferred)
 {
@@ -344,9 +361,14 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
     line->upstream = upstream;
     line->server = server->id;
     line->preferred = preferred;
+    line->consul = server->consul;
+    line->endpoint = server->endpoint;
     line->mux_conn =
-        mux_conn_connect(&upstream->mux_conns, (const struct sockaddr *)&server->endpoint,
-                         buffer_slice(&upstream->hello), &line_handlers, line);
+        server->consul
+            ? mux_conn_connect_to_consul(&upstream->mux_conns, &server->endpoint,
+                                         &consul_line_handlers, line)
+            : mux_conn_connect(&upstream->mux_conns, (const struct sockaddr *)&server->endpoint,
+                               buffer_slice(&upstream->hello), &line_handlers, line);
     if (line->mux_conn == NULL) {
         free(line);
         return;
@@ -535,12 +557,10 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
     for (size_t i = 0; i < count && upstream->server_count < UPSTREAM_SERVERS_MAX; i++) {
         struct upstream_peer *server = &upstream->servers[upstream->server_count];
 
-        if (servers[i].consul) {
-            continue; /* It does not speak this protocol. */
-        }
         memset(server, 0, sizeof(*server));
         server->id = servers[i].id;
         server->port = servers[i].port;
+        server->consul = servers[i].consul;
         server->pause_ms = UPSTREAM_RETRY_MS_MIN;
         (void)snprintf(server->name, sizeof(server->name), "%s", servers[i].name);
         (void)snprintf(server->address, sizeof(server->address), "%s", servers[i].address);
@@ -559,7 +579,7 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
         next = LIST_NEXT(line, entry);
         const struct upstream_peer *server = upstream_find(upstream, &line->server);
 
-        if (server == NULL) {
+        if (server == NULL || server->consul != line->consul) {
             line_end(upstream, line);
         }
     }

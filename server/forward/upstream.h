@@ -73,7 +73,7 @@ struct upstream_server {
     const char *name;    /* The server's node name, for logging. */
     const char *address; /* The server's IP address. */
     uint16_t port;       /* The server port, usually 8300. */
-    bool consul;         /* The server runs Consul. */
+    bool consul;         /* The server runs Consul, and is called through bridge.h. */
 };
 
 /* Creates an upstream with no servers. Returns 0 and stores it in `*out`, to be freed with

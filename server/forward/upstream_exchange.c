@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "server/base/duration.h"
+#include "server/bridge/bridge.h"
 #include "server/forward/upstream_internal.h"
 
 #define NS_PER_MS 1000000
@@ -180,6 +181,10 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
         }
         exchange->handlers->on_answer(exchange->context, slice_from(upstream_input, (size_t)count));
     } else if (count == UV_EOF && exchange->state == EXCHANGE_ANSWERED) {
+        /* A Consul server does not report whether it is fit, except through this error. */
+        if (exchange->bridged && bridge_found_no_leader(stream)) {
+            upstream_avoid(exchange->upstream, &exchange->server);
+        }
         exchange_end(exchange, NULL);
     } else if (count < 0) {
         exchange_failed(exchange, (int)count);
@@ -206,9 +211,11 @@ static const struct stream_handlers exchange_stream_handlers = {
     .on_close = exchange_on_close,
 };
 
-static void exchange_write(struct upstream_exchange *exchange)
+/* Writes exchange->request without its first `skip` bytes. */
+static void exchange_write(struct upstream_exchange *exchange, size_t skip)
 {
-    const uv_buf_t all = stream_part(buffer_slice(&exchange->request));
+    const uv_buf_t all =
+        stream_part(slice_from(exchange->request.data + skip, exchange->request.size - skip));
 
     /* A write failure is also reported to exchange_on_read. */
     exchange->writing = stream_write(&exchange->stream, &exchange->write, &all, 1) == 0;
@@ -224,7 +231,7 @@ static void exchange_write_more(struct upstream_exchange *exchange)
         exchange->request = exchange->more;
         exchange->more = sent;
         buffer_clear(&exchange->more);
-        exchange_write(exchange);
+        exchange_write(exchange, 0);
     }
 }
 
@@ -247,6 +254,26 @@ static void exchange_on_written(struct stream_write *write, int status)
     }
 }
 
+static bool exchange_open_stream(struct upstream_exchange *exchange, const struct line *line)
+{
+    const struct upstream_options *options = &exchange->upstream->options;
+
+    exchange->bridged = line->consul;
+    exchange->mux_conn = line->mux_conn;
+    if (!line->consul) {
+        return mux_conn_open(line->mux_conn, &exchange->stream, &exchange_stream_handlers,
+                             exchange);
+    }
+    const struct bridge_target target = {.loop = options->loop,
+                                         .mux_conn = line->mux_conn,
+                                         .address = line->endpoint,
+                                         .trust = options->trust,
+                                         .datacenter = options->datacenter,
+                                         .node_name = options->node_name};
+
+    return bridge_open(&target, &exchange->stream, &exchange_stream_handlers, exchange);
+}
+
 /* Sends the request to the current server, or queues it until there is one. */
 static void exchange_start(struct upstream_exchange *exchange)
 {
@@ -256,8 +283,7 @@ static void exchange_start(struct upstream_exchange *exchange)
         exchange_wait(exchange);
         return;
     }
-    if (line == NULL ||
-        !mux_conn_open(line->mux_conn, &exchange->stream, &exchange_stream_handlers, exchange)) {
+    if (line == NULL || !exchange_open_stream(exchange, line)) {
         /* Either there is no current connection, or it has no free channel. In both cases, queue
          * the request until a new connection has been dialed. */
         upstream_retire(exchange->upstream);
@@ -270,7 +296,7 @@ static void exchange_start(struct upstream_exchange *exchange)
     if (!exchange->paused) {
         (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
     }
-    exchange_write(exchange);
+    exchange_write(exchange, exchange->bridged ? exchange->request_at : 0);
 }
 
 void upstream_send_waiting(struct upstream *upstream)

@@ -14,6 +14,7 @@ struct upstream_peer {
     char name[256];
     char address[64];
     uint16_t port;
+    bool consul;
     struct sockaddr_storage endpoint;
     uint64_t retry_ms; /* The server is not dialed before this time (uv_now). */
     /* How long this server will be avoided after its next failure. The delay doubles with each
@@ -27,6 +28,8 @@ struct line {
     struct upstream *upstream;
     struct mux_conn *mux_conn;
     struct uuid server;
+    struct sockaddr_storage endpoint;
+    bool consul; /* The server runs Consul, so its requests go through a bridge. */
     bool up;
     /* This connection was dialed to spread the load over the servers, so it replaces the current
      * connection as soon as it is established. */
@@ -59,7 +62,10 @@ struct upstream_exchange {
     bool hurried; /* The blocking query must not wait any more (upstream_hurry). */
     bool surplus; /* The exchange exceeds upstream_options.exchanges_max, and is about to fail. */
     bool closed;  /* The caller has closed the exchange or has received on_end. */
+    bool bridged; /* `stream` is a bridge (bridge.h). */
     struct uuid server;
+    /* The connection of the last attempt. It may be gone, so it is only compared. */
+    const struct mux_conn *mux_conn;
     unsigned tries;
     uint64_t begin_ms;     /* The time from which the ?wait of a blocking query is measured. */
     uint64_t try_ms;       /* Time of the last attempt. */
@@ -111,6 +117,8 @@ static inline bool upstream_is_remote(const struct upstream *upstream)
 const char *upstream_name(const struct upstream *upstream, const struct uuid *id);
 /* Stops using the current connection for new requests. */
 void upstream_retire(struct upstream *upstream);
+/* Moves new requests to another server, if `id` is the current one and there is another. */
+void upstream_avoid(struct upstream *upstream, const struct uuid *id);
 /* Makes the timer fire within `after_ms` milliseconds. */
 void upstream_look(struct upstream *upstream, uint64_t after_ms);
 

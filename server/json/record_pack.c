@@ -29,6 +29,8 @@ enum form {
     FORM_UNSAID, /* a field that is omitted from JSON */
 };
 
+static const char *const statuses[] = {"none", "alive", "leaving", "left", "failed"};
+
 static enum form form_of(struct slice name, enum form parent)
 {
     /* clang-format off */
@@ -42,7 +44,7 @@ static enum form form_of(struct slice name, enum form parent)
         IS("Definition", DEFINITION), IS("TemplateVariables", VARIABLES), IS("LastContact", DURATION),
         IS("NotBefore", TIME), IS("NotAfter", TIME), IS("ValidAfter", TIME), IS("ValidBefore", TIME),
         IS("DeregisterCriticalServiceAfter", DURATION), IS("LastContactThreshold", DURATION),
-        IS("ServerStabilizationTime", DURATION),
+        IS("ServerStabilizationTime", DURATION), IS("ExpirationTTL", DURATION),
         IS("LocallyRegisteredAsSidecar", UNSAID), IS("Syntax", UNSAID),
     };
     /* clang-format on */
@@ -151,6 +153,120 @@ bool record_to_json(struct buffer *out, struct slice packed)
     return !it.failed && !out->failed;
 }
 
+/* --- to the JSON of Consul's HTTP API --- */
+
+/* Returns true if the space-separated `rules` name the field as "parent.name", ".name" or
+ * "parent.". */
+static bool rules_name(const char *rules, struct slice parent, struct slice name)
+{
+    for (const char *at = rules; *at != '\0'; at += *at == ' ') {
+        const struct slice left = slice_from(at, strcspn(at, "."));
+        const struct slice right = slice_from(at + left.size + 1, strcspn(at, " ") - left.size - 1);
+
+        if ((left.size == 0 || slice_equal(left, parent)) &&
+            (right.size == 0 || slice_equal(right, name))) {
+            return true;
+        }
+        at = right.data + right.size;
+    }
+    return false;
+}
+
+static bool api_value(struct buffer *out, struct reader *it, struct slice name, enum form form,
+                      unsigned depth);
+
+static void api_members(struct buffer *out, struct reader *it, uint64_t count, struct slice parent,
+                        enum form form, unsigned depth)
+{
+    /* The fields that Consul omits if they are empty, and those that it turns from nil to []. */
+    static const char optional[] =
+        "Entries.Session KV.Session Service.Kind Service.TaggedAddresses .ServiceTaggedAddresses "
+        "Definition. Proxy. ServiceProxy. Connect. ServiceConnect. MeshGateway. Expose. Results. "
+        "Sessions.Checks .Policies .Roles .ServiceIdentities .NodeIdentities .TemplatedPolicies "
+        ".AuthMethod .ExpirationTime .ExpirationTTL .Legacy Token.Rules Token.Type Tokens.Rules "
+        "Tokens.Type ACLToken.Rules ACLToken.Type Policy.Datacenters ServiceIdentities.Datacenters "
+        "Responses.Messages Responses.Error .PeerName";
+    static const char lists[] = "Service.Tags .ServiceTags Nodes.Checks";
+    /* The keys of this map are the names or IDs of services. */
+    const bool services = slice_equal(parent, SLICE_LITERAL("Services"));
+
+    for (; count > 0 && !it->failed; count--) {
+        const struct slice name = pack_read_raw(it);
+        const enum form inner = services ? FORM_RECORD : form_of(name, form);
+        const bool field = form != FORM_DATA && !services;
+        const bool nil = it->at < it->end && *it->at == '\xc0';
+        const size_t start = out->size;
+
+        json_member_named(out, name);
+        if (nil && (services || (field && rules_name(lists, parent, name)))) {
+            it->at++;
+            buffer_append_text(out, "[]");
+            continue;
+        }
+        const bool set =
+            api_value(out, it, services ? SLICE_LITERAL("Service") : name, inner, depth + 1);
+
+        if (inner == FORM_UNSAID || (field && !set && rules_name(optional, parent, name))) {
+            out->size = start;
+        }
+    }
+}
+
+/* Returns whether the value is nonzero by the rules of Go's omitempty. */
+static bool api_value(struct buffer *out, struct reader *it, struct slice name, enum form form,
+                      unsigned depth)
+{
+    struct reader start = *it;
+    struct pack_value value;
+    char text[32];
+
+    if (!pack_read(it, &value) || depth > RECORD_DEPTH_MAX) {
+        it->failed = true;
+        return false;
+    }
+    if (value.kind == PACK_MAP) {
+        buffer_append_char(out, '{');
+        api_members(out, it, value.number, name, form, depth);
+        buffer_append_char(out, '}');
+    } else if (value.kind == PACK_LIST) {
+        buffer_append_char(out, '[');
+        for (uint64_t left = value.number; left > 0 && !it->failed; left--) {
+            json_next(out);
+            (void)api_value(out, it,
+                            slice_equal(name, SLICE_LITERAL("Services")) ? SLICE_LITERAL("Service")
+                                                                         : name,
+                            form, depth + 1);
+        }
+        buffer_append_char(out, ']');
+    } else if (value.kind == PACK_NUMBER && form == FORM_DURATION &&
+               !(depth == 1 && slice_equal(name, SLICE_LITERAL("LastContact")))) {
+        /* The reply's own LastContact, unlike that of a server in it, stays a number. */
+        duration_format((int64_t)value.number, text, sizeof(text));
+        json_put_string(out, slice_from_text(text));
+    } else if (value.kind == PACK_NUMBER && form == FORM_STATUS && value.number <= 4) {
+        json_put_string(out, slice_from_text(statuses[value.number]));
+    } else if (value.kind == PACK_NUMBER && slice_equal(name, SLICE_LITERAL("Flags"))) {
+        json_put_u64(out, value.number);
+    } else if (value.kind == PACK_RAW && form == FORM_TIME &&
+               slice_starts_with(value.bytes, SLICE_LITERAL("\1\0\0\0\0\0\0\0\0"))) {
+        buffer_append_text(out, "\"0001-01-01T00:00:00Z\"");
+    } else {
+        const bool set = value_to_json(out, &start, form, depth);
+
+        *it = start;
+        return set;
+    }
+    return value.kind != PACK_RAW && value.number != 0;
+}
+
+bool record_to_api_json(struct buffer *out, struct slice packed, const char *name)
+{
+    struct reader it = reader_from(packed);
+
+    (void)api_value(out, &it, slice_from_text(name), FORM_RECORD, 0);
+    return !it.failed && !out->failed;
+}
+
 /* --- from JSON; parsed by hand, because Jansson cannot hold the unsigned 64-bit Flags of a KV
  * entry --- */
 
@@ -164,7 +280,6 @@ static bool take(struct reader *it, char wanted)
 
 static bool text_from_json(struct buffer *out, struct slice text, enum form form)
 {
-    static const char *const statuses[] = {"none", "alive", "leaving", "left", "failed"};
     msgpack_packer packer = pack_into(out);
     struct buffer bytes = {0};
     struct errmsg err;

@@ -881,6 +881,30 @@ struct mux_conn *mux_conn_connect(struct mux_conns *conns, const struct sockaddr
     return conn;
 }
 
+struct mux_conn *mux_conn_connect_to_consul(struct mux_conns *conns,
+                                            const struct sockaddr_storage *address,
+                                            const struct mux_conn_handlers *handlers, void *context)
+{
+    struct mux_conn *conn = mux_conn_new(conns, true, handlers, context);
+
+    if (conn == NULL) {
+        return NULL;
+    }
+    buffer_put_u8(&conn->mux.out, PORT_BYTE_YAMUX);
+    mux_ping(&conn->mux, 0); /* Consul has no hello, so the reply to this ping stands in for it. */
+    const int rc = port_connect_to_consul(conns->trust, conns->datacenter, &conn->stream,
+                                          conns->loop, address, &mux_conn_stream_handlers, conn);
+
+    if (rc < 0) {
+        conn->closed = !conn->stream.open;
+        conn->failure = rc == UV_EACCES ? "Consul servers cannot authenticate with the gossip key, "
+                                          "and this address is not in consul_agent_cidrs"
+                                        : uv_strerror(rc);
+        mux_conn_set_due(conn);
+    }
+    return conn;
+}
+
 struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
                                const struct mux_conn_handlers *handlers, void *context)
 {

@@ -101,6 +101,12 @@ void mux_conns_close(struct mux_conns *conns, void (*on_closed)(struct mux_conns
 struct mux_conn *mux_conn_connect(struct mux_conns *conns, const struct sockaddr *address,
                                   struct slice hello, const struct mux_conn_handlers *handlers,
                                   void *context);
+/* Like mux_conn_connect, but for a server of another datacenter that runs Consul. The pings of such
+ * a server carry no status, so `handlers` must have no on_status. */
+struct mux_conn *mux_conn_connect_to_consul(struct mux_conns *conns,
+                                            const struct sockaddr_storage *address,
+                                            const struct mux_conn_handlers *handlers,
+                                            void *context);
 /* Takes over an incoming connection (see port.h) and closes `from`. `handlers` is borrowed for the
  * connection's lifetime. If memory or file descriptors run out, drops the connection and returns
  * NULL. */

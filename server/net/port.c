@@ -607,6 +607,21 @@ int port_connect_to(const struct trust *trust, const char *datacenter, struct st
     return 0;
 }
 
+int port_connect_to_consul(const struct trust *trust, const char *datacenter, struct stream *stream,
+                           uv_loop_t *loop, const struct sockaddr_storage *address,
+                           const struct stream_handlers *handlers, void *context)
+{
+    struct trust keyless = trust != NULL ? *trust : (struct trust){0};
+
+    if (keyless.key_outgoing && !keyless.verify_outgoing &&
+        (keyless.keyless.count == 0 || !cidr_list_admits(&keyless.keyless, address))) {
+        return UV_EACCES;
+    }
+    keyless.key_outgoing = false;
+    return port_connect_to(&keyless, datacenter, stream, loop, (const struct sockaddr *)address,
+                           handlers, context);
+}
+
 int port_connect_to_sign(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
                          const struct sockaddr *address, const struct stream_handlers *handlers,
                          void *context)

@@ -90,6 +90,13 @@ int port_connect_to(const struct trust *trust, const char *datacenter, struct st
                     uv_loop_t *loop, const struct sockaddr *address,
                     const struct stream_handlers *handlers, void *context);
 
+/* Like port_connect_to, but for a server that runs Consul and so cannot use the gossip key. If the
+ * key is the only authentication, the address must be in trust->keyless. Otherwise the function
+ * returns UV_EACCES and leaves `stream` untouched. */
+int port_connect_to_consul(const struct trust *trust, const char *datacenter, struct stream *stream,
+                           uv_loop_t *loop, const struct sockaddr_storage *address,
+                           const struct stream_handlers *handlers, void *context);
+
 /* Like port_connect, but for the protocol PORT_BYTE_SIGN, so the caller sends no protocol byte.
  * trust->certified must not be NULL. The server is not verified if trust->lacks_ca is set. */
 int port_connect_to_sign(const struct trust *trust, struct stream *stream, uv_loop_t *loop,

@@ -100,7 +100,10 @@ static bool call_admit(const struct rpc *rpc, struct call *call, const struct rp
                        bool local)
 {
     const struct slice datacenter = rpc_text(body, "Datacenter");
-    const enum rpc_service needed = local                                 ? RPC_SERVES_STATUS
+    /* The HTTP server forwards such a call, for which it needs no leader. */
+    const bool remote =
+        datacenter.size > 0 && !slice_equal(datacenter, slice_from_text(rpc->datacenter));
+    const enum rpc_service needed = local || remote                       ? RPC_SERVES_STATUS
                                     : rpc_number(body, "AllowStale") != 0 ? RPC_SERVES_STALE
                                                                           : RPC_SERVES_ALL;
     const enum rpc_service service = rpc->service(rpc->context);
@@ -112,8 +115,7 @@ static bool call_admit(const struct rpc *rpc, struct call *call, const struct rp
          * restarts. */
         buffer_append_text(&call->error,
                            service == RPC_SERVES_NO_MORE ? " (session shutdown)" : "");
-    } else if (!(local && datacenter.size == 0) &&
-               !slice_equal(datacenter, slice_from_text(rpc->datacenter))) {
+    } else if (remote ? call->anonymous : !local && datacenter.size == 0) {
         buffer_append_text(&call->error, "No path to datacenter");
     } else {
         return true;
@@ -283,6 +285,16 @@ static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *o
     pack_put_text(out, call->name);
     if (call->error.size > 0) {
         return record_from_json(out, SLICE_LITERAL("{}"));
+    }
+    if ((call->method->flags & RPC_NO_ENTRIES) != 0) {
+        struct buffer entries = {0};
+
+        buffer_put_u8(&entries, 0);
+        put_query_meta(rpc, answer_index(call->answer), 0, &entries);
+        pack_raw(&packer, buffer_slice(&entries));
+        out->failed |= entries.failed;
+        buffer_deinit(&entries);
+        return true;
     }
     if (call->method->member != NULL) {
         const bool source = (call->method->flags & RPC_SOURCE) != 0;

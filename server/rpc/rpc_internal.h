@@ -54,6 +54,9 @@ enum rpc_flags {
     RPC_SOURCE = 1 << 7,
     /* The method may be called on a connection that has no certificate (rpc_signing). */
     RPC_ANONYMOUS = 1 << 8,
+    /* The reply is an empty list of configuration entries. It is a string that holds their number
+     * and the query metadata. */
+    RPC_NO_ENTRIES = 1 << 12,
 };
 
 /* One row of the table that maps Consul's RPC methods to HTTP requests. `request` and `error` are

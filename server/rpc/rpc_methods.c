@@ -142,6 +142,8 @@ static const struct rpc_method methods[] = {
     {"Internal.GatewayServiceDump", NOTHING("Dump")},
     {"Internal.ServiceTopology", NOTHING("ServiceTopology"), DONE},
     {"Catalog.ServiceList", MISSING("Connect")},
+    /* The Consul servers of secondary datacenters replicate the configuration entries with this. */
+    {"ConfigEntry.ListAll", NOTHING(NULL), .flags = RPC_NO_ENTRIES},
     {"ConfigEntry.", MISSING("Connect"), .flags = RPC_LOCAL},
     {"FederationState.", MISSING("WAN federation")},
 };
@@ -279,6 +281,7 @@ bool rpc_put_head(struct buffer *out, const char *request, const struct rpc_body
 
     buffer_append_text(out, strchr(request, '?') == NULL ? "?" : "");
     put_param(out, "&token=", rpc_text(call, "Token"));
+    put_param(out, "&dc=", rpc_text(call, "Datacenter"));
     buffer_append_text(out, rpc_number(call, "RequireConsistent") != 0 ? "&consistent"
                             : rpc_number(call, "AllowStale") != 0      ? "&stale"
                                                                        : "");

@@ -47,17 +47,17 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
 {
     const struct config *config = agent->config;
     const char *address = config->advertise_addr;
-    const bool v6 = strchr(address, ':') != NULL;
-    const char *const names[] = {"lan", v6 ? "lan_ipv6" : "lan_ipv4", "wan",
-                                 v6 ? "wan_ipv6" : "wan_ipv4"};
+    const char *wan = config->wan.advertise_addr != NULL ? config->wan.advertise_addr : address;
+    const char *const tags[] = {
+        "lan", address, strchr(address, ':') != NULL ? "lan_ipv6" : "lan_ipv4", address,
+        "wan", wan,     strchr(wan, ':') != NULL ? "wan_ipv6" : "wan_ipv4",     wan};
     /* Add consul-network-segment and consul-version to the configured node_meta. The keys end up
      * sorted, as in Consul's output. */
     json_t *pairs = config->node_meta == NULL ? json_object() : json_deep_copy(config->node_meta);
 
     buffer_clear(tagged);
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
-        strings_pack_add(tagged, slice_from_text(names[i]));
-        strings_pack_add(tagged, slice_from_text(address));
+    for (size_t i = 0; i < sizeof(tags) / sizeof(tags[0]); i++) {
+        strings_pack_add(tagged, slice_from_text(tags[i]));
     }
     const bool whole =
         json_object_set_new(pairs, "consul-network-segment", json_string("")) == 0 &&

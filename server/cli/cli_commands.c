@@ -426,6 +426,7 @@ static const struct cli_option explain_options[] = {
 
 static const struct cli_option force_leave_options[] = {
     {"prune", CLI_SWITCH, NULL, "Also removes the member from the member list."},
+    {"wan", CLI_SWITCH, NULL, "Removes the server NODE.DATACENTER from the WAN pool."},
     CLI_END,
 };
 static const struct cli_option join_options[] = {
@@ -442,7 +443,7 @@ static const struct cli_option keyring_options[] = {
      "Removes a key from all members. The primary key cannot be removed."},
     {"relay-factor", CLI_INT, NULL, "Accepted for compatibility. Must be between 0 and 5."},
     {"local-only", CLI_SWITCH, NULL,
-     "Accepted with -list for compatibility. Only the local datacenter is ever queried."},
+     "With -list, queries only the LAN pool of the local datacenter."},
     CLI_END,
 };
 static const struct cli_option lock_options[] = {

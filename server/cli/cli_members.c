@@ -259,8 +259,11 @@ int cli_force_leave(const struct cli_call *call)
     if (call->argc != 1) {
         return cli_misuse(call, "A single node name must be specified to force leave.");
     }
-    if (members_put(call, "/v1/agent/force-leave/", call->argv[0],
-                    cli_option_on(call, "prune") ? "?prune=1" : "", &err) != 0) {
+    const bool prune = cli_option_on(call, "prune");
+    const char *query = cli_option_on(call, "wan") ? (prune ? "?wan=1&prune=1" : "?wan=1")
+                                                   : (prune ? "?prune=1" : "");
+
+    if (members_put(call, "/v1/agent/force-leave/", call->argv[0], query, &err) != 0) {
         (void)fprintf(stderr, "Error force leaving: %s\n", err.text);
         return 1;
     }

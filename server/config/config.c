@@ -337,6 +337,7 @@ void config_free(struct config *config)
         return;
     }
     free(config->datacenter);
+    free(config->primary_datacenter);
     free(config->node_name);
     free(config->node_id);
     json_decref(config->node_meta);
@@ -351,6 +352,9 @@ void config_free(struct config *config)
     config_free_strings(config->retry_join, config->retry_join_count);
     free(config->serf_lan);
     config_free_strings(config->serf_lan_allowed, config->serf_lan_allowed_count);
+    free(config->wan.bind_addr);
+    free(config->wan.advertise_addr);
+    config_free_strings(config->wan.join, config->wan.join_count);
     free(config->encrypt);
     free(config->http_address);
     free(config->dns_address);

@@ -69,7 +69,8 @@ struct config_reloadable {
     bool leave_ends_sessions;
 };
 
-/* Consul's gossip_lan settings. All members should use the same values. */
+/* Consul's gossip_lan or gossip_wan settings. All members of a pool should use the same values. The
+ * defaults below are those of the LAN. */
 struct config_gossip {
     uint32_t probe_interval_ms;  /* time between failure detection probes; default 1 s */
     uint32_t probe_timeout_ms;   /* time to wait for a probe's acknowledgement; default 0.5 s */
@@ -78,6 +79,19 @@ struct config_gossip {
     /* scales how long a member stays suspected before it is declared failed; default 4 */
     uint32_t suspicion_mult;
     uint32_t retransmit_mult; /* scales how often a gossip message is retransmitted; default 4 */
+};
+
+/* The settings of the WAN gossip pool, in which the servers of all datacenters meet. */
+struct config_wan {
+    char *bind_addr;      /* serf_wan; defaults to bind_addr */
+    char *advertise_addr; /* advertise_addr_wan; defaults to advertise_addr */
+    char **join;          /* from retry_join_wan and start_join_wan */
+    size_t join_count;
+    uint32_t retry_interval_ms;   /* retry_interval_wan; default 30 s */
+    uint32_t retry_max;           /* retry_max_wan; 0 means no limit */
+    uint32_t reconnect_timeout_s; /* reconnect_timeout_wan; default 72 hours */
+    struct cidr_list allowed;     /* serf_wan_allowed_cidrs; empty allows all */
+    struct config_gossip gossip;
 };
 
 /* The TLS settings of one port. Unset strings are NULL. */
@@ -105,7 +119,10 @@ struct config {
     bool bootstrap;
     uint32_t bootstrap_expect;
     char *datacenter; /* default "dc1" */
-    char *node_name;  /* defaults to the host name */
+    /* The datacenter that owns the ACL policies, roles and global tokens. It defaults to
+     * acl_datacenter, then to `datacenter`. */
+    char *primary_datacenter;
+    char *node_name; /* defaults to the host name */
     /* The configured node ID. If NULL, the ID comes from data_dir/node-id, which is generated at
      * the first start. */
     char *node_id;
@@ -127,6 +144,9 @@ struct config {
     char *serf_lan;          /* the listen address for gossip; defaults to bind_addr */
     char **serf_lan_allowed; /* serf_lan_allowed_cidrs: allowed member networks; empty allows all */
     size_t serf_lan_allowed_count;
+    struct config_wan wan;
+    /* Whether responses about other datacenters contain WAN addresses in place of LAN addresses. */
+    bool translate_wan_addrs;
     char *encrypt; /* the gossip encryption key in base64, or NULL */
     bool encrypt_verify_incoming;
     bool encrypt_verify_outgoing;
@@ -140,9 +160,9 @@ struct config {
     unsigned dns_threads; /* dns_config.threads, a Proconsul extension; default 1 */
     int server_port;      /* default 8300 */
     int serf_lan_port;    /* default 8301 */
-    int serf_wan_port;  /* default 8302; only displayed by members?wan, and nothing listens on it */
-    char *http_address; /* addresses.http, or NULL to use client_addr */
-    char *dns_address;  /* addresses.dns, or NULL to use client_addr */
+    int serf_wan_port;    /* default 8302; only servers listen on it */
+    char *http_address;   /* addresses.http, or NULL to use client_addr */
+    char *dns_address;    /* addresses.dns, or NULL to use client_addr */
     /* performance.raft_multiplier, which scales Raft's timeouts; default 1 */
     uint32_t raft_multiplier;
     /* performance.rpc_hold_timeout: how long a request may wait for a leader; default 7 s */

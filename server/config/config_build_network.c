@@ -72,21 +72,22 @@ static void build_bind(struct config_builder *builder)
     }
 }
 
-static void build_serf_lan(struct config_builder *builder)
+/* Returns an owned copy of a setting that holds one IP address, or of `otherwise` if the setting is
+ * absent. The default is not validated again. */
+static char *build_one_address(struct config_builder *builder, const char *path,
+                               const char *otherwise)
 {
-    struct config *config = builder->config;
+    char *address = build_address(builder, path, otherwise);
 
-    config->serf_lan = build_address(builder, "serf_lan", config->bind_addr);
-    if (config->serf_lan == NULL || builder_text(builder, "serf_lan", NULL) == NULL) {
-        /* Either serf_lan is unset and defaults to bind_addr, which build_bind has validated, or
-         * its error has already been reported. */
-        return;
+    if (address == NULL || builder_text(builder, path, NULL) == NULL) {
+        return address;
     }
-    if (strchr(config->serf_lan, ' ') != NULL) {
-        builder_fail(builder, "serf_lan: multiple addresses found: %.100s", config->serf_lan);
-    } else if (!config_is_ip(config->serf_lan)) {
-        builder_fail(builder, "serf_lan: invalid ip address: %.100s", config->serf_lan);
+    if (strchr(address, ' ') != NULL) {
+        builder_fail(builder, "%s: multiple addresses found: %.100s", path, address);
+    } else if (!config_is_ip(address)) {
+        builder_fail(builder, "%s: invalid ip address: %.100s", path, address);
     }
+    return address;
 }
 
 static void build_advertise(struct config_builder *builder)
@@ -187,22 +188,29 @@ static void build_check_ports(struct config_builder *builder)
     }
 }
 
+/* Appends the addresses of a list such as retry_join to `*addresses`. */
+static void build_join_list(struct config_builder *builder, const char *path, char ***addresses,
+                            size_t *count)
+{
+    const size_t first = *count;
+
+    builder_strings(builder, path, addresses, count, CONFIG_ADDRESSES_MAX);
+    for (size_t i = first; i < *count; i++) {
+        if (strstr((*addresses)[i], "provider=") != NULL) {
+            builder_fail(builder,
+                         "%s: \"%.100s\": cloud auto-join is not supported; list the "
+                         "servers' addresses instead",
+                         path, (*addresses)[i]);
+        }
+    }
+}
+
 static void build_join(struct config_builder *builder)
 {
     struct config *config = builder->config;
 
-    builder_strings(builder, "start_join", &config->retry_join, &config->retry_join_count,
-                    CONFIG_ADDRESSES_MAX);
-    builder_strings(builder, "retry_join", &config->retry_join, &config->retry_join_count,
-                    CONFIG_ADDRESSES_MAX);
-    for (size_t i = 0; i < config->retry_join_count; i++) {
-        if (strstr(config->retry_join[i], "provider=") != NULL) {
-            builder_fail(builder,
-                         "retry_join: \"%.100s\": cloud auto-join is not supported; list the "
-                         "servers' addresses instead",
-                         config->retry_join[i]);
-        }
-    }
+    build_join_list(builder, "start_join", &config->retry_join, &config->retry_join_count);
+    build_join_list(builder, "retry_join", &config->retry_join, &config->retry_join_count);
     config->retry_interval_ms = builder_ms(builder, "retry_interval", 30 * CONFIG_SECOND_NS);
     if (config->retry_interval_ms == 0) {
         builder_fail(builder, "retry_interval cannot be 0s. Must be positive");
@@ -264,12 +272,82 @@ static void build_gossip(struct config_builder *builder)
     config->disable_keyring_file = builder_bool(builder, "disable_keyring_file", false);
 }
 
+static void build_wan_advertise(struct config_builder *builder)
+{
+    static const char *const paths[] = {"advertise_addr_wan", "advertise_addr_wan_ipv4",
+                                        "advertise_addr_wan_ipv6"};
+    struct config_wan *wan = &builder->config->wan;
+
+    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+        if (wan->advertise_addr == NULL && builder_text(builder, paths[i], "")[0] != '\0') {
+            wan->advertise_addr = build_one_address(builder, paths[i], NULL);
+        }
+    }
+    if (builder->failed) {
+        return;
+    }
+    if (wan->advertise_addr == NULL) {
+        wan->advertise_addr = builder_copy(builder, builder->config->advertise_addr);
+    } else if (config_is_any_ip(wan->advertise_addr)) {
+        builder_fail(builder, "Advertise WAN address cannot be 0.0.0.0, :: or [::]");
+    }
+}
+
+/* Returns whether retry_join names the default WAN port. Agents that share an address often number
+ * their LAN ports 8301, 8302 and so on. The WAN pool of one must not take the port of another. */
+static bool build_lan_uses_wan_port(const struct config *config)
+{
+    for (size_t i = 0; i < config->retry_join_count; i++) {
+        const char *colon = strrchr(config->retry_join[i], ':');
+
+        if (colon != NULL && strcmp(colon, ":8302") == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void build_wan(struct config_builder *builder)
+{
+    struct config *config = builder->config;
+    struct config_wan *wan = &config->wan;
+    struct config_gossip *gossip = &wan->gossip;
+
+    wan->bind_addr = build_one_address(builder, "serf_wan", config->bind_addr);
+    build_wan_advertise(builder);
+    build_join_list(builder, "start_join_wan", &wan->join, &wan->join_count);
+    build_join_list(builder, "retry_join_wan", &wan->join, &wan->join_count);
+    if (wan->join_count > 0 && config->server && config->serf_wan_port < 0) {
+        builder_fail(builder, "'retry_join_wan' is incompatible with 'ports.serf_wan = -1'");
+    }
+    if (wan->join_count == 0 && builder_get(builder, "ports.serf_wan") == NULL &&
+        build_lan_uses_wan_port(config)) {
+        config->serf_wan_port = -1;
+    }
+    wan->retry_interval_ms = builder_ms(builder, "retry_interval_wan", 30 * CONFIG_SECOND_NS);
+    if (wan->retry_interval_ms == 0) {
+        builder_fail(builder, "retry_interval_wan cannot be 0s. Must be positive");
+    }
+    wan->retry_max = (uint32_t)builder_int(builder, "retry_max_wan", 0, 0, UINT32_MAX);
+    wan->reconnect_timeout_s =
+        builder_seconds(builder, "reconnect_timeout_wan", 72 * 3600 * CONFIG_SECOND_NS);
+    builder_cidrs(builder, "serf_wan_allowed_cidrs", &wan->allowed);
+    gossip->probe_interval_ms = build_gossip_ms(builder, "gossip_wan.probe_interval", 5000);
+    gossip->probe_timeout_ms = build_gossip_ms(builder, "gossip_wan.probe_timeout", 3000);
+    gossip->gossip_interval_ms = build_gossip_ms(builder, "gossip_wan.gossip_interval", 500);
+    gossip->gossip_nodes = (uint32_t)builder_int(builder, "gossip_wan.gossip_nodes", 3, 1, 16);
+    gossip->suspicion_mult = (uint32_t)builder_int(builder, "gossip_wan.suspicion_mult", 6, 1, 100);
+    gossip->retransmit_mult =
+        (uint32_t)builder_int(builder, "gossip_wan.retransmit_mult", 4, 1, 100);
+    config->translate_wan_addrs = builder_bool(builder, "translate_wan_addrs", false);
+}
+
 void config_build_network(struct config_builder *builder)
 {
     struct config *config = builder->config;
 
     build_bind(builder);
-    build_serf_lan(builder);
+    config->serf_lan = build_one_address(builder, "serf_lan", config->bind_addr);
     build_advertise(builder);
     config->client_addr = build_address(builder, "client_addr", "127.0.0.1");
     if (config->client_addr != NULL) {
@@ -298,4 +376,5 @@ void config_build_network(struct config_builder *builder)
     }
     build_join(builder);
     build_gossip(builder);
+    build_wan(builder);
 }

@@ -9,25 +9,42 @@
 #include "server/config/config_builder.h"
 #include "server/config/metadata.h"
 
-/* Converts the datacenter name to lower case and checks that it contains only [a-z0-9_-]. */
-static void build_datacenter(struct config_builder *builder)
+/* Returns an owned copy of a datacenter name in lower case, and checks that it contains only
+ * [a-z0-9_-]. `key` names the setting in errors. */
+static char *build_datacenter_name(struct config_builder *builder, const char *key,
+                                   const char *text)
 {
-    const char *text = builder_text(builder, "datacenter", "dc1");
     char *datacenter = builder_copy(builder, text);
 
-    builder->config->datacenter = datacenter;
     if (text[0] == '\0') {
-        builder_fail(builder, "datacenter cannot be empty");
+        builder_fail(builder, "%s cannot be empty", key);
     }
     for (char *c = datacenter; c != NULL && *c != '\0'; c++) {
         *c = slice_lower(*c);
         if (!((*c >= 'a' && *c <= 'z') || (*c >= '0' && *c <= '9') || *c == '_' || *c == '-')) {
-            builder_fail(builder, "datacenter cannot be \"%.100s\". Please use only [a-z0-9-_]",
-                         text);
+            builder_fail(builder, "%s cannot be \"%.100s\". Please use only [a-z0-9-_]", key, text);
         }
     }
     if (strlen(text) > CONFIG_NAME_BYTES_MAX) {
-        builder_fail(builder, "datacenter cannot be longer than %d bytes", CONFIG_NAME_BYTES_MAX);
+        builder_fail(builder, "%s cannot be longer than %d bytes", key, CONFIG_NAME_BYTES_MAX);
+    }
+    return datacenter;
+}
+
+static void build_datacenter(struct config_builder *builder)
+{
+    struct config *config = builder->config;
+    const char *key = builder_text(builder, "primary_datacenter", "")[0] != '\0'
+                          ? "primary_datacenter"
+                          : "acl_datacenter";
+    const char *primary = builder_text(builder, key, "");
+
+    config->datacenter =
+        build_datacenter_name(builder, "datacenter", builder_text(builder, "datacenter", "dc1"));
+    if (primary[0] != '\0') {
+        config->primary_datacenter = build_datacenter_name(builder, key, primary);
+    } else if (config->datacenter != NULL) {
+        config->primary_datacenter = builder_copy(builder, config->datacenter);
     }
 }
 

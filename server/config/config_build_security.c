@@ -219,23 +219,6 @@ static void build_tls_ports(struct config_builder *builder)
 
 /* --- Network allow lists --- */
 
-static void build_networks(struct config_builder *builder, const char *path, struct cidr_list *list)
-{
-    const json_t *texts = builder_get(builder, path);
-
-    if (json_array_size(texts) > CIDR_LIST_MAX) {
-        builder_fail(builder, "%s: more than %d networks", path, CIDR_LIST_MAX);
-        return;
-    }
-    for (; list->count < json_array_size(texts); list->count++) {
-        const char *text = json_slice(json_array_get(texts, list->count)).data;
-
-        if (!cidr_parse(text, &list->cidrs[list->count])) {
-            builder_fail(builder, "%s: invalid cidr: %.100s", path, text);
-        }
-    }
-}
-
 static void build_allowed_hosts(struct config_builder *builder)
 {
     static const char path[] = "http_config.allowed_hosts";
@@ -264,7 +247,7 @@ void config_build_security(struct config_builder *builder)
     build_auto_encrypt(builder);
     build_tls_ports(builder);
     build_allowed_hosts(builder);
-    build_networks(builder, "http_config.allow_write_http_from", &builder->config->http_writers);
-    build_networks(builder, "rpc_allowed_cidrs", &builder->config->rpc_allowed);
-    build_networks(builder, "consul_agent_cidrs", &builder->config->consul_agents);
+    builder_cidrs(builder, "http_config.allow_write_http_from", &builder->config->http_writers);
+    builder_cidrs(builder, "rpc_allowed_cidrs", &builder->config->rpc_allowed);
+    builder_cidrs(builder, "consul_agent_cidrs", &builder->config->consul_agents);
 }

@@ -178,3 +178,20 @@ void builder_strings(struct config_builder *builder, const char *path, char ***s
         grown[(*count)++] = text;
     }
 }
+
+void builder_cidrs(struct config_builder *builder, const char *path, struct cidr_list *list)
+{
+    const json_t *texts = builder_get(builder, path);
+
+    if (json_array_size(texts) > CIDR_LIST_MAX) {
+        builder_fail(builder, "%s: more than %d networks", path, CIDR_LIST_MAX);
+        return;
+    }
+    for (; list->count < json_array_size(texts); list->count++) {
+        const char *text = json_slice(json_array_get(texts, list->count)).data;
+
+        if (!cidr_parse(text, &list->cidrs[list->count])) {
+            builder_fail(builder, "%s: invalid cidr: %.100s", path, text);
+        }
+    }
+}

@@ -50,6 +50,8 @@ uint32_t builder_seconds(struct config_builder *builder, const char *path, int64
  * than `max` entries. Does nothing if the build has already failed. */
 void builder_strings(struct config_builder *builder, const char *path, char ***strings,
                      size_t *count, size_t max);
+/* Reads a list of networks into `list`. An invalid network or too many fail the build. */
+void builder_cidrs(struct config_builder *builder, const char *path, struct cidr_list *list);
 /* Returns a copy of `text` that the caller frees. When out of memory, fails the build and returns
  * NULL. */
 char *builder_copy(struct config_builder *builder, const char *text);

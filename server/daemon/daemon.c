@@ -152,11 +152,20 @@ static void daemon_on_gossip(void *context, const struct gossip_event *event)
     v1_hear(&daemon->v1, event);
 }
 
+struct gossip_timing daemon_gossip_timing(const struct config_gossip *settings)
+{
+    return (struct gossip_timing){.probe_interval_ms = settings->probe_interval_ms,
+                                  .probe_timeout_ms = settings->probe_timeout_ms,
+                                  .gossip_interval_ms = settings->gossip_interval_ms,
+                                  .gossip_nodes = settings->gossip_nodes,
+                                  .suspicion_mult = settings->suspicion_mult,
+                                  .retransmit_mult = settings->retransmit_mult};
+}
+
 int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id,
                             struct errmsg *err)
 {
     const struct config *config = daemon->config;
-    const struct config_gossip *lan = &config->gossip_lan;
     struct membership_options options = {
         .loop = daemon->loop,
         .self = daemon_identity(daemon),
@@ -170,12 +179,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .acls = config->acl.enabled,
         .bootstrap = config->bootstrap,
         .bootstrap_expect = config->bootstrap_expect,
-        .timing = {.probe_interval_ms = lan->probe_interval_ms,
-                   .probe_timeout_ms = lan->probe_timeout_ms,
-                   .gossip_interval_ms = lan->gossip_interval_ms,
-                   .gossip_nodes = lan->gossip_nodes,
-                   .suspicion_mult = lan->suspicion_mult,
-                   .retransmit_mult = lan->retransmit_mult},
+        .timing = daemon_gossip_timing(&config->gossip_lan),
         .forget_failed_s = config->reconnect_timeout_s,
         .encrypt = config->encrypt,
         .forget_keys = config->disable_keyring_file,

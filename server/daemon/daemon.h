@@ -168,6 +168,8 @@ int daemon_start_events(struct daemon *daemon, struct errmsg *err);
 /* Returns the identity that this node presents to other nodes. A client agent's server port is
  * 0. */
 struct link_identity daemon_identity(const struct daemon *daemon);
+/* Converts the gossip_lan or gossip_wan settings for the gossip core. */
+struct gossip_timing daemon_gossip_timing(const struct config_gossip *settings);
 /* Starts gossip. `cluster_id` is copied. A client agent passes NULL and learns the ID from the
  * servers. Returns 0, or an error code with `err` set. */
 int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id,

@@ -20,15 +20,12 @@
 
 #define LOG_MODULE "agent.server.membership"
 
-/* Only Proconsul servers have this gossip tag. Its value is the cluster id, or CLUSTER_NONE until
- * the server has an id. The tag distinguishes Proconsul servers from Consul servers, which speak a
- * different protocol on the server port. */
-#define CLUSTER_TAG "cluster"
+/* The value of MEMBER_TAG_CLUSTER until the server has a cluster id. */
 #define CLUSTER_NONE "new"
 
 enum {
     /* Maximum number of gossip tags that this agent publishes. */
-    TAGS_MAX = 16,
+    TAGS_MAX = 20,
     /* Maximum number of networks in serf_lan_allowed_cidrs. */
     NETWORKS_MAX = 64,
     /* As in Serf, a failed member that returns within this time counts as flapping. */
@@ -51,6 +48,7 @@ struct membership {
     struct link_identity identity;
     bool acls;
     bool synced;
+    uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
     struct cidr allowed[NETWORKS_MAX];
     size_t allowed_count;
 
@@ -81,9 +79,7 @@ bool member_tag_next(const struct member *member, size_t *position, struct gossi
     return gossip_tag_next(&(struct gossip_member){.meta = member->tags}, position, out);
 }
 
-/* Returns the numeric value of a tag, or 0 if the tag is missing, not a number or greater than
- * `most`. */
-static uint32_t tag_number(const struct member *member, const char *key, uint32_t most)
+uint32_t member_tag_number(const struct member *member, const char *key, uint32_t most)
 {
     const struct slice text = member_tag(member, key);
     uint64_t number = 0;
@@ -107,6 +103,7 @@ struct own_tags {
     char id[UUID_TEXT_BYTES + 1];
     char cluster[UUID_TEXT_BYTES + 1];
     char port[8];
+    char wan_port[8];
     char expect[12];
 };
 
@@ -147,7 +144,11 @@ static void own_tags(const struct membership *membership, const struct member *s
     }
     tag_add(out, "port", out->port);
     tag_add(out, "raft_vsn", "3");
-    tag_add(out, CLUSTER_TAG, out->cluster);
+    tag_add(out, MEMBER_TAG_CLUSTER, out->cluster);
+    if (membership->wan_port != 0) {
+        (void)snprintf(out->wan_port, sizeof(out->wan_port), "%u", membership->wan_port);
+        tag_add(out, MEMBER_TAG_WAN_PORT, out->wan_port);
+    }
     if (self->bootstrap) {
         tag_add(out, "bootstrap", "1");
     }
@@ -194,7 +195,7 @@ static void entry_set_status(struct membership *membership, struct entry *entry,
               member->name, member->address);
 }
 
-static void member_describe(struct member *member, const struct gossip_member *said)
+void member_describe(struct member *member, const struct gossip_member *said)
 {
     (void)uv_inet_ntop(said->address.ip_size == 4 ? AF_INET : AF_INET6, said->address.ip,
                        member->address, sizeof(member->address)); /* The buffer is large enough. */
@@ -204,10 +205,10 @@ static void member_describe(struct member *member, const struct gossip_member *s
     if (!uuid_parse(member_tag(member, "id"), &member->id)) {
         member->id = (struct uuid){{0}};
     }
-    const bool server = member_tag(member, CLUSTER_TAG).size > 0;
-    member->server_port = server ? (uint16_t)tag_number(member, "port", UINT16_MAX) : 0;
+    const bool server = member_tag(member, MEMBER_TAG_CLUSTER).size > 0;
+    member->server_port = server ? (uint16_t)member_tag_number(member, "port", UINT16_MAX) : 0;
     member->bootstrap = server && member_tag(member, "bootstrap").size > 0;
-    member->bootstrap_expect = server ? tag_number(member, "expect", UINT32_MAX) : 0;
+    member->bootstrap_expect = server ? member_tag_number(member, "expect", UINT32_MAX) : 0;
 }
 
 /* Updates an entry from the gossip core's view of the member. */
@@ -304,7 +305,7 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
      * that explains a refusal. */
     (void)slice_copy_text(newcomer->name, peer.name, sizeof(peer.name));
     (void)snprintf(peer.datacenter, sizeof(peer.datacenter), "%s", membership->identity.datacenter);
-    if (!uuid_parse(gossip_tag(newcomer, CLUSTER_TAG), &peer.cluster_id) ||
+    if (!uuid_parse(gossip_tag(newcomer, MEMBER_TAG_CLUSTER), &peer.cluster_id) ||
         hello_fits(&membership->identity, &peer, membership->reason, sizeof(membership->reason))) {
         return NULL;
     }
@@ -443,11 +444,17 @@ void membership_cluster_id(struct membership *membership, const struct uuid *id)
         struct entry *entry = membership->member_index.shown[i - 1];
         struct uuid other;
 
-        if (uuid_parse(member_tag(&entry->member, CLUSTER_TAG), &other) &&
+        if (uuid_parse(member_tag(&entry->member, MEMBER_TAG_CLUSTER), &other) &&
             !uuid_equal(&other, id)) {
             member_index_reject(&membership->member_index, entry);
         }
     }
+}
+
+void membership_wan_port(struct membership *membership, uint16_t port)
+{
+    membership->wan_port = port;
+    self_tell(membership);
 }
 
 void membership_bootstrapped(struct membership *membership)
@@ -623,7 +630,7 @@ int membership_new(const struct membership_options *options, struct membership *
 
     int rc = read_networks(membership, options, err);
     if (rc == 0 && options->data_dir != NULL) {
-        rc = serf_dir_new(options->loop, options->data_dir, &membership->dir, err);
+        rc = serf_dir_new(options->loop, options->data_dir, false, &membership->dir, err);
         membership->keeps_keys = !options->forget_keys;
     }
     if (rc == 0 && membership->dir != NULL) {

@@ -30,6 +30,12 @@ enum member_status {
 /* A gossip tag that only Proconsul sets. It means that the member has not yet synced its services
  * and checks, so their state in the catalog may be out of date. */
 #define MEMBER_TAG_UNSYNCED "unsynced"
+/* Only Proconsul servers have this gossip tag. Its value is the cluster id, or "new" until the
+ * server has an id. The tag distinguishes Proconsul servers from Consul servers, which speak a
+ * different protocol on the server port. */
+#define MEMBER_TAG_CLUSTER "cluster"
+/* The port on which a server listens for WAN gossip. */
+#define MEMBER_TAG_WAN_PORT "wan_join_port"
 
 /* A member of the datacenter. A pointer to it is valid until the next event loop iteration. */
 struct member {
@@ -57,9 +63,16 @@ struct member {
 /* Returns the value of a tag such as "build" or "acls", or an empty slice if the member has no such
  * tag. The result is valid as long as `member` is. */
 struct slice member_tag(const struct member *member, const char *key);
+/* Returns the numeric value of a tag, or 0 if the tag is missing, not a number or greater than
+ * `most`. */
+uint32_t member_tag_number(const struct member *member, const char *key, uint32_t most);
 /* Iterates over a member's tags in no particular order. Set `*position` to 0 before the first call.
  * Returns false if no tags remain. The slices in `out` are valid as long as `member` is. */
 bool member_tag_next(const struct member *member, size_t *position, struct gossip_tag *out);
+
+/* Derives the id, the addresses and the server fields of `member` from the gossip core's view of it
+ * and from member->tags, which the caller has set. */
+void member_describe(struct member *member, const struct gossip_member *said);
 
 /* Options for membership_new(). The strings are borrowed only for that call. `loop`, `context` and
  * `metrics` must outlive the membership. */
@@ -165,6 +178,8 @@ void membership_unsynced(struct membership *membership);
 /* Sets and advertises this server's cluster id. From then on, servers of other clusters are hidden
  * and refused. */
 void membership_cluster_id(struct membership *membership, const struct uuid *id);
+/* Advertises the port of this server's WAN pool, so that the other servers can join it there. */
+void membership_wan_port(struct membership *membership, uint16_t port);
 /* Records that this server has Raft state, and stops advertising bootstrap_expect. */
 void membership_bootstrapped(struct membership *membership);
 

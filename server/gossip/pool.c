@@ -76,6 +76,7 @@ struct pool {
     struct sockaddr_storage source;
     size_t handles; /* number of open handles and pending name lookups */
     bool closing;
+    bool sleeps_alone;
     LIST_HEAD(exchanges, exchange) exchanges;
     size_t exchange_count;
     size_t exchange_bytes;
@@ -355,6 +356,9 @@ static struct exchange *exchange_new(struct pool *pool)
         LIST_INSERT_HEAD(&pool->exchanges, exchange, entry);
         pool->exchange_count++;
         pool->handles++;
+        if (pool->sleeps_alone) {
+            pool_wake(pool); /* The timer enforces the deadline. */
+        }
     }
     return exchange;
 }
@@ -638,7 +642,10 @@ void pool_wake(struct pool *pool)
     const uint64_t deadline_us = gossip_deadline_us(pool->gossip);
     const uint64_t wait_ms = deadline_us > now_us ? (deadline_us - now_us + MS_US - 1) / MS_US : 0;
 
-    if (!pool->closing) {
+    if (pool->sleeps_alone && gossip_count(pool->gossip) == 1 && pool->join.count == 0 &&
+        pool->exchange_count == 0) {
+        (void)uv_timer_stop(&pool->timer);
+    } else if (!pool->closing) {
         uv_update_time(pool->loop);
         (void)uv_timer_start(&pool->timer, pool_on_timer,
                              wait_ms < POOL_JOIN_ALONE_MS ? wait_ms : POOL_JOIN_ALONE_MS, 0);
@@ -732,6 +739,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->on_event = options->on_event;
     pool->on_alone = options->on_alone;
     pool->on_back = options->on_back;
+    pool->sleeps_alone = options->sleeps_alone;
     pool->heard_us = pool_now_us();
     pool->refuse = options->refuse;
     pool->context = options->context;

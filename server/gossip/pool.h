@@ -51,6 +51,8 @@ struct pool_options {
     /* retry_max: how many join intervals this member waits to find another member, or 0 for no
      * limit. */
     uint32_t join_attempts_max;
+    /* Run no timer while there are no other members, join addresses or connections. */
+    bool sleeps_alone;
     /* Called once if this member is still alone after join_attempts_max intervals. May be NULL if
      * join_attempts_max is 0. */
     void (*on_alone)(void *context);

@@ -18,11 +18,13 @@
 /* Maximum length of the path of a file in data_dir/serf. */
 enum { PATH_BYTES_MAX = 4096 };
 
-static const char *const names[SERF_FILES] = {"local.snapshot", "local.keyring"};
+static const char *const lan_names[SERF_FILES] = {"local.snapshot", "local.keyring"};
+static const char *const wan_names[SERF_FILES] = {"remote.snapshot", "remote.keyring"};
 
 struct serf_dir {
     uv_loop_t *loop;
     char path[PATH_BYTES_MAX - 64];
+    const char *const *names; /* lan_names or wan_names */
     uv_work_t work;
     bool working;
     /* The owner has called serf_dir_free(). The struct is freed once all pending writes have
@@ -36,7 +38,7 @@ struct serf_dir {
 
 static void file_path(const struct serf_dir *dir, enum serf_file file, char out[PATH_BYTES_MAX])
 {
-    (void)snprintf(out, PATH_BYTES_MAX, "%s/%s", dir->path, names[file]);
+    (void)snprintf(out, PATH_BYTES_MAX, "%s/%s", dir->path, dir->names[file]);
 }
 
 /* --- reading --- */
@@ -55,6 +57,11 @@ static int file_load(const struct serf_dir *dir, enum serf_file file, size_t byt
         buffer_clear(out);
     }
     return error;
+}
+
+void serf_dir_read_snapshot(const struct serf_dir *dir, struct buffer *out)
+{
+    (void)file_load(dir, SERF_FILE_MEMBERS, SERF_DIR_MEMBERS_BYTES_MAX, out);
 }
 
 /* Returns the address in a line of the form "alive: NAME IP:PORT". The name may contain spaces, so
@@ -90,7 +97,7 @@ size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struc
     struct buffer text = {0};
     size_t count = 0;
 
-    (void)file_load(dir, SERF_FILE_MEMBERS, SERF_DIR_MEMBERS_BYTES_MAX, &text);
+    serf_dir_read_snapshot(dir, &text);
     struct reader reader = reader_from(buffer_slice(&text));
     while (reader.at < reader.end) {
         const char *end = memchr(reader.at, '\n', (size_t)(reader.end - reader.at));
@@ -167,7 +174,7 @@ static void dir_on_work(uv_work_t *work)
     struct serf_dir *dir = work->data;
 
     dir->failed_errno =
-        file_replace(dir->path, names[dir->file], buffer_slice(&dir->content), true);
+        file_replace(dir->path, dir->names[dir->file], buffer_slice(&dir->content), true);
 }
 
 static void dir_destroy(struct serf_dir *dir)
@@ -187,7 +194,7 @@ static void dir_on_done(uv_work_t *work, int status)
 
     (void)status; /* The work is never cancelled. */
     if (dir->failed_errno != 0) {
-        log_write(LOG_ERROR, LOG_MODULE, "cannot write %s/%s: %s", dir->path, names[dir->file],
+        log_write(LOG_ERROR, LOG_MODULE, "cannot write %s/%s: %s", dir->path, dir->names[dir->file],
                   strerror(dir->failed_errno));
     }
     dir->working = false;
@@ -241,7 +248,8 @@ void serf_dir_write_keys(struct serf_dir *dir, const struct gossip_keyring *keyr
 
 /* --- creation and destruction --- */
 
-int serf_dir_new(uv_loop_t *loop, const char *data_dir, struct serf_dir **out, struct errmsg *err)
+int serf_dir_new(uv_loop_t *loop, const char *data_dir, bool wan, struct serf_dir **out,
+                 struct errmsg *err)
 {
     struct serf_dir *dir = calloc(1, sizeof(*dir));
 
@@ -249,6 +257,7 @@ int serf_dir_new(uv_loop_t *loop, const char *data_dir, struct serf_dir **out, s
         return errmsg_set(err, -1, "out of memory");
     }
     dir->loop = loop;
+    dir->names = wan ? wan_names : lan_names;
     dir->work.data = dir;
     const int size = snprintf(dir->path, sizeof(dir->path), "%s/serf", data_dir);
     if (size < 0 || (size_t)size >= sizeof(dir->path)) {

@@ -2,9 +2,9 @@
 #define SERVER_GOSSIP_SERF_DIR_H
 
 /* The files in data_dir/serf, which survive a restart: local.snapshot lists the known members, and
- * local.keyring holds the gossip keys. Both use Consul's formats, so either program can continue
- * from the other's files. A worker thread replaces each file atomically, so a crash leaves the old
- * version intact. */
+ * local.keyring holds the gossip keys. The WAN pool has remote.snapshot and remote.keyring. All use
+ * Consul's formats, so either program can continue from the other's files. A worker thread replaces
+ * each file atomically, so a crash leaves the old version intact. */
 
 #include <stdbool.h>
 #include <uv.h>
@@ -24,9 +24,11 @@ enum serf_file { SERF_FILE_MEMBERS, SERF_FILE_KEYS, SERF_FILES };
 
 struct serf_dir;
 
-/* Creates data_dir/serf if it does not exist. Returns 0 and stores a handle in `out`, which the
+/* Creates data_dir/serf if it does not exist. If `wan` is set, the handle refers to the remote.*
+ * files wherever this header says local.*. Returns 0 and stores a handle in `out`, which the
  * caller frees with serf_dir_free(). Returns -1 and fills `err` on failure. */
-int serf_dir_new(uv_loop_t *loop, const char *data_dir, struct serf_dir **out, struct errmsg *err);
+int serf_dir_new(uv_loop_t *loop, const char *data_dir, bool wan, struct serf_dir **out,
+                 struct errmsg *err);
 /* Frees the handle once all pending writes have finished. Accepts NULL. */
 void serf_dir_free(struct serf_dir *dir);
 
@@ -37,6 +39,8 @@ void serf_dir_free(struct serf_dir *dir);
  * skipped, and an unreadable file counts as empty. */
 size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struct buffer *out,
                              uint64_t *event_clock);
+/* Appends the content of local.snapshot to `out`. An unreadable file counts as empty. */
+void serf_dir_read_snapshot(const struct serf_dir *dir, struct buffer *out);
 /* Reads local.keyring into `out`. If the file does not exist, `out` is left empty. Returns 0 on
  * success. Returns -1 and fills `err` if the file is unreadable or invalid. That is an error
  * because the agent cannot reach any member without the right key. */

@@ -24,6 +24,9 @@ static void server_on_member(void *context)
     reconcile_soon(&server->reconcile);
     replica_members_changed(server->replica);
     server->consul_servers.counted = false;
+    if (server->wan.pool != NULL) {
+        wan_lan_changed(server->wan.pool);
+    }
 }
 
 static void server_on_leader_changed(void *context)
@@ -188,7 +191,7 @@ static int server_start(void *context, struct errmsg *err)
     const struct agent_catalog catalog = server_agent_catalog(&server->agent);
 
     if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0 ||
-        server_subscribe_start(server, err) != 0) {
+        server_subscribe_start(server, err) != 0 || server_wan_start(server, err) != 0) {
         return -1;
     }
     server_ties_start(&server->ties, daemon->agent, server->store, server->watches,
@@ -227,6 +230,7 @@ static void server_stop(void *context)
     if (server->replica != NULL) {
         replica_stop(server->replica);
     }
+    server_wan_stop(server);
     daemon_stop_membership(daemon);
     daemon_stop_http(daemon);
     router_free(server->router);
@@ -251,13 +255,15 @@ static void server_on_handed_over(void *context)
     daemon_drain(&server->daemon);
 }
 
-/* Called when this server has left the cluster. If its removal from the Raft configuration failed,
- * it may still be the leader, so transfer leadership before stopping. */
+/* Called when this server has left the cluster or the WAN pool. If its removal from the Raft
+ * configuration failed, it may still be the leader, so transfer leadership before stopping. */
 static void server_on_left(void *context)
 {
     struct server *server = context;
 
-    replica_hand_over(server->replica, server_on_handed_over, server);
+    if (--server->leaves_pending == 0) {
+        replica_hand_over(server->replica, server_on_handed_over, server);
+    }
 }
 
 static void server_end(void *context)
@@ -265,6 +271,8 @@ static void server_end(void *context)
     struct server *server = context;
 
     if (server->daemon.leaving) {
+        server->leaves_pending = 2;
+        wan_leave(server->wan.pool, server_on_left, server);
         replica_leave(server->replica, server_on_left, server);
     } else {
         replica_hand_over(server->replica, server_on_handed_over, server);
@@ -380,6 +388,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     server_acl_turn(&server->acl);
     server_ca_turn(&server->ca);
     server_ties_turn(&server->ties);
+    server_wan_tick(server, elapsed_ms);
     server_survey(server, elapsed_ms);
     replica_freshness(server->replica, &freshness);
     if (freshness.known_leader) {

@@ -11,6 +11,7 @@
 #include "server/daemon/daemon.h"
 #include "server/explain/survey.h"
 #include "server/forward/router.h"
+#include "server/gossip/wan.h"
 #include "server/reconcile/reconcile.h"
 #include "server/replica/replica.h"
 #include "server/role/server_acl.h"
@@ -29,6 +30,12 @@ struct server {
     struct router *router; /* the connections to other datacenters */
     struct reconcile reconcile;
     struct watch nodes_watch; /* watches the nodes in the catalog */
+    struct {
+        struct wan *pool;
+        bool changed;              /* The router has not been told the current members. */
+        uint64_t refreshed_age_ms; /* time since the router was last updated */
+    } wan;
+    unsigned leaves_pending; /* number of gossip pools that this server is still leaving */
     struct server_dns dns;
     struct server_acl acl;
     struct server_ca ca;
@@ -54,6 +61,14 @@ struct server {
         /* whether servers that run Consul itself are gossip members, as during a migration */
     } consul_servers;
 };
+
+/* Starts the WAN pool and keeps the router informed of its members. The LAN pool must be running.
+ * Returns 0, or -1 with `err` if memory runs out. */
+int server_wan_start(struct server *server, struct errmsg *err);
+/* Updates the distances of the other datacenters. Call it from the periodic tick. */
+void server_wan_tick(struct server *server, uint64_t elapsed_ms);
+/* Stops the WAN pool. Call it before the LAN pool stops. It does nothing if none was started. */
+void server_wan_stop(struct server *server);
 
 /* Starts to accept RPCs from Consul agents on the server port, and passes them to the HTTP server.
  * The replica and the HTTP server must be running. Cannot fail. */

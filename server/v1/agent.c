@@ -16,7 +16,10 @@
 #include "server/base/log.h"
 #include "server/base/version.h"
 #include "server/config/config.h"
+#include "server/forward/router.h"
 #include "server/gossip/membership.h"
+#include "server/gossip/pool.h"
+#include "server/gossip/wan.h"
 #include "server/json/catalog_json.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
@@ -48,29 +51,21 @@ static void agent_put_tags(struct buffer *out, const struct member *member)
     buffer_append_char(out, '}');
 }
 
-static void agent_put_member(struct buffer *out, const struct http_request *request,
-                             const struct member *member, bool wan)
+static void agent_put_member(struct buffer *out, const struct member *member)
 {
     static const char *const versions[GOSSIP_VERSION_BYTES] = {
         "ProtocolMin", "ProtocolMax", "ProtocolCur", "DelegateMin", "DelegateMax", "DelegateCur"};
-    const int wan_port = v1_of(request)->config->serf_wan_port;
-    struct buffer name = {0};
 
-    buffer_append_text(&name, member->name);
-    if (wan) {
-        buffer_printf(&name, ".%s", v1_of(request)->config->datacenter);
-    }
     json_open(out, '{');
-    json_member_string(out, "Name", buffer_slice(&name));
+    json_member_text(out, "Name", member->name);
     json_member_text(out, "Addr", member->address);
-    json_member_u64(out, "Port", wan && wan_port > 0 ? (uint64_t)wan_port : member->serf_port);
+    json_member_u64(out, "Port", member->serf_port);
     agent_put_tags(out, member);
     json_member_u64(out, "Status", member->status);
     for (size_t i = 0; i < GOSSIP_VERSION_BYTES; i++) {
         json_member_u64(out, versions[i], member->versions[i]);
     }
     buffer_append_char(out, '}');
-    buffer_deinit(&name);
 }
 
 /* Returns whether the member that `body` ends with, from offset `object`, matches ?filter. */
@@ -85,6 +80,25 @@ static bool agent_member_matches(const struct http_request *request, const struc
 
     json_decref(json);
     return matches;
+}
+
+/* Appends a member to the list in `body`, if the caller may see it and it matches ?filter. */
+static void agent_list_member(struct buffer *body, struct http_request *request,
+                              const struct member *member)
+{
+    const size_t start = body->size;
+
+    if (!http_shows(request,
+                    caller_sees(&request->caller, slice_from_text(member->name), SLICE_EMPTY))) {
+        return;
+    }
+    json_next(body);
+    const size_t object = body->size;
+
+    agent_put_member(body, member);
+    if (!agent_member_matches(request, body, object)) {
+        body->size = start;
+    }
 }
 
 static void agent_members(struct http_request *request)
@@ -109,26 +123,20 @@ static void agent_members(struct http_request *request)
         return;
     }
     /* This is a client agent, and only servers are WAN members. */
-    if (wan && v1_of(request)->replica == NULL) {
+    if (wan && v1_of(request)->wan == NULL) {
         http_reply_json(request, SLICE_LITERAL("null"));
         return;
     }
     buffer_append_char(&body, '[');
-    const size_t count = wan ? membership_server_count(membership) : membership_count(membership);
-    for (size_t i = 0; i < count; i++) {
-        const struct member *member = membership_at(membership, i);
+    if (wan) {
+        struct wan_server server;
 
-        if (http_shows(request,
-                       caller_sees(&request->caller, slice_from_text(member->name), SLICE_EMPTY))) {
-            const size_t start = body.size;
-
-            json_next(&body);
-            const size_t object = body.size;
-
-            agent_put_member(&body, request, member, wan);
-            if (!agent_member_matches(request, &body, object)) {
-                body.size = start;
-            }
+        for (size_t position = 0; wan_next(v1_of(request)->wan, &position, &server);) {
+            agent_list_member(&body, request, &server.member);
+        }
+    } else {
+        for (size_t i = 0; i < membership_count(membership); i++) {
+            agent_list_member(&body, request, membership_at(membership, i));
         }
     }
     buffer_append_char(&body, ']');
@@ -148,7 +156,7 @@ static void agent_put_self_config(struct buffer *out, const struct v1 *v1, bool 
 
     json_member_open(out, "Config", '{');
     json_member_text(out, "Datacenter", config->datacenter);
-    json_member_text(out, "PrimaryDatacenter", config->datacenter);
+    json_member_text(out, "PrimaryDatacenter", config->primary_datacenter);
     json_member_text(out, "NodeName", config->node_name);
     json_member_text(out, "NodeID", v1->node_id);
     json_member_text(out, "Revision", "");
@@ -215,6 +223,7 @@ static uint64_t agent_known_servers(const struct membership *membership)
 
 static void agent_put_self_role(struct buffer *out, const struct v1 *v1)
 {
+    const char *datacenters[ROUTER_DATACENTERS_MAX + 1];
     char leader[64];
 
     json_member_open(out, "consul", '{');
@@ -222,7 +231,8 @@ static void agent_put_self_role(struct buffer *out, const struct v1 *v1)
     if (v1->replica != NULL) {
         replica_leader_address(v1->replica, leader, sizeof(leader));
         json_member_text(out, "bootstrap", v1->config->bootstrap ? "true" : "false");
-        json_member_text(out, "known_datacenters", "1");
+        json_member_quoted(out, "known_datacenters",
+                           v1->router == NULL ? 1 : router_datacenters(v1->router, datacenters));
         json_member_text(out, "leader", replica_is_leader(v1->replica) ? "true" : "false");
         json_member_text(out, "leader_addr", leader);
         json_member_text(out, "server", "true");
@@ -233,6 +243,22 @@ static void agent_put_self_role(struct buffer *out, const struct v1 *v1)
 
         json_member_text(out, "server_in_use", name == NULL ? "" : name);
     }
+    buffer_append_char(out, '}');
+}
+
+static void agent_put_self_wan(struct buffer *out, const struct wan *wan)
+{
+    uint64_t members = 0, failed = 0, left = 0;
+    struct wan_server server;
+
+    for (size_t position = 0; wan_next(wan, &position, &server); members++) {
+        failed += server.member.status == MEMBER_FAILED;
+        left += server.member.status == MEMBER_LEFT;
+    }
+    json_member_open(out, "serf_wan", '{');
+    json_member_quoted(out, "failed", failed);
+    json_member_quoted(out, "left", left);
+    json_member_quoted(out, "members", members);
     buffer_append_char(out, '}');
 }
 
@@ -252,7 +278,11 @@ static void agent_put_self_stats(struct buffer *out, const struct v1 *v1)
     v1_agent_put_runtime(out);
     json_member_open(out, "serf_lan", '{');
     json_member_quoted(out, "members", membership_count(v1->membership));
-    buffer_append_text(out, "}}");
+    buffer_append_char(out, '}');
+    if (v1->wan != NULL && wan_pool(v1->wan) != NULL) {
+        agent_put_self_wan(out, v1->wan);
+    }
+    buffer_append_char(out, '}');
 }
 
 static void agent_put_self_meta(struct buffer *out, const struct agent *agent)
@@ -279,7 +309,7 @@ static void agent_self(struct http_request *request)
     v1_agent_put_config(&body, v1);
     v1_put_coord(&body, &own);
     json_member(&body, "Member");
-    agent_put_member(&body, request, membership_at(v1->membership, 0), false);
+    agent_put_member(&body, membership_at(v1->membership, 0));
     agent_put_self_stats(&body, v1);
     agent_put_self_meta(&body, v1->agent);
     /* As in a Consul agent whose gRPC ports are disabled, but without any supported proxy. */
@@ -325,7 +355,11 @@ static void agent_join_refuse(struct http_request *request, const char *failure)
         char port[16] = "";
 
         if (colon == NULL) {
-            (void)snprintf(port, sizeof(port), ":%d", v1_of(request)->config->serf_lan_port);
+            const struct config *config = v1_of(request)->config;
+
+            (void)snprintf(port, sizeof(port), ":%d",
+                           http_param_value(request, "wan").size > 0 ? config->serf_wan_port
+                                                                     : config->serf_lan_port);
         }
         http_reply_error(request, 500,
                          "1 error occurred:\n\t* Failed to join %.*s: dial tcp %.*s%s: connect: "
@@ -356,11 +390,15 @@ static void agent_join_on_done(void *context, const char *failure)
 
 static void agent_join(struct http_request *request)
 {
+    const struct v1 *v1 = v1_of(request);
+    const bool wan = http_param_value(request, "wan").size > 0;
     char address[256];
     struct agent_join *join;
 
-    if (http_param_value(request, "wan").size > 0) {
-        http_reply_error(request, 500, "WAN federation is not part of Proconsul");
+    if (wan && (v1->wan == NULL || wan_pool(v1->wan) == NULL)) {
+        http_reply_error(request, 500, "%s",
+                         v1->wan == NULL ? "Must be a server to join WAN cluster"
+                                         : wan_failure(v1->wan));
         return;
     }
     if (request->rest.size == 0 || request->rest.size >= sizeof(address)) {
@@ -378,7 +416,11 @@ static void agent_join(struct http_request *request)
     request->state = join;
     request->on_free = agent_join_forget;
     request->on_cancel = agent_join_forget;
-    membership_join(v1_of(request)->membership, address, agent_join_on_done, join);
+    if (wan) {
+        pool_join(wan_pool(v1->wan), address, agent_join_on_done, join);
+    } else {
+        membership_join(v1->membership, address, agent_join_on_done, join);
+    }
 }
 
 static void agent_leave(struct http_request *request)
@@ -403,16 +445,14 @@ static void agent_reload_config(struct http_request *request)
 
 static void agent_force_leave(struct http_request *request)
 {
-    struct membership *membership = v1_of(request)->membership;
-
+    const struct v1 *v1 = v1_of(request);
     const bool prune = http_param(request, "prune") != NULL;
 
-    if (http_has_param(request, "wan")) {
-        http_reply_error(request, 500, "WAN federation is not part of Proconsul");
-        return;
-    }
-    /* Forcing a member to leave has no effect unless gossip considers the member failed. */
-    if (membership_force_leave(membership, request->rest, prune)) {
+    /* Forcing a member to leave has no effect unless gossip considers the member failed. Without
+     * ?wan, a name that the LAN pool does not know is tried in the WAN pool. */
+    if ((!http_has_param(request, "wan") &&
+         membership_force_leave(v1->membership, request->rest, prune)) ||
+        (v1->wan != NULL && wan_force_leave(v1->wan, request->rest, prune))) {
         http_reply_empty(request, 200);
         return;
     }

@@ -56,10 +56,10 @@ static json_t *debug_identity(const struct v1 *v1)
 
     return json_pack(
         "{s:s, s:s, s:s, s:s, s:s, s:b, s:i, s:b, s:b, s:s, s:s, s:b, s:b, s:b, s:o}", "Datacenter",
-        config->datacenter, "PrimaryDatacenter", config->datacenter, "NodeName", config->node_name,
-        "NodeID", v1->node_id, "Version", PROCONSUL_CONSUL_VERSION, "Bootstrap", config->bootstrap,
-        "BootstrapExpect", (int)config->bootstrap_expect, "ServerMode", config->server, "DevMode",
-        config->dev, "DataDir", debug_text(config->data_dir), "PidFile",
+        config->datacenter, "PrimaryDatacenter", config->primary_datacenter, "NodeName",
+        config->node_name, "NodeID", v1->node_id, "Version", PROCONSUL_CONSUL_VERSION, "Bootstrap",
+        config->bootstrap, "BootstrapExpect", (int)config->bootstrap_expect, "ServerMode",
+        config->server, "DevMode", config->dev, "DataDir", debug_text(config->data_dir), "PidFile",
         debug_text(config->pid_file), "LeaveOnTerm", config->leave_on_terminate, "SkipLeaveOnInt",
         config->skip_leave_on_interrupt, "ACLsEnabled", config->acl.enabled, "NodeMeta",
         config->node_meta == NULL ? json_object() : json_incref(config->node_meta));
@@ -80,17 +80,33 @@ static json_t *debug_network(const struct config *config)
         (void)json_array_append_new(joins, json_string(config->retry_join[i]));
     }
     return json_pack(
-        "{s:s, s:s, s:s, s:o, s:o, s:o, s:i, s:i, s:i, s:i, s:o, s:o, s:o, s:o, s:s, s:o, s:o}",
-        "AdvertiseAddrLAN", config->advertise_addr, "AdvertiseAddrWAN", config->advertise_addr,
-        "BindAddr", config->bind_addr, "ClientAddrs", clients, "HTTPAddrs", https, "DNSAddrs",
-        names, "HTTPPort", config->http_port, "DNSPort", config->dns_port, "ServerPort",
-        config->server_port, "SerfPortLAN", config->serf_lan_port, "RPCAdvertiseAddr",
-        debug_address("tcp", config->advertise_addr, config->server_port), "RPCBindAddr",
-        debug_address("tcp", config->bind_addr, config->server_port), "SerfAdvertiseAddrLAN",
-        debug_address("tcp", config->advertise_addr, config->serf_lan_port), "SerfBindAddrLAN",
-        debug_address("tcp", config->bind_addr, config->serf_lan_port), "SerfAdvertiseAddrWAN", "",
+        "{s:s, s:s, s:o, s:o, s:o, s:i, s:i, s:i, s:i, s:o, s:o, s:o, s:o, s:o, s:o}",
+        "AdvertiseAddrLAN", config->advertise_addr, "BindAddr", config->bind_addr, "ClientAddrs",
+        clients, "HTTPAddrs", https, "DNSAddrs", names, "HTTPPort", config->http_port, "DNSPort",
+        config->dns_port, "ServerPort", config->server_port, "SerfPortLAN", config->serf_lan_port,
+        "RPCAdvertiseAddr", debug_address("tcp", config->advertise_addr, config->server_port),
+        "RPCBindAddr", debug_address("tcp", config->bind_addr, config->server_port),
+        "SerfAdvertiseAddrLAN", debug_address("tcp", config->advertise_addr, config->serf_lan_port),
+        "SerfBindAddrLAN", debug_address("tcp", config->bind_addr, config->serf_lan_port),
         "RetryJoinLAN", joins, "RetryJoinIntervalLAN",
         debug_duration(config->retry_interval_ms * MS_NS));
+}
+
+static json_t *debug_wan(const struct config *config)
+{
+    const struct config_wan *wan = &config->wan;
+    json_t *joins = json_array();
+
+    for (size_t i = 0; i < wan->join_count; i++) {
+        (void)json_array_append_new(joins, json_string(wan->join[i]));
+    }
+    return json_pack("{s:s, s:o, s:o, s:o, s:o, s:b}", "AdvertiseAddrWAN", wan->advertise_addr,
+                     "SerfAdvertiseAddrWAN",
+                     debug_address("tcp", wan->advertise_addr, config->serf_wan_port),
+                     "SerfBindAddrWAN", debug_address("tcp", wan->bind_addr, config->serf_wan_port),
+                     "RetryJoinWAN", joins, "RetryJoinIntervalWAN",
+                     debug_duration(wan->retry_interval_ms * MS_NS), "TranslateWANAddrs",
+                     config->translate_wan_addrs);
 }
 
 static json_t *debug_dns(const struct config *config)
@@ -182,17 +198,17 @@ static json_t *debug_security(const struct config *config)
 static json_t *debug_features(const struct config *config)
 {
     return json_pack("{s:b, s:b, s:b, s:i, s:i, s:s}", "ConnectEnabled", 0, "EnableDebug", 0,
-                     "EnableUI", config->ui_path != NULL, "GRPCPort", -1, "SerfPortWAN", -1,
-                     "Revision", "");
+                     "EnableUI", config->ui_path != NULL, "GRPCPort", -1, "SerfPortWAN",
+                     config->serf_wan_port, "Revision", "");
 }
 
 void v1_agent_put_config(struct buffer *out, const struct v1 *v1)
 {
     json_t *debug = json_object();
-    json_t *const parts[] = {debug_identity(v1),          debug_network(v1->config),
-                             debug_dns(v1->config),       debug_limits(v1->config),
-                             debug_telemetry(v1->config), debug_security(v1->config),
-                             debug_features(v1->config)};
+    json_t *const parts[] = {debug_identity(v1),         debug_network(v1->config),
+                             debug_wan(v1->config),      debug_dns(v1->config),
+                             debug_limits(v1->config),   debug_telemetry(v1->config),
+                             debug_security(v1->config), debug_features(v1->config)};
 
     for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++) {
         out->failed = out->failed || json_object_update_new(debug, parts[i]) != 0;

@@ -18,23 +18,6 @@ static const char *catalog_datacenter(const struct http_request *request)
     return v1_of(request)->config->datacenter;
 }
 
-static void catalog_datacenters(struct http_request *request)
-{
-    struct buffer body = {0};
-
-    if (!http_parse_freshness(request)) {
-        return;
-    }
-    if (http_has_param(request, "cached")) {
-        http_read_cache_header(request);
-    }
-    buffer_append_char(&body, '[');
-    json_put_string(&body, slice_from_text(catalog_datacenter(request)));
-    buffer_append_char(&body, ']');
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
-}
-
 /* --- Nodes --- */
 
 static int catalog_nodes_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
@@ -519,7 +502,7 @@ static void catalog_connect(struct http_request *request)
 
 const struct http_route v1_routes_catalog[] = {
     {"/v1/catalog/datacenters", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
-     .handler = catalog_datacenters},
+     .handler = v1_catalog_datacenters},
     {"/v1/catalog/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
      .handler = catalog_nodes},
     {"/v1/catalog/services", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,

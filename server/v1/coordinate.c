@@ -159,18 +159,20 @@ static bool coordinates_add(struct coordinates *coordinates, const struct coordi
 
 /* --- This node's own coordinate --- */
 
-struct coordinate v1_own_coordinate(const struct v1 *v1)
+struct coordinate v1_coordinate_from(struct slice node, const struct gossip_coordinate *from)
 {
-    const struct gossip_coordinate *own =
-        gossip_coordinate(pool_gossip(membership_pool(v1->membership)));
-    struct coordinate out = {.node = slice_from_text(v1->config->node_name),
-                             .error = own->error,
-                             .adjustment = own->adjustment,
-                             .height = own->height};
+    struct coordinate out = {
+        .node = node, .error = from->error, .adjustment = from->adjustment, .height = from->height};
 
     static_assert((int)GOSSIP_DIMENSIONS == (int)COORDINATE_DIMENSIONS, "both are Consul's");
-    memcpy(out.vec, own->vector, sizeof(out.vec));
+    memcpy(out.vec, from->vector, sizeof(out.vec));
     return out;
+}
+
+struct coordinate v1_own_coordinate(const struct v1 *v1)
+{
+    return v1_coordinate_from(slice_from_text(v1->config->node_name),
+                              gossip_coordinate(pool_gossip(membership_pool(v1->membership))));
 }
 
 void v1_tell_coordinate(struct v1 *v1)
@@ -432,29 +434,9 @@ static void coordinate_node(struct http_request *request)
     coordinate_read(request, (struct http_read_spec){.run = coordinate_run_node});
 }
 
-/* Handles /v1/coordinate/datacenters. Proconsul has no WAN pool, so the response lists only this
- * server, placed at the origin. One local server is listed because Consul measures WAN distances
- * from the local servers. */
-static void coordinate_datacenters(struct http_request *request)
-{
-    const struct config *config = v1_of(request)->config;
-    const struct coordinate origin = {
-        .node = slice_from_text(config->node_name), .error = 1.5, .height = 0.00001};
-    struct buffer body = {0};
-
-    buffer_append_text(&body, "[{");
-    json_member_text(&body, "Datacenter", config->datacenter);
-    json_member_text(&body, "AreaID", "wan");
-    json_member_open(&body, "Coordinates", '[');
-    v1_put_coordinate(&body, &origin);
-    buffer_append_text(&body, "]}]");
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
-}
-
 const struct http_route v1_routes_coordinate[] = {
     {"/v1/coordinate/datacenters", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
-     .handler = coordinate_datacenters},
+     .handler = v1_coordinate_datacenters},
     {"/v1/coordinate/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
      .handler = coordinate_nodes},
     {"/v1/coordinate/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE,

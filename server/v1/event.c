@@ -11,6 +11,7 @@
 #include "server/gossip/events.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
+#include "server/gossip/wan.h"
 #include "server/regex/regex.h"
 #include "server/v1/v1.h"
 
@@ -99,7 +100,9 @@ struct events *v1_events_new(struct v1 *v1)
 void v1_hear(struct v1 *v1, const struct gossip_event *event)
 {
     if (event->type == GOSSIP_EVENT_RESPONSE) {
-        v1_keyring_hear(v1, event);
+        v1_keyring_hear(v1, false, event);
+    } else if (event->type == GOSSIP_EVENT_KEYRING && v1->wan != NULL) {
+        wan_lan_keys_changed(v1->wan);
     }
     if (event->type != GOSSIP_EVENT_USER) {
         return;

@@ -170,7 +170,7 @@ static void keyring_note_keys(struct keyring_request *asked, const struct messag
     }
 }
 
-void v1_keyring_hear(struct v1 *v1, const struct gossip_event *event)
+void v1_keyring_hear(struct v1 *v1, bool wan, const struct gossip_event *event)
 {
     struct keyring_request *asked;
     struct reader reader = reader_from(event->payload);
@@ -178,7 +178,7 @@ void v1_keyring_hear(struct v1 *v1, const struct gossip_event *event)
 
     LIST_FOREACH(asked, &v1->keyring_requests, entry)
     {
-        if (asked->ltime == event->ltime) {
+        if (!wan && asked->ltime == event->ltime) {
             break;
         }
     }

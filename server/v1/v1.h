@@ -23,6 +23,7 @@
 struct agent;
 struct coordinates;
 struct events;
+struct gossip_coordinate;
 struct gossip_event;
 struct keyring_request;
 struct kv_entry;
@@ -30,6 +31,7 @@ struct listing;
 struct membership;
 struct metrics_stream;
 struct monitor;
+struct wan;
 
 /* The parts of the running agent that the HTTP handlers use. All pointers are borrowed. During
  * shutdown, `agent` and `monitor` become NULL once those components have stopped. */
@@ -44,6 +46,7 @@ struct v1 {
     struct replica *replica;
     struct router *router; /* the connections to other datacenters; NULL on a client agent */
     struct membership *membership;
+    struct wan *wan; /* the WAN pool; NULL on a client agent */
     struct agent *agent;
     struct events *events; /* the recent user events; created by v1_events_new */
     /* coordinate updates that wait to be written to the Raft log; created by v1_coordinates_new */
@@ -123,6 +126,7 @@ struct events *v1_events_new(struct v1 *v1);
  * for the call.
  * - A user event is added to the event list.
  * - A new-leader event makes the agent resync with the catalog.
+ * - A change of the keys is passed to the WAN pool.
  * - A query response goes to the keyring request that is waiting for it. */
 void v1_hear(struct v1 *v1, const struct gossip_event *event);
 /* Announces through gossip that this server has become the leader. It cannot fail. */
@@ -136,6 +140,8 @@ void v1_coordinates_free(struct coordinates *coordinates);
 /* Returns the number of pending coordinate updates. It is intended for tests. */
 size_t v1_coordinates_count(const struct coordinates *coordinates);
 
+/* Returns a gossip coordinate as the record of `node`, which the result borrows. */
+struct coordinate v1_coordinate_from(struct slice node, const struct gossip_coordinate *from);
 /* Returns this node's current network coordinate. Its node name is borrowed from the
  * configuration. */
 struct coordinate v1_own_coordinate(const struct v1 *v1);
@@ -157,12 +163,16 @@ void v1_metrics_turned(struct v1 *v1);
  * 401 response. */
 bool v1_acl_enabled(struct http_request *request);
 
+/* Handle /v1/catalog/datacenters and /v1/coordinate/datacenters. */
+void v1_catalog_datacenters(struct http_request *request);
+void v1_coordinate_datacenters(struct http_request *request);
+
 /* Handles /v1/operator/keyring, whose route is in operator.c. It responds when all members have
  * replied or the query times out. The status is 500 if any member failed or did not reply. */
 void v1_keyring(struct http_request *request);
 /* Passes a member's query response to the keyring request that is waiting for it. Ignores the
- * response if there is no such request. */
-void v1_keyring_hear(struct v1 *v1, const struct gossip_event *event);
+ * response if there is no such request. `wan` says from which pool it came. */
+void v1_keyring_hear(struct v1 *v1, bool wan, const struct gossip_event *event);
 
 /* An http_route.exists callback. Returns whether the store has a key, node or service with this
  * name that the caller may read. Returns false on a store error. */

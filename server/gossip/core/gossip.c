@@ -165,6 +165,7 @@ struct gossip *gossip_new(const struct gossip_options *options, uint64_t now_us)
     gossip->forget_failed_us =
         (options->forget_failed_s > 0 ? options->forget_failed_s : FORGET_FAILED_S) *
         (uint64_t)SECOND;
+    gossip->wan = options->wan;
     gossip->observe = options->observe;
     gossip->accept_plain = options->accept_plain;
     gossip->send_plain = options->send_plain;
@@ -300,6 +301,11 @@ const struct gossip_member *gossip_find(const struct gossip *gossip, struct slic
 const struct gossip_keyring *gossip_keyring(const struct gossip *gossip)
 {
     return &gossip->keyring;
+}
+
+void gossip_set_keyring(struct gossip *gossip, const struct gossip_keyring *keyring)
+{
+    gossip->keyring = *keyring;
 }
 
 const struct gossip_coordinate *gossip_coordinate(const struct gossip *gossip)

@@ -1,9 +1,9 @@
 #ifndef SERVER_GOSSIP_CORE_GOSSIP_H
 #define SERVER_GOSSIP_CORE_GOSSIP_H
 
-/* The gossip protocol that Consul 1.8 agents speak on the LAN port. It has two layers: memberlist
- * detects which members are alive (SWIM with Lifeguard), and Serf adds graceful leaves, user events
- * and queries.
+/* The gossip protocol that Consul 1.8 agents speak on the LAN and WAN ports. It has two layers:
+ * memberlist detects which members are alive (SWIM with Lifeguard), and Serf adds graceful leaves,
+ * user events and queries.
  *
  * This module, the gossip core, contains only the protocol. It has no sockets, no clock and no
  * global state, and its only source of randomness is a seeded generator. The same calls therefore
@@ -76,6 +76,11 @@ struct gossip_member {
      * pings for 2.5 s. Unlike the reports of other members, which may be wrong, this is a
      * first-hand observation. It is set only if gossip_options.observe is true. */
     bool silent;
+    /* The shortest of the last three round trips to the member, or 0 before its first ack. */
+    uint32_t round_trip_us;
+    /* The coordinate in the member's last ack. It is NULL before the first ack, and in a LAN pool,
+     * whose coordinates are in the catalog. */
+    const struct gossip_coordinate *coordinate;
 };
 
 enum gossip_event_type {
@@ -152,6 +157,9 @@ struct gossip_options {
     const struct gossip_tag *tags;
     size_t tag_count;
     struct gossip_timing timing;
+    /* This is the WAN pool. It admits the servers of every datacenter and nothing else, and it
+     * keeps the members' coordinates. */
+    bool wan;
     bool observe; /* Probe suspected members directly; the result is in gossip_member.silent. */
     /* The value that gossip_event_clock() returned before this node's last restart. User events
      * that were fired since then are still delivered to this node, however old they are. If the
@@ -265,6 +273,8 @@ bool gossip_tag_next(const struct gossip_member *member, size_t *position, struc
 /* Returns the current keyring, which the core owns. Key queries from other members can change
  * it. */
 const struct gossip_keyring *gossip_keyring(const struct gossip *gossip);
+/* Replaces this member's keyring with a copy of `keyring`. No event is reported. */
+void gossip_set_keyring(struct gossip *gossip, const struct gossip_keyring *keyring);
 
 /* A member's Vivaldi network coordinate, in seconds. The round-trip time between two members is
  * approximately the distance between their vectors plus both heights. */

@@ -3,6 +3,7 @@
  * sender. All values are in seconds. */
 
 #include <math.h>
+#include <stdlib.h>
 
 #include "server/gossip/core/gossip_internal.h"
 
@@ -141,7 +142,22 @@ static double round_trip_filter(struct gossip_peer *member, uint64_t round_trip_
     const uint32_t c = last[2] == 0 ? a : last[2];
     const uint32_t low = a < b ? a : b;
     const uint32_t high = a < b ? b : a;
+
+    member->shown.round_trip_us = c < low ? c : low;
     return (double)(c < low ? low : c > high ? high : c) / SECOND;
+}
+
+/* Stores a copy of the member's coordinate. If memory runs out, the coordinate stays unknown. */
+static void coordinate_keep(struct gossip_member *member,
+                            const struct gossip_coordinate *coordinate)
+{
+    struct gossip_coordinate *copy =
+        member->coordinate != NULL ? (void *)(uintptr_t)member->coordinate : malloc(sizeof(*copy));
+
+    if (copy != NULL) {
+        *copy = *coordinate;
+        member->coordinate = copy;
+    }
 }
 
 void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
@@ -153,6 +169,9 @@ void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
 
     if ((double)round_trip_us > ROUND_TRIP_MAX * SECOND) {
         return;
+    }
+    if (gossip->wan) {
+        coordinate_keep(&member->shown, other);
     }
     const double round_trip = round_trip_filter(member, round_trip_us);
     const double raw =

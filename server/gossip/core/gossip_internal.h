@@ -189,6 +189,7 @@ struct gossip {
     struct gossip_callbacks callbacks;
     struct gossip_timing timing;
     uint64_t forget_failed_us;
+    bool wan;
     bool observe;
     bool accept_plain;
     bool send_plain;

@@ -153,16 +153,25 @@ void gossip_reconnect_tick(struct gossip *gossip)
 
 /* --- when this member is cut off --- */
 
+/* Converts one of the durations above to microseconds. They assume one probe a second. The WAN pool
+ * probes less often, so several seconds without a message are normal there. */
+static uint64_t paced_us(const struct gossip *gossip, uint32_t ms)
+{
+    const uint32_t interval_ms = gossip->timing.probe_interval_ms;
+
+    return (uint64_t)ms * (gossip->wan && interval_ms > 1000 ? interval_ms : MS);
+}
+
 bool gossip_is_alone(const struct gossip *gossip)
 {
-    return gossip->now_us - gossip->heard_us > (uint64_t)ALONE_MS * MS;
+    return gossip->now_us - gossip->heard_us > paced_us(gossip, ALONE_MS);
 }
 
 bool gossip_is_mistaken(const struct gossip *gossip, const struct gossip_peer *member)
 {
     return member->shown.status == GOSSIP_FAILED && member->doubtful &&
            (gossip_is_alone(gossip) ||
-            gossip->now_us - gossip->returned_us < (uint64_t)DOUBT_MS * MS);
+            gossip->now_us - gossip->returned_us < paced_us(gossip, DOUBT_MS));
 }
 
 void gossip_seek(struct gossip *gossip)
@@ -177,7 +186,7 @@ void gossip_seek_tick(struct gossip *gossip)
 {
     size_t asks = 0;
 
-    if (gossip->now_us - gossip->heard_us < (uint64_t)SEEK_MS * MS && gossip->alive_count > 1) {
+    if (gossip->now_us - gossip->heard_us < paced_us(gossip, SEEK_MS) && gossip->alive_count > 1) {
         return;
     }
     for (size_t i = 0; i < 3 * gossip->member_count && asks < SEEK_ASKS; i++) {
@@ -189,7 +198,7 @@ void gossip_seek_tick(struct gossip *gossip)
         }
     }
     if (asks > 0) {
-        gossip_wake(gossip, TIMER_SEEK, gossip->now_us + (uint64_t)SEEK_MS * MS);
+        gossip_wake(gossip, TIMER_SEEK, gossip->now_us + paced_us(gossip, SEEK_MS));
     }
 }
 

@@ -110,6 +110,11 @@ static const char *tags_refusal(const struct gossip *gossip, const struct gossip
 {
     const struct gossip_member *self = &gossip->self->shown;
 
+    if (gossip->wan) {
+        return slice_equal(gossip_tag(newcomer, "role"), SLICE_LITERAL("consul"))
+                   ? NULL
+                   : "it is not a server";
+    }
     if (!slice_equal(gossip_tag(newcomer, "dc"), gossip_tag(self, "dc"))) {
         return "it is in another datacenter";
     }

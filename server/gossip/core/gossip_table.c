@@ -119,6 +119,7 @@ static void member_free(struct gossip_peer *member)
 {
     free((char *)(uintptr_t)member->shown.name.data);
     free((char *)(uintptr_t)member->shown.meta.data);
+    free((void *)(uintptr_t)member->shown.coordinate);
     free(member);
 }
 

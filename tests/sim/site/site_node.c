@@ -71,6 +71,7 @@ static void node_put_config(struct buffer *out, const struct node *node)
     buffer_append_text(out, "]\n");
     if (node->server) {
         buffer_printf(out, "server = true\nbootstrap_expect = %zu\n", site.server_count);
+        buffer_append_text(out, "ports { serf_wan = -1 }\n");
         buffer_printf(out, "primary_follows_lock = %s\n", site.rule ? "true" : "false");
     }
     buffer_append_char(out, '\0');

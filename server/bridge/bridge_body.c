@@ -166,14 +166,18 @@ static json_t *txn_kv(json_t *operation)
     const bool valid = json_base64_decode(&bytes, value, &err) &&
                        (index == NULL || json_object_set(operation, "ModifyIndex", index) == 0);
 
+    json_t *converted = valid ? json_pack("{s{sOsO}}", "KV", "Verb",
+                                          json_object_get(operation, "Verb"), "DirEnt", operation)
+                              : NULL;
+
+    (void)json_object_del(operation, "Verb"); /* These fail only if the member is missing. */
+    (void)json_object_del(operation, "Index");
     buffer_deinit(&bytes);
-    return valid ? json_pack("{s{sOsO}}", "KV", "Verb", json_object_get(operation, "Verb"),
-                             "DirEnt", operation)
-                 : NULL;
+    return converted;
 }
 
 /* Returns the RPC form of an operation, or NULL if it is invalid. Sets `*writes` for a write. */
-static json_t *txn_operation(json_t *operation, bool *writes)
+static json_t *txn_operation(json_t *operation, const char *datacenter, bool *writes)
 {
     static const char *const kinds[] = {"KV", "Node", "Service", "Check"};
 
@@ -194,6 +198,12 @@ static json_t *txn_operation(json_t *operation, bool *writes)
         if (verb.size == 0 || !slice_equal(verb, read.size > 0 ? read : write)) {
             return NULL;
         }
+        json_t *node = json_object_get(inner, "Node");
+
+        if (json_is_object(node) && json_string_length(json_object_get(node, "Datacenter")) == 0 &&
+            json_object_set_new(node, "Datacenter", json_string(datacenter)) != 0) {
+            return NULL;
+        }
         *writes |= write.size > 0;
         return i == 0 ? txn_kv(inner) : json_pack("{sO}", kinds[i], inner);
     }
@@ -210,7 +220,9 @@ bool bridge_prepare_txn(struct bridge_call *call, json_t **body)
                            TXN_OPERATIONS_MAX);
     }
     for (size_t i = 0; i < count; i++) {
-        if (json_array_set_new(*body, i, txn_operation(json_array_get(*body, i), &writes)) != 0) {
+        if (json_array_set_new(
+                *body, i, txn_operation(json_array_get(*body, i), call->datacenter, &writes)) !=
+            0) {
             return bridge_fail(call, 400, "Failed to parse body: operation %zu is invalid", i);
         }
     }

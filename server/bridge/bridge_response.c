@@ -302,14 +302,8 @@ void bridge_respond_id(struct bridge_call *call, struct slice result, struct buf
 
 void bridge_respond_txn(struct bridge_call *call, struct slice result, struct buffer *out)
 {
-    const struct slice errors = pack_find(result, "Errors");
-
-    buffer_append_text(out, "{\"Results\":");
-    put_json(out, pack_find(result, "Results"), "Results");
-    buffer_append_text(out, ",\"Errors\":");
-    put_json(out, errors, "Errors");
-    buffer_append_char(out, '}');
-    call->status = is_empty(errors) ? 200 : 409;
+    call->status = is_empty(pack_find(result, "Errors")) ? 200 : 409;
+    put_json(out, result, "");
 }
 
 void bridge_respond_event(struct bridge_call *call, struct slice result, struct buffer *out)

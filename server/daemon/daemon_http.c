@@ -138,6 +138,7 @@ int daemon_start_http(struct daemon *daemon, struct http_options *options, struc
     options->blocked_count = config->http_blocked_count;
     options->unprintable = config->http_unprintable;
     options->datacenter = config->datacenter;
+    options->translates = config->translate_wan_addrs;
     options->spool_dir = daemon->v1.spool_dir;
     options->node_name = config->node_name;
     options->acl = &config->acl;

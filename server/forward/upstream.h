@@ -49,6 +49,9 @@ enum {
 #define UPSTREAM_UNREACHABLE "Remote DC has no server currently reachable"
 #define UPSTREAM_SURPLUS_FORMAT "too many requests are waiting for datacenter %s; try again later"
 
+/* The request header that asks another datacenter for WAN addresses (translate_wan_addrs). */
+#define UPSTREAM_TRANSLATE_HEADER "X-Proconsul-Translate"
+
 struct trust;
 struct upstream;
 
@@ -178,6 +181,7 @@ struct upstream_request {
      * retried on another server. Use this for a blocking query whose ?index may mean nothing to the
      * next server, because the cluster may have been rebuilt meanwhile. */
     bool once;
+    bool translates; /* Another datacenter is to respond with WAN addresses. */
 };
 
 /* The result of a call. It is valid only during the upstream_done callback. */

@@ -136,6 +136,9 @@ struct upstream_call *upstream_call(struct upstream *upstream,
         buffer_printf(&bytes, "X-Consul-Token: %.*s\r\n", (int)request->token.size,
                       request->token.data);
     }
+    if (request->translates) {
+        buffer_append_text(&bytes, UPSTREAM_TRANSLATE_HEADER ": 1\r\n");
+    }
     buffer_append_text(&bytes, "\r\n");
     buffer_append_slice(&bytes, request->body);
     (void)uv_timer_init(upstream->options.loop, &call->timer); /* Cannot fail. */

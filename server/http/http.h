@@ -121,6 +121,9 @@ struct http_route {
      * server, which also does the method and ACL checks. The routes in http_relay_routes set this
      * flag. */
     bool relayed;
+    /* The endpoint ignores ?dc. If `agents_only` is set too, other datacenters cannot reach it. Any
+     * other request under /v1/ that names a known datacenter is forwarded there unexamined. */
+    bool ignores_dc;
 };
 
 /* The route table that a client agent lists first in http_options.routes. Its routes forward
@@ -174,9 +177,10 @@ struct http_options {
     size_t blocked_count;
     bool unprintable;       /* Allow unprintable characters in paths. */
     const char *home;       /* Target of the redirect from "/", or NULL for no redirect. */
-    const char *datacenter; /* The local datacenter. Requests for any other one fail. */
-    const char *spool_dir;  /* Directory for request bodies that are too large for memory. */
-    const char *node_name;  /* This agent's node name. */
+    const char *datacenter; /* The local datacenter. */
+    bool translates; /* Clients get the WAN addresses of other datacenters (translate_wan_addrs). */
+    const char *spool_dir; /* Directory for request bodies that are too large for memory. */
+    const char *node_name; /* This agent's node name. */
     const struct acl_settings *acl; /* ACL settings. The tokens in them may change at any time. */
     /* Networks that may use methods other than GET, HEAD and OPTIONS. NULL allows all. */
     const struct cidr_list *writers;
@@ -234,8 +238,6 @@ void http_server_take(struct http_server *http, struct stream *stream,
  * list and an empty list. */
 bool http_is_call(const struct http_request *request);
 
-/* Returns true if a Proconsul server of another datacenter has sent or forwarded the request. */
-bool http_is_remote(const struct http_request *request);
 /* Returns the node name of the agent that forwarded the request, or NULL if the request arrived on
  * this agent's own HTTP port. The string is valid until the response is sent. */
 const char *http_agent_node(const struct http_request *request);
@@ -377,6 +379,24 @@ bool http_judge_again(struct http_request *request);
 /* Adds the header of http_shows for any caller. The decision to call this function must not depend
  * on the hidden data. */
 void http_note_hidden(const struct http_request *request);
+
+/* --- other datacenters --- */
+
+/* Returns true if a Proconsul server of another datacenter has sent or forwarded the request. */
+bool http_is_remote(const struct http_request *request);
+/* Forwards the request to `datacenter` and passes its response to the client. The handler must not
+ * have waited as a blocking query, nor set on_free or on_cancel, and must not use the request
+ * afterwards. Responds with 500 if the datacenter is unknown or unreachable, or if the request came
+ * from another datacenter, and with 429 if too many requests are waiting for it. */
+void http_forward(struct http_request *request, struct slice datacenter);
+/* Returns the token secret to send to another datacenter for this request. It is empty for a local
+ * token, which does not travel. The slice has the same lifetime as a result of http_header. */
+struct slice http_token_abroad(const struct http_request *request);
+/* Returns true if the client's agent has translate_wan_addrs. */
+bool http_translates(const struct http_request *request);
+/* Returns true if that agent is also in another datacenter, so that the response must have the WAN
+ * addresses of this datacenter's records. */
+bool http_shows_wan_addresses(const struct http_request *request);
 
 /* --- responses --- */
 
@@ -520,8 +540,8 @@ bool http_parse_common(struct http_request *request);
 bool http_parse_freshness(struct http_request *request);
 /* Like http_parse_common, but parses only ?wait and ?index. */
 bool http_parse_wait(struct http_request *request);
-/* Responds with 500 and returns false if ?dc or ?datacenter names another datacenter. `flags` is
- * passed to http_reply_failure. */
+/* Responds with 500 and returns false if ?dc or ?datacenter names another datacenter. That one is
+ * unknown, or the request would have been forwarded. `flags` is passed to http_reply_failure. */
 bool http_check_datacenter(struct http_request *request, unsigned flags);
 /* Calls http_parse_common and then http_check_datacenter. Returns false if either has responded. */
 bool http_check_common(struct http_request *request, unsigned flags);

@@ -61,6 +61,8 @@ static void agent_release(struct http_agent *agent)
 
 void http_agent_forget(struct http_conn *conn)
 {
+    free(conn->private.remote_node); /* A channel carries only one request. */
+    conn->private.remote_node = NULL;
     if (conn->call != NULL) {
         conn->agent->adapter->forget(conn->agent->context, conn->call, true);
         free(conn->call);
@@ -74,6 +76,9 @@ void http_agent_forget(struct http_conn *conn)
 
 const char *http_agent_node(const struct http_request *request)
 {
+    if (request->private->remote_node != NULL) {
+        return request->private->remote_node;
+    }
     return request->conn->agent == NULL ? NULL : request->conn->agent->node;
 }
 
@@ -102,7 +107,7 @@ bool http_agent_take_address(struct http_conn *conn)
 
 bool http_is_call(const struct http_request *request)
 {
-    return request->conn->call != NULL;
+    return request->conn->call != NULL || request->private->of_call;
 }
 
 bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count)

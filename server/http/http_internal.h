@@ -156,6 +156,10 @@ struct http_request_private {
     bool has_scope_header; /* As in struct http_head. */
     bool bad_query;        /* The query has a malformed escape or too many parameters. */
     bool gzip;             /* The client accepts gzip. */
+    bool translates;       /* The result of http_translates. */
+    bool of_call; /* Another datacenter has forwarded the request for a Consul agent's RPC call. */
+    /* The name of the client's agent, if that is in another datacenter. Owned; may be NULL. */
+    char *remote_node;
     struct buffer headers; /* Complete header lines from http_add_header. */
     /* Size of `headers` before the read first ran. A blocking query runs its read several times,
      * and each run truncates `headers` to this size to drop the headers that the previous run
@@ -185,7 +189,7 @@ struct http_request_private {
     /* The state of a response that is sent in chunks (http_stream.c), or NULL. Owned by the
      * request. */
     struct http_stream *stream;
-    /* The state of a request that this client agent forwards to a server (http_relay.c), or NULL.
+    /* The state of a request that is forwarded to a server (http_relay.c), or NULL.
      * Owned by the request. */
     struct http_relay *relay;
     uint64_t min_index;
@@ -460,6 +464,7 @@ struct http_server {
     struct port *port;
     struct mux_conns mux_conns;
     LIST_HEAD(, http_agent) agents;
+    size_t remote_bytes; /* Total size of the request bodies that are held for other datacenters. */
 
     bool draining;
     uint64_t drain_deadline_ms;
@@ -656,6 +661,8 @@ void http_routes_set(struct http_server *http, const struct http_route *const *t
 /* Finds the route and runs all checks that do not need the body. Returns false if it has
  * responded. */
 bool http_route_check(struct http_request *request);
+/* Returns true if the endpoint does not exist for this request. `route` may be NULL. */
+bool http_route_is_hidden(const struct http_request *request, const struct http_route *route);
 void http_route_dispatch(struct http_request *request);
 /* Returns the maximum body size that the request's endpoint accepts, in bytes. */
 uint64_t http_route_body_max(const struct http_request *request);
@@ -755,7 +762,7 @@ void http_follow_end_all(struct http_server *http);
 
 /* --- http_relay.c --- */
 /* Returns true, and sets the request's route, if this client agent forwards the request to a
- * server. */
+ * server, or this server to another datacenter. */
 bool http_relay_takes(struct http_request *request);
 /* Starts forwarding a request whose body is too large to buffer, before that body is read. Returns
  * false if it has responded with an error. */
@@ -772,6 +779,21 @@ void http_relay_sent(struct http_conn *conn);
 /* Makes a forwarded blocking query return its current result. If `overdue` is true, fails it
  * instead. Does nothing to any other request, or once the response has begun. */
 void http_relay_hurry(struct http_conn *conn, bool overdue);
+
+/* --- http_remote.c --- */
+/* Returns the value of ?dc or ?datacenter, or an empty slice if it is absent or this datacenter. */
+struct slice http_other_datacenter(const struct http_request *request);
+/* Reads what a forwarding agent has reported about the request. Returns false if it has responded
+ * because memory ran out. */
+bool http_remote_identify(struct http_request *request);
+/* Returns the upstream over which the request can be forwarded to `datacenter`, or NULL. */
+struct upstream *http_remote_upstream(const struct http_request *request, struct slice datacenter);
+/* Checks the limits on the requests that wait for other datacenters. If one is reached, responds
+ * with 429 and returns false. */
+bool http_remote_admit(struct http_request *request, const struct upstream *upstream,
+                       struct slice datacenter, size_t body_bytes);
+/* Appends the head with which the request goes to another datacenter. */
+void http_remote_put_head(const struct http_request *request, struct buffer *out);
 
 /* --- http_agents.c --- */
 /* Removes the original client's address from the start of a channel's input. Returns false if more

@@ -178,15 +178,7 @@ bool http_parse_common(struct http_request *request)
 
 bool http_check_datacenter(struct http_request *request, unsigned flags)
 {
-    struct slice datacenter = http_param_value(request, "dc");
-
-    if (datacenter.size == 0) {
-        /* Later Consul releases also accept ?datacenter in place of ?dc. */
-        datacenter = http_param_value(request, "datacenter");
-    }
-
-    if (datacenter.size == 0 ||
-        slice_equal(datacenter, slice_from_text(request->conn->http->options.datacenter))) {
+    if (http_other_datacenter(request).size == 0) {
         return true;
     }
     http_reply_failure(request, flags, "No path to datacenter");
@@ -350,6 +342,12 @@ bool http_read_blocks(const struct http_request *request, uint64_t index)
 {
     const struct http_request_private *private = request->private;
 
+    /* An agent of another datacenter that has a later index got it before this cluster was rebuilt.
+     * It would keep that cluster's data until the wait ends. */
+    if ((index > 0 ? index : 1) < private->min_index && http_is_remote(request) &&
+        private->route->agents_only) {
+        return false;
+    }
     return private->min_index > 0 && (index > 0 ? index : 1) <= private->min_index &&
            !private->timed_out && !request->conn->http->draining && private->spec.watch_count > 0;
 }

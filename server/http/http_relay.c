@@ -1,5 +1,6 @@
 /* Forwards the requests that a client agent cannot serve itself to a server, and returns the
- * response unchanged. upstream.h chooses the server and fails over to another one.
+ * response unchanged. upstream.h chooses the server and fails over to another one. A server
+ * forwards requests to other datacenters in the same way (http_remote.c).
  *
  * A short body is buffered before the request is sent, so that the request can be retried. A body
  * that is long or of unknown length is streamed. */
@@ -11,12 +12,16 @@
 #include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
 
+/* The memory that a streamed request body is assumed to hold while it is forwarded. */
+enum { RELAY_STREAMED_BYTES = 512 * 1024 };
+
 struct http_relay {
     struct http_conn *conn;
     /* The request's exchange with the server. NULL once the exchange has ended. */
     struct upstream_exchange *exchange;
-    struct buffer head; /* Buffers the response head until it is complete. */
-    bool headed;        /* The response head has been passed to the client. */
+    struct buffer head;  /* Buffers the response head until it is complete. */
+    bool headed;         /* The response head has been passed to the client. */
+    size_t remote_bytes; /* The part of http_server.remote_bytes that this request accounts for. */
 };
 
 static void relay_on_free(struct http_request *request)
@@ -24,6 +29,7 @@ static void relay_on_free(struct http_request *request)
     struct http_relay *relay = request->private->relay;
 
     request->private->relay = NULL;
+    request->conn->http->remote_bytes -= relay->remote_bytes;
     if (relay->exchange != NULL) {
         upstream_close(relay->exchange);
     }
@@ -107,7 +113,8 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
              * "Expect: 100-continue" was left unread, which makes it unclear where the next request
              * starts. Proconsul servers up to 0.3.0 do not add the header in the second case, so
              * the agent must check for it too. */
-            if (!conn->close_after && (conn->http->draining || http_conn_body_is_uncertain(conn))) {
+            if (!conn->close_after && ((conn->http->draining && conn->agent == NULL) ||
+                                       http_conn_body_is_uncertain(conn))) {
                 conn->close_after = true;
                 bytes = relay_say_close(relay, bytes, head.size - 2);
             }
@@ -219,19 +226,48 @@ static void relay_put_head(const struct http_request *request, struct buffer *ou
     assert(line != NULL);
     buffer_append(out, conn->in.data, line_bytes);
     buffer_append_text(out, HTTP_RELAYED_HEADER ": 1\r\n");
+    if (http_translates(request)) {
+        buffer_append_text(out, UPSTREAM_TRANSLATE_HEADER ": 1\r\n");
+    }
     if (token[0] != '\0' && http_token_sent(request).size == 0) {
         buffer_printf(out, "X-Consul-Token: %s\r\n", token);
     }
     buffer_append(out, conn->in.data + line_bytes, conn->head_bytes - line_bytes);
 }
 
-/* Sends the request with as much of its body as has arrived. If memory runs out, responds with 500
- * and returns false. */
-static bool relay_open(struct http_request *request, bool open_ended)
+/* Returns the upstream that takes the request. If there is none, responds and returns NULL. */
+static struct upstream *relay_choose(struct http_request *request, struct slice datacenter,
+                                     size_t body_bytes)
+{
+    struct upstream *upstream = request->conn->http->options.upstream;
+
+    if (upstream != NULL) {
+        return upstream;
+    }
+    upstream = http_remote_upstream(request, datacenter);
+    if (upstream == NULL) {
+        http_reply_text(request, 500, SLICE_LITERAL(UPSTREAM_NO_PATH));
+        return NULL;
+    }
+    return http_remote_admit(request, upstream, datacenter, body_bytes) ? upstream : NULL;
+}
+
+/* Sends the request with as much of its body as has arrived. A server sends it to `datacenter`.
+ * Returns false if it has responded with an error instead. */
+static bool relay_open(struct http_request *request, struct slice datacenter, bool open_ended)
 {
     static const unsigned char nobody[16];
     struct http_conn *conn = request->conn;
-    const unsigned char *client = conn->client == NULL ? nobody : conn->client->address;
+    const bool remote = conn->http->options.upstream == NULL;
+    const size_t body_bytes = open_ended ? RELAY_STREAMED_BYTES : request->body.size;
+    struct upstream *upstream = relay_choose(request, datacenter, body_bytes);
+
+    if (upstream == NULL) {
+        return false;
+    }
+    const unsigned char *client = conn->agent != NULL    ? request->caller.address
+                                  : conn->client != NULL ? conn->client->address
+                                                         : nobody;
     struct http_relay *relay = calloc(1, sizeof(*relay));
     struct buffer bytes = {0};
     const struct upstream_terms terms = {
@@ -244,11 +280,10 @@ static bool relay_open(struct http_request *request, bool open_ended)
 
     if (relay != NULL) {
         (void)buffer_reserve(&bytes, conn->head_bytes + request->body.size);
-        relay_put_head(request, &bytes);
+        (remote ? http_remote_put_head : relay_put_head)(request, &bytes);
         buffer_append_slice(&bytes, request->body);
         relay->conn = conn;
-        relay->exchange =
-            upstream_open(conn->http->options.upstream, &terms, &bytes, &relay_handlers, relay);
+        relay->exchange = upstream_open(upstream, &terms, &bytes, &relay_handlers, relay);
     }
     if (relay == NULL || relay->exchange == NULL) {
         free(relay);
@@ -256,6 +291,8 @@ static bool relay_open(struct http_request *request, bool open_ended)
         return false;
     }
     metrics_count(conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
+    relay->remote_bytes = remote ? body_bytes : 0;
+    conn->http->remote_bytes += relay->remote_bytes;
     request->private->relay = relay;
     request->on_free = relay_on_free;
     request->on_cancel = relay_on_cancel;
@@ -263,18 +300,24 @@ static bool relay_open(struct http_request *request, bool open_ended)
     return true;
 }
 
-static void relay_handle(struct http_request *request)
+void http_forward(struct http_request *request, struct slice datacenter)
 {
-    if (relay_open(request, false)) {
+    assert(request->on_free == NULL);
+    if (relay_open(request, datacenter, false)) {
         /* Free the input buffer, because a forwarded blocking query may wait for a long time. */
         http_conn_shrink(request->conn);
     }
 }
 
+static void relay_handle(struct http_request *request)
+{
+    http_forward(request, http_other_datacenter(request));
+}
+
 bool http_relay_begin(struct http_request *request)
 {
     http_timing_begin(request);
-    return relay_open(request, true);
+    return relay_open(request, http_other_datacenter(request), true);
 }
 
 void http_relay_add(struct http_conn *conn, const char *data, size_t size)
@@ -324,20 +367,48 @@ void http_relay_hurry(struct http_conn *conn, bool overdue)
     }
 }
 
-bool http_relay_takes(struct http_request *request)
+/* Returns the route on which a client agent forwards the request, or NULL if it does not. */
+static const struct http_route *relay_route_to_server(const struct http_request *request)
 {
     const struct http_server *http = request->conn->http;
 
-    if (http->options.upstream == NULL || slice_equal(request->path, SLICE_LITERAL("/"))) {
-        return false;
+    if (slice_equal(request->path, SLICE_LITERAL("/"))) {
+        return NULL;
     }
     const struct http_route *route = http_route_find(http, request->path);
-
     const char *home = http->options.home;
     const bool lacks_slash =
         home != NULL && slice_equal(request->path, slice_from(home, strlen(home) - 1));
 
-    if (route == NULL || !route->relayed || lacks_slash) {
+    return route == NULL || !route->relayed || lacks_slash ? NULL : route;
+}
+
+/* Returns the route on which a server forwards the request to another datacenter, or NULL if it
+ * does not. The endpoint reports an unknown datacenter, after its other checks, as in Consul. */
+static const struct http_route *relay_route_to_datacenter(const struct http_request *request)
+{
+    const struct slice datacenter = http_other_datacenter(request);
+
+    /* A malformed query may hide a local token. */
+    if (datacenter.size == 0 || request->private->bad_query ||
+        http_remote_upstream(request, datacenter) == NULL ||
+        !slice_starts_with(request->path, SLICE_LITERAL("/v1/")) || http_is_local(request->path)) {
+        return NULL;
+    }
+    const struct http_route *route = http_route_find(request->conn->http, request->path);
+
+    return route == NULL || route->ignores_dc || http_route_is_hidden(request, route)
+               ? NULL
+               : &http_relay_routes[1];
+}
+
+bool http_relay_takes(struct http_request *request)
+{
+    const struct http_route *route = request->conn->http->options.upstream != NULL
+                                         ? relay_route_to_server(request)
+                                         : relay_route_to_datacenter(request);
+
+    if (route == NULL) {
         return false;
     }
     request->private->known = true;

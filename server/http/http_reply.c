@@ -162,6 +162,9 @@ static void put_head(struct http_request *request, int status, const char *conte
     if (request->private->known) {
         buffer_append_text(out, "Vary: Accept-Encoding\r\n");
         buffer_append_slice(out, buffer_slice(&http->response_headers));
+        if (http_translates(request)) {
+            buffer_append_text(out, "X-Consul-Translate-Addresses: true\r\n");
+        }
     }
     if (meta != NULL) {
         put_meta(out, meta, http->options.acl->enabled && !http->options.acl->allow);

@@ -272,22 +272,23 @@ static bool route_is_blocked(const struct http_request *request)
     return false;
 }
 
-/* Returns true if the endpoint does not exist for this request. The server port has no agent-local
+/* The server port has no agent-local
  * endpoints, and only an agent's own requests reach the endpoints for agents. The decision depends
  * on the route, so the spelling of the path does not matter. */
-static bool route_is_hidden(const struct http_request *request, const struct http_route *route)
+bool http_route_is_hidden(const struct http_request *request, const struct http_route *route)
 {
     const bool from_agent = request->conn->agent != NULL;
 
     if (route != NULL && route->agents_only) {
-        return !from_agent || http_header(request, HTTP_RELAYED_HEADER).size > 0;
+        return !from_agent || http_header(request, HTTP_RELAYED_HEADER).size > 0 ||
+               (route->ignores_dc && http_is_remote(request));
     }
     return from_agent && http_is_local(request->path);
 }
 
 bool http_route_check(struct http_request *request)
 {
-    if (!http_browser_check(request)) {
+    if (!http_remote_identify(request) || !http_browser_check(request)) {
         return false;
     }
     if (request->method == HTTP_METHOD_OPTIONS && slice_equal(request->path, SLICE_LITERAL("*"))) {
@@ -295,8 +296,8 @@ bool http_route_check(struct http_request *request)
         http_reply_empty(request, 200);
         return false;
     }
-    /* This client agent forwards the request. It applies only its own access restrictions and rate
-     * limits, and the server does the remaining checks. */
+    /* This agent forwards the request. It applies only its own access restrictions and rate limits,
+     * and the server that receives it does the remaining checks. */
     if (http_relay_takes(request)) {
         if (route_is_blocked(request)) {
             http_reply_text(request, 403,
@@ -326,7 +327,7 @@ bool http_route_check(struct http_request *request)
     }
     const struct http_route *route = http_route_find(request->conn->http, request->path);
 
-    if (route_is_hidden(request, route)) {
+    if (http_route_is_hidden(request, route)) {
         http_reply_empty(request, 404);
         return false;
     }

@@ -5,7 +5,10 @@
  * first blocking query moves it to the larger watch share. It stays there, because such a client
  * sends its next blocking query as soon as the previous one returns. Each HTTP/2 stream counts like
  * a connection, and starts in the watch share. Large request bodies always need a place in the
- * general share, which therefore still limits the memory for them. */
+ * general share, which therefore still limits the memory for them.
+ *
+ * A request for another datacenter waits for seconds when the link fails, so it counts as a
+ * blocking query. */
 
 #include <sys/resource.h>
 
@@ -168,9 +171,14 @@ static bool request_may_block(const struct http_request *request)
 static bool share_fits_request(struct http_conn *conn)
 {
     const struct http_request *request = &conn->request;
+    const bool remote = http_other_datacenter(request).size > 0;
+    const bool half_free = conn->client->shares[HTTP_SHARE_GENERAL] <= share_limit(conn->http) / 2;
 
     if (request->chunked || request->content_length > HTTP_SMALL_BODY_BYTES) {
-        return share_enter(conn, HTTP_SHARE_GENERAL);
+        return (!remote || half_free) && share_enter(conn, HTTP_SHARE_GENERAL);
+    }
+    if (remote) {
+        return share_enter(conn, HTTP_SHARE_WATCH);
     }
     if (!request_may_block(request)) {
         return conn->share != HTTP_SHARE_NONE || share_enter(conn, HTTP_SHARE_WATCH) ||
@@ -179,8 +187,7 @@ static bool share_fits_request(struct http_conn *conn)
     /* Patroni watches its leader key. So that it still can when another program has filled the
      * watch share, queries for keys may use up to half of the general share. */
     return share_enter(conn, HTTP_SHARE_WATCH) ||
-           (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) &&
-            conn->client->shares[HTTP_SHARE_GENERAL] <= share_limit(conn->http) / 2 &&
+           (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) && half_free &&
             share_enter(conn, HTTP_SHARE_GENERAL));
 }
 

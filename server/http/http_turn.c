@@ -29,6 +29,7 @@ static void shared_identity(struct buffer *out, const struct http_request *reque
     buffer_put_string(out, request->caller.rights == NULL ? SLICE_EMPTY
                                                           : request->caller.rights->accessor);
     buffer_put_u8(out, http_is_call(request));
+    buffer_put_u8(out, http_shows_wan_addresses(request));
     buffer_put_string(out, request->path);
     for (size_t i = 0; i < request->param_count; i++) {
         const struct http_param *param = &request->params[i];

@@ -288,6 +288,20 @@ static struct acl_record acl_anonymous(void)
                                .description = SLICE_LITERAL("Anonymous Token")};
 }
 
+bool acl_may_travel(struct store *store, struct slice secret)
+{
+    struct store_txn txn;
+    struct acl_record token;
+
+    if (store_read_begin(store, &txn) != STORE_OK) {
+        return false;
+    }
+    const int rc = acl_find(&txn, ACL_TOKEN, secret, &token);
+
+    store_read_end(&txn);
+    return rc == STORE_ENOTFOUND || (rc == STORE_OK && !token.local);
+}
+
 int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter, bool allow,
                 uint64_t now_ms, struct rights **out)
 {

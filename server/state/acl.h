@@ -100,6 +100,10 @@ static inline bool acl_is_expired(uint64_t expires_ms, uint64_t now_ms)
 int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter, bool allow,
                 uint64_t now_ms, struct rights **out);
 
+/* Returns true if the secret may be sent to another datacenter. That of a local token may not. Nor
+ * may any while the store cannot be read. */
+bool acl_may_travel(struct store *store, struct slice secret);
+
 /* --- writing --- */
 
 enum acl_verb {

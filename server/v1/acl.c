@@ -742,7 +742,7 @@ const struct http_route v1_routes_acl[] = {
     {"/v1/acl/templated-policy/preview/", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES,
      BY(acl_template_preview)},
     {"/v1/acl/token/self", GET, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_self)},
-    {"/v1/acl/bootstrap", PUT, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_bootstrap)},
+    {"/v1/acl/bootstrap", PUT, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_bootstrap), .ignores_dc = true},
     {"/v1/internal/acl/authorize", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_authorize)},
     {"/v1/internal/acl/policies/", GET, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_own),
      .agents_only = true},

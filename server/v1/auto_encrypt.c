@@ -206,6 +206,6 @@ const struct http_route v1_routes_auto_encrypt[] = {
     {"/v1/internal/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_ALL,
      .handler = auto_encrypt_roots, .agents_only = true},
     {"/v1/internal/ca/sign/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
-     .handler = auto_encrypt_sign, .agents_only = true},
+     .handler = auto_encrypt_sign, .agents_only = true, .ignores_dc = true},
     {.path = NULL},
 };

@@ -43,6 +43,7 @@ static int catalog_put_node(struct listing *listing)
         return rc;
     }
     listing_open(listing);
+    node = listing_node_shown(listing->request, &node);
     catalog_json_node(listing->out, &node, catalog_datacenter(listing->request));
     return STORE_OK;
 }
@@ -155,6 +156,7 @@ static int catalog_piece_of_node(struct http_request *request, struct store_txn 
         }
         buffer_append_char(piece->out, '{');
         json_member(piece->out, "Node");
+        node = listing_node_shown(request, &node);
         catalog_json_node(piece->out, &node, catalog_datacenter(request));
         json_member(piece->out, "Services");
     }
@@ -469,6 +471,8 @@ static int catalog_put_instance(struct listing *listing)
         listing_admit(listing, node.name, service.name,
                       &(struct filter_record){.node = &node, .service = &service})) {
         listing_open(listing);
+        node = listing_node_shown(listing->request, &node);
+        service = listing_service_shown(listing->request, &service);
         catalog_json_instance(listing->out, &node, &service, catalog_datacenter(listing->request));
     }
     return rc;
@@ -502,7 +506,7 @@ static void catalog_connect(struct http_request *request)
 
 const struct http_route v1_routes_catalog[] = {
     {"/v1/catalog/datacenters", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
-     .handler = v1_catalog_datacenters},
+     .handler = v1_catalog_datacenters, .ignores_dc = true},
     {"/v1/catalog/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
      .handler = catalog_nodes},
     {"/v1/catalog/services", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,
@@ -516,8 +520,8 @@ const struct http_route v1_routes_catalog[] = {
     {"/v1/catalog/node-services/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
      .exists = v1_is_stored, .handler = catalog_node_services},
     {"/v1/catalog/register", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
-     .handler = v1_catalog_register},
+     .handler = v1_catalog_register, .ignores_dc = true},
     {"/v1/catalog/deregister", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
-     .handler = v1_catalog_deregister},
+     .handler = v1_catalog_deregister, .ignores_dc = true},
     {.path = NULL},
 };

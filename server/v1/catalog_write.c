@@ -470,15 +470,15 @@ static bool catalog_read_checks(const struct register_request *input,
 
 /* --- The request --- */
 
-/* Validates the datacenter, node, ID and address in Consul's order. If one is invalid, sends an
- * error response and returns true. */
+/* Validates the datacenter, node, ID and address in Consul's order. Returns true if it has
+ * forwarded the request to another datacenter, or has sent an error response. */
 static bool catalog_refuse_node(struct http_request *request, const struct register_request *input)
 {
     const struct slice datacenter = slice_from_text(v1_of(request)->config->datacenter);
     struct uuid id;
 
     if (input->datacenter.size > 0 && !slice_equal(input->datacenter, datacenter)) {
-        http_reply_error(request, 500, "No path to datacenter");
+        http_forward(request, input->datacenter);
     } else if (input->node.size == 0) {
         http_reply_error(request, 500, "Must provide node");
     } else if (input->id.size > 0 && input->id.size != UUID_TEXT_BYTES) {
@@ -651,7 +651,7 @@ void v1_catalog_deregister(struct http_request *request)
                      &input, &err)) {
         catalog_refuse_body(request, &err);
     } else if (input.datacenter.size > 0 && !slice_equal(input.datacenter, datacenter)) {
-        http_reply_error(request, 500, "No path to datacenter");
+        http_forward(request, input.datacenter);
     } else if (input.node.size == 0) {
         http_reply_error(request, 500, "Must provide node");
     } else {

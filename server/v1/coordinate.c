@@ -436,7 +436,7 @@ static void coordinate_node(struct http_request *request)
 
 const struct http_route v1_routes_coordinate[] = {
     {"/v1/coordinate/datacenters", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
-     .handler = v1_coordinate_datacenters},
+     .handler = v1_coordinate_datacenters, .ignores_dc = true},
     {"/v1/coordinate/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
      .handler = coordinate_nodes},
     {"/v1/coordinate/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE,

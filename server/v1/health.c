@@ -246,10 +246,12 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
             return STORE_OK;
         }
     }
+    const struct catalog_node shown = listing_node_shown(request, node);
+
     listing_open(listing);
     buffer_append_char(out, '{');
     json_member(out, "Node");
-    catalog_json_node(out, node, v1_of(request)->config->datacenter);
+    catalog_json_node(out, &shown, v1_of(request)->config->datacenter);
     json_member(out, "Service");
     listing_put_service(listing, service);
     json_member_open(out, "Checks", '[');

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <uv.h>
 
+#include "kv/catalog/catalog_wan.h"
 #include "kv/catalog/primary.h"
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
@@ -192,10 +193,24 @@ bool listing_admit(struct listing *listing, struct slice node, struct slice serv
     return listing->order == NULL;
 }
 
+struct catalog_node listing_node_shown(const struct http_request *request,
+                                       const struct catalog_node *node)
+{
+    return http_shows_wan_addresses(request) ? catalog_translate_node(node) : *node;
+}
+
+struct catalog_service listing_service_shown(const struct http_request *request,
+                                             const struct catalog_service *service)
+{
+    return http_shows_wan_addresses(request) ? catalog_translate_service(service) : *service;
+}
+
 void listing_put_service(struct listing *listing, const struct catalog_service *service)
 {
+    const struct catalog_service shown = listing_service_shown(listing->request, service);
+
     (http_is_call(listing->request) ? catalog_json_service_exact
-                                    : catalog_json_service)(listing->out, service);
+                                    : catalog_json_service)(listing->out, &shown);
 }
 
 void listing_put_check(struct listing *listing, const struct catalog_check *check)

@@ -86,9 +86,15 @@ void listing_open(struct listing *listing);
 /* Like listing_open, but starts the object member `name`. */
 void listing_open_member(struct listing *listing, struct slice name);
 
-/* Appends a service as JSON. The format depends on whether the request came from an HTTP client or
- * was translated from a Consul agent's RPC call, which must preserve the difference between null
- * and empty lists. */
+/* Return the record with the address that the client is to see (http_shows_wan_addresses). Filters
+ * apply to the stored record, as in Consul. The results borrow from the arguments. */
+struct catalog_node listing_node_shown(const struct http_request *request,
+                                       const struct catalog_node *node);
+struct catalog_service listing_service_shown(const struct http_request *request,
+                                             const struct catalog_service *service);
+/* Appends a service as JSON, with the address that the client is to see. The format depends on
+ * whether the request came from an HTTP client or was translated from a Consul agent's RPC call,
+ * which must preserve the difference between null and empty lists. */
 void listing_put_service(struct listing *listing, const struct catalog_service *service);
 /* Appends a check in the format that the client expects, like listing_put_service. */
 void listing_put_check(struct listing *listing, const struct catalog_check *check);

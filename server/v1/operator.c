@@ -649,6 +649,7 @@ const struct http_route v1_routes_operator[] = {
      .handler = autopilot_state},
     {"/v1/operator/usage", GET, "OPTIONS,GET", RESOURCE_OPERATOR, .handler = operator_usage},
     {"/v1/operator/keyring", GET | PUT | POST | DELETE, "OPTIONS,GET,POST,PUT,DELETE",
-     RESOURCE_KEYRING, HTTP_JUDGE_ALL, .handler = v1_keyring, .deletes_body = true},
+     RESOURCE_KEYRING, HTTP_JUDGE_ALL, .handler = v1_keyring, .deletes_body = true,
+     .ignores_dc = true},
     {.path = NULL},
 };

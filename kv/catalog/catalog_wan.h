@@ -1,0 +1,21 @@
+#ifndef KV_CATALOG_CATALOG_WAN_H
+#define KV_CATALOG_CATALOG_WAN_H
+
+/* Replaces the addresses of catalog records with those that another datacenter must use
+ * (translate_wan_addrs). The replacement is the first of the tagged addresses "wan_ipv6",
+ * "wan_ipv4" and "wan" that the record has, as in Consul 1.8. The results borrow from the
+ * arguments. */
+
+#include "kv/catalog/catalog.h"
+
+/* Returns the node with its WAN address, or unchanged if it has none. */
+struct catalog_node catalog_translate_node(const struct catalog_node *node);
+/* Returns the service with its WAN address and with the port of its tagged address "wan". A service
+ * without those keeps its own, whatever addresses its node has. */
+struct catalog_service catalog_translate_service(const struct catalog_service *service);
+
+/* Returns the address that has `tag`, or an empty slice. `width` is the number of strings for each
+ * entry of `tagged`, which is 2 for a node and 3 for a service. */
+struct slice catalog_tagged_address(struct strings tagged, size_t width, struct slice tag);
+
+#endif

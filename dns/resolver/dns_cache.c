@@ -392,8 +392,9 @@ static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct d
 {
     const size_t arena_used = cache->arena_used;
     const size_t count = slot->instance_count;
-    struct dns_instance *list = dns_cache_take(cache, count * sizeof(*list));
-    struct dns_instance **healthy = dns_cache_take(cache, count * sizeof(struct dns_instance *));
+    const size_t capacity = count + count / 8 + 1; /* Leave room for instances that are added. */
+    struct dns_instance *list = dns_cache_take(cache, capacity * sizeof(*list));
+    struct dns_instance **healthy = dns_cache_take(cache, capacity * sizeof(struct dns_instance *));
 
     if (list == NULL || healthy == NULL ||
         catalog_index_service(r->txn, slot->service, &slot->index) != 0 ||
@@ -405,28 +406,30 @@ static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct d
     keep_compare(cache, list, count);
     slot->instances = list;
     slot->healthy = healthy;
+    slot->capacity = capacity;
+    slot->last_node_index = list[count - 1].node_index;
     slot->bytes = cache->arena_used - arena_used;
     cache_list_healthy(r, slot);
 }
 
 /* --- tracking catalog changes --- */
 
+/* Each instance that is added to a cached service is compared with all others. Beyond this many on
+ * one node, reading the whole service again is cheaper. */
+enum { CACHE_NODE_INSTANCES_MAX = 16 };
+
 struct recheck {
+    struct dns_cache *cache;
     struct dns_resolver *r;
     struct dns_cache_slot *slot;
 };
 
-/* Rereads the health of the service's instances on one node. The cached instances are sorted by
- * node, so a binary search finds that node's instances. */
-static bool cache_recheck_node(void *context, struct slice node)
+/* Returns where the instances on `node` begin. The cached instances are sorted by node. */
+static struct dns_instance *cache_find_node(const struct dns_cache_slot *slot, struct slice node)
 {
-    const struct recheck *recheck = context;
-    struct dns_instance *at = recheck->slot->instances;
-    const struct dns_instance *const end = at + recheck->slot->instance_count;
-    struct dns_reading reading;
-    struct dns_instance now;
+    struct dns_instance *at = slot->instances;
 
-    for (const struct dns_instance *high = end; at < high;) {
+    for (const struct dns_instance *high = at + slot->instance_count; at < high;) {
         struct dns_instance *middle = at + (high - at) / 2;
 
         if (slice_compare_nocase(middle->node, node) < 0) {
@@ -435,6 +438,18 @@ static bool cache_recheck_node(void *context, struct slice node)
             high = middle;
         }
     }
+    return at;
+}
+
+/* Rereads the health of the service's instances on one node. */
+static bool cache_recheck_node(void *context, struct slice node)
+{
+    const struct recheck *recheck = context;
+    const struct dns_instance *const end = recheck->slot->instances + recheck->slot->instance_count;
+    struct dns_instance *at = cache_find_node(recheck->slot, node);
+    struct dns_reading reading;
+    struct dns_instance now;
+
     if (dns_reading_begin(&reading, recheck->r, recheck->slot->service) != 0) {
         return false;
     }
@@ -451,11 +466,118 @@ static bool cache_recheck_node(void *context, struct slice node)
     return rc == 0 && !recheck->r->failed;
 }
 
+static bool places_share_ip(const struct dns_place *a, const struct dns_place *b)
+{
+    return a->kind == DNS_PLACE_IP && b->kind == DNS_PLACE_IP && a->ip.size == b->ip.size &&
+           memcmp(a->ip.bytes, b->ip.bytes, a->ip.size) == 0;
+}
+
+/* Does the work of keep_ip_names and keep_compare for one instance that has just been put in the
+ * list, except for `alone_srv`. Returns false if the cache is full. */
+static bool keep_compare_added(const struct recheck *recheck, const struct dns_instance *added)
+{
+    const struct dns_cache_slot *slot = recheck->slot;
+    struct dns_kept *kept = added->kept;
+    bool hosts = false;
+
+    if (!keep_ip_names(recheck->cache, recheck->r, added, 1)) {
+        return false;
+    }
+    for (int accept = 0; accept < DNS_ACCEPT_COUNT; accept++) {
+        kept->alone[accept] = true;
+        hosts = hosts || kept->places[accept].kind == DNS_PLACE_HOST;
+    }
+    for (size_t i = 0; i < slot->instance_count; i++) {
+        struct dns_kept *other = slot->instances[i].kept;
+
+        for (int accept = 0; accept < DNS_ACCEPT_COUNT && other != kept; accept++) {
+            const bool same = places_share_ip(&kept->places[accept], &other->places[accept]);
+
+            if (same || hosts || other->places[accept].kind == DNS_PLACE_HOST) {
+                memset(kept->alone, 0, sizeof(kept->alone));
+                memset(other->alone, 0, sizeof(other->alone));
+            }
+            if (same && accept == DNS_ACCEPT_ANY && kept->ip_name != NULL &&
+                other->ip_name != NULL) {
+                kept->ip_name = other->ip_name;
+            }
+        }
+    }
+    return true;
+}
+
+/* Inserts the instances that `reading` finds on `node` at `first`. Returns false if they do not fit
+ * or the read fails. */
+static bool cache_insert_node(const struct recheck *recheck, struct dns_reading *reading,
+                              struct slice node, struct dns_instance *first)
+{
+    struct dns_cache_slot *slot = recheck->slot;
+    struct dns_instance *at = first;
+    struct dns_instance now;
+    int rc = catalog_instances_seek(&reading->scan, node);
+
+    slot->last_node_index++;
+    while (rc == 0 && (rc = dns_reading_next(reading, recheck->r, &now)) == 0 &&
+           slice_equal_nocase(now.node, node)) {
+        now.node_index = slot->last_node_index;
+        if (slot->instance_count == slot->capacity ||
+            !keep_instance(recheck->cache, recheck->r, at == first ? NULL : at - 1, &now)) {
+            return false;
+        }
+        memmove(at + 1, at, (size_t)(slot->instances + slot->instance_count - at) * sizeof(*at));
+        slot->instance_count++;
+        *at = now;
+        if (at - first == CACHE_NODE_INSTANCES_MAX || !keep_compare_added(recheck, at++)) {
+            return false;
+        }
+    }
+    keep_find_alone(recheck->cache, first, (size_t)(at - first), DNS_ACCEPT_COUNT);
+    return (rc == 0 || rc == STORE_ENOTFOUND) && !recheck->r->failed;
+}
+
+/* Replaces the service's instances on one node with those that are now in the store. */
+static bool cache_reread_node(void *context, struct slice node)
+{
+    struct recheck *recheck = context;
+    struct dns_cache_slot *slot = recheck->slot;
+    const size_t arena_used = recheck->cache->arena_used;
+    const struct dns_instance *const end = slot->instances + slot->instance_count;
+    struct dns_instance *const first = cache_find_node(slot, node);
+    const struct dns_instance *next = first;
+    struct dns_reading reading;
+
+    while (next < end && slice_equal_nocase(next->node, node)) {
+        next++;
+    }
+    if (next != first) {
+        memmove(first, next, (size_t)(end - next) * sizeof(*next));
+        slot->instance_count -= (size_t)(next - first);
+    }
+    if (dns_reading_begin(&reading, recheck->r, slot->service) != 0) {
+        return false;
+    }
+    const bool ok = cache_insert_node(recheck, &reading, node, first);
+
+    catalog_scan_end(&reading.scan);
+    /* The replaced instances took about as much space as the new ones. */
+    recheck->cache->arena_dropped += recheck->cache->arena_used - arena_used;
+    return ok && slot->instance_count > 0;
+}
+
+static uint64_t versions_highest(const struct dns_versions *versions)
+{
+    const uint64_t higher =
+        versions->nodes > versions->services ? versions->nodes : versions->services;
+
+    return higher > versions->checks ? higher : versions->checks;
+}
+
 /* Brings a service's cached instances up to date after a catalog change. `alike` is true if only
  * health checks have changed. Returns false if the instances must be discarded and read again. */
-static bool cache_follow(struct dns_resolver *r, struct dns_cache_slot *slot, bool alike)
+static bool cache_follow(struct dns_cache *cache, struct dns_resolver *r,
+                         struct dns_cache_slot *slot, bool alike)
 {
-    struct recheck recheck = {r, slot};
+    struct recheck recheck = {cache, r, slot};
     const uint64_t index = slot->index;
 
     /* An unchanged Raft index normally proves that the service is unchanged. A client agent's
@@ -468,8 +590,8 @@ static bool cache_follow(struct dns_resolver *r, struct dns_cache_slot *slot, bo
     if (slot->index == index) {
         return true;
     }
-    if (!alike ||
-        !catalog_checks_changed(r->txn, slot->versions.checks, cache_recheck_node, &recheck)) {
+    if (!catalog_nodes_changed(r->txn, versions_highest(&slot->versions),
+                               alike ? cache_recheck_node : cache_reread_node, &recheck)) {
         return false;
     }
     cache_list_healthy(r, slot);
@@ -490,7 +612,7 @@ const struct dns_cache_slot *dns_cache_get(struct dns_cache *cache, struct dns_r
     const bool alike = versions_alike(&slot->versions, &cache->versions);
 
     if (slot->instances != NULL && (!alike || slot->versions.checks != cache->versions.checks) &&
-        !cache_follow(r, slot, alike)) {
+        !cache_follow(cache, r, slot, alike)) {
         slot->instances = NULL;
         cache->arena_dropped += slot->bytes;
     }

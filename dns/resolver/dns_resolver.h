@@ -226,8 +226,7 @@ struct dns_instance {
 };
 
 /* Each thread has a cache of decoded service instances. The catalog's Raft indexes show whether a
- * cached service is still up to date. If only checks have changed, only the affected nodes are read
- * again. */
+ * cached service is still up to date. After a change, only the affected nodes are read again. */
 enum {
     /* Maximum number of services in a DNS thread's cache. */
     DNS_CACHE_SERVICES_MAX = 512,
@@ -256,6 +255,8 @@ struct dns_cache_slot {
     struct dns_instance *instances; /* NULL if the instances are not cached yet. */
     /* 0 if the catalog has changed and the next query must count the instances again. */
     size_t instance_count;
+    size_t capacity;          /* The number of instances that `instances` and `healthy` can hold. */
+    uint32_t last_node_index; /* The highest node_index that has been assigned. */
     struct dns_versions versions;  /* The catalog indexes for which this slot is valid. */
     struct dns_instance **healthy; /* The instances that are healthy enough to be returned. */
     size_t healthy_count;

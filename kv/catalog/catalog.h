@@ -234,16 +234,19 @@ int catalog_index_nodes(struct store_txn *txn, uint64_t *index);
 int catalog_index_services(struct store_txn *txn, uint64_t *index);
 /* Like catalog_index_nodes, for the checks table. */
 int catalog_index_checks(struct store_txn *txn, uint64_t *index);
+/* Like catalog_index_nodes, for the highest index of those three tables. */
+int catalog_index_all(struct store_txn *txn, uint64_t *index);
 /* Gets the X-Consul-Index of a service name. The index covers the service's instances and their
  * nodes and checks. For a name without instances, the result is the last index at which any service
  * lost its last instance. If that has never happened, the result is the highest index of the nodes,
  * services and checks tables. Returns 0 or a store error. */
 int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t *index);
-/* Calls `each` for every node whose checks changed after index `since` of the checks table, so that
- * a cache can reread only those nodes. A node may be reported more than once. The node name borrows
- * from the transaction. Only the last few dozen changes are recorded. Returns false if the recorded
- * changes do not reach back to `since`, if `each` returns false, or on a read error. */
-bool catalog_checks_changed(struct store_txn *txn, uint64_t since,
-                            bool (*each)(void *context, struct slice node), void *context);
+/* Calls `each` for every node that changed, or whose services or checks changed, since
+ * catalog_index_all was `since`, so that a cache can reread only those nodes. A node may be
+ * reported more than once. The node name borrows from the transaction. Only the last few dozen
+ * changes are recorded. Returns false if the recorded changes do not reach back to `since`, if
+ * `each` returns false, or on a read error. */
+bool catalog_nodes_changed(struct store_txn *txn, uint64_t since,
+                           bool (*each)(void *context, struct slice node), void *context);
 
 #endif

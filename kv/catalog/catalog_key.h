@@ -56,17 +56,17 @@ int catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice
 #define CATALOG_INDEX_SERVICES SLICE_LITERAL("services")
 #define CATALOG_INDEX_CHECKS SLICE_LITERAL("checks")
 #define CATALOG_INDEX_EXTINCTION SLICE_LITERAL("service_last_extinction")
-/* Key of a record that lists the nodes whose checks changed recently, so that the DNS caches can
+/* Key of a record that lists the nodes that changed recently, so that the DNS caches can
  * reread only those nodes. It is in STORE_META because it is not replicated. The record starts with
- * the Raft index of the checks table (u64). The changes follow, newest first, each as the table's
+ * catalog_index_all (u64). The changes follow, newest first, each as that
  * index before the change (u64) and the node name (string). The record may be truncated at any
  * byte. */
-#define CATALOG_RECENT_CHECKS SLICE_LITERAL("recent-checks")
-/* Returns a reader over the list of recent check changes (CATALOG_RECENT_CHECKS), borrowed from the
- * transaction. `index` is the current Raft index of the checks table. The reader is empty if the
+#define CATALOG_RECENT_CHANGES SLICE_LITERAL("recent-changes")
+/* Returns a reader over the list of recent changes (CATALOG_RECENT_CHANGES), borrowed from the
+ * transaction. `index` is the current catalog_index_all. The reader is empty if the
  * list was written for a different index and is therefore outdated, as happens after a snapshot
  * restore. */
-struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index);
+struct reader catalog_recent_changes_at(struct store_txn *txn, uint64_t index);
 /* Each service that has instances has a record in STORE_INDEX with the Raft index of its last
  * change. The record's key is this prefix followed by the lower-case service name. */
 #define CATALOG_INDEX_SERVICE_PREFIX SLICE_LITERAL("service.")

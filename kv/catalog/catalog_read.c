@@ -437,9 +437,7 @@ int catalog_service_exists(struct store_txn *txn, struct slice service)
     return rc;
 }
 
-/* Gets the highest Raft index of the nodes, services and checks tables. As in Consul, this is the
- * X-Consul-Index of an unknown service as long as no service has ever lost its last instance. */
-static int index_service_never(struct store_txn *txn, uint64_t *index)
+int catalog_index_all(struct store_txn *txn, uint64_t *index)
 {
     const struct slice names[] = {CATALOG_INDEX_NODES, CATALOG_INDEX_SERVICES,
                                   CATALOG_INDEX_CHECKS};
@@ -474,32 +472,33 @@ int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t 
         return rc;
     }
     if (found == 0) {
-        return index_service_never(txn, index);
+        /* As in Consul, while no service has ever lost its last instance. */
+        return catalog_index_all(txn, index);
     }
     *index = found;
     return 0;
 }
 
-struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index)
+struct reader catalog_recent_changes_at(struct store_txn *txn, uint64_t index)
 {
     struct slice record = SLICE_EMPTY;
 
     /* If the read fails, `record` stays empty and the caller sees no recorded changes. */
-    (void)store_get(txn, STORE_META, CATALOG_RECENT_CHECKS, &record);
+    (void)store_get(txn, STORE_META, CATALOG_RECENT_CHANGES, &record);
     struct reader changes = reader_from(record);
 
     return reader_u64(&changes) == index ? changes : reader_from(SLICE_EMPTY);
 }
 
-bool catalog_checks_changed(struct store_txn *txn, uint64_t since,
-                            bool (*each)(void *context, struct slice node), void *context)
+bool catalog_nodes_changed(struct store_txn *txn, uint64_t since,
+                           bool (*each)(void *context, struct slice node), void *context)
 {
     uint64_t index;
 
-    if (catalog_index_checks(txn, &index) != 0) {
+    if (catalog_index_all(txn, &index) != 0) {
         return false;
     }
-    for (struct reader changes = catalog_recent_checks_at(txn, index); index != since;) {
+    for (struct reader changes = catalog_recent_changes_at(txn, index); index != since;) {
         index = reader_u64(&changes);
         const struct slice node = reader_string(&changes);
 

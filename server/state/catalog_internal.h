@@ -26,6 +26,7 @@ struct catalog_change {
     bool services;
     bool checks;
     bool node_wide;      /* The change affects all services of the node. */
+    bool other_node;     /* A second node has changed (catalog_change_note_node). */
     bool spare_sessions; /* If set, checks that become critical do not invalidate sessions. */
 };
 

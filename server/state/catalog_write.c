@@ -13,9 +13,9 @@
 /* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */
 enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
 
-/* Size limit of the CATALOG_RECENT_CHECKS record, which lists the nodes whose checks changed most
+/* Size limit of the CATALOG_RECENT_CHANGES record, which lists the nodes that changed most
  * recently. The limit keeps the record small enough to need no LMDB overflow page. */
-enum { RECENT_CHECKS_BYTES = 1900 };
+enum { RECENT_CHANGES_BYTES = 1900 };
 
 void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
                          struct session_stamp stamp, struct buffer *ended)
@@ -221,33 +221,36 @@ static int change_table(struct catalog_change *change, bool changed, struct slic
 
 void catalog_change_note_node(struct catalog_change *change, struct slice node)
 {
+    change->other_node = true;
     change_note(change, STORE_TOPIC_NODE, node);
     change_note(change, STORE_TOPIC_SERVICES, node);
     change_note(change, STORE_TOPIC_CHECK, node);
 }
 
-/* Adds `node` to the stored list of nodes whose checks changed recently. Caches read that list with
- * catalog_checks_changed, so that they can reread only those nodes. The entry includes the previous
- * index of the checks table, so this function must run before that index is advanced. */
-static int change_remember_checks(struct catalog_change *change, struct slice node)
+/* Adds `node` to the stored list of nodes whose records changed recently. Caches read that list
+ * with catalog_nodes_changed, so that they can reread only those nodes. The entry includes the
+ * previous index of the catalog, so this function must run before any table's index is advanced. */
+static int change_remember(struct catalog_change *change, struct slice node)
 {
     struct buffer record = {0};
     uint64_t before;
-    int rc = catalog_index_checks(change->txn, &before);
+    int rc = catalog_index_all(change->txn, &before);
 
     if (rc != 0) {
         return rc;
     }
-    const struct reader older = catalog_recent_checks_at(change->txn, before);
+    const struct reader older = catalog_recent_changes_at(change->txn, before);
 
     buffer_put_u64(&record, change->index);
-    buffer_put_u64(&record, before);
-    buffer_put_string(&record, node);
-    buffer_append(&record, older.at, (size_t)(older.end - older.at));
-    record.size = record.size < RECENT_CHECKS_BYTES ? record.size : RECENT_CHECKS_BYTES;
+    if (!change->other_node) { /* Otherwise the list starts anew, and caches reread everything. */
+        buffer_put_u64(&record, before);
+        buffer_put_string(&record, node);
+        buffer_append(&record, older.at, (size_t)(older.end - older.at));
+    }
+    record.size = record.size < RECENT_CHANGES_BYTES ? record.size : RECENT_CHANGES_BYTES;
     rc = record.failed
              ? STORE_ENOMEM
-             : store_put(change->txn, STORE_META, CATALOG_RECENT_CHECKS, buffer_slice(&record));
+             : store_put(change->txn, STORE_META, CATALOG_RECENT_CHANGES, buffer_slice(&record));
     buffer_deinit(&record);
     return rc;
 }
@@ -259,15 +262,15 @@ int catalog_change_finish(struct catalog_change *change, struct slice node)
     if (rc == 0 && change->node_wide) {
         rc = change_touch_node(change, node);
     }
+    if (rc == 0 && (change->nodes || change->services || change->checks)) {
+        rc = change_remember(change, node);
+    }
     if (rc == 0) {
         rc = change_table(change, change->nodes, CATALOG_INDEX_NODES, STORE_TOPIC_NODE, node);
     }
     if (rc == 0) {
         rc = change_table(change, change->services, CATALOG_INDEX_SERVICES, STORE_TOPIC_SERVICES,
                           node);
-    }
-    if (rc == 0 && change->checks) {
-        rc = change_remember_checks(change, node);
     }
     if (rc == 0) {
         rc = change_table(change, change->checks, CATALOG_INDEX_CHECKS, STORE_TOPIC_CHECK, node);

@@ -72,7 +72,7 @@ static void tie_report(const struct update *update, enum journal_kind kind,
 
 /* Advances the catalog's indexes as if the tie's service instance had been written. This wakes
  * blocking queries, updates the client agents' copies of the catalog, and makes the DNS threads
- * drop their cached copy. */
+ * reread the instance. */
 static int tie_touch_service(const struct update *update, const struct primary_tie *tie)
 {
     struct catalog_change change;

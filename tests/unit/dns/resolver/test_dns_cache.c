@@ -185,9 +185,9 @@ static void renew(void)
     dns_cache_renew(kept->cache, &fixture.txn);
 }
 
-/* A cached service must stay cached until that service itself changes. Queries for unknown names
+/* A cached service must stay cached when it or anything else changes. Queries for unknown names
  * must not use cache space. */
-static void only_its_own_change_ends_it(void **state)
+static void a_service_stays_cached(void **state)
 {
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
     struct dns_zone *zone = dns_zone_new(&fixture.config);
@@ -227,7 +227,8 @@ static void only_its_own_change_ends_it(void **state)
                                        .node = "n1", .address = "10.0.0.2", .service = "steady"});
     renew();
     (void)answer(kept, zone, "steady.service.consul A", 0, false, 1, out);
-    assert_null(kept->list[0]->kept);
+    assert_non_null(kept->list[0]->kept);
+    assert_true(slice_equal(kept->list[0]->node_address, SLICE_LITERAL("10.0.0.2")));
     store_read_end(&fixture.txn);
     dns_zone_free(zone);
 }
@@ -492,7 +493,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(answers_are_the_same_with_and_without),
-        cmocka_unit_test(only_its_own_change_ends_it),
+        cmocka_unit_test(a_service_stays_cached),
         cmocka_unit_test(checks_are_followed_without_reading_the_service_again),
         cmocka_unit_test(services_are_right_whenever_they_are_asked_for),
         cmocka_unit_test(reverse_names_are_kept),

@@ -3,7 +3,8 @@
 
 /* The DNS server. It serves UDP and TCP in its own threads, and answers from the local store
  * according to Consul's rules (conformance NOTES-dns-cli, sections 3 to 7). Each thread has its own
- * sockets and read transaction. Answering a query does not allocate memory. */
+ * sockets and read transaction. Answering a query does not allocate memory, unless it executes a
+ * prepared query. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -93,13 +94,17 @@ enum dns_mirror_kind {
     /* A reverse lookup, whose name is an IP address as inet_ntop writes it. The mirror fetches one
      * table with all addresses instead of one entry per address. */
     DNS_MIRROR_ADDRESS,
+    DNS_MIRROR_QUERY, /* The result of a prepared query. */
+    /* The instances that a prepared query finds in another datacenter. The name is the text of a
+     * query_failover_key. */
+    DNS_MIRROR_FAILOVER,
     DNS_MIRROR_KINDS
 };
 
 /* The result of looking up a mirror entry. */
 struct dns_mirrored {
     /* For DNS_MIRROR_NODE and DNS_MIRROR_ADDRESS: the name of the matching node or service, or
-     * empty if nothing matches. */
+     * empty if nothing matches. For prepared queries: the result (kv/catalog/query_result.h). */
     struct slice name;
     /* For DNS_MIRROR_ADDRESS: true if `name` is a service, false if it is a node. */
     bool of_service;
@@ -120,6 +125,18 @@ struct dns_mirror {
     uint64_t wait_ms; /* How long a query waits for an entry before it gets SERVFAIL. */
 };
 
+struct caller;
+
+/* Executes prepared queries on a store that has the whole catalog. */
+struct dns_queries {
+    void *context;
+    /* Appends the result of the query `name` (kv/catalog/query_result.h) for the client at
+     * `address`, or nothing if there is no such query. Runs on the DNS threads. Returns false on an
+     * error. If this callback is NULL, there are no queries. */
+    bool (*execute)(void *context, struct store_txn *txn, const struct caller *caller,
+                    struct slice name, struct slice address, struct buffer *out);
+};
+
 struct dns_options {
     struct store *store;
     const struct dns_config *config;          /* Copied, including its strings. */
@@ -137,7 +154,8 @@ struct dns_options {
     /* Callbacks that fetch catalog entries on demand; copied. NULL if the store has the whole
      * catalog. */
     const struct dns_mirror *mirror;
-    uint64_t tcp_idle_ms; /* Timeout for idle TCP connections; 0 means DNS_TCP_IDLE_MS. */
+    struct dns_queries queries; /* Used if there is no mirror. */
+    uint64_t tcp_idle_ms;       /* Timeout for idle TCP connections; 0 means DNS_TCP_IDLE_MS. */
     /* True if the store holds none of the cluster's state yet. Queries that need the store then get
      * SERVFAIL until dns_server_set_absent clears the flag. */
     bool absent;

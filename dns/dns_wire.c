@@ -636,7 +636,7 @@ void dns_writer_opt(struct dns_writer *writer, const struct dns_query *query)
         dns_writer_u16(writer, (uint16_t)(SUBNET_HEADER_BYTES + subnet_bytes(query)));
         dns_writer_u16(writer, query->subnet_family);
         dns_writer_u8(writer, query->subnet_bits);
-        dns_writer_u8(writer, 0);
+        dns_writer_u8(writer, query->subnet_scoped ? query->subnet_bits : 0);
         dns_writer_bytes(writer, query->subnet, subnet_bytes(query));
     }
 }

@@ -121,6 +121,7 @@ struct dns_query {
     bool has_subnet;
     uint16_t subnet_family; /* 1 for IPv4, 2 for IPv6, 0 if unspecified. */
     uint8_t subnet_bits;
+    bool subnet_scoped; /* Set by the resolver if the response depends on the subnet. */
     uint8_t subnet[DNS_SUBNET_BYTES_MAX]; /* Bits after the prefix are zero. */
 };
 
@@ -253,7 +254,7 @@ struct dns_record dns_record_meta(struct dns_name *owner, uint32_t ttl_s, struct
 size_t dns_opt_size(const struct dns_query *query);
 /* Appends the OPT record for the response to an EDNS query. The record has version 0, the payload
  * size that the client advertised, and no DO flag. The only option that is echoed is the client
- * subnet. Its scope is 0, because the response is the same for all clients. */
+ * subnet. Its scope is 0, which covers all clients, unless query->subnet_scoped is set. */
 void dns_writer_opt(struct dns_writer *writer, const struct dns_query *query);
 
 #endif

@@ -67,6 +67,8 @@ static const char *const store_dbi_names[STORE_DBI_COUNT] = {
     [STORE_ACL] = "acl",
     [STORE_JOURNAL] = "journal",
     [STORE_PRIMARY] = "primary",
+    [STORE_QUERY] = "query",
+    [STORE_QUERY_NAME] = "query-name",
     [STORE_FOLDERS] = "folders",
 };
 

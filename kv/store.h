@@ -77,9 +77,11 @@ enum store_table {
     /* name -> a cluster setting (server/state/autopilot.h) or the cluster ID
      * (server/state/cluster_id.h) */
     STORE_SETTING,
-    STORE_ACL,     /* ACL tokens, policies and roles (server/state/acl.h). */
-    STORE_JOURNAL, /* entry ID -> journal entry (server/state/journal.h) */
-    STORE_PRIMARY, /* The ties of instances to Patroni leader keys (kv/catalog/primary.h). */
+    STORE_ACL,        /* ACL tokens, policies and roles (server/state/acl.h). */
+    STORE_JOURNAL,    /* entry ID -> journal entry (server/state/journal.h) */
+    STORE_PRIMARY,    /* The ties of instances to Patroni leader keys (kv/catalog/primary.h). */
+    STORE_QUERY,      /* query UUID -> prepared query (kv/catalog/query.h) */
+    STORE_QUERY_NAME, /* a query's name or session -> query UUID */
     STORE_TABLE_COUNT
 };
 
@@ -108,6 +110,7 @@ enum store_topic {
      * tie to a leader key. The key is as in STORE_SERVICE. */
     STORE_TOPIC_TIE,
     STORE_TOPIC_AGENT_CA, /* The CAs for agents' certificates; the key is empty. */
+    STORE_TOPIC_QUERY,    /* All prepared queries; the key is empty. */
     STORE_TOPIC_COUNT
 };
 

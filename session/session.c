@@ -4,6 +4,7 @@
 
 #include <assert.h>
 
+#include "kv/catalog/query.h"
 #include "kv/journal_hook.h"
 
 #define SESSION_INDEX_NAME SLICE_LITERAL("sessions")
@@ -511,6 +512,9 @@ static int session_end(struct store_txn *txn, uint64_t index, struct session_sta
     }
     if (rc == 0) {
         rc = session_node_change(txn, buffer_slice(&node), &ended, false);
+    }
+    if (rc == 0) {
+        rc = query_remove_of_session(txn, index, &ended);
     }
     buffer_deinit(&node);
     return rc != 0 ? rc : session_changed(txn, index, &ended);

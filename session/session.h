@@ -117,8 +117,9 @@ int session_scan_next(struct session_scan *scan, struct session *out);
 /* Releases the scan's resources. Cannot fail. */
 void session_scan_end(struct session_scan *scan);
 
-/* Ends a session: removes it, releases or deletes the keys that it holds, and starts their
- * lock-delay. All changes happen at `index`. A missing session is not an error. */
+/* Ends a session: removes it, releases or deletes the keys that it holds, starts their
+ * lock-delay, and deletes its prepared queries. All changes happen at `index`. A missing session is
+ * not an error. */
 int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        const struct uuid *id);
 

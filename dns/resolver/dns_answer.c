@@ -16,6 +16,9 @@ struct dns_resolver *dns_resolver_new(void)
 
 void dns_resolver_free(struct dns_resolver *resolver)
 {
+    if (resolver != NULL) {
+        buffer_deinit(&resolver->prepared.result);
+    }
     free(resolver);
 }
 
@@ -49,6 +52,8 @@ static void resolver_begin(struct dns_resolver *r)
     r->authority_count = 0;
     r->additional_count = 0;
     r->instance_count = 0;
+    r->ordered_count = 0;
+    r->query.subnet_scoped = false;
     r->list_count = 0;
     r->look_count = 0;
     r->arena_used = 0;
@@ -143,6 +148,9 @@ static void answer_in_domain(struct dns_resolver *r)
     case DNS_TARGET_ADDRESS:
         dns_lookup_address(r, target);
         break;
+    case DNS_TARGET_PREPARED:
+        dns_lookup_prepared(r, target);
+        break;
     case DNS_TARGET_INVALID:
         r->rcode = DNS_NXDOMAIN;
         dns_add_authority(r, &soa);
@@ -189,6 +197,7 @@ static void answer_question(struct dns_resolver *r)
     case DNS_TARGET_SERVICE:
     case DNS_TARGET_NODE:
     case DNS_TARGET_ADDRESS:
+    case DNS_TARGET_PREPARED:
         if (type == DNS_AXFR) {
             r->rcode = DNS_NOTIMP;
         } else if (r->txn == NULL) {

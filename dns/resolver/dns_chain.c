@@ -170,6 +170,7 @@ static struct slice chain_step(struct dns_resolver *r, struct chain *chain, stru
     case DNS_TARGET_REVERSE:
         chain_step_foreign(r, chain, &name);
         break;
+    case DNS_TARGET_PREPARED: /* The client follows the CNAME itself. */
     case DNS_TARGET_INVALID:
         break;
     }

@@ -424,7 +424,8 @@ const struct dns_instance *dns_instances_draw(struct dns_resolver *r, size_t fir
                                               size_t count)
 {
     struct dns_instance **list = r->list + first;
-    const size_t other = index + dns_random_below(r, count - index);
+    const size_t other =
+        first + index < r->ordered_count ? index : index + dns_random_below(r, count - index);
     struct dns_instance *drawn = list[other];
 
     assert(first + count <= r->instance_count);

@@ -210,6 +210,11 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
                              ? 0
                              : dns_instances_collect(r, target->service, target->tag);
 
+    dns_answer_instances(r, count, dns_zone_service_ttl_s(r->zone, target->service));
+}
+
+void dns_answer_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s)
+{
     if (count == 0) {
         answer_unknown(r);
         return;
@@ -219,7 +224,7 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
     r->look_count = 0;
     const struct ask ask = {
         .type = r->query.type,
-        .ttl_s = dns_zone_service_ttl_s(r->zone, target->service),
+        .ttl_s = ttl_s,
         .owner = &r->question_name,
         .wire = r->query.name.wire,
         .wire_size = r->query.name.size,

@@ -94,8 +94,8 @@ static enum dns_target_kind keyword_kind(struct slice label)
         {SLICE_LITERAL("service"), DNS_TARGET_SERVICE},
         {SLICE_LITERAL("node"), DNS_TARGET_NODE},
         {SLICE_LITERAL("addr"), DNS_TARGET_ADDRESS},
-        /* Prepared queries and Connect are not implemented, so their names do not exist. */
-        {SLICE_LITERAL("query"), DNS_TARGET_INVALID},
+        {SLICE_LITERAL("query"), DNS_TARGET_PREPARED},
+        /* Connect is not implemented, so its names do not exist. */
         {SLICE_LITERAL("connect"), DNS_TARGET_INVALID},
         {SLICE_LITERAL("ingress"), DNS_TARGET_INVALID},
     };
@@ -179,6 +179,8 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
     target->kind = kind;
     if (kind == DNS_TARGET_NODE) {
         target->node = join_labels(target, &used, lower, name, 0, count);
+    } else if (kind == DNS_TARGET_PREPARED) {
+        target->service = join_labels(target, &used, lower, name, 0, count);
     } else {
         parse_service(target, lower, name, count);
     }

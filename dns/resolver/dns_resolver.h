@@ -5,6 +5,7 @@
  * the prepared configuration (the zone), the parsed query target, and the per-thread resolver,
  * which holds all the memory that a response may need. */
 
+#include <netinet/in.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -14,6 +15,7 @@
 #include "dns/dns_wire.h"
 #include "kv/acl/caller.h"
 #include "kv/catalog/catalog.h"
+#include "kv/catalog/query_result.h"
 #include "kv/store.h"
 #include "kv/util/slice.h"
 
@@ -92,6 +94,7 @@ enum dns_target_kind {
     DNS_TARGET_SERVICE,
     DNS_TARGET_NODE,
     DNS_TARGET_ADDRESS,
+    DNS_TARGET_PREPARED, /* A prepared query, whose name is in `service`. */
 };
 
 struct dns_target {
@@ -326,6 +329,14 @@ struct dns_mirror_view {
     char name[DNS_NAME_BYTES_MAX + 1];
 };
 
+/* The state that a resolver needs for prepared queries. The caller sets the first two members. */
+struct dns_prepared {
+    struct dns_queries queries;
+    struct in6_addr sender; /* The client's address, with IPv4 mapped to IPv6. */
+    struct buffer result;
+    struct query_rank ranks[DNS_INSTANCES_MAX];
+};
+
 struct dns_slot {
     /* The slot is in use only if this equals dns_resolver.message, the number of the current
      * response. */
@@ -383,6 +394,7 @@ struct dns_resolver {
     size_t authority_count;
     size_t additional_count;
     size_t instance_count;
+    size_t ordered_count; /* This many instances at the start of `list` must not be shuffled. */
     /* Instances examined so far for this response's CNAME chains; limited by
      * DNS_CHAIN_LOOKS_MAX. */
     size_t look_count;
@@ -410,6 +422,7 @@ struct dns_resolver {
     struct dns_bad_check bad_checks[DNS_NODE_CHECKS_MAX];
     struct dns_slot names[DNS_NAME_SLOTS];
     struct dns_slot seen[DNS_NAME_SLOTS];
+    struct dns_prepared prepared;
     _Alignas(16) uint8_t arena[DNS_ARENA_BYTES];
 };
 
@@ -560,6 +573,9 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
 /* Fills in the response to a service query. Sets NXDOMAIN if the service has no healthy
  * instance. */
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target);
+/* Fills in the response from the first `count` instances of r->list. Sets NXDOMAIN if there are
+ * none. */
+void dns_answer_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s);
 /* Fills in the response to a node query. Sets NXDOMAIN if the node does not exist. */
 void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target);
 /* Fills in the response to a query for a hex .addr name. */
@@ -571,6 +587,11 @@ bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
 /* Writes up to DNS_NAME_SERVERS_MAX NS records for healthy servers to `records`, and returns their
  * number. Adds the servers' addresses to the additional section. */
 size_t dns_lookup_name_servers(struct dns_resolver *r, struct dns_record *records);
+
+/* --- dns_prepared.c --- */
+
+/* Fills in the response for a prepared query. */
+void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target);
 
 /* --- dns_reverse.c --- */
 

@@ -23,10 +23,14 @@ struct in6_addr dns_client_address(const struct sockaddr_storage *peer)
     return address;
 }
 
+struct in6_addr dns_asker_address(const struct dns_asker *asker)
+{
+    return asker->conn != NULL ? asker->conn->client : dns_client_address(asker->header->msg_name);
+}
+
 uint32_t dns_client_hash(const struct dns_asker *asker)
 {
-    const struct in6_addr address =
-        asker->conn != NULL ? asker->conn->client : dns_client_address(asker->header->msg_name);
+    const struct in6_addr address = dns_asker_address(asker);
 
     return dns_hash(&address, sizeof(address));
 }

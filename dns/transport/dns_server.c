@@ -41,6 +41,7 @@ static size_t worker_resolve(struct dns_worker *worker, const struct dns_asker *
                              const void *query, size_t size, bool store, void *out,
                              size_t out_bytes)
 {
+    worker->resolver->prepared.sender = dns_asker_address(asker);
     return dns_resolver_answer(
         worker->resolver, worker->zone, store && worker->txn_live ? &worker->txn : NULL, query,
         size, asker->conn != NULL, (uint64_t)time(NULL), &worker->random, out, out_bytes);
@@ -561,6 +562,7 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
     worker->resolver = dns_resolver_new();
     if (worker->resolver != NULL) {
         worker->resolver->cache = dns_cache_new();
+        worker->resolver->prepared.queries = options->queries;
     }
     worker->batch = calloc(1, sizeof(*worker->batch));
     worker->tcp_out = malloc(DNS_TCP_OUT_BYTES);

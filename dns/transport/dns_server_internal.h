@@ -271,6 +271,8 @@ void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message);
 
 /* Returns the peer's address, with IPv4 mapped to IPv6. */
 struct in6_addr dns_client_address(const struct sockaddr_storage *peer);
+/* Returns the address of a query's sender, in the same form. */
+struct in6_addr dns_asker_address(const struct dns_asker *asker);
 /* Returns a hash of the sender's address, for per-client limits. */
 uint32_t dns_client_hash(const struct dns_asker *asker);
 /* Saves the sender of a query, so that the response can be sent later. Over TCP, the query counts

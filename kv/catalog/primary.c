@@ -212,6 +212,11 @@ bool primary_concerns(const struct catalog_service *service)
             primary_declared(service, &leader_key, &member));
 }
 
+unsigned primary_mirror_flags(const struct catalog_service *service)
+{
+    return slice_equal(service->extra, MIRROR_KEPT) ? PRIMARY_KEPT : 0;
+}
+
 int primary_flags(struct store_txn *txn, const struct catalog_service *service, unsigned *flags)
 {
     struct primary_tie tie;
@@ -222,11 +227,7 @@ int primary_flags(struct store_txn *txn, const struct catalog_service *service, 
     }
     const int rc = primary_tie_get(txn, service->node, service->id, &tie);
 
-    if (rc == STORE_OK) {
-        *flags = tie.flags;
-    } else if (slice_equal(service->extra, MIRROR_KEPT)) {
-        *flags = PRIMARY_KEPT;
-    }
+    *flags = rc == STORE_OK ? tie.flags : primary_mirror_flags(service);
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 

@@ -72,6 +72,8 @@ bool primary_concerns(const struct catalog_service *service);
  * store is read only if primary_concerns is true. A client agent's partial store (the mirror) has
  * no ties, so there the only possible flag is PRIMARY_KEPT. */
 int primary_flags(struct store_txn *txn, const struct catalog_service *service, unsigned *flags);
+/* Returns the flags of an instance that primary_mirror_adapt has rewritten. */
+unsigned primary_mirror_flags(const struct catalog_service *service);
 /* Returns true for the tags primary, master and standby-leader, ignoring case. */
 bool primary_is_leader_tag(struct slice tag);
 

@@ -46,6 +46,8 @@ static const struct {
     [STORE_ACL] = {"ACL", false},
     [STORE_JOURNAL] = {"Journal", false},
     [STORE_PRIMARY] = {"Register", true},
+    [STORE_QUERY] = {"PreparedQuery", false},
+    [STORE_QUERY_NAME] = {"PreparedQuery", true},
 };
 
 /* --- totals by name --- */

@@ -7,7 +7,7 @@
 enum { METADATA_ERROR = -1 };
 
 /* Returns Consul's message for an invalid pair, or NULL if the pair is valid. */
-static const char *metadata_pair_problem(const char *key, size_t value_size)
+static const char *metadata_pair_problem(const char *key, size_t value_size, bool reserved)
 {
     static const char allowed[] =
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
@@ -21,7 +21,7 @@ static const char *metadata_pair_problem(const char *key, size_t value_size)
     if (strlen(key) > METADATA_KEY_BYTES_MAX) {
         return "Key is too long (limit: 128 characters)";
     }
-    if (strncmp(key, "consul-", strlen("consul-")) == 0) {
+    if (!reserved && strncmp(key, "consul-", strlen("consul-")) == 0) {
         return "Key prefix 'consul-' is reserved for internal use";
     }
     if (value_size > METADATA_VALUE_BYTES_MAX) {
@@ -30,7 +30,8 @@ static const char *metadata_pair_problem(const char *key, size_t value_size)
     return NULL;
 }
 
-bool metadata_check(const json_t *object, struct errmsg *err)
+/* `reserved` allows the keys that only Consul may set. */
+static bool metadata_check_keys(const json_t *object, bool reserved, struct errmsg *err)
 {
     union {
         const json_t *in;
@@ -49,7 +50,7 @@ bool metadata_check(const json_t *object, struct errmsg *err)
     }
     json_object_foreach(pun.out, key, value)
     {
-        const char *problem = metadata_pair_problem(key, json_string_length(value));
+        const char *problem = metadata_pair_problem(key, json_string_length(value), reserved);
 
         if (problem != NULL && (first == NULL || strcmp(key, first) < 0)) {
             first = key;
@@ -60,4 +61,14 @@ bool metadata_check(const json_t *object, struct errmsg *err)
         }
     }
     return first == NULL;
+}
+
+bool metadata_check(const json_t *object, struct errmsg *err)
+{
+    return metadata_check_keys(object, false, err);
+}
+
+bool metadata_check_filter(const json_t *object, struct errmsg *err)
+{
+    return metadata_check_keys(object, true, err);
 }

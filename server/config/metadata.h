@@ -20,5 +20,7 @@ enum {
 /* Returns whether `object`, a JSON object of strings or NULL, is valid metadata. If it is not,
  * `err` receives Consul's message for the first invalid pair in key order. */
 bool metadata_check(const json_t *object, struct errmsg *err);
+/* Like metadata_check, for pairs that select nodes. Their keys may start with "consul-". */
+bool metadata_check_filter(const json_t *object, struct errmsg *err);
 
 #endif

@@ -246,6 +246,7 @@ static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
         .confirm = dns_confirm,
         .context = dns,
         .mirror = dns->source.mirror,
+        .queries = dns->source.queries,
         .absent = dns->source.absent,
         .take_socket = dns_take_socket,
     };

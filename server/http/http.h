@@ -456,6 +456,8 @@ struct http_read_result {
     const char *content_type; /* Defaults to "application/json". */
     uint64_t index;           /* Value of X-Consul-Index. 0 is sent as 1. */
     bool error;               /* `body` is an error message and is sent as text/plain. */
+    /* Nothing is sent now. The handler responds later, for example with http_read_finish. */
+    bool deferred;
 };
 
 /* The progress of a listing, which is a response that may have many entries, such as a recursive KV
@@ -562,6 +564,13 @@ bool http_read_blocks(const struct http_request *request, uint64_t index);
 struct http_meta http_read_meta(const struct http_request *request,
                                 const struct http_read_result *result,
                                 const struct replica_freshness *freshness);
+/* Returns Consul's static name for the request's consistency mode, such as "leader". */
+const char *http_read_consistency(const struct http_request *request);
+/* Replaces the key of watch number `index` of the request's http_read_spec. Call it from `run` if
+ * the key depends on the store. `key` is borrowed from the request. */
+void http_read_set_watch(struct http_request *request, size_t index, struct slice key);
+/* Responds to a read whose result was deferred. The caller still deinitializes `json`. */
+void http_read_finish(struct http_request *request, struct buffer *json);
 /* Adds the X-Cache header, and Age on a hit. Call it for requests with ?cached. */
 void http_read_cache_header(struct http_request *request);
 

@@ -221,12 +221,15 @@ void http_read_unwatch(struct http_request *request)
     }
 }
 
-static const char *read_effective(const struct http_request_private *private)
+void http_read_set_watch(struct http_request *request, size_t index, struct slice key)
 {
-    if ((private->spec.flags & HTTP_READ_EFFECTIVE) == 0) {
-        return NULL;
-    }
-    switch (private->consistency) {
+    assert(index < request->private->spec.watch_count);
+    request->private->spec.watches[index].key = key;
+}
+
+const char *http_read_consistency(const struct http_request *request)
+{
+    switch (request->private->consistency) {
     case REPLICA_DEFAULT:
         return "leader";
     case REPLICA_CONSISTENT:
@@ -262,7 +265,9 @@ struct http_meta http_read_meta(const struct http_request *request,
         .leader = (private->spec.flags & HTTP_READ_LEADER_HEADERS) != 0,
         .known_leader = freshness->known_leader,
         .last_contact_ms = freshness->last_contact_ms,
-        .effective = read_effective(private),
+        .effective = (private->spec.flags & HTTP_READ_EFFECTIVE) != 0
+                         ? http_read_consistency(request)
+                         : NULL,
     };
 }
 
@@ -291,6 +296,17 @@ void http_read_reply(struct http_request *request, struct http_read_result *resu
     const struct http_meta meta = http_read_meta(request, result, freshness);
 
     http_reply_buffer(request, result->status, result->content_type, &meta, &result->body);
+}
+
+void http_read_finish(struct http_request *request, struct buffer *json)
+{
+    struct http_read_result result = {
+        .status = 200, .content_type = "application/json", .body = *json};
+    struct replica_freshness freshness;
+
+    replica_freshness(request->conn->http->options.replica, &freshness);
+    http_read_reply(request, &result, &freshness);
+    *json = result.body;
 }
 
 static void read_on_wake(struct watch *watch);
@@ -445,6 +461,8 @@ static void read_run(struct http_request *request, const struct replica_freshnes
         http_reply_denied(request);
     } else if (rc != 0) {
         http_reply_failure(request, private->spec.flags, store_strerror(rc));
+    } else if (result.deferred) {
+        assert(private->phase == HTTP_PHASE_HANDLER);
     } else if (!whole) {
         if (woken) {
             http_shared_keep_long(request);

@@ -295,8 +295,9 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
         entries_restart(mirror, now_ms);
     }
     /* Store the response, unless it has the same Raft index as the leader's previous one. That
-     * happens when a blocking query times out without a change. */
-    if ((!entry->vouched || index != entry->index) &&
+     * happens when a blocking query times out without a change. The index of a prepared query's
+     * result does not cover coordinates and datacenters, so such a response is always stored. */
+    if ((!entry->vouched || index != entry->index || mirror_holds_result(entry->kind)) &&
         !entry_take(mirror, entry, index, records, &news)) {
         entry_failed(mirror, entry, now_ms);
         entry->due_ms = now_ms + RETRY_UNUSABLE_MS;

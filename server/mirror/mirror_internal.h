@@ -11,6 +11,12 @@
 /* The name of the single mirror entry that holds all addresses for reverse lookups. */
 #define MIRROR_ALL SLICE_LITERAL("all")
 
+/* Returns true for the entries that hold the result of a prepared query, not catalog records. */
+static inline bool mirror_holds_result(enum dns_mirror_kind kind)
+{
+    return kind == DNS_MIRROR_QUERY || kind == DNS_MIRROR_FAILOVER;
+}
+
 struct mirror_told {
     bool exists; /* The name exists in the catalog. */
     bool news;   /* The response differs from the previous one. */

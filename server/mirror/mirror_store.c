@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "kv/catalog/catalog_key.h"
+#include "kv/catalog/query_result.h"
 #include "kv/util/hash.h"
 #include "server/mirror/mirror_internal.h"
 #include "server/state/catalog_write.h"
@@ -15,7 +16,7 @@
 /* Each fetched entry has a record in STORE_SETTING, called its mark. The record's key is this
  * prefix, a letter for the entry's kind, and the entry's name. */
 #define MARK_PREFIX "mirror "
-static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a'};
+static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a', 'q', 'f'};
 
 /* Each address has a reverse lookup record in STORE_SETTING. The key is this prefix followed by the
  * address. The value is an encoded struct mark. */
@@ -44,7 +45,8 @@ struct mark {
     uint64_t index;
     bool exists;
     bool of_service;
-    /* The node or service that a node name or an address resolves to, or empty. */
+    /* The node or service that a node name or an address resolves to, or empty. For a
+     * prepared query, its whole result. */
     struct slice name;
 };
 
@@ -807,6 +809,31 @@ static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct
     return rc;
 }
 
+/* Stores the result of a prepared query in the entry's mark. */
+static int result_put(struct store *store, enum dns_mirror_kind kind, struct slice name,
+                      struct mark mark, struct mirror_told *out, struct errmsg *err)
+{
+    struct answer answer = {.records = SLICE_EMPTY};
+    struct query_result result;
+    struct mark before;
+
+    if (!query_result_valid(mark.name)) {
+        return errmsg_set(err, MIRROR_EINVAL, "the response is not a valid query result");
+    }
+    /* A template matches names that clients invent, and those must not displace real entries. */
+    mark.exists =
+        query_result_decode(mark.name, &result) && (!result.templated || result.instances.size > 0);
+    int rc = answer_begin(&answer, store);
+    const bool same = rc == 0 && mark_get(&answer.txn, kind, name, &before) == 0 &&
+                      slice_equal(before.name, mark.name);
+
+    rc = answer_end(&answer, rc != 0 ? rc : mark_put(&answer.txn, kind, name, &mark));
+    if (rc == 0) {
+        *out = (struct mirror_told){.exists = mark.exists, .news = !same};
+    }
+    return rc;
+}
+
 int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slice name,
                      uint64_t index, struct slice records, struct buffer *known,
                      struct mirror_told *out, struct errmsg *err)
@@ -817,6 +844,11 @@ int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slic
                             .known = *known,
                             .err = err};
     struct mark mark = {.index = index, .name = SLICE_EMPTY};
+
+    if (mirror_holds_result(kind)) {
+        mark.name = records;
+        return result_put(store, kind, name, mark, out, err);
+    }
     int rc = answer_begin(&answer, store);
 
     if (rc == 0) {
@@ -851,7 +883,7 @@ int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct sli
     struct mark mark = {.name = SLICE_EMPTY};
     int rc = answer_begin(&answer, store);
 
-    if (rc == 0) {
+    if (rc == 0 && !mirror_holds_result(kind)) {
         rc = answer_apply(&answer, kind, name, &mark);
     }
     if (rc == 0) {

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/buffer.h"
 #include "server/regex/regex_internal.h"
 
 struct regex {
@@ -23,7 +24,7 @@ struct regex {
     bool matched;
 };
 
-struct regex *regex_new(struct slice pattern, struct errmsg *err)
+static struct regex *regex_build(struct slice pattern, bool captures, struct errmsg *err)
 {
     struct regex_program *program = malloc(sizeof(*program));
     struct regex *regex = NULL;
@@ -32,6 +33,7 @@ struct regex *regex_new(struct slice pattern, struct errmsg *err)
         (void)errmsg_set(err, -1, "out of memory");
         return NULL;
     }
+    program->captures = captures;
     if (regex_compile(program, pattern, err) == 0) {
         const size_t positions = program->count + 1;
 
@@ -57,6 +59,16 @@ struct regex *regex_new(struct slice pattern, struct errmsg *err)
     }
     free(program);
     return regex;
+}
+
+struct regex *regex_new(struct slice pattern, struct errmsg *err)
+{
+    return regex_build(pattern, false, err);
+}
+
+struct regex *regex_new_capturing(struct slice pattern, struct errmsg *err)
+{
+    return regex_build(pattern, true, err);
 }
 
 void regex_free(struct regex *regex)
@@ -111,6 +123,8 @@ static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t
                 at++;
             } else if (step->kind == STEP_JUMP) {
                 at = (size_t)((ptrdiff_t)at + step->to);
+            } else if (step->kind == STEP_SAVE) {
+                at++;
             } else if (step->kind != STEP_IF) {
                 list[(*count)++] = (uint16_t)at;
             } else if ((step->rune & conditions) != 0) {
@@ -155,6 +169,7 @@ static bool step_takes(const struct regex *regex, const struct regex_step *step,
     case STEP_SPLIT:
     case STEP_JUMP:
     case STEP_IF:
+    case STEP_SAVE:
         break; /* These steps consume no character, so match_add() never puts them into a list. */
     }
     return false;
@@ -187,4 +202,129 @@ bool regex_matches(struct regex *regex, struct slice text)
         rune = next;
     }
     return regex->matched;
+}
+
+/* --- capturing ---
+ * The search backtracks in order of preference, as Go's does for short texts. It tries each pair of
+ * step and text position only once, which keeps the time linear. */
+
+/* A path to try later, or a saved position to restore when the paths after it have failed. */
+struct capture_job {
+    bool restores;
+    size_t target; /* the step, or the slot to restore */
+    size_t at;
+};
+
+struct capture {
+    const struct regex *regex;
+    struct slice text;
+    uint8_t *visited; /* one bit for each pair of text position and step */
+    size_t *slots;    /* the start and end of each group, or SIZE_MAX */
+    size_t slot_count;
+    struct buffer jobs;
+};
+
+static void capture_push(struct capture *capture, struct capture_job job)
+{
+    buffer_append(&capture->jobs, &job, sizeof(job));
+}
+
+static bool capture_visit_first(struct capture *capture, size_t position, size_t at)
+{
+    const size_t bit = at * capture->regex->count + position;
+    const bool first = (capture->visited[bit / 8] & 1U << bit % 8) == 0;
+
+    capture->visited[bit / 8] |= (uint8_t)(1U << bit % 8);
+    return first;
+}
+
+/* Follows one path and queues its alternatives. Returns true if the path reaches a match. */
+static bool capture_follow(struct capture *capture, size_t position, size_t at)
+{
+    const struct slice text = capture->text;
+
+    while (position < capture->regex->count) {
+        const struct regex_step *step = &capture->regex->steps[position];
+        const size_t to = (size_t)((ptrdiff_t)position + step->to);
+        size_t after = at;
+        const uint32_t rune = at == text.size ? RUNE_NONE : rune_next(text, &after);
+
+        if (!capture_visit_first(capture, position++, at)) {
+            return false;
+        }
+        if (step->kind == STEP_SPLIT) {
+            capture_push(capture, (struct capture_job){false, step->count ? position : to, at});
+            position = step->count ? to : position;
+        } else if (step->kind == STEP_JUMP) {
+            position = to;
+        } else if (step->kind == STEP_SAVE) {
+            if (step->rune < capture->slot_count) {
+                capture_push(capture,
+                             (struct capture_job){true, step->rune, capture->slots[step->rune]});
+                capture->slots[step->rune] = at;
+            }
+        } else if (step->kind == STEP_IF) {
+            /* The last byte is enough, because the conditions concern only ASCII characters. */
+            const uint32_t before = at == 0 ? RUNE_NONE : (unsigned char)text.data[at - 1];
+
+            if ((step->rune & match_conditions(before, rune)) == 0) {
+                return false;
+            }
+        } else if (rune != RUNE_NONE && step_takes(capture->regex, step, rune)) {
+            at = after;
+        } else {
+            return false;
+        }
+    }
+    capture->slots[1] = at;
+    return true;
+}
+
+static bool capture_from(struct capture *capture, size_t start)
+{
+    struct capture_job job = {.at = start};
+
+    capture->slots[0] = start;
+    capture_push(capture, job);
+    while (capture->jobs.size > 0 && !capture->jobs.failed) {
+        capture->jobs.size -= sizeof(job);
+        memcpy(&job, capture->jobs.data + capture->jobs.size, sizeof(job));
+        if (job.restores) {
+            capture->slots[job.target] = job.at;
+        } else if (capture_follow(capture, job.target, job.at)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool regex_capture(const struct regex *regex, struct slice text, struct slice *groups, size_t count)
+{
+    struct capture capture = {.regex = regex,
+                              .text = text,
+                              .visited = calloc((text.size + 1) * regex->count / 8 + 1, 1),
+                              .slots = calloc(2 * count, sizeof(size_t)),
+                              .slot_count = 2 * count};
+    const bool allocated = capture.visited != NULL && capture.slots != NULL;
+
+    assert(count > 0);
+    if (allocated) {
+        memset(capture.slots, 0xff, capture.slot_count * sizeof(size_t));
+        for (size_t at = 0; !capture_from(&capture, at) && at < text.size;) {
+            (void)rune_next(text, &at);
+        }
+        for (size_t i = 0; i < count; i++) {
+            const size_t start = capture.slots[2 * i], end = capture.slots[2 * i + 1];
+
+            groups[i] = end == SIZE_MAX || start >= end
+                            ? SLICE_EMPTY
+                            : slice_from(text.data + start, end - start);
+        }
+    }
+    const bool ok = allocated && !capture.jobs.failed;
+
+    free(capture.visited);
+    free(capture.slots);
+    buffer_deinit(&capture.jobs);
+    return ok;
 }

@@ -6,9 +6,7 @@
  * regcomp(3) is unsuitable, because it allows back-references and exponential cost.
  *
  * The syntax is Go's, and the text is UTF-8. Unicode classes such as \p{Greek}, and (?i) with
- * non-ASCII characters, are rejected rather than interpreted differently. The only result is
- * whether the text matches, so groups capture nothing and greedy and lazy repetition are
- * equivalent. */
+ * non-ASCII characters, are rejected rather than interpreted differently. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -31,6 +29,8 @@ struct regex;
  * regex_free(). Returns NULL and fills `err` if the pattern is invalid, unsupported or too large,
  * or if memory runs out. The message is Go's where Go has one. */
 struct regex *regex_new(struct slice pattern, struct errmsg *err);
+/* Like regex_new(), for use with regex_capture(). Each capturing group costs two more steps. */
+struct regex *regex_new_capturing(struct slice pattern, struct errmsg *err);
 /* Frees a compiled expression that regex_new() returned. Accepts NULL. */
 void regex_free(struct regex *regex);
 /* Returns the number of steps in the compiled expression, which bounds the cost of matching per
@@ -39,5 +39,11 @@ size_t regex_steps(const struct regex *regex);
 /* Returns whether any part of `text` matches. Cannot fail. Matching uses scratch space in `regex`,
  * so two threads must not share one. */
 bool regex_matches(struct regex *regex, struct slice text);
+/* Finds the leftmost match that Go would choose. Stores it in groups[0], and what the capturing
+ * groups matched in the rest of the `count` elements. They borrow from `text`, and are empty for a
+ * group that did not match. Memory use is proportional to the length of the text times the number
+ * of steps, so the caller must limit the text. Returns false only if memory runs out. */
+bool regex_capture(const struct regex *regex, struct slice text, struct slice *groups,
+                   size_t count);
 
 #endif

@@ -16,7 +16,8 @@ struct regex_group {
     size_t from; /* index of the group's first step */
     /* index of the jump that ends the previous alternative and has no target yet, or NOWHERE */
     size_t jump;
-    unsigned flags; /* flags to restore when the group closes */
+    unsigned flags;  /* flags to restore when the group closes */
+    uint32_t number; /* the group's number if it captures, and otherwise 0 */
 };
 
 struct compiler {
@@ -30,6 +31,8 @@ struct compiler {
     size_t depth;
     size_t piece;      /* first step of the item to which a repetition would apply, or NOWHERE */
     size_t repetition; /* pattern offset of the repetition operator just read, or NOWHERE */
+    uint32_t captures; /* number of capturing groups so far */
+    bool lazy;         /* The repetition being compiled prefers fewer matches. */
     struct regex_class class;
 };
 
@@ -398,7 +401,11 @@ static void compile_optional(struct compiler *compiler, size_t from, bool more)
 {
     const size_t end = compiler->program->count + 1;
 
-    if (compile_branch(compiler, from, STEP_SPLIT, end + more) && more) {
+    if (!compile_branch(compiler, from, STEP_SPLIT, end + more)) {
+        return;
+    }
+    compiler->program->steps[from].count = compiler->lazy;
+    if (more) {
         (void)compile_branch(compiler, end, STEP_JUMP, from);
     }
 }
@@ -428,7 +435,9 @@ static void compile_repeat(struct compiler *compiler, size_t from, unsigned low,
     if (endless && low > 0) {
         const size_t end = program->count;
 
-        (void)compile_branch(compiler, end, STEP_SPLIT, end - size);
+        if (compile_branch(compiler, end, STEP_SPLIT, end - size)) {
+            program->steps[end].count = !compiler->lazy;
+        }
     }
     /* The copies of the item beyond the minimum count are optional. Convert them from the last to
      * the first, so that they nest: (x(x(x)?)?)? */
@@ -450,8 +459,8 @@ static bool compile_repetition(struct compiler *compiler, size_t before)
     } else if (c != '{' || !compile_bounds(compiler, &low, &high)) {
         return false;
     }
-    /* Skip the "?" of a lazy repetition, because it does not affect whether the text matches. */
-    (void)(compiler->fault == NULL && compile_text(compiler, "?"));
+    compiler->lazy = (compiler->fault == NULL && compile_text(compiler, "?")) !=
+                     ((compiler->flags & FLAG_LAZY) != 0);
     if (before != NOWHERE) {
         compile_fail(compiler, "invalid nested repetition operator", before);
     } else if (compiler->piece == NOWHERE) {
@@ -478,6 +487,18 @@ static void compile_open(struct compiler *compiler, unsigned flags)
     compiler->piece = NOWHERE;
 }
 
+/* Opens a group that captures, if the program records groups. */
+static void compile_open_capture(struct compiler *compiler)
+{
+    const uint32_t number = compiler->program->captures ? ++compiler->captures : 0;
+
+    if (number > 0) {
+        compile_put(compiler, STEP_SAVE, 2 * number, 0);
+    }
+    compile_open(compiler, compiler->flags);
+    compiler->groups[compiler->depth].number = number;
+}
+
 /* Parses the group name after "(?P<" and opens the group. */
 static void compile_open_named(struct compiler *compiler, size_t from)
 {
@@ -486,7 +507,7 @@ static void compile_open_named(struct compiler *compiler, size_t from)
     for (int c; (c = compile_peek(compiler, 0)) >= 0; named = true) {
         compiler->at++;
         if (c == '>' && named) {
-            compile_open(compiler, compiler->flags);
+            compile_open_capture(compiler);
             return;
         }
         if (!regex_is_word((uint32_t)c)) {
@@ -571,8 +592,11 @@ static void compile_close(struct compiler *compiler)
         return;
     }
     compile_end_alternative(compiler, group);
+    if (group->number > 0) {
+        compile_put(compiler, STEP_SAVE, 2 * group->number + 1, 0);
+    }
     compiler->depth--;
-    compiler->piece = group->from;
+    compiler->piece = group->from - (group->number > 0); /* Include the opening STEP_SAVE. */
     compiler->flags = group->flags;
 }
 
@@ -636,7 +660,7 @@ static void compile_piece(struct compiler *compiler, int c)
     switch (c) {
     case '(':
         if (compile_peek(compiler, 0) != '?') {
-            compile_open(compiler, compiler->flags);
+            compile_open_capture(compiler);
         } else if (compile_peek(compiler, 3) >= 0 && compile_text(compiler, "?P<")) {
             compile_open_named(compiler, from);
         } else {

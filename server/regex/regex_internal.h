@@ -15,9 +15,10 @@ enum regex_kind {
     STEP_ANY,   /* matches any character */
     STEP_LINE,  /* matches any character except a newline */
     STEP_CLASS, /* matches a character in the `count` ranges that start at index `rune` */
-    STEP_SPLIT, /* continues both at the next step and at `to` */
+    STEP_SPLIT, /* continues both at the next step and at `to`; prefers `to` if `count` is 1 */
     STEP_JUMP,  /* continues at `to` */
     STEP_IF,    /* continues only if a regex_condition in the mask `rune` holds */
+    STEP_SAVE,  /* records the position as the start or end of a group; `rune` is the slot */
 };
 
 enum regex_condition {
@@ -81,6 +82,7 @@ struct regex_program {
     size_t count; /* Number of steps. Reaching position `count` means a match. */
     struct regex_range ranges[REGEX_RANGES_MAX];
     size_t range_count;
+    bool captures; /* Set by the caller: groups are compiled with STEP_SAVE. */
 };
 
 /* Compiles `pattern` into `program`. Returns 0, or -1 with a message in `err`. */

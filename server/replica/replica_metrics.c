@@ -248,6 +248,7 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_ACL:
+    case COMMAND_QUERY:
     case COMMAND_MEMBER:
     case COMMAND_ATTESTED:
         break;

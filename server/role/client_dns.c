@@ -41,6 +41,7 @@ struct client_dns {
     struct daemon_dns *dns;
     struct upstream *upstream;
     const struct acl_settings *acl;
+    const char *node_name;
     struct store *store;
     struct mirror *mirror;
     struct dns_mirror source;
@@ -127,7 +128,8 @@ static void fetch_put_name(struct buffer *out, struct slice name)
 
 static bool dns_fetch(void *context, unsigned place, const struct mirror_fetch *what)
 {
-    static const char *const paths[DNS_MIRROR_KINDS] = {"service/", "node/", "addresses"};
+    static const char *const paths[DNS_MIRROR_KINDS] = {"service/", "node/", "addresses",
+                                                        "query/name/", "query/failover/"};
     struct client_dns *dns = context;
     struct client_dns_fetch *fetch = &dns->fetches[place];
     struct buffer target = {0};
@@ -147,6 +149,10 @@ static bool dns_fetch(void *context, unsigned place, const struct mirror_fetch *
         request.answer_ms = ANSWER_MS;
     } else if (what->stale) {
         buffer_append_text(&target, "?stale");
+    }
+    if (what->kind == DNS_MIRROR_QUERY) {
+        buffer_append_text(&target, what->index != 0 || what->stale ? "&agent=" : "?agent=");
+        fetch_put_name(&target, slice_from_text(dns->node_name));
     }
     request.target = buffer_slice(&target);
     fetch->dns = dns;
@@ -388,6 +394,7 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     }
     dns->upstream = upstream;
     dns->acl = &daemon->config->acl;
+    dns->node_name = daemon->config->node_name;
     if (dns_open_handles(dns, daemon->loop, err) != 0) {
         free(dns);
         return -1;

@@ -4,14 +4,17 @@
 
 #include <uv.h>
 
+#include "server/daemon/daemon.h"
+
 enum { FRESH_MS = 100 /* how often the DNS responder is told how out of date the store may be */ };
 
 static void dns_tick(void *context, struct dns_server *responder)
 {
-    const struct server_dns *dns = context;
+    struct server_dns *dns = context;
     const uint64_t now_ms = uv_hrtime() / 1000000; /* the DNS responder uses the same clock */
     struct replica_freshness freshness;
 
+    server_queries_refresh(&dns->queries);
     dns_server_set_absent(responder, !replica_has_state(dns->replica));
     replica_freshness(dns->replica, &freshness);
     /* Tell the DNS responder when the store was last known to be current, which is the time of the
@@ -46,6 +49,8 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct serv
 {
     const struct daemon_dns_source source = {.store = replica_store(replica),
                                              .absent = !replica_has_state(replica),
+                                             .queries =
+                                                 server_queries_start(&out->queries, &daemon->v1),
                                              .tick_ms = FRESH_MS,
                                              .context = out,
                                              .tick = dns_tick,
@@ -63,4 +68,5 @@ void server_dns_stop(struct server_dns *dns)
     }
     daemon_dns_stop(dns->dns);
     dns->dns = NULL;
+    server_queries_stop(&dns->queries);
 }

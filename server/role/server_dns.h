@@ -7,6 +7,7 @@
 
 #include "server/daemon/daemon_dns.h"
 #include "server/replica/replica.h"
+#include "server/role/server_queries.h"
 
 struct server_dns {
     struct daemon_dns *dns; /* NULL if DNS is off */
@@ -15,6 +16,7 @@ struct server_dns {
      * It is pending while `reading` is true. */
     struct replica_read read;
     bool reading;
+    struct server_queries queries;
 };
 
 /* Starts DNS unless ports.dns is off. `daemon` and `replica` are borrowed. Returns 0, or -1 with

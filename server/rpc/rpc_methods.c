@@ -18,6 +18,8 @@
  * that agents that watch it do not poll in a tight loop. */
 #define NOTHING(name) READ("internal/nothing", name)
 #define KEYRING(verb) .request = verb " /v1/operator/keyring?relay-factor={#RelayFactor}", .flags = RPC_LOCAL
+#define EXECUTE(more) READ("query/{QueryIDOrName}/execute?limit={#Limit}&agent={Agent.Node}&source-ip={Source.Ip}" more, NULL)
+#define EXECUTE_REMOTE(more) .request = "POST /v1/internal/query/remote?limit={#Limit}" more, .body = "Query"
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
 #define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
 
@@ -77,6 +79,18 @@ static const struct rpc_method methods[] = {
     {"Coordinate.Node", READ("coordinate/node/{Node}", "Coordinates")},
     {"Coordinate.ListDatacenters", READ("coordinate/datacenters", NULL), .flags = RPC_LOCAL},
 
+    {"PreparedQuery.Apply", "Op=create", .request = "POST /v1/query", .body = "Query", .flags = RPC_ID},
+    {"PreparedQuery.Apply", "Op=update", PUT("query/{Query.ID}", "Query"), .flags = RPC_ID},
+    {"PreparedQuery.Apply", "Op=delete", DELETE("query/{Query.ID}"), .flags = RPC_ID},
+    {"PreparedQuery.Apply", .error = "Unknown prepared query operation: {Op}"},
+    {"PreparedQuery.List", READ("query", "Queries")},
+    {"PreparedQuery.Get", READ("query/{QueryID}", "Queries")},
+    {"PreparedQuery.Explain", READ("query/{QueryIDOrName}/explain", NULL)},
+    {"PreparedQuery.Execute", "Connect", EXECUTE("&connect=true")},
+    {"PreparedQuery.Execute", EXECUTE("")},
+    {"PreparedQuery.ExecuteRemote", "Connect", EXECUTE_REMOTE("&connect=true")},
+    {"PreparedQuery.ExecuteRemote", EXECUTE_REMOTE("")},
+
     {"Status.Ping", READ("status/leader", NULL), DONE, .flags = RPC_LOCAL},
     {"Status.Leader", READ("status/leader", NULL), .flags = RPC_LOCAL},
     {"Status.Peers", READ("status/peers", NULL), .flags = RPC_LOCAL | RPC_LIST},
@@ -135,9 +149,6 @@ static const struct rpc_method methods[] = {
     {"Intention.Match", NOTHING("Matches"), .flags = RPC_MATCHES},
     {"Intention.Check", NOTHING(NULL), .answer = "{\"Allowed\":true}"},
     {"Intention.", MISSING("Connect")},
-    {"PreparedQuery.List", NOTHING("Queries")},
-    {"PreparedQuery.Apply", MISSING("Prepared queries")},
-    {"PreparedQuery.", .error = "Query not found"},
     {"Catalog.GatewayServices", NOTHING("Services")},
     {"Internal.GatewayServiceDump", NOTHING("Dump")},
     {"Internal.ServiceTopology", NOTHING("ServiceTopology"), DONE},

@@ -31,6 +31,8 @@ const struct snapshot_table snapshot_tables[] = {
     {16, STORE_ACL, "acl"},
     {17, STORE_JOURNAL, "journal"},
     {18, STORE_PRIMARY, "primary"},
+    {19, STORE_QUERY, "query"},
+    {20, STORE_QUERY_NAME, "query-name"},
 };
 const size_t snapshot_table_count = sizeof(snapshot_tables) / sizeof(snapshot_tables[0]);
 static_assert(sizeof(snapshot_tables) / sizeof(snapshot_tables[0]) == STORE_TABLE_COUNT - 1,

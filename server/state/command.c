@@ -49,6 +49,9 @@ static int authorize_command(struct store_txn *txn, const struct caller *caller,
         may = caller_authorize_txn(caller, txn, command->txn_ops, &refusals);
         buffer_deinit(&refusals);
         break;
+    case COMMAND_QUERY:
+        may = query_authorize(txn, caller, &command->query.record);
+        break;
     case COMMAND_AUTOPILOT:
         may = caller_may(caller, RESOURCE_OPERATOR, SLICE_EMPTY, ACCESS_WRITE);
         break;
@@ -371,6 +374,15 @@ static int apply_acl(struct apply *apply, const struct command *command)
     return rc == ACL_EINVAL ? apply_refused(apply) : rc;
 }
 
+static int apply_query(struct apply *apply, const struct command *command)
+{
+    const int rc = query_apply(apply->txn, apply->index, command->query.verb,
+                               &command->query.record, &apply->result->error);
+
+    apply->result->ok = rc == 0;
+    return rc == QUERY_EINVAL ? apply_refused(apply) : rc;
+}
+
 static int apply_type(struct apply *apply, const struct command *command,
                       const struct primary_write *primary)
 {
@@ -403,6 +415,8 @@ static int apply_type(struct apply *apply, const struct command *command,
                              &apply->result->ok);
     case COMMAND_ACL:
         return apply_acl(apply, command);
+    case COMMAND_QUERY:
+        return apply_query(apply, command);
     case COMMAND_CLUSTER_ID:
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
     case COMMAND_AGENT_CAS:

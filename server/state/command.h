@@ -21,6 +21,7 @@
 #include "server/state/catalog_write.h"
 #include "server/state/journal.h"
 #include "server/state/primary_write.h"
+#include "server/state/query_write.h"
 #include "server/state/restore.h"
 #include "server/state/txn.h"
 #include "session/session.h"
@@ -71,6 +72,7 @@ enum command_type {
      * critical. That applies while the primary still renews its session. */
     COMMAND_PRIMARY_KEEP = 18,
     COMMAND_AGENT_CAS = 19, /* Adds CAs for agents' certificates (state/agent_ca.h). */
+    COMMAND_QUERY = 20,     /* Writes a prepared query (state/query_write.h). */
 };
 
 enum command_kv_verb {
@@ -140,6 +142,8 @@ void command_encode_primary_switch(struct buffer *out, bool on);
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep);
 /* Encodes a write of an ACL token, policy or role. Servers apply it with acl_apply. */
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record);
+/* Encodes a write of a prepared query. Servers apply it with query_apply. */
+void command_encode_query(struct buffer *out, enum query_verb verb, const struct query *query);
 /* Encodes a transaction. `ops` holds operations written by txn_op_encode. */
 void command_encode_txn(struct buffer *out, struct slice ops);
 

@@ -61,6 +61,10 @@ struct command {
             enum acl_verb verb;
             struct acl_record record;
         } acl;
+        struct {
+            enum query_verb verb;
+            struct query record;
+        } query;
     };
 };
 

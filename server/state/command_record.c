@@ -141,6 +141,13 @@ void command_encode_agent_cas(struct buffer *out, const struct agent_cas *cas)
     agent_cas_encode(out, cas);
 }
 
+void command_encode_query(struct buffer *out, enum query_verb verb, const struct query *query)
+{
+    encode_header_as(out, COMMAND_QUERY, true);
+    buffer_put_u8(out, (uint8_t)verb);
+    query_encode(out, query);
+}
+
 void command_encode_primary_switch(struct buffer *out, bool on)
 {
     encode_header(out, COMMAND_PRIMARY_SWITCH);
@@ -284,6 +291,8 @@ bool command_grows(struct slice command)
         return reader_u8(&reader) != COMMAND_RESTORE_ABORT;
     case COMMAND_ACL:
         return reader_u8(&reader) <= ACL_UPDATE;
+    case COMMAND_QUERY:
+        return reader_u8(&reader) != QUERY_DELETE;
     case COMMAND_TXN:
         return txn_grows(slice_from(reader.at, (size_t)(reader.end - reader.at)));
     case COMMAND_LEADER_START:
@@ -477,6 +486,11 @@ static bool decode_plain(struct slice bytes, struct command *out)
         out->acl.verb = (enum acl_verb)reader_u8(&reader);
         return out->acl.verb >= ACL_CREATE && out->acl.verb <= ACL_INITIALIZE &&
                acl_decode(slice_from(rest.data + 1, rest.size - 1), &out->acl.record);
+    case COMMAND_QUERY:
+        out->query.verb = (enum query_verb)reader_u8(&reader);
+        return out->query.verb >= QUERY_CREATE && out->query.verb <= QUERY_DELETE &&
+               query_decode(slice_from(rest.data + 1, rest.size - 1), &out->query.record) &&
+               !uuid_is_zero(&out->query.record.id);
     case COMMAND_CLUSTER_ID:
         out->cluster_id = read_uuid(&reader);
         return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);

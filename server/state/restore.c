@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/catalog/query.h"
 #include "kv/kv.h"
 #include "kv/util/hash.h"
 #include "server/state/acl.h"
@@ -26,8 +27,8 @@ enum {
  * Among the KV tables, and among the catalog tables, each table comes before the tables that refer
  * to it. */
 static const enum store_table restore_tables[] = {
-    STORE_LOCK_DELAY, STORE_SESSION,    STORE_KV,  STORE_NODE,    STORE_SERVICE,
-    STORE_CHECK,      STORE_COORDINATE, STORE_ACL, STORE_JOURNAL, STORE_PRIMARY,
+    STORE_LOCK_DELAY, STORE_SESSION, STORE_KV,      STORE_NODE,    STORE_SERVICE, STORE_CHECK,
+    STORE_COORDINATE, STORE_ACL,     STORE_JOURNAL, STORE_PRIMARY, STORE_QUERY,
 };
 enum { RESTORE_TABLE_COUNT = sizeof(restore_tables) / sizeof(restore_tables[0]) };
 
@@ -110,6 +111,15 @@ static bool coordinate_record_valid(struct slice key, struct slice value)
            slice_equal(key, catalog_key_slice(&own));
 }
 
+static bool query_valid(struct slice key, struct slice value)
+{
+    struct query query;
+
+    return query_decode(value, &query) && !uuid_is_zero(&query.id) &&
+           slice_equal(key, slice_from((const char *)query.id.bytes, UUID_BYTES)) &&
+           indexes_valid(query.create_index, query.modify_index);
+}
+
 bool restore_record_valid(enum store_table table, struct slice key, struct slice value)
 {
     struct kv_entry entry;
@@ -137,6 +147,8 @@ bool restore_record_valid(enum store_table table, struct slice key, struct slice
         return journal_record_valid(key, value);
     case STORE_PRIMARY:
         return primary_record_valid(key, value);
+    case STORE_QUERY:
+        return query_valid(key, value);
     default:
         return false;
     }
@@ -209,8 +221,8 @@ bool restore_records_extended(struct slice records)
         struct slice key;
 
         if (!reader.failed && staged_key_split(staged, &table, &key)) {
-            extended =
-                table == STORE_ACL && acl_decode(value, &record) && record.templates.count > 0;
+            extended = table == STORE_QUERY || (table == STORE_ACL && acl_decode(value, &record) &&
+                                                record.templates.count > 0);
         }
     }
     return extended;
@@ -468,6 +480,14 @@ static int staged_has_node(struct store_txn *txn, struct slice name)
                                          : STORE_ENOTFOUND;
 }
 
+/* A zero ID means that the record has no session, so nothing is missing. */
+static int staged_has_session(struct store_txn *txn, const struct uuid *id)
+{
+    return uuid_is_zero(id)
+               ? STORE_OK
+               : staged_has(txn, STORE_SESSION, slice_from((const char *)id->bytes, UUID_BYTES));
+}
+
 /* Checks the record's reference to a node, service or session. Returns 0 if the referenced record
  * has also been staged, and STORE_ENOTFOUND if not. */
 static int record_fits(struct store_txn *txn, enum store_table table, struct slice key,
@@ -478,19 +498,19 @@ static int record_fits(struct store_txn *txn, enum store_table table, struct sli
     struct catalog_service service;
     struct catalog_check check;
     struct catalog_key owner;
+    struct query query;
 
     switch (table) {
+    case STORE_QUERY:
+        return query_decode(value, &query) ? staged_has_session(txn, &query.session)
+                                           : STORE_ECORRUPT;
     case STORE_SESSION:
         return session_decode(value, &session) ? staged_has_node(txn, session.node)
                                                : STORE_ECORRUPT;
     case STORE_KV:
-        if (kv_entry_decode(key, value, &entry) != STORE_OK) {
-            return STORE_ECORRUPT;
-        }
-        return uuid_is_zero(&entry.session)
-                   ? STORE_OK
-                   : staged_has(txn, STORE_SESSION,
-                                slice_from((const char *)entry.session.bytes, UUID_BYTES));
+        return kv_entry_decode(key, value, &entry) == STORE_OK
+                   ? staged_has_session(txn, &entry.session)
+                   : STORE_ECORRUPT;
     case STORE_SERVICE:
         return catalog_service_decode(value, &service) ? staged_has_node(txn, service.node)
                                                        : STORE_ECORRUPT;
@@ -684,9 +704,18 @@ static bool record_adapt(enum store_table table, struct slice key, struct slice 
     struct catalog_node node;
     struct catalog_service service;
     struct catalog_check check;
+    struct query query;
 
     buffer_clear(out);
     switch (table) {
+    case STORE_QUERY:
+        if (!query_decode(value, &query)) {
+            return false;
+        }
+        query.create_index = at_most(query.create_index, index);
+        query.modify_index = index;
+        query_encode(out, &query);
+        break;
     case STORE_KV:
         if (kv_entry_decode(key, value, &entry) != STORE_OK) {
             return false;
@@ -752,6 +781,7 @@ static int record_derive(struct store_txn *txn, enum store_table table, struct s
     struct catalog_node node;
     struct catalog_service service;
     struct catalog_key first;
+    struct query query;
     struct buffer name = {0};
     int rc = STORE_OK;
 
@@ -776,6 +806,9 @@ static int record_derive(struct store_txn *txn, enum store_table table, struct s
         if (rc == STORE_OK && catalog_index_key(&first, service.name)) {
             rc = store_index_set(txn, catalog_key_slice(&first), index);
         }
+    } else if (table == STORE_QUERY && query_decode(value, &query)) {
+        rc = query_link(txn, &query);
+        rc = rc != STORE_OK ? rc : query_changed(txn, index);
     }
     rc = name.failed ? STORE_ENOMEM : rc;
     buffer_deinit(&name);
@@ -834,6 +867,10 @@ static int table_prune(struct store_txn *txn, enum store_table table, uint64_t i
         rc = staged_has(txn, table, key);
         if (rc == STORE_ENOTFOUND) {
             rc = store_delete(txn, table, key);
+            /* indexes_settle cannot advance this index, because older servers do not have it. */
+            if (rc == STORE_OK && table == STORE_QUERY) {
+                rc = query_changed(txn, index);
+            }
             if (rc == STORE_OK && table == STORE_KV) {
                 /* Leave a tombstone, so that the index of a listing does not go backwards. */
                 rc = number.failed ? STORE_ENOMEM
@@ -895,7 +932,7 @@ static int state_replace(struct store_txn *txn, uint64_t index, struct session_s
                          bool adopts)
 {
     static const enum store_table derived[] = {STORE_SESSION_NODE, STORE_SESSION_KEY, STORE_NODE_ID,
-                                               STORE_SERVICE_NAME};
+                                               STORE_SERVICE_NAME, STORE_QUERY_NAME};
     int rc = STORE_OK;
 
     for (size_t i = 0; rc == STORE_OK && i < sizeof(derived) / sizeof(derived[0]); i++) {

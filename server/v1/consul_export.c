@@ -11,6 +11,7 @@
 #include "server/json/record_pack.h"
 #include "server/v1/acl.h"
 #include "server/v1/consul_state.h"
+#include "server/v1/query.h"
 
 enum { EXPORT_PIECE_BYTES = 256 * 1024 };
 
@@ -161,6 +162,7 @@ static bool put_entry(struct exporter *exporter, enum store_table table, struct 
     struct catalog_check check;
     struct session session;
     struct kv_entry entry;
+    struct query query;
 
     buffer_clear(&exporter->json);
     switch (table) {
@@ -177,6 +179,12 @@ static bool put_entry(struct exporter *exporter, enum store_table table, struct 
         }
         v1_put_session(&exporter->json, &session);
         return put_record(exporter, CONSUL_SESSION);
+    case STORE_QUERY:
+        if (!query_decode(value, &query)) {
+            return false;
+        }
+        query_put_json(&exporter->json, &query);
+        return put_record(exporter, CONSUL_QUERY);
     case STORE_ACL:
         return put_acl(exporter, key, value);
     default:
@@ -227,7 +235,8 @@ static int put_table(struct exporter *exporter, enum store_table table, struct s
  * within a minute. */
 static int put_state(struct exporter *exporter)
 {
-    static const enum store_table tables[] = {STORE_NODE, STORE_SESSION, STORE_ACL, STORE_KV};
+    static const enum store_table tables[] = {STORE_NODE, STORE_SESSION, STORE_ACL, STORE_KV,
+                                              STORE_QUERY};
     msgpack_packer packer = pack_into(&exporter->out);
     struct snapshot_meta *meta = exporter->meta;
     struct autopilot_config autopilot;

@@ -10,6 +10,7 @@
 #include "server/v1/acl.h"
 #include "server/v1/catalog.h"
 #include "server/v1/consul_state.h"
+#include "server/v1/query.h"
 
 enum { NS_PER_MS = 1000000 };
 
@@ -50,7 +51,7 @@ static bool put(struct record *record, enum store_table table, struct slice key,
 {
     bool ok = !record->bytes.failed;
 
-    if (table == STORE_KV || table == STORE_SESSION) {
+    if (table == STORE_KV || table == STORE_SESSION || table == STORE_QUERY) {
         restore_record_put(record->piece, table, key, buffer_slice(&record->bytes));
     } else {
         ok = ok &&
@@ -229,6 +230,25 @@ static bool take_coordinates(struct record *record)
     return ok;
 }
 
+/* Imports a prepared query. One that Proconsul could not execute is left out and reported. */
+static bool take_query(struct record *record)
+{
+    struct query_form form = {0};
+    struct query *query = &form.query;
+    bool ok = query_form_read(&form, record->json, &record->err) && uuid_parse(form.id, &query->id);
+
+    if (ok && query_form_check(&form, &record->err)) {
+        read_indexes(record, "", &query->create_index, &query->modify_index);
+        query_encode(&record->bytes, query);
+        ok = put(record, STORE_QUERY, slice_from((const char *)query->id.bytes, UUID_BYTES),
+                 SLICE_EMPTY);
+    } else {
+        record->import->dropped[CONSUL_QUERY]++;
+    }
+    query_form_deinit(&form);
+    return ok;
+}
+
 static bool take_autopilot(struct record *record)
 {
     const struct slice in = record->packed;
@@ -370,6 +390,8 @@ static bool take(struct record *record, uint8_t type)
         return record_open(record, true) && take_session(record);
     case CONSUL_COORDINATES:
         return record_open(record, true) && take_coordinates(record);
+    case CONSUL_QUERY:
+        return record_open(record, true) && take_query(record);
     case CONSUL_AUTOPILOT:
         return take_autopilot(record);
     case CONSUL_CA_ROOT:
@@ -449,7 +471,8 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
         [CONSUL_REGISTER] = "registrations of peered clusters",
         [CONSUL_OLD_TOKEN] = "legacy tokens (with rules from before Consul 1.4)",
         [CONSUL_POLICY] = "templated policies with an unknown template",
-        [7] = "prepared queries", [12] = "intentions", [13] = "Connect CA roots",
+        [CONSUL_QUERY] = "prepared queries with unsupported features (see docs/reference/prepared-queries.md)",
+        [12] = "intentions", [13] = "Connect CA roots",
         [14] = "Connect CA keys", [15] = "Connect CA configurations",
         [22] = "configuration entries", [25] = "binding rules", [27] = "auth methods",
         [35] = "peerings", [38] = "trust bundles of peerings", [40] = "secrets of peerings",
@@ -475,6 +498,9 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
         buffer_append_text(out, " on node ");
         buffer_append_quoted(out, pack_text(import->skipped[i], "Node"));
         buffer_append_text(out, service.size > 0 ? ", with its checks\n" : "\n");
+    }
+    if (taken[STORE_QUERY] > 0) {
+        buffer_printf(out, "From Consul: %" PRIu64 " prepared queries\n", taken[STORE_QUERY]);
     }
     if (import->archive.origin.agent_cas.size > 0) {
         buffer_printf(out, "From Consul: %zu CAs for auto_encrypt\n", import->agent_cas.count);

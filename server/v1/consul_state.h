@@ -16,6 +16,7 @@ enum consul_type {
     CONSUL_SESSION = 3,
     CONSUL_OLD_TOKEN = 4,
     CONSUL_COORDINATES = 6,
+    CONSUL_QUERY = 7,
     CONSUL_AUTOPILOT = 9,
     CONSUL_CA_ROOT = 13,
     CONSUL_CA_KEY = 14,

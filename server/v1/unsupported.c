@@ -1,5 +1,5 @@
-/* Implements the endpoints with fixed responses: profiling, prepared queries and the other parts of
- * Consul's API that Proconsul does not support. */
+/* Implements the endpoints with fixed responses: profiling and the other parts of Consul's API that
+ * Proconsul does not support. */
 
 #include "server/config/config.h"
 #include "server/v1/listing.h"
@@ -18,34 +18,6 @@ static void misc_profile(struct http_request *request)
         http_reply_text(request, 200, SLICE_LITERAL("proconsul"));
     } else {
         http_reply_text(request, 404, SLICE_LITERAL("Unknown profile\n"));
-    }
-}
-
-/* --- Prepared queries, which cannot be created --- */
-
-static void query_list_or_create(struct http_request *request)
-{
-    if (request->method == HTTP_METHOD_GET) {
-        const struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS |
-                                                     HTTP_READ_ERROR_HEADERS | HTTP_READ_EFFECTIVE,
-                                            .run = listing_run_none};
-
-        http_read_start(request, &spec);
-        return;
-    }
-    json_t *root = http_body_json(request, "Request decode failed");
-
-    if (root != NULL &&
-        http_may(request, RESOURCE_QUERY, json_slice(json_find(root, "Name")), ACCESS_WRITE)) {
-        http_reply_error(request, 500, "Prepared queries are not supported");
-    }
-    json_decref(root);
-}
-
-static void query_one(struct http_request *request)
-{
-    if (http_parse_common(request)) {
-        http_reply_text(request, 404, SLICE_LITERAL("Query not found"));
     }
 }
 
@@ -102,10 +74,6 @@ enum {
 const struct http_route v1_routes_misc[] = {
     {"/debug/pprof/", GET, "OPTIONS,GET", RESOURCE_OPERATOR, HTTP_JUDGE_ALL,
      .handler = misc_profile},
-    {"/v1/query", GET | POST, "OPTIONS,GET,POST", RESOURCE_QUERY, HTTP_JUDGE_NAMES,
-     .handler = query_list_or_create},
-    {"/v1/query/", ANY_ONE, "OPTIONS,GET,PUT,DELETE", RESOURCE_QUERY, HTTP_JUDGE_NAMES,
-     .handler = query_one},
     MISSING("/v1/connect/ca/roots"),
     MISSING("/v1/connect/ca/configuration"),
     MISSING("/v1/connect/intentions"),

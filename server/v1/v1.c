@@ -14,6 +14,7 @@ const struct http_route *const v1_routes[] = {
     v1_routes_acl,
     v1_routes_misc,
     v1_routes_txn,
+    v1_routes_query,
     v1_routes_event,
     v1_routes_event_list,
     v1_routes_operator,

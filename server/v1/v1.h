@@ -16,6 +16,7 @@
 #include "kv/util/slice.h"
 #include "server/base/metrics.h"
 #include "server/config/config.h"
+#include "server/forward/upstream.h"
 #include "server/http/http.h"
 #include "server/state/coordinate.h"
 #include "server/state/restore_history.h"
@@ -109,6 +110,7 @@ extern const struct http_route v1_routes_journal[];
 extern const struct http_route v1_routes_kv[];
 extern const struct http_route v1_routes_misc[]; /* endpoints with fixed responses */
 extern const struct http_route v1_routes_operator[];
+extern const struct http_route v1_routes_query[];
 extern const struct http_route v1_routes_session[];
 extern const struct http_route v1_routes_snapshot[];
 extern const struct http_route v1_routes_status[];
@@ -156,6 +158,43 @@ void v1_put_coordinate(struct buffer *out, const struct coordinate *coordinate);
 
 /* Sends the metrics to all streaming clients. Call it at the end of each metrics interval. */
 void v1_metrics_turned(struct v1 *v1);
+
+/* --- Prepared queries for DNS --- */
+
+/* What the execution of a prepared query depends on, besides the store. */
+struct v1_query_site {
+    const char *datacenter;
+    bool allow;            /* The default ACL policy is "allow". */
+    struct strings others; /* The other known datacenters, nearest first. */
+};
+/* Returns this server's site, which borrows from `names` and from the configuration. */
+struct v1_query_site v1_query_site(const struct v1 *v1, struct buffer *names);
+
+struct v1_query_client {
+    const struct caller *caller;
+    struct slice agent;   /* The node that "_agent" stands for. */
+    struct slice address; /* The client's address for "_ip". If empty, the result suits any. */
+};
+/* Appends the result of the prepared query `name` (kv/catalog/query_result.h), or nothing if there
+ * is no such query. Any thread may call this function. Returns 0 or a store error. */
+int v1_query_result(struct store_txn *txn, const struct v1_query_site *site,
+                    const struct v1_query_client *client, struct slice name, struct buffer *out);
+
+/* A request for the instances that a local query finds in one of its failover datacenters. */
+struct v1_query_want {
+    struct slice key;   /* The text of a query_failover_key. */
+    struct slice token; /* Applies if the query has no token. */
+    uint64_t index;     /* An index of the other datacenter to wait for, or 0. */
+    uint64_t wait_ms;
+    uint64_t answer_ms; /* As in upstream_request. */
+    bool stale;
+};
+/* Sends the request, with the contract of upstream_call. The body of a response with status 200 is
+ * a query_result. Returns NULL if the query has changed or memory runs out. */
+struct v1_query_fetch *v1_query_fetch(struct v1 *v1, const struct v1_query_want *want,
+                                      upstream_done done, void *context);
+/* Cancels a pending request without invoking its callback. Accepts NULL. */
+void v1_query_fetch_cancel(struct v1_query_fetch *fetch);
 
 /* --- Functions shared between endpoint families --- */
 

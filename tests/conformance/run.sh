@@ -101,7 +101,7 @@ replay_acl() {
 
 # --- HTTP ---
 start_server main '{"session_ttl_min": "5s"}'
-replay "$here/run-http" --addr "$addr" --wait 60 -j 8 "$here/http"
+replay "$here/run-http" --addr "$addr" --wait 60 -j 8 "$here/http" "$here/http-query"
 check_server main
 stop_server
 
@@ -117,13 +117,14 @@ if [ $quick = no ]; then
     # --- with ACLs ---
     token=00000000-0000-4000-8000-0000000000aa
     tokens='"tokens": {"master": "'$token'", "agent": "'$token'", "agent_master": "'${token%aa}bb'"}'
-    replay_acl deny '"default_policy": "deny", '"$tokens" --token $token
+    replay_acl deny '"default_policy": "deny", '"$tokens" --token $token "$here/http-query-acl"
     replay_acl allow '"enable_key_list_policy": true, '"$tokens" --token $token --config-cases --section allow
     replay_acl bootstrap '"default_policy": "deny"' --config-cases --section bootstrap
     replay "$here/run-dns" --binary "$binary" --dir "$here/dns-acl"
 
     # --- DNS: the runner starts its servers itself ---
     replay "$here/run-dns" --binary "$binary"
+    replay "$here/run-dns" --binary "$binary" --dir "$here/dns-query"
 
     # --- command line ---
     replay "$here/run-cli" --binary "$binary"

@@ -83,12 +83,13 @@ def one():
 OPEN = r"/v1/(status/.*|(catalog|coordinate)/datacenters|acl/replication)"
 # These endpoints filter their results by the caller's permissions instead of denying the request.
 FILTERED = (r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list|operator/(journal|patroni)|internal/ui/locks|agent/(members|services|checks)|query)"
-            r"|\w+ /v1/query/|POST /v1/internal/acl/authorize")
+            r"|POST /v1/internal/acl/authorize")
 # These endpoints exist only on the server port, where test_tls.py and test_rpc.py test them.
-FOR_AGENTS = r"/v1/internal/(node/|service/|ties/|addresses|catalog|note|restarted|rights|dump/.*|nothing|acl/(policies|roles)/|ca/.*)"
+FOR_AGENTS = r"/v1/internal/(node/|service/|ties/|addresses|catalog|note|restarted|rights|dump/.*|nothing|acl/(policies|roles)/|ca/.*|query/.*)"
 BODIES = {"/v1/catalog/register": {"Node": "new", "Address": "10.0.0.1"}, "/v1/catalog/deregister": {"Node": "hidden"},
           "/v1/agent/service/register": {"Name": "new"}, "/v1/agent/check/register": {"Name": "new", "TTL": "1h"},
           "/v1/agent/check/update/": {"Status": "passing"}, "/v1/coordinate/update": {"Node": "hidden", "Coord": {"Vec": [0] * 8}},
+          "/v1/query": {"Name": "hidden", "Service": {"Service": "hidden"}}, "/v1/query/": {"Name": "new", "Service": {"Service": "new"}},
           "/v1/txn": [{"KV": {"Verb": "delete", "Key": "hidden"}}], "/v1/operator/keyring": {"Key": "A" * 22 + "=="}}
 
 
@@ -98,6 +99,7 @@ def test_no_route_and_no_method_is_open_that_is_not_named_here(one):
     put(one, "/v1/agent/service/register", {"Name": "hidden", "Check": {"CheckID": "hidden", "TTL": "1h"}})
     put(one, "/v1/event/fire/hidden")
     session = put(one, "/v1/session/create", {"Node": "hidden", "Checks": []})["ID"]
+    query = json.loads(one.request("POST", "/v1/query", json.dumps(BODIES["/v1/query"]))[2])["ID"]
     paths = set()
     for source in glob.glob(os.path.join(ROOT, "server", "v1", "*.c")):
         with open(source, encoding="utf-8") as file:
@@ -105,7 +107,7 @@ def test_no_route_and_no_method_is_open_that_is_not_named_here(one):
                 paths.update(re.findall(r'"(/[^"]*)"', table))
     assert len(paths) > 120
     for path in sorted(path for path in paths if not re.fullmatch(OPEN, path)):
-        name = session if re.search("session/(?!node)", path) else "any" if "/state/" in path else "hidden"
+        name = session if re.search("session/(?!node)", path) else query if path == "/v1/query/" else "any" if "/state/" in path else "hidden"
         target = path + (name if path.endswith("/") else "") + "?enable=true"
         allowed = one.request("OPTIONS", target)[1]["Allow"]
         if re.fullmatch(FOR_AGENTS, path):
@@ -115,7 +117,7 @@ def test_no_route_and_no_method_is_open_that_is_not_named_here(one):
             for token in ("", "unknown"):
                 code, _, text = one.request(method, target, None if method == "GET" else json.dumps(BODIES.get(path, {})), token=token)
                 if not token and re.fullmatch(FILTERED, method + " " + path):
-                    assert text in (b"[]", b"{}", b"null", b'{"Node":null,"Services":null}', b"Query not found"), (method, path)
+                    assert text in (b"[]", b"{}", b"null", b'{"Node":null,"Services":null}'), (method, path)
                 else:
                     assert code == 403 or (code in (409, 500) and re.search(b"denied|ACL not found", text)), (method, path, token, text)
 

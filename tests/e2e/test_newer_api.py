@@ -202,11 +202,6 @@ def test_what_is_left_out_says_so(server, path):
         assert headers["Content-Type"] == "text/plain; charset=utf-8"
 
 
-def test_prepared_queries_say_that_they_cannot_be_made(server):
-    status, _, body = server.request("POST", "/v1/query", "{}")
-    assert status == 500 and b"not supported" in body
-
-
 def test_near_lists_the_nearest_nodes_first_and_those_without_coordinates_last(server):
     def told(node, distance):
         register(server, Node=node, Address="10.0.0.1", Service={"Service": "near"})

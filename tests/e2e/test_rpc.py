@@ -16,11 +16,10 @@ ACLS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_m
 UUID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 CLIENT = {"Node": "client1", "ID": "a2af8849-d774-490d-47a4-a3732265a1b2", "Address": "127.0.0.3"}
 # These fields depend on the time or the server, so only their types are compared.
-MOMENTARY = {"Index", "KnownLeader", "Hash", "$time", "LastIndex", "LastTerm"}
+MOMENTARY = {"Index", "KnownLeader", "Hash", "$time", "LastIndex", "LastTerm", "ConsistencyLevel"}
 # Methods for which Proconsul deliberately differs from Consul: pattern -> expected error or reply.
 OTHERWISE = {
-    r"PreparedQuery\.Apply|Intention\.(Apply|Get)|ConfigEntry\..*|FederationState\..*|Catalog\.ServiceList|ACL\.(List|Get|Apply)": "not supported by Proconsul",
-    r"PreparedQuery\.(Execute|Explain|Get)": "Query not found",
+    r"Intention\.(Apply|Get)|ConfigEntry\..*|FederationState\..*|Catalog\.ServiceList|ACL\.(List|Get|Apply)": "not supported by Proconsul",
     r"ConnectCA\.(Conf.*|Sign)|DiscoveryChain\.Get": "Connect must be enabled",
     r"ConnectCA\.Roots": {"Roots": None},
 }
@@ -46,7 +45,9 @@ def state_for(request, reply):
     nodes, parts, others, owner = {}, {}, [], None
     for record in walk([reply] if "MinQueryIndex" in request else []):
         owner = record["Node"]["Node"] if isinstance(record.get("Node"), dict) else record.get("Node", owner)
-        if "CheckID" in record:
+        if "Template" in record:
+            others.append((7, record))
+        elif "CheckID" in record:
             parts[owner, "Check", record["CheckID"]] = record
             if record["ServiceID"]:
                 parts.setdefault((owner, "Service", record["ServiceID"]), {"ID": record["ServiceID"], "Service": record["ServiceName"], "Tags": record["ServiceTags"]})
@@ -73,6 +74,10 @@ def state_for(request, reply):
         entry = request.get("DirEnt", {})
         if reply is not None and (entry.get("ModifyIndex") or entry.get("Session")):
             others.append((2, {**entry, "ModifyIndex": entry["ModifyIndex"] + (not reply)}))
+    if reply and "Failovers" in reply:
+        others.append((7, {"ID": CLIENT["ID"], "Name": request["QueryIDOrName"], "Service": {"Service": reply["Service"]}}))
+    elif request.get("Op") == "delete" and "Query" in request:
+        others.append((7, {"ID": request["Query"]["ID"], "Name": "old", "Service": {"Service": "old"}}))
     others += [(3, {"ID": held, "Node": "client1"}) for held in {record.get("Session") for kind, record in others if kind == 2} if held]
     if any(kind == 3 for kind, _ in others) or any(key[0] == "client1" for key in parts):
         nodes.setdefault("client1", CLIENT)
@@ -139,7 +144,7 @@ def replay(server, call, staged, ids):
         reply = {name: [one for one in value if server.name not in str(one)] if isinstance(value, list) else value for name, value in reply.items()}
     if method == "ACL.PolicyList":  # Consul 1.16 added this policy.
         reply["Policies"] = [one for one in reply["Policies"] if one["Name"] != "builtin/global-read-only"]
-    exact = staged and not of_server and method != "Session.Apply"
+    exact = staged and not of_server and method not in ("Session.Apply", "PreparedQuery.Apply")
     return differences(expected, reply, "", MOMENTARY | (set() if exact else {"CreateIndex", "ModifyIndex", "Coord"}), None if exact else {} if staged else ids)
 
 

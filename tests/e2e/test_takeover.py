@@ -19,7 +19,7 @@ from test_gossip import CONSUL, KEY, TOOL
 from wire import WIRE, Caller, Refused, archive, vector
 
 ARCHIVES = sorted(path.stem for path in WIRE.glob("snapshot-vectors/*.snap"))
-LEFT_OUT = {"queries": "prepared queries", "mesh": "intentions", "acl": "auth methods"}
+LEFT_OUT = {"mesh": "intentions", "acl": "auth methods"}
 
 
 def recorded(name):
@@ -72,7 +72,7 @@ def test_recorded_archives_come_here_and_go_back(name):
             cluster.token = settings and settings["acl"]["tokens"]["master"]
             cluster.wait_members()
             report = restore(server, data)
-            assert_answers(server, name, "kv|session|acl/(tok|pol|rol)|operator/auto" + ("|catalog/(nod|ser)|health/(sta|ser|nod|che)|coord" if turn == 0 else "|catalog/services"))
+            assert_answers(server, name, "kv|session|query$|acl/(tok|pol|rol)|operator/auto" + ("|catalog/(nod|ser)|health/(sta|ser|nod|che)|coord" if turn == 0 else "|catalog/services"))
             if settings:
                 assert server.request("PUT", "/v1/acl/bootstrap")[0] == server.request("GET", "/v1/kv/secret", token="")[0] == 403
             if turn == 0:

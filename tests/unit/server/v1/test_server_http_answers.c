@@ -64,7 +64,7 @@ static void what_is_left_out_says_so(void **state)
         {"GET", "/v1/operator/area", "", 501, "WAN federation"},
         {"GET", "/v1/namespaces", "", 501, "namespaces"},
         {"GET", "/v1/query", "", 200, "\r\n\r\n[]"},
-        {"POST", "/v1/query", "{}", 500, "Prepared queries are not supported"},
+        {"POST", "/v1/query", "{}", 500, "Must be bound to a session"},
         {"POST", "/v1/query", "{", 400, "Request decode failed"},
         {"GET", "/v1/query/x/execute", "", 404, "Query not found"},
         {"GET", "/v1/query/x?stale&consistent", "", 400, NULL},

@@ -9,6 +9,7 @@
 #include "server/base/random.h"
 #include "server/forward/router.h"
 #include "server/json/catalog_json.h"
+#include "server/v1/listing.h"
 #include "server/v1/query.h"
 
 /* If a datacenter has not responded to a prepared query after this time, the next datacenter of the
@@ -105,6 +106,8 @@ static int put_instance(struct buffer *out, const struct http_request *request,
                         struct catalog_health *checks)
 {
     const bool call = http_is_call(request);
+    const struct catalog_node node = listing_node_shown(request, &instance->node);
+    const struct catalog_service service = listing_service_shown(request, &instance->service);
     const struct catalog_check *check;
     unsigned flags;
     int rc = primary_flags(run->txn, &instance->service, &flags);
@@ -115,9 +118,9 @@ static int put_instance(struct buffer *out, const struct http_request *request,
     }
     json_open(out, '{');
     json_member(out, "Node");
-    catalog_json_node(out, &instance->node, run->site->datacenter);
+    catalog_json_node(out, &node, run->site->datacenter);
     json_member(out, "Service");
-    (call ? catalog_json_service_exact : catalog_json_service)(out, &instance->service);
+    (call ? catalog_json_service_exact : catalog_json_service)(out, &service);
     json_member_open(out, "Checks", '[');
     while ((check = catalog_health_next(checks)) != NULL) {
         const struct catalog_check shown = primary_check_shown(flags, check);
@@ -256,7 +259,8 @@ static void failover_advance(struct failover *failover)
                                           .target = slice_from_text(target),
                                           .token = buffer_slice(&failover->token),
                                           .body = buffer_slice(&failover->definition),
-                                          .repeatable = true};
+                                          .translates = http_translates(request),
+.repeatable = true};
 
     while (failover->started < failover->count) {
         struct attempt *attempt = &failover->attempts[failover->started++];
@@ -331,7 +335,7 @@ static int failover_start(struct http_request *request, const struct query_run *
     }
     sent.token = SLICE_EMPTY; /* It travels as the request's token, unless it is local. */
     query_put_json(&failover->definition, &sent);
-    buffer_append_slice(&failover->token, query_run_token(run, http_token_secret(request)));
+    buffer_append_slice(&failover->token, query_run_token(run, http_token_abroad(request)));
     put_head(&failover->response, &run->query);
     if (failover->names.failed || failover->definition.failed || failover->token.failed) {
         return STORE_ENOMEM;

@@ -241,7 +241,7 @@ void query_mirror_failover(struct http_request *request)
     }
     const uint64_t wait_ms = http_wait_ms(request);
     const struct v1_query_want want = {.key = request->rest,
-                                       .token = http_token_secret(request),
+                                       .token = http_token_abroad(request),
                                        .index = http_wait_index(request),
                                        .wait_ms = wait_ms * 7 / 8, /* The other side adds jitter. */
                                        .answer_ms = wait_ms + UPSTREAM_ANSWER_MS,

@@ -74,16 +74,15 @@ static void fill_fail(struct fill *fill, const char *what, struct slice text, co
                      why);
 }
 
-/* Appends `text` to `out` with its expressions replaced. "$${" stands for a literal "${". */
+/* Appends `text` to `out` with its expressions replaced. "$$" stands for a literal "$". */
 static void fill_text(struct fill *fill, struct slice text, const char *field, struct buffer *out)
 {
     for (size_t at = 0; at < text.size && !fill->failed;) {
         const struct slice rest = slice_from(text.data + at, text.size - at);
         struct slice value = slice_from(rest.data, 1);
 
-        if (slice_starts_with(rest, SLICE_LITERAL("$${"))) {
-            value = SLICE_LITERAL("${");
-            at += 3;
+        if (slice_starts_with(rest, SLICE_LITERAL("$$"))) {
+            at += 2;
         } else if (slice_starts_with(rest, SLICE_LITERAL("${"))) {
             const char *end = memchr(rest.data, '}', rest.size);
 

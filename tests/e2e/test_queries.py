@@ -147,6 +147,13 @@ def test_the_calls_of_consuls_agents_and_servers(cluster):
             call("PreparedQuery." + method, **body)
 
 
+def test_a_template_has_escapes_and_blanks_as_in_consul(cluster):
+    server = cluster.servers[0]
+    create(server, "escape", "s", {"Template": {"Type": "name_prefix_match", "Regexp": "(e)"}},
+           Tags=["a$$b", "$${x}", "a$", "$$${name.full}", "${ match( 1 ) }"])
+    assert server.get_json("/v1/query/escaped/explain")["Query"]["Service"]["Tags"] == ["a$b", "${x}", "a$", "$escaped", "e"]
+
+
 @pytest.mark.parametrize("body, error", [
     ({"Name": "x" * 1025}, "too large"),
     ({"Service": {"Service": "s", "Tags": ["t"] * 257}}, "too large"),

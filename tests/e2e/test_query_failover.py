@@ -1,0 +1,121 @@
+"""Tests that prepared queries fail over to other datacenters, over HTTP and DNS, and how they behave when links fail."""
+import json
+import time
+
+import pytest
+
+from cluster import PATIENT, wait_for
+from federation import Federation
+from test_client_dns import answers, register, wait_serving
+from test_primary_name import put
+from test_queries import create
+from wire import Caller, Refused
+
+# Consul waits for a silent datacenter until gossip has failed it. The default timings keep that from happening here.
+SETTINGS = {**PATIENT, "gossip_wan": {}}
+
+
+@pytest.fixture(name="sites", scope="module")
+def start_sites():
+    """The service "pg" has a replica in dc2 and in dc3, and none in dc1."""
+    with Federation({"dc1": 1, "dc2": 1, "dc3": 1}, SETTINGS) as sites:
+        wait_serving(sites["dc1"].start_agent())
+        for number in (2, 3):
+            register(sites["dc%d" % number].servers[0], "r%d" % number, "10.%d.0.1" % number, "pg", ["replica"])
+        yield sites
+
+
+def askers(sites):
+    return sites["dc1"].servers + sites["dc1"].agents
+
+
+def execute(agent, name, parameters=""):
+    status, _, text = agent.request("GET", "/v1/query/%s/execute%s" % (name, parameters))
+    if status != 200:
+        return status
+    found = json.loads(text)
+    return found["Datacenter"], found["Failovers"], sorted(entry["Node"]["Address"] for entry in found["Nodes"])
+
+
+def expect(sites, name, wanted):
+    for agent in askers(sites):
+        wait_for("%s to be %s on %s" % (name, wanted, agent.name), lambda: answers(agent, name + ".consul") == wanted, 30)
+
+
+def timed(action):
+    begin = time.monotonic()
+    return action(), time.monotonic() - begin
+
+
+def test_failover_goes_down_the_list_and_back(sites):
+    servers = sites.servers()
+    create(servers[0], "down", "down", Tags=["!master"], Failover={"Datacenters": ["unknown", "dc1", "dc2", "dc3"]})
+    for number, server in enumerate(servers, 1):
+        register(server, "d", "10.%d.1.1" % number, "down", [])
+        register(server, "m", "10.%d.1.2" % number, "down")
+    for changed, status, number in ((1, "warning", 1), (1, "critical", 2), (2, "critical", 3), (2, "passing", 2), (1, "passing", 1)):
+        register(servers[changed - 1], "d", "10.%d.1.1" % changed, "down", [], status)
+        expect(sites, "down.query", ["10.%d.1.1" % number])
+        for agent in askers(sites):
+            assert execute(agent, "down") == ("dc%d" % number, number - 1, ["10.%d.1.1" % number])
+            assert answers(agent, "down.query.consul", "SRV") == ["1 1 5432 d.node.dc%d.consul." % number]
+
+
+def test_a_changed_definition_applies_to_the_other_datacenter(sites):
+    server = sites["dc1"].servers[0]
+    query = create(server, "changed", "pg", Failover={"Datacenters": ["dc2"]})
+    expect(sites, "changed.query", ["10.2.0.1"])
+    put(server, "/v1/query/" + query, {"Name": "changed", "Service": {"Service": "pg", "Tags": ["none"], "Failover": {"NearestN": 9}}})
+    expect(sites, "changed.query", "NXDOMAIN")
+    assert execute(server, "changed")[1:] == (2, [])
+
+
+def test_a_query_of_another_datacenter_fails_over_from_there(sites):
+    create(sites["dc2"].servers[0], "theirs-", "${name.suffix}", {"Template": {"Type": "name_prefix_match"}}, Failover={"NearestN": 2})
+    register(sites["dc1"].servers[0], "h1", "10.1.2.1", "here")
+    register(sites["dc3"].servers[0], "t3", "10.3.2.1", "third")
+    for name, number, address in (("pg", 2, "10.2.0.1"), ("here", 1, "10.1.2.1"), ("third", 3, "10.3.2.1")):
+        expect(sites, "theirs-%s.query.dc2" % name, [address])
+        for agent in askers(sites):
+            assert execute(agent, "theirs-" + name, "?dc=dc2")[::2] == ("dc%d" % number, [address])
+            assert answers(agent, "theirs-%s.query.dc2.consul" % name, "SRV")[0].endswith(".node.dc%d.consul." % number)
+    expect(sites, "theirs-pg.query", "NXDOMAIN")
+    expect(sites, "theirs-pg.query.dc9", "NXDOMAIN")
+
+
+def test_dns_needs_no_round_trip_after_the_first_request(sites):
+    create(sites["dc1"].servers[0], "mirrored", "pg", Failover={"Datacenters": ["dc2"]})
+    expect(sites, "mirrored.query", ["10.2.0.1"])
+    sites.delay(0.3)
+    try:
+        for agent in askers(sites):
+            assert min(timed(lambda: answers(agent, "mirrored.query.consul", "AAAA"))[1] for _ in range(10)) < 0.15
+    finally:
+        sites.delay(0)
+
+
+def test_a_cut_datacenter_is_passed_over_or_remembered_but_never_empty(sites):
+    server, agent = askers(sites)
+    for name, datacenters in (("used", ["dc2", "dc3"]), ("new", ["dc2", "dc3"]), ("known", ["dc2"]), ("unknown", ["dc2"])):
+        create(server, name, "pg", Failover={"Datacenters": datacenters})
+    for name in ("used", "known"):
+        expect(sites, name + ".query", ["10.2.0.1"])
+    sites.cut("dc1", "dc2")
+    try:
+        # It takes six seconds to find the link dead, and these requests must not wait for that.
+        found, seconds = timed(lambda: execute(agent, "new"))
+        assert found == ("dc3", 2, ["10.3.0.1"]) and seconds < 4
+        found, seconds = timed(lambda: answers(agent, "new.query.consul"))
+        assert found == ["10.3.0.1"] and seconds < 4
+        assert execute(agent, "known") == 500
+        expect(sites, "used.query", ["10.3.0.1"])
+        for asker in (server, agent):
+            assert answers(asker, "known.query.consul") == ["10.2.0.1"]
+            assert answers(asker, "unknown.query.consul") == "SERVFAIL"
+            assert min(timed(lambda: execute(asker, "used"))[1] for _ in range(5)) < 0.9
+        with pytest.raises(Refused, match="failover to datacenter 'dc2' failed"):
+            Caller(server)("PreparedQuery.Execute", QueryIDOrName="known")
+    finally:
+        sites.heal()
+    for name in ("used", "unknown"):
+        expect(sites, name + ".query", ["10.2.0.1"])

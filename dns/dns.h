@@ -137,6 +137,61 @@ struct dns_queries {
                     struct slice name, struct slice address, struct buffer *out);
 };
 
+/* --- other datacenters: a mirror of each, which the agent shares with the DNS threads --- */
+
+enum {
+    /* Maximum number of other datacenters that DNS learns of while the agent runs. */
+    DNS_REMOTES_MAX = 64,
+    /* Maximum length of a datacenter's name in DNS. */
+    DNS_DATACENTER_BYTES_MAX = 63,
+    /* Size of the table that records when each mirror entry was last queried; a power of two. */
+    DNS_ASKED_SLOTS = 4096,
+};
+
+/* Values of dns_remote.fresh_ms: the mirror is being kept up to date, or its age is not known. */
+#define DNS_FRESH_NOW INT64_MAX
+#define DNS_FRESH_NEVER INT64_MIN
+
+/* Another datacenter. Only the agent writes the members, except `asked`. It calls
+ * dns_server_mirrored after a change that waiting queries must see. Times are in milliseconds of
+ * CLOCK_MONOTONIC. */
+struct dns_remote {
+    char datacenter[DNS_DATACENTER_BYTES_MAX + 1]; /* It never changes. */
+    _Atomic bool known;          /* False after the datacenter has left the federation. */
+    struct store *_Atomic store; /* NULL until the first `want`. It never changes afterwards. */
+    /* When the mirror was last known to be up to date. It is negative if that was before the
+     * machine started. */
+    _Atomic int64_t fresh_ms;
+    _Atomic uint64_t confirmed_ms; /* When the last successful confirmation began, or 0. */
+    _Atomic uint64_t
+        unreachable_ms; /* When a fetch last found it unreachable; 0 after a success. */
+    _Atomic uint32_t asked[DNS_ASKED_SLOTS]; /* Read it with dns_remote_asked_s. */
+};
+
+struct dns_remotes {
+    void *context;
+    /* As in struct dns_mirror. */
+    bool (*find)(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
+                 struct dns_mirrored *out);
+    /* Like dns_mirror.want. If `datacenter` is not known, the agent must list the datacenters. If
+     * `confirms` is set, it must also fetch the entries in use again and set confirmed_ms. */
+    void (*want)(void *context, struct slice datacenter, enum dns_mirror_kind kind,
+                 struct slice name, bool confirms);
+    uint64_t wait_ms;
+    bool translates;            /* Responses have WAN addresses (translate_wan_addrs). */
+    _Atomic uint64_t listed_ms; /* When the agent last added all datacenters to `list`, or 0. */
+    _Atomic size_t count;       /* The list only grows, and an item is stored before it counts. */
+    struct dns_remote *list[DNS_REMOTES_MAX];
+};
+
+/* Returns true if `name` can be the label of a datacenter. Such a name is safe in a path or URL. */
+bool dns_datacenter_valid(struct slice name);
+/* Returns the position of `datacenter` in remotes->list, or DNS_REMOTES_MAX. */
+size_t dns_remotes_find(const struct dns_remotes *remotes, struct slice datacenter);
+/* Like dns_server_asked_s, for the mirror of another datacenter. */
+uint32_t dns_remote_asked_s(const struct dns_remote *remote, enum dns_mirror_kind kind,
+                            struct slice name);
+
 struct dns_options {
     struct store *store;
     const struct dns_config *config;          /* Copied, including its strings. */
@@ -154,6 +209,8 @@ struct dns_options {
     /* Callbacks that fetch catalog entries on demand; copied. NULL if the store has the whole
      * catalog. */
     const struct dns_mirror *mirror;
+    /* Borrowed until dns_server_stop. If NULL, no other datacenter exists. */
+    const struct dns_remotes *remotes;
     struct dns_queries queries; /* Used if there is no mirror. */
     uint64_t tcp_idle_ms;       /* Timeout for idle TCP connections; 0 means DNS_TCP_IDLE_MS. */
     /* True if the store holds none of the cluster's state yet. Queries that need the store then get

@@ -198,9 +198,10 @@ static void answer_question(struct dns_resolver *r)
     case DNS_TARGET_NODE:
     case DNS_TARGET_ADDRESS:
     case DNS_TARGET_PREPARED:
+        r->from_remote = r->target.datacenter.size > 0 && type != DNS_SOA && type != DNS_NS;
         if (type == DNS_AXFR) {
             r->rcode = DNS_NOTIMP;
-        } else if (r->txn == NULL) {
+        } else if (r->txn == NULL && !r->from_remote) {
             r->failed = true;
         } else if (type == DNS_SOA) {
             answer_soa(r);
@@ -208,6 +209,7 @@ static void answer_question(struct dns_resolver *r)
             answer_ns(r);
         } else {
             answer_in_domain(r);
+            dns_site_use(r, NULL);
         }
         if (r->zone->config.negative_ns) {
             add_negative_ns(r);
@@ -232,6 +234,8 @@ size_t dns_resolver_answer(struct dns_resolver *r, struct dns_zone *zone, struct
     r->view.missing = false;
     r->wanted_count = 0;
     r->from_store = false;
+    r->from_remote = false;
+    r->sites.remembered = false;
     r->omitted_meta = false;
     r->denied = false;
     switch (verdict) {

@@ -181,7 +181,7 @@ static bool keep_node_name(struct dns_cache *cache, const struct dns_resolver *r
         instance->kept->node_name = before->kept->node_name;
         return true;
     }
-    return dns_cache_name(cache, instance->node, &r->zone->node_name, &instance->kept->node_name);
+    return dns_cache_name(cache, instance->node, dns_node_suffix(r), &instance->kept->node_name);
 }
 
 static bool keep_instance(struct dns_cache *cache, const struct dns_resolver *r,
@@ -291,12 +291,12 @@ static bool keep_ip_names(struct dns_cache *cache, const struct dns_resolver *r,
         }
         const size_t size = dns_ip_label(&place->ip, label);
 
-        if (size + dns_name_size(&r->zone->addr_name) > DNS_NAME_BYTES_MAX) {
+        if (size + dns_name_size(dns_addr_suffix(r)) > DNS_NAME_BYTES_MAX) {
             /* The name would exceed the DNS length limit, so SRV queries will skip this
              * instance. */
             continue;
         }
-        kept->ip_name = cache_labels(cache, label, size, &r->zone->addr_name);
+        kept->ip_name = cache_labels(cache, label, size, dns_addr_suffix(r));
         if (kept->ip_name == NULL) {
             return false;
         }

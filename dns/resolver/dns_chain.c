@@ -59,7 +59,7 @@ static struct slice chain_step_node(struct dns_resolver *r, struct chain *chain,
         return SLICE_EMPTY;
     }
     const struct dns_place place =
-        dns_node_place(node.address, node.tagged_addresses, DNS_ACCEPT_ANY);
+        dns_node_place(node.address, node.tagged_addresses, DNS_ACCEPT_ANY, dns_site_translates(r));
 
     if (!chain->in_service) {
         chain->nodes[chain->node_count] = node;
@@ -90,7 +90,8 @@ static struct slice chain_step_service(struct dns_resolver *r, struct chain *cha
      * Otherwise a query could take seconds if a service has many instances whose addresses all name
      * another large service. */
     const size_t count =
-        target->matchless || target->datacenter_unknown || r->look_count >= DNS_CHAIN_LOOKS_MAX
+        target->matchless || r->look_count >= DNS_CHAIN_LOOKS_MAX ||
+                !dns_site_enter(r, target->datacenter, DNS_MIRROR_SERVICE, target->service)
             ? 0
             : dns_instances_collect(r, target->service, target->tag);
     const size_t begin = chain->count;
@@ -181,10 +182,13 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
                         struct dns_record *records)
 {
     struct chain chain = {.records = records, .in_service = in_service, .ttl_s = ttl_s};
+    struct dns_site *site = r->sites.current;
 
+    /* As in Consul, a host name without a datacenter means this agent's, wherever it was found. */
     for (size_t step = 0; step < DNS_CHAIN_STEPS_MAX && text.size > 0; step++) {
         text = chain_step(r, &chain, text);
     }
+    dns_site_use(r, site);
     /* Limit the number of records for each service in the chain, as if that service had been
      * queried over UDP without EDNS. Start with the last service. */
     for (size_t i = chain.service_count; i > 0; i--) {

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
+#include "kv/catalog/catalog_wan.h"
 #include "kv/catalog/primary.h"
 
 bool dns_store_read_ok(struct dns_resolver *r, int rc)
@@ -29,35 +30,25 @@ enum dns_accept dns_accept_of(uint16_t type)
     }
 }
 
-/* Returns the address with the tag `wanted`, such as "lan_ipv4", or an empty slice. `tagged` is a
- * flat list in which each tagged address takes `stride` strings, beginning with the tag and the
- * address. */
-static struct slice tagged_find(struct strings tagged, size_t stride, struct slice wanted)
-{
-    struct reader it = strings_begin(tagged);
-    struct slice name, address, rest;
-
-    while (strings_next(&it, &name) && strings_next(&it, &address)) {
-        if (slice_equal(name, wanted)) {
-            return address;
-        }
-        for (size_t i = 2; i < stride; i++) {
-            /* If the list ends here, the outer loop's next read fails too. */
-            (void)strings_next(&it, &rest);
-        }
-    }
-    return SLICE_EMPTY;
-}
-
 struct slice dns_address_choose(struct slice plain, struct strings tagged, size_t stride,
-                                enum dns_accept accept)
+                                enum dns_accept accept, bool wan)
 {
     struct dns_ip ip;
 
     if (tagged.count > 0) {
-        const struct slice v6 = tagged_find(tagged, stride, SLICE_LITERAL("lan_ipv6"));
-        const struct slice v4 = tagged_find(tagged, stride, SLICE_LITERAL("lan_ipv4"));
+        struct slice v6 = SLICE_EMPTY, v4 = SLICE_EMPTY, any = SLICE_EMPTY;
 
+        if (wan) {
+            v6 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("wan_ipv6"));
+            v4 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("wan_ipv4"));
+            any = catalog_tagged_address(tagged, stride, SLICE_LITERAL("wan"));
+        }
+        if (v6.size + v4.size + any.size > 0) {
+            plain = any; /* Another datacenter cannot be expected to reach the other addresses. */
+        } else {
+            v6 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("lan_ipv6"));
+            v4 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("lan_ipv4"));
+        }
         if (accept != DNS_ACCEPT_V4 && v6.size > 0) {
             return v6;
         }
@@ -72,9 +63,10 @@ struct slice dns_address_choose(struct slice plain, struct strings tagged, size_
     return (accept == DNS_ACCEPT_V4) == (ip.size == 4) ? plain : SLICE_EMPTY;
 }
 
-struct dns_place dns_node_place(struct slice address, struct strings tagged, enum dns_accept accept)
+struct dns_place dns_node_place(struct slice address, struct strings tagged, enum dns_accept accept,
+                                bool wan)
 {
-    const struct slice chosen = dns_address_choose(address, tagged, 2, accept);
+    const struct slice chosen = dns_address_choose(address, tagged, 2, accept, wan);
     struct dns_place place = {.kind = DNS_PLACE_NONE};
 
     if (chosen.size == 0) {
@@ -101,7 +93,8 @@ static bool name_is_asked(struct slice host, const uint8_t *wire, size_t wire_si
 struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
                                           enum dns_accept accept)
 {
-    const struct slice chosen = dns_address_choose(instance->address, instance->tagged, 3, accept);
+    const struct slice chosen =
+        dns_address_choose(instance->address, instance->tagged, 3, accept, instance->wan);
     struct dns_place place = {.kind = DNS_PLACE_NONE};
 
     if (chosen.size == 0) {
@@ -109,7 +102,8 @@ struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
          * node's address. */
         return instance->address.size > 0
                    ? place
-                   : dns_node_place(instance->node_address, instance->node_tagged, accept);
+                   : dns_node_place(instance->node_address, instance->node_tagged, accept,
+                                    instance->wan);
     }
     if (dns_ip_parse(chosen, &place.ip)) {
         place.kind = DNS_PLACE_IP;
@@ -138,7 +132,7 @@ const struct dns_place *dns_instance_place(const struct dns_instance *instance, 
         name_is_asked(place->host, wire, wire_size)) {
         /* The service's address is the queried name itself, so use its node's address. */
         const struct dns_place node =
-            dns_node_place(instance->node_address, instance->node_tagged, accept);
+            dns_node_place(instance->node_address, instance->node_tagged, accept, instance->wan);
 
         if (node.kind == DNS_PLACE_IP) {
             *scratch = node;
@@ -151,7 +145,7 @@ const struct dns_place *dns_instance_place(const struct dns_instance *instance, 
 size_t dns_instance_srv_key(const struct dns_instance *instance, uint8_t key[DNS_SRV_KEY_BYTES_MAX])
 {
     const struct slice address =
-        dns_address_choose(instance->address, instance->tagged, 3, DNS_ACCEPT_ANY);
+        dns_address_choose(instance->address, instance->tagged, 3, DNS_ACCEPT_ANY, instance->wan);
     const size_t head = sizeof(instance->node_index) + sizeof(instance->port);
     const size_t size =
         address.size < DNS_SRV_KEY_BYTES_MAX - head ? address.size : DNS_SRV_KEY_BYTES_MAX - head;
@@ -167,7 +161,7 @@ size_t dns_instance_srv_key(const struct dns_instance *instance, uint8_t key[DNS
 struct dns_name *dns_instance_node_name(struct dns_resolver *r, const struct dns_instance *instance)
 {
     return instance->kept != NULL ? instance->kept->node_name
-                                  : dns_name_from_text(r, instance->node, &r->zone->node_name);
+                                  : dns_name_from_text(r, instance->node, dns_node_suffix(r));
 }
 
 struct dns_name *dns_instance_ip_name(struct dns_resolver *r, const struct dns_instance *instance,
@@ -257,7 +251,8 @@ static uint32_t instance_weight(const struct catalog_service *service, enum dns_
 
 bool dns_token_ok(struct dns_resolver *r)
 {
-    const bool known = r->zone->caller.unrestricted || r->zone->rights != NULL;
+    const bool known =
+        r->zone->caller.unrestricted || r->zone->rights != NULL || r->sites.current != NULL;
 
     r->failed = r->failed || !known;
     r->denied = r->denied || !known;
@@ -266,7 +261,8 @@ bool dns_token_ok(struct dns_resolver *r)
 
 bool dns_token_sees(struct dns_resolver *r, struct slice node, struct slice service)
 {
-    const bool sees = caller_sees(&r->zone->caller, node, service);
+    /* Another datacenter has applied the token's permissions itself. */
+    const bool sees = r->sites.current != NULL || caller_sees(&r->zone->caller, node, service);
 
     r->denied = r->denied || !sees;
     return sees;
@@ -305,10 +301,11 @@ int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct
 
     *out = (struct dns_instance){
         .node_index = reading->node_count,
-        .port = service.port,
+        .port = dns_site_translates(r) ? catalog_translate_service(&service).port : service.port,
         .weight = instance_weight(&service, state),
         .state = state,
         .omitted = (flags & PRIMARY_OMITTED) != 0,
+        .wan = dns_site_translates(r),
         .tags = service.tags,
         .node = node.name,
         .node_address = node.address,

@@ -201,14 +201,16 @@ static void service_answer_srv(struct dns_resolver *r, const struct ask *ask, si
 
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
 {
-    if (target->service.size == 0 && !target->datacenter_unknown) {
+    if (target->service.size == 0 && target->datacenter.size == 0) {
         /* The service name is empty, as in "_._tcp.service". Consul also responds with SERVFAIL. */
         r->rcode = DNS_SERVFAIL;
         return;
     }
-    const size_t count = target->matchless || target->datacenter_unknown
-                             ? 0
-                             : dns_instances_collect(r, target->service, target->tag);
+    const size_t count =
+        target->matchless || target->service.size == 0 ||
+                !dns_site_enter(r, target->datacenter, DNS_MIRROR_SERVICE, target->service)
+            ? 0
+            : dns_instances_collect(r, target->service, target->tag);
 
     dns_answer_instances(r, count, dns_zone_service_ttl_s(r->zone, target->service));
 }
@@ -250,7 +252,8 @@ bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
 {
     struct dns_mirrored mirrored = {.name = target->node};
 
-    if (target->matchless || target->datacenter_unknown || !dns_token_ok(r)) {
+    if (target->matchless ||
+        !dns_site_enter(r, target->datacenter, DNS_MIRROR_NODE, target->node) || !dns_token_ok(r)) {
         return false;
     }
     dns_mirror_note(r, DNS_MIRROR_NODE, target->node);
@@ -286,8 +289,8 @@ static size_t node_records(struct dns_resolver *r, const struct catalog_node *no
                            struct dns_name *owner, struct dns_record *records)
 {
     const uint32_t ttl_s = r->zone->config.node_ttl_s;
-    const struct dns_place place =
-        dns_node_place(node->address, node->tagged_addresses, dns_accept_of(type));
+    const struct dns_place place = dns_node_place(node->address, node->tagged_addresses,
+                                                  dns_accept_of(type), dns_site_translates(r));
 
     switch (place.kind) {
     case DNS_PLACE_IP:

@@ -4,6 +4,7 @@
 #include <arpa/inet.h>
 
 #include "dns/resolver/dns_resolver.h"
+#include "kv/catalog/catalog_wan.h"
 #include "kv/catalog/query_result.h"
 
 /* Writes the client's address: that of the EDNS client subnet, or else the sender's. */
@@ -77,15 +78,18 @@ static void instances_list(struct dns_resolver *r, const struct query_result *re
 
     for (; count < DNS_INSTANCES_MAX && query_result_next(&it, &instance); count++) {
         node_count += count == 0 || !slice_equal(instance.node.name, r->instances[count - 1].node);
-        r->instances[count] = (struct dns_instance){.node_index = node_count,
-                                                    .port = instance.service.port,
-                                                    .weight = instance.weight,
-                                                    .node = instance.node.name,
-                                                    .node_address = instance.node.address,
-                                                    .node_tagged = instance.node.tagged_addresses,
-                                                    .node_meta = instance.node.meta,
-                                                    .address = instance.service.address,
-                                                    .tagged = instance.service.tagged_addresses};
+        r->instances[count] = (struct dns_instance){
+            .node_index = node_count,
+            .port = dns_site_translates(r) ? catalog_translate_service(&instance.service).port
+                                           : instance.service.port,
+            .weight = instance.weight,
+            .wan = dns_site_translates(r),
+            .node = instance.node.name,
+            .node_address = instance.node.address,
+            .node_tagged = instance.node.tagged_addresses,
+            .node_meta = instance.node.meta,
+            .address = instance.service.address,
+            .tagged = instance.service.tagged_addresses};
         ranks[count] = (struct query_rank){
             .distance = query_distance(&instance, near, located ? &origin : NULL),
             .random = (uint32_t)dns_random_below(r, UINT32_MAX),
@@ -116,7 +120,8 @@ void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target
     struct query_result result = {.service = SLICE_EMPTY};
     struct slice bytes = SLICE_EMPTY;
 
-    if (!target->matchless && !target->datacenter_unknown &&
+    if (!target->matchless &&
+        dns_site_enter(r, target->datacenter, DNS_MIRROR_QUERY, target->service) &&
         result_get(r, target->service, &bytes) && bytes.size > 0) {
         if (!query_result_decode(bytes, &result) || result.failed) {
             r->failed = true;

@@ -173,9 +173,14 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
     if (suffix_count > 1) {
         return;
     }
-    target->datacenter_unknown =
-        suffix_count == 1 &&
-        !slice_equal(label_at(lower, name, suffix), slice_from_text(zone->datacenter));
+    if (suffix_count == 1 &&
+        !slice_equal(label_at(lower, name, suffix), slice_from_text(zone->datacenter))) {
+        const struct slice label = label_at(lower, name, suffix);
+        /* The other labels are stored from the start of `text`, and the whole name fits. */
+        char *end = target->text + sizeof(target->text) - label.size;
+
+        target->datacenter = slice_from(memcpy(end, label.data, label.size), label.size);
+    }
     target->kind = kind;
     if (kind == DNS_TARGET_NODE) {
         target->node = join_labels(target, &used, lower, name, 0, count);
@@ -200,7 +205,7 @@ void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *n
     }
     out->kind = DNS_TARGET_FOREIGN;
     out->in_domain = false;
-    out->datacenter_unknown = false;
+    out->datacenter = SLICE_EMPTY;
     out->matchless = false;
     out->shown_size = 0;
     out->service = out->tag = out->node = out->address = SLICE_EMPTY;

@@ -145,7 +145,7 @@ struct dns_name *dns_name_from_ip(struct dns_resolver *r, const struct dns_ip *i
 {
     uint8_t label[DNS_IP_LABEL_BYTES_MAX];
 
-    return dns_name_make(r, label, dns_ip_label(ip, label), &r->zone->addr_name);
+    return dns_name_make(r, label, dns_ip_label(ip, label), dns_addr_suffix(r));
 }
 
 bool dns_seen_first(struct dns_resolver *r, const void *key, size_t size)

@@ -75,6 +75,8 @@ struct dns_zone {
 /* Creates a zone from a deep copy of `config`. The caller frees it with dns_zone_free. Returns NULL
  * if memory runs out, or if a domain, the datacenter or the permissions are invalid. */
 struct dns_zone *dns_zone_new(const struct dns_config *config);
+/* Returns the name that consists of the static wire-format `labels` and `parent`. */
+struct dns_name dns_zone_name(const char *labels, struct dns_name *parent);
 /* Frees a zone. Accepts NULL, so that it can be used on error paths. */
 void dns_zone_free(struct dns_zone *zone);
 /* Returns the TTL for a service's records, according to dns_config.service_ttl. An entry with the
@@ -100,11 +102,11 @@ enum dns_target_kind {
 struct dns_target {
     enum dns_target_kind kind;
     bool in_domain; /* The name ends in the primary domain rather than only in alt_domain. */
-    bool datacenter_unknown; /* The name specifies another datacenter, so nothing can match. */
     /* True if the name contains special bytes, such as a space or '@'. Consul escapes these before
      * comparing the name with the catalog, so no node or service can match. */
     bool matchless;
     char text[DNS_NAME_BYTES_MAX + 1]; /* Lower-case storage for the slices below. */
+    struct slice datacenter;           /* Empty unless the name specifies another datacenter. */
     struct slice service;
     struct slice tag; /* Empty if no tag was given. */
     struct slice node;
@@ -216,6 +218,7 @@ struct dns_instance {
     uint32_t weight;
     enum dns_check_state state;
     bool omitted; /* Lookups by a leader's tag leave it out (kv/catalog/primary.h). */
+    bool wan;     /* The response has its WAN address (translate_wan_addrs). */
     struct strings tags;
     struct slice node;
     struct slice node_address;
@@ -311,11 +314,6 @@ struct dns_wanted {
     uint8_t wire[DNS_NAME_BYTES_MAX];
 };
 
-enum {
-    DNS_ASKED_SLOTS = 4096 /* Size of the table that records when each mirror entry was last
-                              queried; a power of two. */
-};
-
 /* The state that a resolver needs to answer from a client agent's partial store (the mirror). */
 struct dns_mirror_view {
     const struct dns_mirror *mirror; /* NULL if the store has the whole catalog. */
@@ -327,6 +325,31 @@ struct dns_mirror_view {
     enum dns_mirror_kind kind;
     size_t name_size;
     char name[DNS_NAME_BYTES_MAX + 1];
+    char datacenter[DNS_DATACENTER_BYTES_MAX + 1]; /* Empty for the agent's own. */
+};
+
+/* The members of a resolver that depend on which datacenter it reads. */
+struct dns_source_state {
+    struct store_txn *txn;
+    struct dns_cache *cache;
+    const struct dns_mirror *mirror;
+    _Atomic uint32_t *asked;
+};
+
+/* The state that a resolver needs for other datacenters. The caller sets the first three members.
+ */
+struct dns_sites {
+    const struct dns_remotes *remotes; /* NULL if no other datacenter exists. */
+    uint64_t now_ms;                   /* From CLOCK_MONOTONIC. */
+    uint64_t since_ms;                 /* When the query arrived. */
+    /* The response uses data of a datacenter that the agent cannot follow at the moment. */
+    bool remembered;
+    struct dns_site *current;     /* NULL while the resolver reads the agent's own datacenter. */
+    struct dns_source_state home; /* Valid while `current` is set. */
+    struct dns_mirror mirror;
+    size_t count; /* The rest of `list` is NULL. */
+    /* The thread's views of remotes->list. Each is allocated when it is first needed. */
+    struct dns_site *list[DNS_REMOTES_MAX];
 };
 
 /* The state that a resolver needs for prepared queries. The caller sets the first two members. */
@@ -364,6 +387,8 @@ struct dns_resolver {
     bool edns_echo;
     /* True if the response depends on the catalog, so that stale data could affect it. */
     bool from_store;
+    bool from_remote;  /* It is the catalog of another datacenter, so the local store is not needed.
+                        */
     bool omitted_meta; /* True if node metadata was too large for a TXT record and was omitted. */
     bool denied; /* The DNS token is unknown, or may not read a record that the query asked for. */
 
@@ -382,6 +407,7 @@ struct dns_resolver {
     /* Access to a client agent's partial store (the mirror). The caller initializes it, and the
      * resolver records in it which entry a query needed but did not find. */
     struct dns_mirror_view view;
+    struct dns_sites sites;
 
     /* `message` is incremented for each response, and `pass` for each attempt to write or measure
      * one. Hash table slots and name offsets are tagged with these numbers and ignored once the tag
@@ -488,6 +514,46 @@ void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct s
 bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name,
                     struct dns_mirrored *out);
 
+/* Implements dns_mirror_note for the table `asked`. */
+void dns_asked_note(_Atomic uint32_t *asked, uint32_t now_s, enum dns_mirror_kind kind,
+                    struct slice name);
+/* Records in r->view that the query must wait for this entry, unless it already lacks another. */
+void dns_mirror_miss(struct dns_resolver *r, struct slice datacenter, enum dns_mirror_kind kind,
+                     struct slice name);
+
+/* --- dns_remote.c --- */
+
+/* What an agent has for a name in another datacenter. */
+enum dns_remote_state {
+    DNS_REMOTE_UNKNOWN,     /* The datacenter does not exist. */
+    DNS_REMOTE_WAITING,     /* There is no usable entry, but it is worth waiting for one. */
+    DNS_REMOTE_UNREACHABLE, /* There is no usable entry, and none can be fetched. */
+    DNS_REMOTE_REMEMBERED,  /* The entry may be out of date, but is within max_stale. */
+    DNS_REMOTE_CURRENT,
+};
+
+/* Looks up an entry in the mirror of another datacenter, without affecting the response. `out` is
+ * set if there is a usable entry, and is valid until dns_sites_reset. */
+enum dns_remote_state dns_remote_find(struct dns_resolver *r, struct slice datacenter,
+                                      enum dns_mirror_kind kind, struct slice name,
+                                      struct dns_mirrored *out);
+/* Makes the following lookups read `datacenter`, or the agent's own if it is empty. Returns false
+ * if another datacenter has no usable entry for the name. Unless the datacenter is unknown, it then
+ * sets r->failed, and r->view.missing if the query should wait. */
+bool dns_site_enter(struct dns_resolver *r, struct slice datacenter, enum dns_mirror_kind kind,
+                    struct slice name);
+/* Returns to `site`, which is an earlier value of r->sites.current. */
+void dns_site_use(struct dns_resolver *r, struct dns_site *site);
+/* Return node.<dc>.<domain> and addr.<dc>.<domain> for the datacenter that is being read. */
+struct dns_name *dns_node_suffix(const struct dns_resolver *r);
+struct dns_name *dns_addr_suffix(const struct dns_resolver *r);
+/* Returns true if the records that are being read are to be shown with their WAN addresses. */
+bool dns_site_translates(const struct dns_resolver *r);
+/* Releases the read transactions, so that the next lookups see the latest state. */
+void dns_sites_reset(struct dns_sites *sites);
+/* Frees the views and their caches. Call it when the zone changes, and before the thread ends. */
+void dns_sites_close(struct dns_sites *sites);
+
 /* --- dns_instance.c --- */
 
 /* An iterator over the instances of a service and their health. */
@@ -519,12 +585,13 @@ bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_inst
 enum dns_accept dns_accept_of(uint16_t type);
 /* Chooses an address in Consul's order: lan_ipv6, then lan_ipv4, then the plain address. Addresses
  * of a family that `accept` excludes are skipped. `stride` is the number of strings per entry in
- * `tagged`. The result borrows from the arguments, and is empty if no address qualifies. */
+ * `tagged`. If `wan` is set and there are WAN addresses, wan_ipv6, wan_ipv4 and wan are used
+ * instead. The result borrows from the arguments, and is empty if no address qualifies. */
 struct slice dns_address_choose(struct slice plain, struct strings tagged, size_t stride,
-                                enum dns_accept accept);
+                                enum dns_accept accept, bool wan);
 /* Chooses and parses a node's address. A host name in the result borrows from the arguments. */
-struct dns_place dns_node_place(struct slice address, struct strings tagged,
-                                enum dns_accept accept);
+struct dns_place dns_node_place(struct slice address, struct strings tagged, enum dns_accept accept,
+                                bool wan);
 /* Chooses and parses an instance's address. An instance without its own address uses that of its
  * node. A host name in the result borrows from the instance. */
 struct dns_place dns_instance_place_plain(const struct dns_instance *instance,

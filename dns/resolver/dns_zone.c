@@ -68,7 +68,7 @@ static bool suffix_from_text(const char *text, struct dns_suffix *out)
     return true;
 }
 
-static struct dns_name zone_name(const char *labels, struct dns_name *parent)
+struct dns_name dns_zone_name(const char *labels, struct dns_name *parent)
 {
     return (struct dns_name){
         .labels = (const uint8_t *)labels, .size = (uint16_t)strlen(labels), .parent = parent};
@@ -116,13 +116,13 @@ static bool zone_names(struct dns_zone *zone)
     zone->datacenter_name = (struct dns_name){.labels = zone->datacenter_label,
                                               .size = (uint16_t)(datacenter.size + 1),
                                               .parent = &zone->domain_name};
-    zone->node_name = zone_name("\4node", &zone->datacenter_name);
-    zone->service_name = zone_name("\7service", &zone->datacenter_name);
-    zone->addr_name = zone_name("\4addr", &zone->datacenter_name);
+    zone->node_name = dns_zone_name("\4node", &zone->datacenter_name);
+    zone->service_name = dns_zone_name("\7service", &zone->datacenter_name);
+    zone->addr_name = dns_zone_name("\4addr", &zone->datacenter_name);
     zone_flatten(&zone->node_name, zone->node_flat);
     zone_flatten(&zone->addr_name, zone->addr_flat);
-    zone->server_name = zone_name("\2ns", &zone->domain_name);
-    zone->mailbox_name = zone_name("\12hostmaster", &zone->domain_name);
+    zone->server_name = dns_zone_name("\2ns", &zone->domain_name);
+    zone->mailbox_name = dns_zone_name("\12hostmaster", &zone->domain_name);
     /* Reject a domain that is too long for hostmaster.<domain> to be a valid name, because every
      * SOA record contains that name. */
     return dns_name_size(&zone->mailbox_name) <= DNS_NAME_BYTES_MAX;

@@ -540,6 +540,7 @@ static void job_answer(struct dns_worker *worker, struct job *job)
             .answer_size = forward->answer_size};
     }
     dns_worker_renew(worker);
+    resolver->sites.since_ms = 0; /* The query has already waited for the mirrors. */
     resolver->chased = chased;
     resolver->chased_count = job->forward_count;
     const size_t size = dns_resolver_answer(

@@ -1,5 +1,5 @@
-/* Holds back queries for which a client agent's partial store (the mirror) has no entry yet. Each
- * query is resolved again when its entry arrives. See struct dns_mirror in dns.h. */
+/* Holds back queries for which a mirror has no entry yet. Each query is resolved again when its
+ * entry arrives. See struct dns_mirror and struct dns_remotes in dns.h. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -23,9 +23,10 @@ struct waiter {
     enum dns_mirror_kind kind; /* The kind of the missing entry. */
     size_t name_size;
     char name[DNS_NAME_BYTES_MAX + 1];
+    char datacenter[DNS_DATACENTER_BYTES_MAX + 1]; /* Empty for the agent's own. */
     /* True if the query has already waited for the store to catch up with the cluster. */
     bool confirmed;
-    uint64_t deadline_ms;
+    uint64_t since_ms, deadline_ms;
     struct dns_client client;
     size_t size;
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
@@ -52,19 +53,61 @@ void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters)
     free(waiters);
 }
 
-static bool client_is_welcome(const struct dns_mirror_waiters *waiters, uint32_t hash)
+/* Queries for other datacenters get only half of the places, so that a failed link leaves room for
+ * local names. */
+static bool client_is_welcome(const struct dns_mirror_waiters *waiters, uint32_t hash, bool remote)
 {
+    const size_t divisor = remote ? 2 : 1;
     size_t of_client = 0;
 
     for (size_t i = 0; i < waiters->count; i++) {
         of_client += waiters->client_hashes[i] == hash;
     }
-    return of_client < DNS_WAITERS_PER_CLIENT_MAX;
+    return waiters->count < DNS_WAITERS_MAX / divisor &&
+           of_client < DNS_WAITERS_PER_CLIENT_MAX / divisor;
 }
 
-static void waiter_want(const struct dns_mirror *mirror, const struct waiter *waiter)
+static void waiter_want(const struct dns_worker *worker, const struct waiter *waiter)
 {
-    mirror->want(mirror->context, waiter->kind, slice_from(waiter->name, waiter->name_size));
+    const struct dns_mirror *mirror = worker->resolver->view.mirror;
+    const struct dns_remotes *remotes = worker->resolver->sites.remotes;
+    const struct slice name = slice_from(waiter->name, waiter->name_size);
+
+    if (waiter->datacenter[0] == '\0') {
+        mirror->want(mirror->context, waiter->kind, name);
+    } else {
+        remotes->want(remotes->context, slice_from_text(waiter->datacenter), waiter->kind, name,
+                      worker->zone->config.confirm_always);
+    }
+}
+
+/* Returns true if the query need not wait for its entry any longer. */
+static bool waiter_is_ready(struct dns_worker *worker, const struct waiter *waiter)
+{
+    struct dns_resolver *resolver = worker->resolver;
+    const struct slice name = slice_from(waiter->name, waiter->name_size);
+    struct dns_mirrored found;
+
+    if (waiter->datacenter[0] == '\0') {
+        return worker->txn_live &&
+               resolver->view.mirror->find(&worker->txn, waiter->kind, name, &found);
+    }
+    resolver->zone = worker->zone;
+    resolver->sites.since_ms = waiter->since_ms;
+    return dns_remote_find(resolver, slice_from_text(waiter->datacenter), waiter->kind, name,
+                           &found) != DNS_REMOTE_WAITING;
+}
+
+static uint64_t wait_ms_for(const struct dns_resolver *resolver)
+{
+    const struct dns_mirror_view *view = &resolver->view;
+
+    if (view->datacenter[0] != '\0') {
+        return resolver->sites.remotes->wait_ms;
+    }
+    return view->kind == DNS_MIRROR_ADDRESS && view->mirror->wait_ms > ADDRESS_WAIT_MS
+               ? ADDRESS_WAIT_MS
+               : view->mirror->wait_ms;
 }
 
 static void waiter_remove(struct dns_mirror_waiters *waiters, size_t index)
@@ -86,13 +129,10 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
 
     assert(view->missing);
     if (deadline_ms == 0) {
-        deadline_ms = worker->now_ms +
-                      (view->kind == DNS_MIRROR_ADDRESS && view->mirror->wait_ms > ADDRESS_WAIT_MS
-                           ? ADDRESS_WAIT_MS
-                           : view->mirror->wait_ms);
+        deadline_ms = worker->now_ms + wait_ms_for(worker->resolver);
     }
-    if (deadline_ms <= worker->now_ms || waiters->count == DNS_WAITERS_MAX ||
-        size > DNS_UDP_QUERY_BYTES_MAX || !client_is_welcome(waiters, client_hash)) {
+    if (deadline_ms <= worker->now_ms || size > DNS_UDP_QUERY_BYTES_MAX ||
+        !client_is_welcome(waiters, client_hash, view->datacenter[0] != '\0')) {
         return false;
     }
     if (waiters->count == 0) {
@@ -104,12 +144,14 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
     waiter->kind = view->kind;
     waiter->name_size = view->name_size;
     memcpy(waiter->name, view->name, view->name_size);
+    memcpy(waiter->datacenter, view->datacenter, sizeof(waiter->datacenter));
+    waiter->since_ms = worker->resolver->sites.since_ms;
     waiter->confirmed = worker->confirming;
     waiter->deadline_ms = deadline_ms;
     dns_client_keep(&waiter->client, asker);
     waiter->size = size;
     memcpy(waiter->query, query, size);
-    waiter_want(view->mirror, waiter);
+    waiter_want(worker, waiter);
     return true;
 }
 
@@ -123,26 +165,23 @@ static void waiter_answer(struct dns_worker *worker, size_t index)
 
     waiter_remove(waiters, index);
     dns_client_answer(worker, &taken.client,
-                      &(struct dns_asker){.again = true, .mirror_deadline_ms = taken.deadline_ms},
+                      &(struct dns_asker){.again = true,
+                                          .mirror_deadline_ms = taken.deadline_ms,
+                                          .mirror_since_ms = taken.since_ms},
                       taken.confirmed, taken.query, taken.size);
 }
 
 void dns_mirror_serve(struct dns_worker *worker)
 {
     struct dns_mirror_waiters *waiters = worker->waiters;
-    const struct dns_mirror *mirror = worker->resolver->view.mirror;
-    struct dns_mirrored found;
     size_t index = 0;
 
     if (waiters == NULL || waiters->count == 0) {
         return;
     }
     dns_worker_renew(worker);
-    while (worker->txn_live && index < waiters->count) {
-        const struct waiter *waiter = &waiters->list[index];
-
-        if (mirror->find(&worker->txn, waiter->kind, slice_from(waiter->name, waiter->name_size),
-                         &found)) {
+    while (index < waiters->count) {
+        if (waiter_is_ready(worker, &waiters->list[index])) {
             waiter_answer(worker, index);
         } else {
             index++;
@@ -163,7 +202,7 @@ int dns_mirror_expire(struct dns_worker *worker)
             if (waiters->list[i].deadline_ms <= worker->now_ms) {
                 waiter_answer(worker, i);
             } else {
-                waiter_want(worker->resolver->view.mirror, &waiters->list[i++]);
+                waiter_want(worker, &waiters->list[i++]);
             }
         }
     }

@@ -42,6 +42,8 @@ static size_t worker_resolve(struct dns_worker *worker, const struct dns_asker *
                              size_t out_bytes)
 {
     worker->resolver->prepared.sender = dns_asker_address(asker);
+    worker->resolver->sites.since_ms =
+        asker->mirror_deadline_ms != 0 ? asker->mirror_since_ms : worker->now_ms;
     return dns_resolver_answer(
         worker->resolver, worker->zone, store && worker->txn_live ? &worker->txn : NULL, query,
         size, asker->conn != NULL, (uint64_t)time(NULL), &worker->random, out, out_bytes);
@@ -79,6 +81,8 @@ size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *aske
             return 0;
         }
         dns_worker_count(worker, DNS_COUNT_UNCONFIRMED);
+    } else if (resolver->from_remote) {
+        dns_worker_count_by(worker, DNS_COUNT_STALE, resolver->sites.remembered);
     } else if (resolver->from_store) {
         bool refused = asker->unconfirmed;
 
@@ -105,6 +109,7 @@ size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *aske
 
 static void worker_reset_txn(struct dns_worker *worker)
 {
+    dns_sites_reset(&worker->resolver->sites);
     if (worker->txn_live) {
         store_read_reset(&worker->txn);
         worker->txn_live = false;
@@ -114,6 +119,8 @@ static void worker_reset_txn(struct dns_worker *worker)
 void dns_worker_renew(struct dns_worker *worker)
 {
     worker_reset_txn(worker);
+    worker->resolver->view.now_s = (uint32_t)(worker->now_ms / 1000);
+    worker->resolver->sites.now_ms = worker->now_ms;
     if (atomic_load_explicit(&worker->server->absent, memory_order_relaxed)) {
         return;
     }
@@ -128,7 +135,6 @@ void dns_worker_renew(struct dns_worker *worker)
     if (worker->txn_live) {
         dns_cache_renew(worker->resolver->cache, &worker->txn);
     }
-    worker->resolver->view.now_s = (uint32_t)(worker->now_ms / 1000);
     const uint64_t fresh_ms = atomic_load_explicit(&worker->server->fresh_ms, memory_order_relaxed);
 
     worker->age_known = fresh_ms != 0;
@@ -154,6 +160,7 @@ static void worker_follow_config(struct dns_worker *worker)
         worker->zone = zone;
         worker->zone_generation = generation;
         dns_cache_flush(worker->resolver->cache);
+        dns_sites_close(&worker->resolver->sites);
         dns_forward_prepare(worker);
     }
 }
@@ -289,6 +296,7 @@ static void *worker_main(void *argument)
     }
     worker_reset_txn(worker);
     /* End the transaction here, because LMDB may tie a reader slot to a thread. */
+    dns_sites_close(&worker->resolver->sites);
     if (worker->txn_open) {
         store_read_end(&worker->txn);
     }
@@ -569,12 +577,15 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
     worker->forwarder = dns_forwarder_new();
     worker->confirmer = dns_confirmer_new();
     worker->zone = dns_zone_new(&server->config->config);
-    if (server->mirror.find != NULL && worker->resolver != NULL) {
+    const bool mirrors = server->mirror.find != NULL || options->remotes != NULL;
+
+    if (mirrors && worker->resolver != NULL) {
         worker->waiters = dns_mirror_waiters_new();
-        worker->resolver->view.mirror = &server->mirror;
+        worker->resolver->sites.remotes = options->remotes;
+        worker->resolver->view.mirror = server->mirror.find != NULL ? &server->mirror : NULL;
         worker->resolver->view.asked = server->asked;
     }
-    if (worker->resolver == NULL || (server->mirror.find != NULL && worker->waiters == NULL) ||
+    if (worker->resolver == NULL || (mirrors && worker->waiters == NULL) ||
         worker->resolver->cache == NULL || worker->batch == NULL || worker->tcp_out == NULL ||
         worker->forwarder == NULL || worker->confirmer == NULL || worker->zone == NULL) {
         return errmsg_set(err, DNS_ENOMEM, "failed to set up a DNS thread: out of memory");

@@ -125,6 +125,7 @@ struct dns_asker {
     /* When the query stops waiting for a client agent to fetch the names that it needs, or 0 if it
      * has not waited for that yet. */
     uint64_t mirror_deadline_ms;
+    uint64_t mirror_since_ms; /* When that wait began. */
 };
 
 /* The connection or UDP address of a client whose query has to wait, saved so that the response can
@@ -211,8 +212,7 @@ struct dns_worker {
     size_t conn_count;
     struct dns_forwarder *forwarder;
     struct dns_confirmer *confirmer;
-    /* Queries that wait for a client agent to fetch a name. NULL if the store has the whole
-     * catalog. */
+    /* Queries that wait for the agent to fetch a name. NULL if there are no mirrors. */
     struct dns_mirror_waiters *waiters;
     /* Statistics, indexed by enum dns_count. Any thread may read them. Only this worker writes
      * them, so an increment needs no atomic read-modify-write. */

@@ -247,6 +247,7 @@ static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
         .context = dns,
         .mirror = dns->source.mirror,
         .queries = dns->source.queries,
+        .remotes = dns->source.remotes,
         .absent = dns->source.absent,
         .take_socket = dns_take_socket,
     };

@@ -22,7 +22,8 @@ struct daemon_dns_source {
     /* On a client agent, the store holds only the catalog entries that were looked up, and this
      * interface finds or fetches them. NULL on a server, whose store holds the whole catalog. */
     const struct dns_mirror *mirror;
-    struct dns_queries queries; /* On a server, executes prepared queries. */
+    struct dns_queries queries;        /* On a server, executes prepared queries. */
+    const struct dns_remotes *remotes; /* The mirrors of other datacenters. */
     uint64_t tick_ms;
     void *context;
     /* Called every tick_ms. The callback reports whether the store is current and usable, by

@@ -150,6 +150,10 @@ static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint
     const unsigned doublings = entry->failures < 5 ? entry->failures : 5;
     const uint64_t retry_ms = (uint64_t)RETRY_MS_MIN << doublings;
 
+    if (mirror->options.silence_ms > 0 && entry->vouched && entry->failures == 0 &&
+        entry->good_ms + mirror->options.silence_ms < now_ms) {
+        entry->good_ms = now_ms - mirror->options.silence_ms;
+    }
     entry->failures++;
     entry->due_ms = now_ms + (retry_ms < RETRY_MS_MAX ? retry_ms : RETRY_MS_MAX);
     if (entry_is_new(entry) && entry->failures % 2 == 1) {
@@ -290,8 +294,10 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
         entry_failed(mirror, entry, now_ms);
         return;
     }
-    /* The Raft index went backwards, so the cluster was replaced or rebuilt. */
-    if (entry->vouched && index < entry->index) {
+    /* The Raft index went backwards, so the cluster was replaced or rebuilt. Another datacenter may
+     * have been rebuilt during any failure, and no reconnection of this agent reports that. */
+    if (entry->vouched &&
+        (index < entry->index || (mirror->options.silence_ms > 0 && entry->failures > 0))) {
         entries_restart(mirror, now_ms);
     }
     /* Store the response, unless it has the same Raft index as the leader's previous one. That

@@ -11,6 +11,8 @@
  * may supply a name that has not been fetched since the start, provided that the name exists and
  * the response is not older than the saved entry.
  *
+ * Every agent, also a server, answers for each other datacenter from a further mirror.
+ *
  * Saved entries may name a former primary. After a start, mirror_find therefore withholds each one
  * until a server has confirmed it or `withhold_ms` has passed.
  *
@@ -63,6 +65,9 @@ struct mirror_options {
     /* How long after startup DNS must not use entries saved by an earlier run, unless a server has
      * confirmed them. Normally MIRROR_WITHHOLD_MS; 0 allows them at once. */
     uint64_t withhold_ms;
+    /* For the mirror of another datacenter, the longest time that a blocking query takes to fail
+     * after the link has failed. An entry was up to date until then. Otherwise 0. */
+    uint64_t silence_ms;
     void *context;
     /* Sends a request for one entry to the servers. `place` is the entry's slot number, which
      * identifies the request. The implementation must report the outcome later with
@@ -124,5 +129,11 @@ uint64_t mirror_version(const struct mirror *mirror);
  * `now_ms` while the servers are responding. It is 0 if the mirror has not been up to date since
  * startup. */
 uint64_t mirror_fresh_ms(const struct mirror *mirror, uint64_t now_ms);
+
+/* Records a Unix time in milliseconds in a mirror's store, to be saved with it. Returns 0 or a
+ * store error. */
+int mirror_stamp_put(struct store *store, uint64_t wall_ms);
+/* Returns the time from mirror_stamp_put, or 0 if there is none. */
+uint64_t mirror_stamp_get(struct store *store);
 
 #endif

@@ -35,6 +35,9 @@ enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
 /* This key exists in STORE_SETTING while the entries loaded from disk are hidden from DNS. */
 #define WITHHOLD_KEY SLICE_LITERAL("withhold")
 
+/* The key in STORE_SETTING of the time from mirror_stamp_put, a u64. */
+#define STAMP_KEY SLICE_LITERAL("stamp")
+
 /* --- marks: records that say that an entry has been fetched --- */
 
 /* The Raft index to which mirror_store_forget_indexes resets every entry. No real response has a
@@ -930,6 +933,38 @@ int mirror_store_withhold(struct store *store, bool withhold)
                       : store_delete(&answer.txn, STORE_SETTING, WITHHOLD_KEY);
     }
     return answer_end(&answer, rc == STORE_ENOTFOUND ? 0 : rc);
+}
+
+int mirror_stamp_put(struct store *store, uint64_t wall_ms)
+{
+    struct answer answer = {.records = SLICE_EMPTY};
+    int rc = answer_begin(&answer, store);
+
+    buffer_put_u64(&answer.scratch, wall_ms);
+    if (rc == 0) {
+        rc = answer.scratch.failed
+                 ? STORE_ENOMEM
+                 : store_put(&answer.txn, STORE_SETTING, STAMP_KEY, buffer_slice(&answer.scratch));
+    }
+    return answer_end(&answer, rc);
+}
+
+uint64_t mirror_stamp_get(struct store *store)
+{
+    struct store_txn txn;
+    struct slice value;
+    uint64_t wall_ms = 0;
+
+    if (store_read_begin(store, &txn) != 0) {
+        return 0;
+    }
+    if (store_get(&txn, STORE_SETTING, STAMP_KEY, &value) == 0) {
+        struct reader reader = reader_from(value);
+
+        wall_ms = reader_u64(&reader);
+    }
+    store_read_end(&txn);
+    return wall_ms;
 }
 
 struct each {

@@ -298,6 +298,7 @@ static void server_on_credentials(void *context, bool redial)
     /* A server ignores `redial` and keeps its connections after a change of TLS settings. The other
      * servers close any connection that they no longer accept. */
     (void)redial;
+    remote_dns_refresh(server->dns.remotes);
     server_acl_refresh(&server->acl);
 }
 

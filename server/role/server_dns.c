@@ -15,6 +15,7 @@ static void dns_tick(void *context, struct dns_server *responder)
     struct replica_freshness freshness;
 
     server_queries_refresh(&dns->queries);
+    remote_dns_metrics(dns->remotes);
     dns_server_set_absent(responder, !replica_has_state(dns->replica));
     replica_freshness(dns->replica, &freshness);
     /* Tell the DNS responder when the store was last known to be current, which is the time of the
@@ -47,10 +48,19 @@ static void dns_confirm(void *context)
 int server_dns_start(struct daemon *daemon, struct replica *replica, struct server_dns *out,
                      struct errmsg *err)
 {
+    if (daemon->config->dns_port < 0) {
+        return 0;
+    }
+    out->remotes =
+        remote_dns_new(daemon, &out->dns, (struct dns_path){.router = daemon->v1.router});
+    if (out->remotes == NULL) {
+        return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
+    }
     const struct daemon_dns_source source = {.store = replica_store(replica),
                                              .absent = !replica_has_state(replica),
                                              .queries =
                                                  server_queries_start(&out->queries, &daemon->v1),
+                                             .remotes = remote_dns_source(out->remotes),
                                              .tick_ms = FRESH_MS,
                                              .context = out,
                                              .tick = dns_tick,
@@ -68,5 +78,7 @@ void server_dns_stop(struct server_dns *dns)
     }
     daemon_dns_stop(dns->dns);
     dns->dns = NULL;
+    remote_dns_free(dns->remotes);
+    dns->remotes = NULL;
     server_queries_stop(&dns->queries);
 }

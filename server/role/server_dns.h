@@ -7,10 +7,12 @@
 
 #include "server/daemon/daemon_dns.h"
 #include "server/replica/replica.h"
+#include "server/role/remote_dns.h"
 #include "server/role/server_queries.h"
 
 struct server_dns {
-    struct daemon_dns *dns; /* NULL if DNS is off */
+    struct daemon_dns *dns;     /* NULL if DNS is off */
+    struct remote_dns *remotes; /* NULL if DNS is off */
     struct replica *replica;
     /* A read that completes once the leader has confirmed that this server's store is up to date.
      * It is pending while `reading` is true. */

@@ -1,0 +1,27 @@
+#ifndef SERVER_ROLE_REMOTE_DNS_H
+#define SERVER_ROLE_REMOTE_DNS_H
+
+/* DNS for other datacenters, on servers and client agents. The agent learns which datacenters exist
+ * when a query first names another one, and keeps a mirror of each that is asked about. Until then
+ * it has no timer and sends nothing. */
+
+#include "server/role/dns_feed.h"
+
+struct remote_dns;
+
+/* Creates the state, before the responder starts. `daemon` and the responder's location `dns` are
+ * borrowed. Returns NULL if memory or file descriptors run out. */
+struct remote_dns *remote_dns_new(struct daemon *daemon, struct daemon_dns *const *dns,
+                                  struct dns_path path);
+/* Returns the interface for daemon_dns_source.remotes. */
+const struct dns_remotes *remote_dns_source(const struct remote_dns *remotes);
+/* Fetches all entries again. Call it after a reconnection or a change of the ACL token. Accepts
+ * NULL. */
+void remote_dns_refresh(struct remote_dns *remotes);
+/* Updates the gauges for the age of the mirrors. Accepts NULL. */
+void remote_dns_metrics(struct remote_dns *remotes);
+/* Saves and frees the mirrors. Call it after the responder has stopped, and before the path is
+ * freed. Accepts NULL. */
+void remote_dns_free(struct remote_dns *remotes);
+
+#endif

@@ -53,6 +53,7 @@ static void resolver_begin(struct dns_resolver *r)
     r->additional_count = 0;
     r->instance_count = 0;
     r->ordered_count = 0;
+    r->prepared.node_suffix = r->prepared.addr_suffix = NULL;
     r->query.subnet_scoped = false;
     r->list_count = 0;
     r->look_count = 0;

@@ -1,11 +1,16 @@
 /* Answers for NAME.query.<domain> from the result of a prepared query. A server computes the result
- * for each question, and a client agent reads it from its mirror. */
+ * for each question, and a client agent reads it from its mirror. The instances of a failover come
+ * from the mirrors of the other datacenters. */
 
 #include <arpa/inet.h>
 
 #include "dns/resolver/dns_resolver.h"
 #include "kv/catalog/catalog_wan.h"
 #include "kv/catalog/query_result.h"
+
+/* How long DNS waits for the first response of a failover datacenter before it turns to the next.
+ */
+enum { FAILOVER_PATIENCE_MS = 1000 };
 
 /* Writes the client's address: that of the EDNS client subnet, or else the sender's. */
 static struct slice client_address(const struct dns_resolver *r, char text[INET6_ADDRSTRLEN])
@@ -66,7 +71,7 @@ static bool origin_find(const struct dns_resolver *r, const struct query_result 
 }
 
 /* Puts the result's instances into r->list, in the order of the response. */
-static void instances_list(struct dns_resolver *r, const struct query_result *result)
+static void instances_list(struct dns_resolver *r, const struct query_result *result, bool wan)
 {
     struct query_rank *ranks = r->prepared.ranks;
     struct reader it = reader_from(result->instances);
@@ -80,10 +85,9 @@ static void instances_list(struct dns_resolver *r, const struct query_result *re
         node_count += count == 0 || !slice_equal(instance.node.name, r->instances[count - 1].node);
         r->instances[count] = (struct dns_instance){
             .node_index = node_count,
-            .port = dns_site_translates(r) ? catalog_translate_service(&instance.service).port
-                                           : instance.service.port,
+            .port = wan ? catalog_translate_service(&instance.service).port : instance.service.port,
             .weight = instance.weight,
-            .wan = dns_site_translates(r),
+            .wan = wan,
             .node = instance.node.name,
             .node_address = instance.node.address,
             .node_tagged = instance.node.tagged_addresses,
@@ -115,21 +119,125 @@ static uint32_t result_ttl_s(const struct dns_resolver *r, const struct query_re
                            : dns_zone_service_ttl_s(r->zone, slice_from(lower, size));
 }
 
+/* --- failover --- */
+
+/* The state of a search through a query's failover datacenters. */
+struct search {
+    struct query_result found; /* The best result so far; without instances if there is none. */
+    bool uncertain;            /* A datacenter may have instances that are not known here. */
+    uint64_t until_ms;         /* When the patience with the last silent datacenter ends, or 0. */
+    /* The entry of the last silent datacenter. */
+    struct slice mirror, key;
+    char key_text[DNS_NAME_BYTES_MAX + 1];
+};
+
+/* Looks at one datacenter's entry in the mirror of the datacenter `mirror`. Returns true if the
+ * search ends there. */
+static bool search_step(struct dns_resolver *r, struct search *search, struct slice mirror,
+                        const struct query_failover_key *id)
+{
+    char text[sizeof(search->key_text)];
+    const struct slice key = query_failover_key_format(id, text, sizeof(text));
+    struct dns_mirrored entry = {.name = SLICE_EMPTY};
+    struct query_result result;
+    const enum dns_remote_state state =
+        key.size == 0 ? DNS_REMOTE_UNREACHABLE
+                      : dns_remote_find(r, mirror, DNS_MIRROR_FAILOVER, key, &entry);
+
+    if (state == DNS_REMOTE_UNKNOWN) {
+        return false;
+    }
+    if (state == DNS_REMOTE_WAITING) {
+        memcpy(search->key_text, key.data, key.size);
+        search->key = slice_from(search->key_text, key.size);
+        search->mirror = mirror;
+        search->until_ms += search->until_ms == 0 ? r->sites.since_ms : 0;
+        search->until_ms += FAILOVER_PATIENCE_MS;
+        search->uncertain = true;
+        return r->sites.now_ms < search->until_ms;
+    }
+    const bool known = state != DNS_REMOTE_UNREACHABLE &&
+                       query_result_decode(entry.name, &result) && !result.failed;
+    const bool current = known && state == DNS_REMOTE_CURRENT;
+
+    search->uncertain |= !current;
+    /* A datacenter that responds is preferred to what is remembered of an earlier one. */
+    if (known && result.instances.size > 0 && (current || search->found.instances.size == 0)) {
+        search->found = result;
+        r->sites.remembered |= !current;
+        return current;
+    }
+    return false;
+}
+
+/* Replaces `result`, which has no instances, with that of a failover datacenter. Sets r->failed if
+ * the response must wait, or if it cannot be known that no instance exists. */
+static void fail_over(struct dns_resolver *r, const struct dns_target *target,
+                      struct query_result *result)
+{
+    struct query_failover_key id = {.version = result->version, .name = target->service};
+    struct reader it = strings_begin(result->failover);
+    struct search search = {0};
+    bool ended = false;
+
+    /* Only the servers that have the definition can apply it and its token. The failover of another
+     * datacenter's query is therefore fetched from that datacenter. */
+    while (!ended && strings_next(&it, &id.datacenter)) {
+        ended = search_step(r, &search,
+                            target->datacenter.size > 0 ? target->datacenter : id.datacenter, &id);
+    }
+    if (search.found.instances.size > 0 && r->sites.now_ms >= search.until_ms) {
+        *result = search.found;
+        return;
+    }
+    if (search.until_ms != 0) {
+        dns_mirror_miss(r, search.mirror, DNS_MIRROR_FAILOVER, search.key);
+    }
+    r->failed |= search.uncertain;
+}
+
+/* --- the response --- */
+
+/* Makes the SRV targets name `datacenter`. */
+static void suffixes_set(struct dns_resolver *r, struct slice datacenter)
+{
+    struct dns_name *parent = dns_name_from_text(r, datacenter, &r->zone->domain_name);
+
+    if (parent != NULL) {
+        r->prepared.node_suffix = dns_name_from_text(r, SLICE_LITERAL("node"), parent);
+        r->prepared.addr_suffix = dns_name_from_text(r, SLICE_LITERAL("addr"), parent);
+    }
+    r->failed |= r->prepared.node_suffix == NULL || r->prepared.addr_suffix == NULL;
+}
+
 void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target)
 {
-    struct query_result result = {.service = SLICE_EMPTY};
-    struct slice bytes = SLICE_EMPTY;
+    struct query_result result;
+    struct slice bytes;
 
-    if (!target->matchless &&
-        dns_site_enter(r, target->datacenter, DNS_MIRROR_QUERY, target->service) &&
-        result_get(r, target->service, &bytes) && bytes.size > 0) {
-        if (!query_result_decode(bytes, &result) || result.failed) {
-            r->failed = true;
-            return;
-        }
-        /* The order may depend on the client's subnet, so caches must not share the response. */
-        r->query.subnet_scoped = true;
-        instances_list(r, &result);
+    if (target->matchless ||
+        !dns_site_enter(r, target->datacenter, DNS_MIRROR_QUERY, target->service) ||
+        !result_get(r, target->service, &bytes) || bytes.size == 0) {
+        dns_answer_instances(r, 0, 0);
+        return;
     }
-    dns_answer_instances(r, r->instance_count, result_ttl_s(r, &result));
+    if (!query_result_decode(bytes, &result) || result.failed) {
+        r->failed = true;
+        return;
+    }
+    const uint32_t ttl_s = result_ttl_s(r, &result);
+
+    if (result.instances.size == 0) {
+        fail_over(r, target, &result);
+    }
+    const bool abroad =
+        !slice_equal_nocase(result.datacenter, slice_from_text(r->zone->datacenter));
+
+    if (abroad || r->sites.current != NULL) {
+        suffixes_set(r, result.datacenter);
+    }
+    /* The order may depend on the client's subnet, so caches must not share the response. */
+    r->query.subnet_scoped = true;
+    instances_list(r, &result, abroad && r->sites.remotes != NULL && r->sites.remotes->translates);
+    dns_answer_instances(r, r->instance_count, ttl_s);
 }

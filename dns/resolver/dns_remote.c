@@ -159,11 +159,17 @@ void dns_site_use(struct dns_resolver *r, struct dns_site *site)
 
 struct dns_name *dns_node_suffix(const struct dns_resolver *r)
 {
+    if (r->prepared.node_suffix != NULL) {
+        return r->prepared.node_suffix;
+    }
     return r->sites.current == NULL ? &r->zone->node_name : &r->sites.current->node_name;
 }
 
 struct dns_name *dns_addr_suffix(const struct dns_resolver *r)
 {
+    if (r->prepared.addr_suffix != NULL) {
+        return r->prepared.addr_suffix;
+    }
     return r->sites.current == NULL ? &r->zone->addr_name : &r->sites.current->addr_name;
 }
 

@@ -357,6 +357,8 @@ struct dns_prepared {
     struct dns_queries queries;
     struct in6_addr sender; /* The client's address, with IPv4 mapped to IPv6. */
     struct buffer result;
+    /* If set, these replace the results of dns_node_suffix and dns_addr_suffix. */
+    struct dns_name *node_suffix, *addr_suffix;
     struct query_rank ranks[DNS_INSTANCES_MAX];
 };
 

@@ -27,6 +27,7 @@ struct waiter {
     /* True if the query has already waited for the store to catch up with the cluster. */
     bool confirmed;
     uint64_t since_ms, deadline_ms;
+    uint64_t again_ms; /* When the query is resolved again even if its entry has not arrived. */
     struct dns_client client;
     size_t size;
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
@@ -148,6 +149,9 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
     waiter->since_ms = worker->resolver->sites.since_ms;
     waiter->confirmed = worker->confirming;
     waiter->deadline_ms = deadline_ms;
+    /* A failover has other datacenters to turn to if this one stays silent. */
+    waiter->again_ms =
+        view->kind == DNS_MIRROR_FAILOVER ? worker->now_ms + WANT_AGAIN_MS : deadline_ms;
     dns_client_keep(&waiter->client, asker);
     waiter->size = size;
     memcpy(waiter->query, query, size);
@@ -199,7 +203,7 @@ int dns_mirror_expire(struct dns_worker *worker)
     if (waiters->due_ms <= worker->now_ms) {
         waiters->due_ms = worker->now_ms + WANT_AGAIN_MS;
         for (size_t i = 0; i < waiters->count;) {
-            if (waiters->list[i].deadline_ms <= worker->now_ms) {
+            if (waiters->list[i].again_ms <= worker->now_ms) {
                 waiter_answer(worker, i);
             } else {
                 waiter_want(worker, &waiters->list[i++]);

@@ -77,7 +77,7 @@ size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *aske
     }
     if (resolver->view.missing) {
         if (dns_mirror_wait(worker, asker, query, size)) {
-            dns_worker_count(worker, DNS_COUNT_CONFIRMED);
+            dns_worker_count_by(worker, DNS_COUNT_CONFIRMED, asker->mirror_deadline_ms == 0);
             return 0;
         }
         dns_worker_count(worker, DNS_COUNT_UNCONFIRMED);

@@ -200,7 +200,9 @@ static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry,
     if (entry->kind == DNS_MIRROR_ADDRESS) {
         return now_ms + MIRROR_ADDRESSES_MS;
     }
-    if (!entry->exists && !bucket_take(&mirror->absents, &rate_absent, now_ms)) {
+    /* A failover entry that does not exist reports an unreachable datacenter, and never blocks. */
+    if (!entry->exists && (entry->kind == DNS_MIRROR_FAILOVER ||
+                           !bucket_take(&mirror->absents, &rate_absent, now_ms))) {
         return now_ms + ABSENT_LATER_MS;
     }
     /* A response without changes does not count against the entry's rate limit. Such responses are
@@ -337,6 +339,18 @@ static bool entry_drop(struct mirror *mirror, struct mirror_entry *entry)
     entry->used = false;
     confirm_done(mirror, entry, true);
     return true;
+}
+
+void mirror_gone(struct mirror *mirror, uint64_t now_ms, unsigned place)
+{
+    struct mirror_entry *entry = &mirror->entries[place];
+
+    assert(place < MIRROR_ENTRIES_MAX);
+    assert(entry->used && entry->asking);
+    entry->asking = false;
+    if (!entry_drop(mirror, entry)) {
+        entry_failed(mirror, entry, now_ms);
+    }
 }
 
 /* Evicts up to `count` entries that have been fetched, starting with the least recently queried.

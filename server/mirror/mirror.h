@@ -111,6 +111,9 @@ void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind ki
  * means that the fetch failed; it is then retried later. */
 void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uint64_t index,
                      struct slice records);
+/* Reports, instead of mirror_answered, that no server will supply the entry again. The entry is
+ * dropped, because its failures would otherwise make the whole mirror count as out of date. */
+void mirror_gone(struct mirror *mirror, uint64_t now_ms, unsigned place);
 /* Starts the fetches that are due and drops idle entries. Returns the time at which to call this
  * function again. It must also be called after mirror_want and mirror_answered. */
 uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms);

@@ -824,8 +824,8 @@ static int result_put(struct store *store, enum dns_mirror_kind kind, struct sli
         return errmsg_set(err, MIRROR_EINVAL, "the response is not a valid query result");
     }
     /* A template matches names that clients invent, and those must not displace real entries. */
-    mark.exists =
-        query_result_decode(mark.name, &result) && (!result.templated || result.instances.size > 0);
+    mark.exists = query_result_decode(mark.name, &result) && !result.failed &&
+                  (!result.templated || result.instances.size > 0);
     int rc = answer_begin(&answer, store);
     const bool same = rc == 0 && mark_get(&answer.txn, kind, name, &before) == 0 &&
                       slice_equal(before.name, mark.name);

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/catalog/query_result.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
@@ -32,7 +33,8 @@ enum {
 /* A request that fetches one catalog entry for DNS from the servers. */
 struct feed_fetch {
     struct dns_feed *feed;
-    struct upstream_call *call; /* NULL if no request is in progress */
+    struct upstream_call *call;   /* NULL if no request is in progress */
+    struct v1_query_fetch *query; /* replaces `call` for the failover of a server's own query */
     enum dns_mirror_kind kind;
 };
 
@@ -131,16 +133,22 @@ static void fetch_on_answer(void *context, const struct upstream_answer *answer)
     struct feed_fetch *fetch = context;
     struct dns_feed *feed = fetch->feed;
     const bool good = answer->status == 200;
+    const unsigned place = (unsigned)(fetch - feed->fetches);
 
     fetch->call = NULL;
+    fetch->query = NULL;
     /* A node's entry also lists its services, which a lookup of the node does not need. */
     if (*feed->options.dns != NULL &&
         (answer->status == 403 ||
          (answer->hidden && (fetch->kind == DNS_MIRROR_SERVICE || answer->body.size == 0)))) {
         daemon_dns_denied(*feed->options.dns);
     }
-    mirror_answered(feed->mirror, dns_feed_now_ms(), (unsigned)(fetch - feed->fetches),
-                    good ? answer->index : 0, good ? answer->body : SLICE_EMPTY);
+    if (answer->status == V1_QUERY_GONE) {
+        mirror_gone(feed->mirror, dns_feed_now_ms(), place);
+    } else {
+        mirror_answered(feed->mirror, dns_feed_now_ms(), place, good ? answer->index : 0,
+                        good ? answer->body : SLICE_EMPTY);
+    }
     if (feed->options.on_answer != NULL) {
         feed->options.on_answer(feed->options.context, answer);
     }
@@ -160,14 +168,15 @@ static void fetch_put_name(struct buffer *out, struct slice name)
     }
 }
 
-/* Sends the request whose target is in `target`. Returns NULL if memory runs out. */
+/* Sends the request whose target is in `target`. If `at_home` is set, a client agent's own
+ * servers handle it. Returns NULL if memory runs out. */
 static struct upstream_call *fetch_send(struct feed_fetch *fetch, struct upstream_request *request,
-                                        struct buffer *target)
+                                        struct buffer *target, bool at_home)
 {
     const struct dns_feed_options *options = &fetch->feed->options;
     const struct daemon *daemon = options->daemon;
 
-    if (options->datacenter != NULL && options->path.upstream != NULL && !target->failed) {
+    if (!at_home && options->path.upstream != NULL && !target->failed) {
         buffer_printf(target, "%cdc=%s", memchr(target->data, '?', target->size) ? '&' : '?',
                       options->datacenter);
     }
@@ -186,6 +195,32 @@ static struct upstream_call *fetch_send(struct feed_fetch *fetch, struct upstrea
                        fetch_on_answer, fetch);
 }
 
+/* Returns true if the entry is computed in this agent's own datacenter. That includes the instances
+ * that a query of this datacenter finds in the mirrored one. */
+static bool feed_asks_at_home(const struct dns_feed *feed, const struct mirror_fetch *what)
+{
+    struct query_failover_key key;
+
+    return feed->options.datacenter == NULL ||
+           (what->kind == DNS_MIRROR_FAILOVER && query_failover_key_parse(what->name, &key) &&
+            slice_equal(key.datacenter, slice_from_text(feed->options.datacenter)));
+}
+
+/* On a server, fetches what one of its own queries finds in the mirrored datacenter. */
+static bool fetch_failover(struct feed_fetch *fetch, const struct mirror_fetch *what)
+{
+    struct daemon *daemon = fetch->feed->options.daemon;
+    const struct v1_query_want want = {.key = what->name,
+                                       .token = acl_secret_for(&daemon->config->acl, ACL_USE_DNS),
+                                       .index = what->index,
+                                       .wait_ms = (uint64_t)WAIT_S * 1000,
+                                       .answer_ms = what->index != 0 ? ANSWER_MS : what->answer_ms,
+                                       .stale = what->stale};
+
+    fetch->query = v1_query_fetch(&daemon->v1, &want, fetch_on_answer, fetch);
+    return fetch->query != NULL;
+}
+
 static bool feed_send(void *context, unsigned place, const struct mirror_fetch *what)
 {
     static const char *const paths[DNS_MIRROR_KINDS] = {"service/", "node/", "addresses",
@@ -197,8 +232,14 @@ static bool feed_send(void *context, unsigned place, const struct mirror_fetch *
                                        .answer_ms = what->answer_ms,
                                        .answer_bytes_max = STORE_BYTES,
                                        .repeatable = true};
+    const bool at_home = feed_asks_at_home(feed, what);
 
-    assert(fetch->call == NULL);
+    assert(fetch->call == NULL && fetch->query == NULL);
+    fetch->feed = feed;
+    fetch->kind = what->kind;
+    if (at_home && feed->options.path.router != NULL) {
+        return fetch_failover(fetch, what);
+    }
     buffer_printf(&target, "/v1/internal/%s", paths[what->kind]);
     if (what->kind != DNS_MIRROR_ADDRESS) {
         fetch_put_name(&target, what->name);
@@ -209,13 +250,11 @@ static bool feed_send(void *context, unsigned place, const struct mirror_fetch *
     } else if (what->stale) {
         buffer_append_text(&target, "?stale");
     }
-    if (what->kind == DNS_MIRROR_QUERY) {
+    if (what->kind == DNS_MIRROR_QUERY && at_home) {
         buffer_append_text(&target, what->index != 0 || what->stale ? "&agent=" : "?agent=");
         fetch_put_name(&target, slice_from_text(feed->options.daemon->config->node_name));
     }
-    fetch->feed = feed;
-    fetch->kind = what->kind;
-    fetch->call = fetch_send(fetch, &request, &target);
+    fetch->call = fetch_send(fetch, &request, &target, at_home);
     buffer_deinit(&target);
     return fetch->call != NULL;
 }
@@ -223,9 +262,14 @@ static bool feed_send(void *context, unsigned place, const struct mirror_fetch *
 static void feed_cancel(void *context, unsigned place)
 {
     struct dns_feed *feed = context;
+    struct feed_fetch *fetch = &feed->fetches[place];
 
-    upstream_cancel(feed->fetches[place].call);
-    feed->fetches[place].call = NULL;
+    if (fetch->call != NULL) {
+        upstream_cancel(fetch->call);
+    }
+    v1_query_fetch_cancel(fetch->query);
+    fetch->call = NULL;
+    fetch->query = NULL;
 }
 
 static uint32_t feed_asked_s(void *context, enum dns_mirror_kind kind, struct slice name)

@@ -88,6 +88,7 @@ struct v1_query_fetch {
     struct upstream_call *call;
     struct buffer query;  /* The encoded query, with its template filled in. */
     struct buffer result; /* The head of the result, to which the instances are appended. */
+    bool gone;
     upstream_done done;
     void *context;
 };
@@ -142,7 +143,10 @@ static void fetch_on_answer(void *context, const struct upstream_answer *answer)
     struct v1_query_fetch *fetch = context;
     struct upstream_answer result = *answer;
 
-    if (answer->status == 200 && fetch_select(fetch, answer->body)) {
+    if (fetch->gone) {
+        result = (struct upstream_answer){.status = V1_QUERY_GONE,
+                                          .body = SLICE_LITERAL("the prepared query has changed")};
+    } else if (answer->status == 200 && fetch_select(fetch, answer->body)) {
         result.body = buffer_slice(&fetch->result);
     } else if (answer->status == 200) {
         result = (struct upstream_answer){.body = SLICE_LITERAL("invalid response")};
@@ -158,7 +162,7 @@ static void fetch_send(struct v1_query_fetch *fetch, struct v1 *v1, const struct
                                        .token = query_run_token(run, want->token),
                                        .answer_ms = want->answer_ms,
                                        .answer_bytes_max = FETCH_ANSWER_BYTES_MAX,
-                                       .once = true};
+                                       .repeatable = true};
     struct buffer target = {0};
 
     query_encode(&fetch->query, &run->query);
@@ -174,30 +178,60 @@ static void fetch_send(struct v1_query_fetch *fetch, struct v1 *v1, const struct
     buffer_deinit(&target);
 }
 
+/* A server that follows a leader has almost all queries. If it has missed one, that query has no
+ * instances in any mirror yet, so nothing is lost by reporting it as gone. */
+static bool has_leader(const struct v1 *v1)
+{
+    struct replica_freshness freshness;
+
+    replica_freshness(v1->replica, &freshness);
+    return freshness.known_leader;
+}
+
+/* Sets fetch->call, unless the key may be of a query that this server has not applied yet. */
+static void fetch_start(struct v1_query_fetch *fetch, struct v1 *v1, struct query_run *run,
+                        const struct v1_query_want *want)
+{
+    struct query_failover_key key;
+    struct buffer failover = {0};
+    uint64_t index;
+
+    if (!query_failover_key_parse(want->key, &key) ||
+        store_index_get(run->txn, QUERY_INDEX, &index) != STORE_OK) {
+        return;
+    }
+    /* The query's token must not be sent to a datacenter that the query does not name. */
+    if (query_run_find(run, key.name) == STORE_OK && run->query.modify_index == key.version &&
+        strings_contain(query_run_failover(run, &failover), key.datacenter)) {
+        fetch_send(fetch, v1, run, key.datacenter, want);
+    } else if (index >= key.version || has_leader(v1)) {
+        /* A call to no datacenter fails in the next loop iteration, which defers the callback. */
+        fetch->gone = true;
+        fetch->call =
+            router_call(v1->router, SLICE_EMPTY,
+                        &(struct upstream_request){.method = "GET", .target = SLICE_LITERAL("/")},
+                        fetch_on_answer, fetch);
+    }
+    buffer_deinit(&failover);
+}
+
 struct v1_query_fetch *v1_query_fetch(struct v1 *v1, const struct v1_query_want *want,
                                       upstream_done done, void *context)
 {
     struct v1_query_fetch *fetch = calloc(1, sizeof(*fetch));
-    struct buffer names = {0}, failover = {0};
+    struct buffer names = {0};
     const struct v1_query_site site = v1_query_site(v1, &names);
     struct store_txn txn;
     struct query_run run = {.txn = &txn, .site = &site};
-    struct query_failover_key key;
 
-    if (fetch != NULL && query_failover_key_parse(want->key, &key) &&
-        store_read_begin(v1->store, &txn) == STORE_OK) {
+    if (fetch != NULL && store_read_begin(v1->store, &txn) == STORE_OK) {
         fetch->done = done;
         fetch->context = context;
-        /* The query's token must not be sent to a datacenter that the query does not name. */
-        if (query_run_find(&run, key.name) == STORE_OK && run.query.modify_index == key.version &&
-            strings_contain(query_run_failover(&run, &failover), key.datacenter)) {
-            fetch_send(fetch, v1, &run, key.datacenter, want);
-        }
+        fetch_start(fetch, v1, &run, want);
         store_read_end(&txn);
     }
     query_run_deinit(&run);
     buffer_deinit(&names);
-    buffer_deinit(&failover);
     if (fetch != NULL && fetch->call == NULL) {
         fetch_free(fetch);
         return NULL;
@@ -217,13 +251,22 @@ static void failover_on_answer(void *context, const struct upstream_answer *answ
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
+    struct http_meta meta = {.index = true, .index_value = answer->index};
+    int status =
+        answer->status == 200 || answer->status == V1_QUERY_GONE ? (int)answer->status : 500;
     struct buffer body = {0};
 
     request->state = NULL;
-    buffer_append_slice(&body, answer->body);
+    /* Another datacenter would take an error for an outage of this one, not of the third. */
+    if (status == 500 && http_is_remote(request)) {
+        query_result_put_head(&body, &(struct query_result){.failed = true});
+        status = 200;
+        meta.index_value = 1;
+    } else {
+        buffer_append_slice(&body, answer->body);
+    }
     http_conn_enter(conn);
-    http_reply_buffer(request, answer->status == 200 ? 200 : 500, "application/octet-stream",
-                      &(struct http_meta){.index = true, .index_value = answer->index}, &body);
+    http_reply_buffer(request, status, "application/octet-stream", &meta, &body);
     http_conn_leave(conn);
     buffer_deinit(&body);
 }
@@ -251,6 +294,6 @@ void query_mirror_failover(struct http_request *request)
     request->on_free = request->on_cancel = failover_stop;
     request->sleeps = true;
     if (request->state == NULL) {
-        http_reply_failure(request, 0, "the prepared query has changed");
+        http_reply_failure(request, 0, "this server cannot read the prepared query");
     }
 }

@@ -189,8 +189,10 @@ struct v1_query_want {
     uint64_t answer_ms; /* As in upstream_request. */
     bool stale;
 };
+/* The status with which such a request fails if the query has been changed or deleted. */
+enum { V1_QUERY_GONE = 410 };
 /* Sends the request, with the contract of upstream_call. The body of a response with status 200 is
- * a query_result. Returns NULL if the query has changed or memory runs out. */
+ * a query_result. Returns NULL if this server does not have the query yet, or on an error. */
 struct v1_query_fetch *v1_query_fetch(struct v1 *v1, const struct v1_query_want *want,
                                       upstream_done done, void *context);
 /* Cancels a pending request without invoking its callback. Accepts NULL. */

@@ -7,7 +7,7 @@ import pytest
 from cluster import PATIENT, wait_for
 from federation import Federation
 from test_client_dns import answers, register, wait_serving
-from test_primary_name import put
+from test_primary_name import ACL, MASTER, READ_CATALOG, grant, put
 from test_queries import create
 from wire import Caller, Refused
 
@@ -68,6 +68,10 @@ def test_a_changed_definition_applies_to_the_other_datacenter(sites):
     put(server, "/v1/query/" + query, {"Name": "changed", "Service": {"Service": "pg", "Tags": ["none"], "Failover": {"NearestN": 9}}})
     expect(sites, "changed.query", "NXDOMAIN")
     assert execute(server, "changed")[1:] == (2, [])
+    # The entry of the old definition now fails, which must not make dc2 count as unreachable.
+    register(sites["dc2"].servers[0], "r2", "10.2.0.1", "pg", ["replica", "woken"])
+    time.sleep(0.5)
+    assert [answers(agent, "changed.query.consul") for agent in askers(sites)] == ["NXDOMAIN"] * 2
 
 
 def test_a_query_of_another_datacenter_fails_over_from_there(sites):
@@ -119,3 +123,37 @@ def test_a_cut_datacenter_is_passed_over_or_remembered_but_never_empty(sites):
         sites.heal()
     for name in ("used", "unknown"):
         expect(sites, name + ".query", ["10.2.0.1"])
+
+
+def test_the_stored_token_and_wan_addresses_apply_in_a_failover():
+    """The anonymous token may read nothing, so only the query's token can find the instance."""
+    each = {"dc1": {"translate_wan_addrs": True}, "dc2": {"acl": {**ACL, "tokens": {"agent": MASTER, "initial_management": MASTER}}}}
+    with Federation({"dc1": 1, "dc2": 1}, PATIENT, each, links=False) as sites:
+        here, there = sites.servers()
+        wait_serving(sites["dc1"].start_agent())
+        wait_for("the management token", lambda: there.request("GET", "/v1/acl/tokens")[0] == 200, 60)
+        put(there, "/v1/catalog/register", {"Node": "r2", "Address": "10.2.0.1", "TaggedAddresses": {"wan": "192.0.2.1"}, "Service": {"Service": "pg"}})
+        create(here, "with", "pg", {"Token": grant(there, READ_CATALOG)[0]}, Failover={"NearestN": 1})
+        create(here, "without", "pg", Failover={"NearestN": 1})
+        expect(sites, "with.query", ["192.0.2.1"])
+        expect(sites, "without.query", "NXDOMAIN")
+        for agent in askers(sites):
+            assert [execute(agent, name) for name in ("with", "without")] == [("dc2", 1, ["192.0.2.1"]), ("dc2", 1, [])]
+
+
+def test_a_failover_follows_the_lock_of_the_other_datacenter():
+    with Federation({"dc1": 1, "dc2": 1}, PATIENT, links=False) as sites:
+        wait_serving(sites["dc1"].start_agent())
+        there = sites["dc2"].servers[0]
+        create(sites["dc1"].servers[0], "lock", "pg", Tags=["primary"], Failover={"NearestN": 1})
+        sessions = {}
+        for member in (1, 2):
+            node = {"Node": "n%d" % member, "Address": "10.0.0.%d" % member}
+            put(there, "/v1/catalog/register", {**node, "Service": {"Service": "pg", "ID": "pg/m%d" % member, "Address": node["Address"], "Port": 5432, "Tags": ["primary"]}})
+            sessions[member] = put(there, "/v1/session/create", {"Name": "pg-m%d" % member, "Node": node["Node"], "TTL": "600s", "Checks": [], "Behavior": "delete", "LockDelay": "0s"})["ID"]
+            put(there, "/v1/kv/service/pg/members/m%d?acquire=%s" % (member, sessions[member]), {"conn_url": "postgres://%s:5432/postgres" % node["Address"], "state": "running", "role": "primary"})
+        for member in (1, 2):
+            assert put(there, "/v1/kv/service/pg/leader?acquire=" + sessions[member], "m%d" % member)
+            expect(sites, "lock.query", ["10.0.0.%d" % member])
+            assert execute(sites["dc1"].agents[0], "lock") == ("dc2", 1, ["10.0.0.%d" % member])
+            put(there, "/v1/session/destroy/" + sessions[member])

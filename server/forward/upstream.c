@@ -323,10 +323,14 @@ static void line_on_down(struct mux_conn *mux_conn, const char *reason)
     struct upstream_peer *server = upstream_find(upstream, &line->server);
 
     if (server != NULL) {
+        /* A Consul server that cannot be reached often needs a setting, so the first attempt warns.
+         */
+        const bool warns = line->up || (line->consul && server->pause_ms == UPSTREAM_RETRY_MS_MIN);
+
         server_failed(server, uv_now(upstream->options.loop));
         (void)snprintf(upstream->problem, sizeof(upstream->problem), "dial tcp %s:%u: connect: %s",
                        server->address, server->port, reason);
-        log_write(line->up ? LOG_WARN : LOG_DEBUG, upstream_log_module(upstream),
+        log_write(warns ? LOG_WARN : LOG_DEBUG, upstream_log_module(upstream),
                   "%s: name=%s address=%s:%u error=\"%s\"",
                   line->up ? "lost the connection to a server" : "cannot reach a server",
                   server->name, server->address, server->port, reason);

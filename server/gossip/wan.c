@@ -108,13 +108,21 @@ static void wan_update_tags(struct wan *wan)
     }
 }
 
+/* Returns whether this server joins the WAN ports of the other local servers. It starts before it
+ * is federated, because a server that hides from Consul's agents during a migration is not admitted
+ * to the pool. Only a Consul server still tells it the members, and there is one on the LAN. */
+static bool wan_floods(const struct wan *wan)
+{
+    return wan->federated || wan->options.join_count > 0;
+}
+
 void wan_lan_changed(struct wan *wan)
 {
     if (wan->pool == NULL) {
         return;
     }
     wan_update_tags(wan);
-    if (wan->federated) {
+    if (wan_floods(wan)) {
         wan_wake(wan);
     }
 }
@@ -255,7 +263,9 @@ static bool wan_join_missing(struct wan *wan, bool due)
         const struct member *member = membership_at(lan, i);
         const uint32_t port = member_tag_number(member, MEMBER_TAG_WAN_PORT, UINT16_MAX);
 
-        if (port == 0 || member->status != MEMBER_ALIVE || !wan_name(wan, member, name)) {
+        if (port == 0 || member->status != MEMBER_ALIVE ||
+            !slice_equal(member_tag(member, "role"), SLICE_LITERAL("consul")) ||
+            !wan_name(wan, member, name)) {
             continue;
         }
         const struct gossip_member *known = wan_find(wan, name);
@@ -292,7 +302,7 @@ static void wan_on_timer(uv_timer_t *timer)
         wan_remember(wan);
         wan->options.on_change(wan->options.context);
     }
-    if (wan->federated && wan->pool != NULL && !wan->leaving && wan_join_missing(wan, due)) {
+    if (wan_floods(wan) && wan->pool != NULL && !wan->leaving && wan_join_missing(wan, due)) {
         wan->rejoin_ms = due ? now_ms + WAN_REJOIN_MS_MIN : wan->rejoin_ms;
         (void)uv_timer_start(timer, wan_on_timer, due ? WAN_REJOIN_MS : WAN_REJOIN_MS_MIN, 0);
     }

@@ -1,0 +1,152 @@
+"""Tests a datacenter whose peer runs Consul.
+
+A fake member of the WAN pool presents dc2's server as a Consul server. dc1 then calls it by Consul's RPC, which Proconsul's servers
+speak too. tests/unit/server/bridge compares the calls with those of the real Consul."""
+import base64
+import concurrent.futures
+import contextlib
+import json
+import os
+import subprocess
+import sys
+
+import dns.message
+import dns.query
+import dns.rcode
+import pytest
+
+from cluster import DNS_PORT, wait_for
+from federation import WAN_PORT, Federation
+from test_gossip import KEY, TOOL
+from wire import Caller, Refused, rpc
+
+
+@contextlib.contextmanager
+def consul_member(joined, address, datacenter, *options):
+    """Adds a Consul server to the WAN pool of the server `joined`. Its server port is that of `address`."""
+    member = subprocess.Popen([sys.executable, TOOL, "join", "%s:%d" % (joined.address, WAN_PORT), "--server", "--dc", datacenter, "--name",
+                               "old." + datacenter, "--bind", address, "--port", "18302", *options], stdout=subprocess.DEVNULL)
+    try:
+        wait_for("the Consul server in the WAN pool", lambda: "old." + datacenter in joined.wan_members(), 30)
+        yield member
+    finally:
+        member.kill()
+        member.wait()
+
+
+@pytest.fixture(scope="module")
+def pair():
+    with Federation(join=False, links=False) as sites:
+        here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
+        sites["dc2"].wait_members()
+        with consul_member(here, there.address, "dc2"):
+            yield here, there
+
+
+def send(server, method, path, body=None):
+    status, _, text = server.request(method, "/v1/" + path, json.dumps(body) if isinstance(body, (dict, list)) else body)
+    assert status == 200, text
+    return json.loads(text) if text else None
+
+
+def lookup(server, name):
+    response = dns.query.udp(dns.message.make_query(name + ".consul", "A"), server.address, 8, DNS_PORT)
+    return sorted(item.address for rrset in response.answer for item in rrset) or dns.rcode.to_text(response.rcode())
+
+
+def register(server, node, address, status="passing", **more):
+    send(server, "PUT", "catalog/register", {"Node": node, "Address": address, "Service": {"Service": "pg", "Tags": ["master"], "Port": 5432},
+                                             "Check": {"Name": "pg", "ServiceID": "pg", "Status": status}, **more})
+
+
+def test_keys_sessions_and_transactions_are_forwarded(pair):
+    here, there = pair
+    value = os.urandom(400 * 1024)  # more than a yamux window
+    session = send(here, "PUT", "session/create?dc=dc2", {"node": there.name, "ttl": "30s"})["ID"]
+    assert send(here, "PUT", "kv/lock?dc=dc2&acquire=" + session, value) is True
+    assert here.request("GET", "/v1/kv/lock?raw&dc=dc2")[2] == value
+    assert here.get_json("/v1/kv/lock?dc=dc2") == there.get_json("/v1/kv/lock")
+    assert here.request("GET", "/v1/kv/lock")[0] == 404
+    assert send(here, "PUT", "txn?dc=dc2", [{"KV": {"Verb": "check-session", "Key": "lock", "Session": session}},
+                                            {"KV": {"Verb": "set", "Key": "a", "Value": "b25l"}}])["Errors"] is None
+    assert there.request("GET", "/v1/kv/a?raw")[2] == b"one"
+    assert here.request("PUT", "/v1/kv/large?dc=dc2", value * 2)[0] == 413
+
+
+def test_a_blocking_query_waits_over_there(pair):
+    here, there = pair
+    there.put("watched", "old")
+    path = "/v1/kv/watched?raw&dc=dc2&index=%d" % there.get_json("/v1/kv/watched")[0]["ModifyIndex"]
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        waiting = pool.submit(here.request, "GET", path + "&wait=1m")
+        assert here.request("GET", path + "&wait=200ms")[2] == b"old" and not waiting.done()
+        there.put("watched", "new")
+        assert waiting.result(20)[2] == b"new"
+
+
+def test_an_event_is_fired_over_there(pair):
+    here, there = pair
+    fired = send(here, "PUT", "event/fire/deploy?dc=dc2", "hi")
+    wait_for("the event", lambda: [(one["ID"], one["Payload"]) for one in there.get_json("/v1/event/list")] == [(fired["ID"], "aGk=")], 10)
+
+
+def test_dns_and_query_failover_follow_a_switchover(pair):
+    here, there = pair
+    send(here, "POST", "query", {"Name": "write", "Service": {"Service": "pg", "Tags": ["master"], "Failover": {"Datacenters": ["dc2"]}}})
+    send(here, "POST", "query?dc=dc2", {"Name": "theirs", "Service": {"Service": "pg"}})
+    for new, old in (("1", "2"), ("2", "1")):
+        register(there, "p" + old, "10.2.0." + old, "critical")
+        register(here, "p" + new, "10.2.0." + new, Datacenter="dc2")
+        for name in ("master.pg.service.dc2", "write.query", "theirs.query.dc2", "p%s.node.dc2" % new):
+            wait_for(name, lambda name=name, new=new: lookup(here, name) == ["10.2.0." + new], 10)
+        result = here.get_json("/v1/query/write/execute")
+        assert (result["Datacenter"], [one["Node"]["Node"] for one in result["Nodes"]]) == ("dc2", ["p" + new])
+    assert [lookup(here, name) for name in ("none.service.dc2", "none.node.dc2", "none.query.dc2")] == ["NXDOMAIN"] * 3
+
+
+def test_a_snapshot_is_saved_and_restored(pair):
+    here, there = pair
+    values = {"big%d" % i: os.urandom(500 * 1024) for i in range(4)}  # more than is buffered on the way
+    for key, value in values.items():
+        there.put(key, value)
+    status, _, archive = here.request("GET", "/v1/snapshot?dc=dc2")
+    assert status == 200 and len(archive) > 2000 * 1024
+    there.put("big0", "later")
+    assert here.request("PUT", "/v1/snapshot?dc=dc2", archive[:-99])[0] == 500
+    assert here.request("PUT", "/v1/snapshot?dc=dc2", archive)[0] == 200
+    assert there.request("GET", "/v1/kv/big0?raw")[2] == values["big0"]
+
+
+def test_the_calls_of_a_consul_agent_are_passed_on(pair):
+    here, there = pair
+    call = Caller(here)
+    session = call("Session.Apply", Datacenter="dc2", Op="create", Session={"Node": there.name, "LockDelay": 0})
+    assert there.get_json("/v1/session/info/" + session)[0]["LockDelay"] == 0  # The HTTP default does not apply.
+    assert call("KVS.Apply", Datacenter="dc2", Op="cas", DirEnt={"Key": "called", "Value": "x"}) is True
+    assert call("KVS.Get", Datacenter="dc2", Key="called")["Entries"][0]["Value"] == "x"
+    assert call("KVS.Get", Key="called")["Entries"] is None
+    with pytest.raises(Refused, match="No path to datacenter"):
+        call("KVS.Get", Datacenter="dc9", Key="called")
+
+
+def test_consuls_servers_get_no_configuration_entries(pair):
+    entries = rpc.from_json(Caller(pair[0])("ConfigEntry.ListAll"))
+    count, meta = (value for value, *_ in rpc.Values().feed(entries))
+    assert count == 0 and meta["Index"] > 0
+
+
+def test_a_request_without_an_equivalent_is_rejected(pair):
+    status, _, text = pair[0].request("GET", "/v1/operator/usage?dc=dc2")
+    assert status == 501 and b"Datacenter dc2 runs Consul" in text
+
+
+def test_with_a_gossip_key_only_listed_consul_servers_are_called():
+    with Federation(extra={"encrypt": KEY}, each={"dc2": {"consul_agent_cidrs": ["127.0.0.0/8"]}}, join=False, links=False) as sites:
+        here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
+        with consul_member(here, there.address, "dc2", "--key", KEY):
+            assert here.request("PUT", "/v1/kv/a?dc=dc2", "x")[0] == 500
+            assert "not in consul_agent_cidrs" in here.log()
+            sites["dc1"].extra["consul_agent_cidrs"] = [there.address + "/32"]
+            here.reload()
+            wait_for("the write", lambda: here.request("PUT", "/v1/kv/a?dc=dc2", "x")[0] == 200, 15)
+            assert base64.b64decode(there.get_json("/v1/kv/a")[0]["Value"]) == b"x"

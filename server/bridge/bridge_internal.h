@@ -160,6 +160,7 @@ void bridge_translate(struct buffer *json);
 /* --- bridge_mirror.c: values for bridge_route.respond in the format of /v1/internal/ --- */
 
 void bridge_mirror_service(struct bridge_call *call, struct slice result, struct buffer *out);
+void bridge_mirror_query(struct bridge_call *call, struct slice result, struct buffer *out);
 void bridge_mirror_node(struct bridge_call *call, struct slice result, struct buffer *out);
 
 #endif

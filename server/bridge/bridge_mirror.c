@@ -1,11 +1,14 @@
 /* Converts Consul's catalog records to the format of /v1/internal/, which the DNS mirror reads
  * (server/v1/client_api.c). Only the fields that DNS uses are converted. */
 
-#include <inttypes.h>
 #include <stdio.h>
 
+#include "kv/catalog/query_result.h"
+#include "server/base/duration.h"
 #include "server/bridge/bridge_internal.h"
 #include "server/state/command.h"
+
+#define NS_PER_S 1000000000LL
 
 /* A registration and the memory that it points into. */
 struct record {
@@ -101,26 +104,31 @@ static void read_checks(struct record *record, struct slice checks)
     buffer_deinit(&encoded);
 }
 
+/* Frees the record's memory. Sets out->failed if the record could not be read completely. */
+static void record_deinit(struct record *record, struct buffer *out)
+{
+    struct buffer *const buffers[] = {&record->node_addresses, &record->node_meta,
+                                      &record->tags,           &record->meta,
+                                      &record->addresses,      &record->checks};
+
+    for (size_t i = 0; i < sizeof(buffers) / sizeof(buffers[0]); i++) {
+        out->failed |= buffers[i]->failed;
+        buffer_deinit(buffers[i]);
+    }
+}
+
 /* Appends the record as a size-prefixed command, and frees its memory. */
 static void record_finish(struct record *record, struct buffer *out)
 {
-    struct buffer *const buffers[] = {&record->node_addresses, &record->node_meta, &record->tags,
-                                      &record->meta,           &record->addresses, &record->checks};
-    const size_t count = sizeof(buffers) / sizeof(buffers[0]);
     struct buffer command = {0};
 
-    for (size_t i = 0; i < count; i++) {
-        out->failed |= buffers[i]->failed;
-    }
-    if (!out->failed) {
+    if (!record->checks.failed) {
         command_encode_register(&command, &record->registration);
         buffer_put_string(out, buffer_slice(&command));
     }
     out->failed |= command.failed;
     buffer_deinit(&command);
-    for (size_t i = 0; i < count; i++) {
-        buffer_deinit(buffers[i]);
-    }
+    record_deinit(record, out);
 }
 
 void bridge_mirror_service(struct bridge_call *call, struct slice result, struct buffer *out)
@@ -149,4 +157,54 @@ void bridge_mirror_node(struct bridge_call *call, struct slice result, struct bu
         read_node(&record, pack_find(result, "Node"));
         record_finish(&record, out);
     }
+}
+
+/* Returns the SRV weight of an instance. It is 0 if a query has ignored a critical check. */
+static uint32_t weight_of(const struct catalog_service *service, struct slice checks)
+{
+    struct reader it = reader_from(checks);
+    uint32_t weight = service->weight_passing;
+
+    for (uint64_t left = pack_read_head(&it, PACK_LIST); left > 0 && !it.failed; left--) {
+        const struct slice status = pack_text(pack_read_encoded(&it), "Status");
+
+        if (slice_equal(status, SLICE_LITERAL("critical"))) {
+            return 0;
+        }
+        weight = slice_equal(status, SLICE_LITERAL("warning")) ? service->weight_warning : weight;
+    }
+    return weight;
+}
+
+/* Consul has already failed over, so the result names no further datacenters. */
+void bridge_mirror_query(struct bridge_call *call, struct slice result, struct buffer *out)
+{
+    const struct slice ttl = pack_text(result, "DNS.TTL");
+    struct reader it = reader_from(pack_find(result, "Nodes"));
+    struct errmsg err;
+    int64_t ns = 0;
+    const bool has_ttl = ttl.size > 0 && duration_parse(ttl, &ns, &err) && ns >= 0;
+    const int64_t ttl_s = ns / NS_PER_S;
+
+    call->binary = true;
+    query_result_put_head(
+        out, &(struct query_result){.has_ttl = has_ttl,
+                                    .ttl_s = ttl_s < INT32_MAX ? (uint32_t)ttl_s : INT32_MAX,
+                                    .service = pack_text(result, "Service"),
+                                    .datacenter = pack_text(result, "Datacenter")});
+    for (uint64_t left = pack_read_head(&it, PACK_LIST); left > 0 && !it.failed; left--) {
+        const struct slice instance = pack_read_encoded(&it);
+        struct record record = {0};
+        const struct catalog_registration *read = &record.registration;
+
+        read_node(&record, pack_find(instance, "Node"));
+        read_service(&record, pack_find(instance, "Service"));
+        query_result_put_instance(
+            out, &(struct query_instance){
+                     .node = read->node,
+                     .service = read->service,
+                     .weight = weight_of(&read->service, pack_find(instance, "Checks"))});
+        record_deinit(&record, out);
+    }
+    out->failed |= it.failed;
 }

@@ -108,6 +108,7 @@ static const struct bridge_route routes[] = {
 
     {"GET internal/service/*", "Health.ServiceNodes", "ServiceName=*", "Nodes", .flags = BRIDGE_NAMED | BRIDGE_MIRROR, .respond = bridge_mirror_service},
     {"GET internal/node/*", "Catalog.NodeServices", "Node=*", "NodeServices", .flags = BRIDGE_NAMED | BRIDGE_MIRROR, .respond = bridge_mirror_node},
+    {"GET internal/query/name/*", "PreparedQuery.Execute", "QueryIDOrName=*", .flags = BRIDGE_NAMED | BRIDGE_MIRROR | BRIDGE_POLLED, .respond = bridge_mirror_query},
     {"GET internal/dump/nodes/", "Internal.NodeDump", "", "Dump", LIST},
     {"GET internal/dump/nodes/*", "Internal.NodeInfo", "Node=*", "Dump", LIST},
     {"GET internal/dump/services", "Internal.ServiceDump", "", "Nodes", LIST},

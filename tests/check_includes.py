@@ -39,7 +39,7 @@ MODULES = (
     ("server/snapshot", "snapshot.h archive.h inspect.h", BASE + " raft server/state"),
     ("server/config", "config.h metadata.h policy.h", BASE + " dns/dns.h server/state"),
     ("server/gossip/core", "gossip.h gossip_message.h keyring.h", BASE),
-    ("server/gossip", "membership.h pool.h events.h", BASE + " server/net server/gossip/core"),
+    ("server/gossip", "membership.h pool.h events.h wan.h", BASE + " server/net server/gossip/core"),
     ("server/bridge", "bridge.h", BASE + " server/net server/state server/json server/gossip/events.h"),
     ("server/forward", "upstream.h router.h", BASE + " server/net server/bridge"),
     ("server/check", "probe.h script.h", BASE + " server/net"),

@@ -92,3 +92,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a certificate that is invalid or expires within 30 days."
           page: docs/how-to/security.md#a-certificate
+      - alert: ProconsulDatacenterUnreachable
+        expr: consul_wan_datacenter_reachable == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach datacenter {{ $labels.datacenter }}."
+          page: docs/how-to/standby-datacenter.md#when-the-link-fails

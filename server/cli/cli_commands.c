@@ -298,7 +298,7 @@ static const struct cli_option usage_options[] = {
     {"connect", CLI_SWITCH, NULL,
      "Prints only the counts of the service mesh, which are always 0."},
     {"all-datacenters", CLI_SWITCH, NULL,
-     "Accepted for compatibility. There is only one datacenter."},
+     "Accepted for compatibility. Only one datacenter is counted."},
     CLI_END,
 };
 static const struct cli_command usage_commands[] = {

@@ -7,6 +7,7 @@
 
 #include "server/daemon/daemon_internal.h"
 #include "server/daemon/process.h"
+#include "server/gossip/wan.h"
 
 #define TOKENS_FILE "acl-tokens.json"
 #define TLS_LOG "agent.tls"
@@ -394,6 +395,11 @@ void daemon_security_report(const struct daemon *daemon)
         report_port(&open, "gossip", config->serf_lan, config->serf_lan_port,
                     config->serf_lan_allowed_count > 0 ? "serf_lan_allowed_cidrs may join"
                                                        : "anybody may join");
+    }
+    if (!daemon->trust.key_incoming && daemon->v1.wan != NULL && wan_pool(daemon->v1.wan) != NULL) {
+        report_port(&open, "WAN gossip", config->wan.bind_addr, config->serf_wan_port,
+                    config->wan.allowed.count > 0 ? "serf_wan_allowed_cidrs may join"
+                                                  : "anybody may join");
     }
     if (config->server && !daemon->trust.key_incoming && !daemon->trust.verify_incoming) {
         report_port(&open, "RPC", config->bind_addr, config->server_port,

@@ -362,12 +362,7 @@ static const char *wan_on_newcomer(void *context, const struct gossip_member *ne
     if (datacenter.size == 0 || !slice_equal(datacenter, gossip_tag(newcomer, "dc"))) {
         return "its name is not NODE.DATACENTER; use the WAN port on both sides of a WAN join";
     }
-    for (size_t i = 0; i < newcomer->name.size; i++) {
-        if ((unsigned char)newcomer->name.data[i] < ' ') {
-            return "its name contains a control character";
-        }
-    }
-    return NULL;
+    return wan_name_is_valid(newcomer->name) ? NULL : "its name contains an invalid character";
 }
 
 /* Consul exits here. That would turn an outage of another datacenter into one of this one. */

@@ -82,6 +82,9 @@ struct wan_server {
 bool wan_next(const struct wan *wan, size_t *position, struct wan_server *out);
 /* Returns the datacenter in the name "node.dc", which is empty if the name has no dot. */
 struct slice wan_datacenter(struct slice name);
+/* Returns whether `name` is a node name without control characters, a dot, and a datacenter name
+ * that the configuration would accept. */
+bool wan_name_is_valid(struct slice name);
 /* Like membership_force_leave(), for the server "node.dc". */
 bool wan_force_leave(struct wan *wan, struct slice name, bool prune);
 

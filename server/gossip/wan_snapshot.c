@@ -14,6 +14,22 @@ struct slice wan_datacenter(struct slice name)
                        : slice_from(dot + 1, (size_t)(name.data + name.size - dot - 1));
 }
 
+bool wan_name_is_valid(struct slice name)
+{
+    const size_t first = name.size - wan_datacenter(name).size;
+
+    for (size_t i = 0; i < name.size; i++) {
+        const char c = name.data[i];
+
+        if (i < first
+                ? (unsigned char)c < ' '
+                : !((c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '_' || c == '-')) {
+            return false;
+        }
+    }
+    return first > 1 && first < name.size;
+}
+
 /* Removes the server `name` from `servers`, and returns their new number. */
 static size_t snapshot_remove(struct wan_remembered *servers, size_t count, struct slice name)
 {
@@ -76,7 +92,8 @@ size_t wan_parse_snapshot(struct slice text, struct slice datacenter, bool after
             const struct slice other = wan_datacenter(name);
 
             count = snapshot_remove(out, count, name);
-            if (other.size > 0 && !slice_equal(other, datacenter) && count < WAN_REMEMBERED_MAX) {
+            if (wan_name_is_valid(name) && !slice_equal(other, datacenter) &&
+                count < WAN_REMEMBERED_MAX) {
                 out[count++] = server;
             }
         }

@@ -34,6 +34,8 @@ struct server {
         struct wan *pool;
         bool changed;              /* The router has not been told the current members. */
         uint64_t refreshed_age_ms; /* time since the router was last updated */
+        /* The gauges of the other datacenters; ROUTER_DATACENTERS_MAX entries, or NULL. */
+        struct wan_gauges *gauges;
     } wan;
     unsigned leaves_pending; /* number of gossip pools that this server is still leaving */
     struct server_dns dns;

@@ -1,5 +1,7 @@
-/* Starts the WAN pool of a server, and passes the servers of other datacenters to the router. */
+/* Starts the WAN pool of a server, passes the servers of other datacenters to the router, and
+ * publishes the metrics of the links. */
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -8,6 +10,15 @@
 
 /* Round-trip times change without a gossip event, so the router gets them at this interval. */
 enum { SERVER_WAN_REFRESH_MS = 1000 };
+
+enum wan_gauge { WAN_REACHABLE, WAN_SERVERS, WAN_ROUND_TRIP, WAN_REQUESTS, WAN_GAUGES };
+
+/* The gauges of one other datacenter. An entry is reused after its datacenter has left. */
+struct wan_gauges {
+    char datacenter[GOSSIP_NAME_BYTES_MAX + 1]; /* empty if the entry is free */
+    bool added;
+    int metrics[WAN_GAUGES];
+};
 
 static int wan_compare_servers(const void *a, const void *b)
 {
@@ -67,21 +78,99 @@ static void wan_route(struct router *router, const struct wan_server *servers, s
     (void)router_set_servers(router, wan_datacenter_of(servers), live, live_count);
 }
 
-/* Tells the router the shortest round trip to one of the `count` servers of one datacenter. It is
- * rounded to milliseconds, so that equally distant datacenters keep their order. */
-static void wan_measure(struct router *router, const struct wan_server *servers, size_t count)
+/* Hides the gauges of the datacenters that are no longer known. */
+static void wan_gauges_release(struct server *server)
 {
-    uint32_t shortest_us = UINT32_MAX;
+    for (size_t i = 0; server->wan.gauges != NULL && i < ROUTER_DATACENTERS_MAX; i++) {
+        struct wan_gauges *gauges = &server->wan.gauges[i];
 
+        if (gauges->datacenter[0] != '\0' &&
+            router_state(server->router, slice_from_text(gauges->datacenter)) == ROUTER_UNKNOWN) {
+            gauges->datacenter[0] = '\0';
+            for (size_t k = 0; k < WAN_GAUGES; k++) {
+                metrics_gauge_end(server->daemon.metrics, gauges->metrics[k]);
+            }
+        }
+    }
+}
+
+/* Returns the gauges of `datacenter`, and adds them if necessary. Returns NULL if that fails. */
+static const struct wan_gauges *wan_gauges_of(struct server *server, struct slice datacenter)
+{
+    static const char *const texts[WAN_GAUGES][2] = {
+        [WAN_REACHABLE] = {"wan.datacenter.reachable",
+                           "1 if a server of this datacenter responds, otherwise 0."},
+        [WAN_SERVERS] = {"wan.datacenter.servers",
+                         "Servers of this datacenter that are alive in the WAN pool."},
+        [WAN_ROUND_TRIP] = {"wan.datacenter.rtt",
+                            "Round-trip time to this datacenter, in milliseconds."},
+        [WAN_REQUESTS] = {"wan.datacenter.requests", "Requests in progress in this datacenter."},
+    };
+    struct wan_gauges *unused = NULL;
+    char label[GOSSIP_NAME_BYTES_MAX + 16];
+
+    if (server->wan.gauges == NULL) {
+        server->wan.gauges = calloc(ROUTER_DATACENTERS_MAX, sizeof(*server->wan.gauges));
+    }
+    for (size_t i = 0; server->wan.gauges != NULL && i < ROUTER_DATACENTERS_MAX; i++) {
+        struct wan_gauges *gauges = &server->wan.gauges[i];
+
+        if (slice_equal(slice_from_text(gauges->datacenter), datacenter)) {
+            return gauges;
+        }
+        unused = unused == NULL && gauges->datacenter[0] == '\0' ? gauges : unused;
+    }
+    if (unused == NULL ||
+        !slice_copy_text(datacenter, unused->datacenter, sizeof(unused->datacenter))) {
+        return NULL;
+    }
+    (void)snprintf(label, sizeof(label), "datacenter=%s", unused->datacenter);
+    for (size_t k = 0; k < WAN_GAUGES; k++) {
+        if (unused->added) {
+            metrics_relabel(server->daemon.metrics, unused->metrics[k], label);
+        } else {
+            unused->metrics[k] =
+                metrics_add(server->daemon.metrics, METRIC_GAUGE, texts[k][0], label, texts[k][1]);
+        }
+    }
+    unused->added = true;
+    return unused;
+}
+
+/* Updates the distance and the gauges of one datacenter from its `count` servers. */
+static void wan_measure(struct server *server, const struct wan_server *servers, size_t count)
+{
+    const struct slice datacenter = wan_datacenter_of(servers);
+    const struct upstream *upstream = router_upstream(server->router, datacenter);
+    struct metrics *metrics = server->daemon.metrics;
+    uint32_t shortest_us = UINT32_MAX;
+    unsigned alive = 0;
+
+    if (upstream == NULL) {
+        return; /* This is the own datacenter, or one that the router could not take. */
+    }
     for (size_t i = 0; i < count; i++) {
+        alive += servers[i].member.status == MEMBER_ALIVE;
         if (servers[i].round_trip_us != 0 && servers[i].round_trip_us < shortest_us) {
             shortest_us = servers[i].round_trip_us;
         }
     }
+    const struct wan_gauges *gauges = wan_gauges_of(server, datacenter);
+
     if (shortest_us != UINT32_MAX) {
+        /* Whole milliseconds keep equally distant datacenters in a stable order. */
         const uint32_t distance_ms = shortest_us / 1000;
 
-        router_set_distance(router, wan_datacenter_of(servers), distance_ms / 1000.0);
+        router_set_distance(server->router, datacenter, distance_ms / 1000.0);
+        metrics_gauge(metrics, gauges == NULL ? -1 : gauges->metrics[WAN_ROUND_TRIP],
+                      shortest_us / 1000.0);
+    }
+    if (gauges != NULL) {
+        metrics_gauge(metrics, gauges->metrics[WAN_REACHABLE],
+                      router_state(server->router, datacenter) == ROUTER_REACHABLE);
+        metrics_gauge(metrics, gauges->metrics[WAN_SERVERS], alive);
+        metrics_gauge(metrics, gauges->metrics[WAN_REQUESTS],
+                      (double)upstream_exchange_count(upstream));
     }
 }
 
@@ -115,6 +204,7 @@ static void wan_refresh(struct server *server)
     if (server->wan.changed) {
         wan_forget_departed(server->router, servers, count);
     }
+    wan_gauges_release(server);
     for (size_t first = 0, end = 0; first < count; first = end) {
         while (end < count &&
                slice_equal(wan_datacenter_of(&servers[end]), wan_datacenter_of(&servers[first]))) {
@@ -123,7 +213,7 @@ static void wan_refresh(struct server *server)
         if (server->wan.changed) {
             wan_route(server->router, &servers[first], end - first);
         }
-        wan_measure(server->router, &servers[first], end - first);
+        wan_measure(server, &servers[first], end - first);
     }
     server->wan.changed = false;
     server->wan.refreshed_age_ms = 0;
@@ -193,5 +283,7 @@ void server_wan_tick(struct server *server, uint64_t elapsed_ms)
 void server_wan_stop(struct server *server)
 {
     wan_free(server->wan.pool);
+    free(server->wan.gauges);
+    server->wan.gauges = NULL;
     server->daemon.v1.wan = server->wan.pool = NULL;
 }

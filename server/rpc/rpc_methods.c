@@ -17,9 +17,9 @@
 /* Maps an RPC method to a read whose result is always empty. The read supports blocking queries, so
  * that agents that watch it do not poll in a tight loop. */
 #define NOTHING(name) READ("internal/nothing", name)
-#define KEYRING(verb) .request = verb " /v1/operator/keyring?relay-factor={#RelayFactor}", .flags = RPC_LOCAL
 #define EXECUTE(more) READ("query/{QueryIDOrName}/execute?limit={#Limit}&agent={Agent.Node}&source-ip={Source.Ip}" more, NULL)
 #define EXECUTE_REMOTE(more) .request = "POST /v1/internal/query/remote?limit={#Limit}" more, .body = "Query"
+#define KEYRING(verb) .request = verb " /v1/operator/keyring?relay-factor={#RelayFactor}&local-only={#LocalOnly}&forwarded={#Forwarded}", .flags = RPC_LOCAL
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
 #define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
 
@@ -156,7 +156,7 @@ static const struct rpc_method methods[] = {
     /* The Consul servers of secondary datacenters replicate the configuration entries with this. */
     {"ConfigEntry.ListAll", NOTHING(NULL), .flags = RPC_NO_ENTRIES},
     {"ConfigEntry.", MISSING("Connect"), .flags = RPC_LOCAL},
-    {"FederationState.", MISSING("WAN federation")},
+    {"FederationState.", MISSING("Federation through mesh gateways")},
 };
 /* clang-format on */
 

@@ -1,10 +1,10 @@
-// Entry point of the web UI: URL routing, the ACL token form, and the Overview page.
+// Entry point of the web UI: URL routing, the datacenter selector, the ACL token form, and the Overview page.
 
 import { checkTable, node, nodes, service, services } from './catalog.js';
 import { key, keys, session, sessions } from './keys.js';
 import { lock, locks } from './locks.js';
 import { CLUSTERS, clusterCards, problemOf } from './patroni.js';
-import { View, card, clock, count, h, href, link, settings, state, table } from './parts.js';
+import { View, ask, card, clock, count, datacenter, h, href, link, settings, state, table } from './parts.js';
 
 const CLUSTER_PROBLEMS = 10; // Patroni clusters that the summary names
 const SLOW_SYNC_US = 50000;
@@ -82,7 +82,19 @@ function route(event) {
   else TABS.get(tab)[name ? 1 : 0](view);
 }
 
-document.getElementById('datacenter').textContent = settings.Datacenter;
+/** Replaces the datacenter's name with a selector if there is a choice. The list comes from the agent's own datacenter, because the one on display may be unreachable. */
+async function offerDatacenters() {
+  const known = await ask('catalog/datacenters', {}, settings.Datacenter).then(answer => answer.data, () => []);
+  const names = [...new Set([settings.Datacenter, ...known, datacenter])].sort();
+  const select = document.getElementById('datacenters');
+  select.replaceChildren(...names.map(name => h('option', { selected: name === datacenter }, name)));
+  select.onchange = () => location.search = select.value === settings.Datacenter ? '' : new URLSearchParams({ dc: select.value });
+  select.hidden = names.length < 2;
+  document.getElementById('datacenter').hidden = !select.hidden;
+}
+
+document.getElementById('datacenter').textContent = datacenter;
+offerDatacenters();
 document.getElementById('token').value = sessionStorage.getItem('token') ?? '';
 Object.assign(document.getElementById('login'), {
   hidden: !settings.ACLs,

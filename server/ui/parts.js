@@ -5,6 +5,8 @@ const ROWS = 100; // rows shown initially, and added by "Show more"
 const PAUSE_MS = 500; // minimum delay between two requests of a live query
 
 export const settings = await (await fetch('settings.json')).json();
+/** The datacenter that the page shows. It is part of the URL, so that a shared link shows the same one. */
+export const datacenter = new URLSearchParams(location.search).get('dc') || settings.Datacenter;
 
 // --- elements ---
 
@@ -86,8 +88,9 @@ let skewMs = 0;
 /** Returns the current time corrected for clock skew, so that it can be compared with journal timestamps. */
 export const now = () => Date.now() + skewMs;
 
-/** Requests /v1/`path`. A 404 response yields an empty array as `data`. Any other failure throws. */
-export async function ask(path, options) {
+/** Requests /v1/`path` in the datacenter `where`. A 404 response yields an empty array as `data`. Any other failure throws. */
+export async function ask(path, options, where = datacenter) {
+  if (where !== settings.Datacenter) path += `${path.includes('?') ? '&' : '?'}dc=${encodeURIComponent(where)}`;
   const token = sessionStorage.getItem('token');
   const answer = await fetch('/v1/' + path, { cache: 'no-store', headers: token ? { 'X-Consul-Token': token } : {}, ...options });
   const text = await answer.text();

@@ -126,6 +126,9 @@ if [ $quick = no ]; then
     replay "$here/run-dns" --binary "$binary"
     replay "$here/run-dns" --binary "$binary" --dir "$here/dns-query"
 
+    # --- several datacenters ---
+    replay "$here/run-datacenters" --binary "$binary"
+
     # --- command line ---
     replay "$here/run-cli" --binary "$binary"
 fi

@@ -7,7 +7,7 @@ import subprocess
 import urllib.parse
 import urllib.request
 
-from cluster import ROOT, blocks, wait_for
+from cluster import ROOT, Cluster, blocks, wait_for
 from patroni_records import Member
 from test_disk import SmallDisk, build_shim, shimmed  # noqa: F401, a fixture
 from test_tls import Authority
@@ -39,7 +39,8 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
     left = set(re.findall(r"alert: Proconsul(\w+)", (DOCS / "alerts.yml").read_text()))
     authority = Authority(tmp_path)
     authority.run("proconsul tls cert create -server -days 10")
-    cluster = shimmed(shim, 3, **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]), **authority.files("server"), limits={"state_max_size": 100 << 20})
+    cluster = shimmed(shim, 3, **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]), **authority.files("server"), limits={"state_max_size": 100 << 20},
+                      ports={"serf_wan": 8302})
     one, two, three = cluster.servers
 
     def firing():
@@ -65,6 +66,9 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         new.register("primary")
         fire("PatroniNameMismatch")
         old.register("replica")
+        with Cluster(1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [one.address]}):
+            wait_for("the second datacenter", lambda: "dc2" in one.get_json("/v1/catalog/datacenters"), 60)
+        fire("DatacenterUnreachable")
         two.disk("slow")
         fire("SlowDisk", lambda: one.put("a", "b"))
         two.disk(None)

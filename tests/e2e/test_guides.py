@@ -53,8 +53,11 @@ class Host(NetworkServer):
         self.folder = pathlib.Path(self.data_dir)
         self.programs = []
 
+    def text(self, block):
+        return BLOCKS[block]
+
     def own(self, block):
-        text = BLOCKS[block].replace("db-11", self.name).replace("10.0.0.11", self.address).replace("10.0.0.", SUBNET)
+        text = self.text(block).replace("db-11", self.name).replace("10.0.0.11", self.address).replace("10.0.0.", SUBNET)
         text = re.sub("/var/lib(/postgresql)?|/etc/(pgbouncer|patroni)|/run/postgresql", self.data_dir, text)
         return text.replace("KEY", "A" * 43 + "=").replace("/usr/lib/postgresql/15/bin", pg_bin())
 

@@ -538,6 +538,7 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
     fixture->config = (struct config){
         .server = true,
         .datacenter = datacenter,
+        .primary_datacenter = datacenter,
         .node_name = node_name,
         .session_ttl_min_ns = 5000000000ULL,
         .reloadable = {.kv_value_bytes_max = 512 * 1024, .txn_request_bytes_max = 512 * 1024},

@@ -1,0 +1,137 @@
+"""Runs docs/how-to/standby-datacenter.md with real Patroni, on hosts that are network namespaces.
+
+The guide's 10.0.1.N is host number 100 + N. To save time, each datacenter has one server, and Patroni's timeouts are
+shorter than in the tutorial."""
+import pathlib
+import re
+import subprocess
+import time
+
+import pytest
+
+import network
+import test_guides
+from cluster import blocks, wait_for
+from network import SUBNET, NetworkCluster, NetworkServer
+from test_guides import AS_POSTGRES, BLOCKS
+
+GUIDE = blocks("how-to/standby-datacenter.md")
+TTL, RETRY_TIMEOUT = 20, 8
+
+
+class Host(test_guides.Host):
+    def __init__(self, owner, number):  # The tutorial's hosts have other roles, so its constructor is skipped.
+        NetworkServer.__init__(self, owner, number)
+        self.standby, self.database = number > 100, number % 100 > 10
+        self.name = "%s-%d" % ("db" if self.database else "server", number % 100)
+        self.folder = pathlib.Path(self.data_dir)
+        self.programs = []
+
+    def text(self, block):
+        text = GUIDE[block] if block in GUIDE and (self.standby or not block.endswith(".hcl")) else BLOCKS[block]
+        if block == "config.yml":
+            text = text.replace("ttl: 30", "ttl: %d" % TTL).replace("loop_wait: 3", "loop_wait: 1").replace("retry_timeout: 10", "retry_timeout: %d" % RETRY_TIMEOUT)
+            text = text.replace("  dcs:\n", "  dcs:\n" + GUIDE["standby.yml"]) if self.standby else text + GUIDE["pg_hba.yml"]
+        text = re.sub(r"(bootstrap_expect|min_quorum) = 5", r"\1 = 1", text).replace("10.0.1.0/24", SUBNET + "0/24")
+        return re.sub(r"10\.0\.1\.(\d+)", lambda found: SUBNET + str(100 + int(found[1])), text)
+
+    def run(self, command):
+        with open(self.log_path, "a", encoding="utf-8") as log:
+            self.programs.append(subprocess.Popen(**self.shell("exec " + command), stdout=log, stderr=log))
+
+    def start(self):
+        self.folder.mkdir(exist_ok=True)
+        for block in ("proconsul.hcl", "server.hcl", "config.yml", "dnsmasq.conf", "resolv.conf"):
+            (self.folder / block).write_text(self.own(block))
+        subprocess.run(["chown", "-R", "postgres", self.folder], check=True)
+        self.run("proconsul agent -node %s -config-file proconsul.hcl" % self.name + ("" if self.database else " -config-file server.hcl"))
+        if self.database:
+            self.run("dnsmasq -d -C dnsmasq.conf")
+
+    def start_patroni(self):
+        self.run(AS_POSTGRES + "patroni config.yml")
+
+    def sh(self, script):
+        return subprocess.run(**self.shell(script), capture_output=True, text=True, timeout=120, check=False).stdout.strip()
+
+    def sql(self, statement):
+        return self.sh("PGPASSWORD=PASSWORD psql -h 127.0.0.1 -U postgres -Atqc '%s'" % statement)
+
+    def rcode(self, name):
+        return re.search(r"status: (\w+)|$", self.sh("dig -p 8600 @127.0.0.1 +time=15 +tries=1 " + name))[1]
+
+    def wait_row(self, number):
+        wait_for("row %d on %s" % (number, self.address), lambda: self.sql("SELECT max(n) FROM t") == str(number), 180)
+
+
+@pytest.fixture(name="site")
+def build_site():
+    site = NetworkCluster(1, Host)
+    site.agents = [Host(site, number) for number in (11, 12, 101, 111)]
+    try:
+        site.build()
+        for host in site.hosts():
+            host.start()
+        yield site
+    finally:
+        site.close(True)  # pytest shows the logs only if the test has failed.
+
+
+def set_link(site, works):
+    """Drops or passes every packet between the datacenters, including PostgreSQL's."""
+    one, two = (SUBNET + "1-" + SUBNET + "99", SUBNET + "101-" + SUBNET + "199")
+    rules = "" if works else "ip saddr %s ip daddr %s drop; ip saddr %s ip daddr %s drop;" % (one, two, two, one)
+    network.run("ip", "netns", "exec", site.hub, "nft", "flush ruleset; table bridge wan { chain forward { type filter hook forward priority 0; %s }; }" % rules)
+
+
+def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
+    server, first, second, far_server, standby = site.hosts()
+
+    first.start_patroni()
+    wait_for("both datacenters", lambda: re.findall(r"server-1\.(dc\d) .*alive", far_server.ask("look")) == ["dc1", "dc2"], 120)
+    wait_for("the primary's name in dc2", lambda: standby.ask("remote-primary").strip() == first.address, 180)
+    second.start_patroni()
+    standby.start_patroni()
+    assert "Configuration changed" in first.ask("keep-wal")
+    first.sql("CREATE TABLE t AS SELECT 1 AS n")
+    for host in (second, standby):
+        host.wait_row(1)
+    wait_for("a standby leader", lambda: "Standby Leader" in standby.ask("list"), 120)
+
+    # 1. The primary's host dies. The standby cluster follows the new primary.
+    wait_for("a replica that Patroni may promote", lambda: re.search(r"db-12 .*Replica .*(running|streaming)", first.ask("list")), 120)
+    first.kill()
+    wait_for("the new primary's name in dc2", lambda: standby.ask("remote-primary").strip() == second.address, 180)
+    wait_for("a write", lambda: second.sql("INSERT INTO t VALUES (2) RETURNING n") == "2", 60)
+    standby.wait_row(2)
+
+    # 2. The link fails for longer than a lock lasts. Both clusters keep their leaders.
+    def leaders():
+        return [re.search(r"Session +(\S+)", host.sh("proconsul kv get -detailed service/patroni/leader"))[1] for host in (second, standby)]
+    before, logs = leaders(), [len(host.log()) for host in (second, standby)]
+    set_link(site, False)
+    until, number = time.monotonic() + TTL + 2, 2
+    while time.monotonic() < until:
+        number += 1
+        assert second.sql("INSERT INTO t VALUES (%d) RETURNING n" % number) == str(number)
+        assert standby.ask("remote-primary").strip() == second.address
+        time.sleep(1)
+    assert standby.sql("SELECT max(n) FROM t") == "2"
+    assert standby.rcode("other.service.dc1.consul") == "SERVFAIL"
+    set_link(site, True)
+    standby.wait_row(number)
+    assert leaders() == before
+    for host, start in zip((second, standby), logs):
+        assert not re.search("demot|Error communicating with DCS", host.log()[start:], re.I)
+
+    # 3. dc1 is lost, and the server of dc2 restarts. The standby cluster is promoted without dc1.
+    set_link(site, False)
+    for host in (server, second, far_server):
+        host.kill()
+    far_server.start()
+    wait_for("the promotion", lambda: "Configuration changed" in standby.ask("promote"), 120)
+    wait_for("a primary in dc2", lambda: standby.ask("local-primary").strip() == standby.address, 180)
+    assert standby.sql("INSERT INTO t SELECT max(n) + 1 FROM t RETURNING n") == str(number + 1)
+    assert far_server.rcode("other.service.dc1.consul") == "SERVFAIL"
+    far_server.ask("forget")
+    wait_for("dc1 to be unknown", lambda: far_server.rcode("other.service.dc1.consul") == "NXDOMAIN", 30)

@@ -111,6 +111,7 @@ enum store_topic {
     STORE_TOPIC_TIE,
     STORE_TOPIC_AGENT_CA, /* The CAs for agents' certificates; the key is empty. */
     STORE_TOPIC_QUERY,    /* All prepared queries; the key is empty. */
+    STORE_TOPIC_TAKEOVER, /* The record of a migration from Consul; the key is empty. */
     STORE_TOPIC_COUNT
 };
 

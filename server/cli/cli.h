@@ -225,9 +225,9 @@ int cli_login(const struct cli_call *call);
 int cli_maint(const struct cli_call *call);
 /* `manual`: prints the manual page in troff format. Always returns 0. */
 int cli_manual(const struct cli_call *call);
-/* `migrate`: copies the state from Consul and, with -switch, takes over Consul's agents. Returns 1
- * if a check, the copy or the switch fails. A trial run that only lists the remaining steps returns
- * 0. */
+/* `migrate`: copies the state from Consul and, with -switch, takes over Consul's agents. -back
+ * reverses that. Returns 1 if a check, the copy or the switch fails. A trial run that only lists
+ * the remaining steps returns 0. */
 int cli_migrate(const struct cli_call *call);
 /* `members`: prints the gossip members. Returns 1 if the request fails, and 2 if no member
  * matches. */

@@ -508,8 +508,13 @@ static const struct cli_option migrate_options[] = {
     {"switch", CLI_SWITCH, NULL,
      "Performs the migration. The -from server, which must be the last Consul server, leaves the "
      "cluster, and the Proconsul servers take over its agents."},
+    {"back", CLI_SWITCH, NULL,
+     "Gives the data and the agents back to Consul. The -from server must belong to a new Consul "
+     "cluster that has no client agents."},
+    {"accept-loss", CLI_TEXT, "kind",
+     "Goes on despite one kind of loss, as named in the command's output. May be repeated."},
     {"accept-losses", CLI_SWITCH, NULL,
-     "Switches even if some data or features cannot be migrated."},
+     "Has no effect. Accept each kind of loss with -accept-loss."},
     CLI_END,
 };
 static const struct cli_option monitor_options[] = {
@@ -704,7 +709,8 @@ const struct cli_command cli_commands[] = {
      .arguments = "[options]",
      .about = "Without -switch, the command performs a rehearsal that does not affect Consul or "
               "its agents. It checks the configuration, copies the data to the Proconsul servers, "
-              "compares both copies, and prints the next steps. See docs/how-to/migration.md.",
+              "compares both copies, and prints the next steps. If a switch was interrupted, run "
+              "the command again. See docs/how-to/migration.md.",
      .examples = "migrate -from http://10.0.0.1:8500\nmigrate -from http://10.0.0.1:8500 -switch",
      .options = migrate_options,
      .run = cli_migrate},

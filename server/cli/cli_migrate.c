@@ -1,332 +1,38 @@
 /* The `migrate` command. It replaces Consul servers with Proconsul servers while the Consul agents
- * keep running (docs/how-to/migration.md).
+ * keep running (docs/internals/migration.md).
  *
- * The Proconsul servers join Consul's gossip pool, but reject requests from Consul agents as long
- * as any Consul server is a member. To switch over, the command asks the last Consul server to
- * leave. That server then rejects writes but serves snapshots for five more seconds, and the agents
- * retry their failed requests for seven seconds. Within that window, the command copies the state,
- * compares the copy with the original, and removes the Consul servers from the gossip pool. The
- * Proconsul servers then start to accept the agents' requests. */
+ * To switch, the command asks the last Consul server to leave. That server then rejects writes but
+ * serves snapshots for five more seconds, and the agents retry their failed requests for seven
+ * seconds. Within that window, the command copies the state, compares the copy with the original,
+ * and records the switch, which ends the standby of the Proconsul servers.
+ *
+ * The command keeps no state of its own. Each run reads the phase from the Proconsul servers, so an
+ * interrupted run can be repeated. */
+
+#include "server/cli/cli_migrate.h"
 
 #include <inttypes.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdlib.h>
-#include <sys/mman.h>
 #include <unistd.h>
 
 #include "server/base/duration.h"
 #include "server/base/json.h"
+#include "server/base/version.h"
 #include "server/base/wall.h"
-#include "server/cli/cli_client.h"
 
 enum {
-    MIGRATE_LEAVE_MS = 60 * 1000, /* time to wait for the Consul server to stop accepting writes */
+    MIGRATE_LEAVE_MS = 60 * 1000,  /* time to wait for the Consul server to stop accepting writes */
+    MIGRATE_GOSSIP_MS = 40 * 1000, /* time to wait for a change of tags; includes one push/pull */
+    MIGRATE_SILENCE_S = 5,         /* time after which a Consul server counts as not responding */
     MIGRATE_POLL_US = 50 * 1000,
-    MIGRATE_DIFFERENCES_SHOWN = 10,
-    /* After Consul has stopped accepting writes, its state is copied again as long as its Raft log
-     * is ahead of the copy, but at most this many times in total. Any log entries that appear even
-     * later are the Consul leader's own internal writes. */
+    /* After Consul has stopped accepting writes, its state is copied again as long as its Raft
+     * log is ahead of the copy, but at most this many times in total. Any log entries that appear
+     * even later are the leader's own internal writes. */
     MIGRATE_COPIES = 3,
-    SERF_ALIVE = 1,
-    SERF_LEFT = 3,
 };
 
-struct migration {
-    struct cli_call old; /* copy of the invocation with -http-addr set to the Consul server */
-    const struct cli_call *ours;
-    json_t *old_self, *our_self;
-    json_t *consul_servers; /* maps the name of each Consul server to its Serf status */
-    uint64_t began_ms;
-    uint64_t index; /* Raft index of the snapshot that was most recently copied from Consul */
-    bool frozen;    /* Consul has stopped accepting writes. */
-    unsigned obstacles, losses, differences;
-    struct errmsg err;
-};
-
-/* Prints a line prefixed with the elapsed seconds. Increments `*counter` unless `counter` is
- * NULL. */
-__attribute__((format(printf, 3, 4))) static void say(const struct migration *migration,
-                                                      unsigned *counter, const char *format, ...)
-{
-    va_list arguments;
-
-    if (counter != NULL) {
-        ++*counter;
-    }
-    (void)printf("%6.2f s  ", (double)(wall_now_ms() - migration->began_ms) / 1000);
-    va_start(arguments, format);
-    (void)vprintf(format, arguments);
-    va_end(arguments);
-    (void)putchar('\n');
-    (void)fflush(stdout);
-}
-
-/* Returns the value at a dotted path such as "Config.Version", or NULL if it does not exist. */
-static const json_t *at(const json_t *value, const char *path)
-{
-    for (size_t size; value != NULL && *path != '\0'; path += size + (path[size] == '.')) {
-        size = strcspn(path, ".");
-        value = json_object_getn(value, path, size);
-    }
-    return value;
-}
-
-static const char *text_at(const json_t *value, const char *path)
-{
-    return json_slice(at(value, path)).data;
-}
-
-static bool is(const json_t *value, const char *path, const char *text)
-{
-    return strcmp(text_at(value, path), text) == 0;
-}
-
-/* --- preflight checks --- */
-
-static void check_members(struct migration *migration, const json_t *members)
-{
-    unsigned agents = 0, ours = 0;
-    const json_t *member;
-    size_t i;
-
-    json_array_foreach(members, i, member)
-    {
-        const json_int_t status = json_integer_value(at(member, "Status"));
-
-        if (at(member, "Tags.cluster") != NULL) {
-            ours += status == SERF_ALIVE;
-        } else if (is(member, "Tags.role", "consul")) {
-            (void)json_object_set_new(migration->consul_servers, text_at(member, "Name"),
-                                      json_integer(status));
-        } else if (status == SERF_ALIVE) {
-            agents++;
-        }
-    }
-    say(migration, NULL, "Found Consul %s with %u client agents, and %u Proconsul servers",
-        text_at(migration->old_self, "Config.Version"), agents, ours);
-}
-
-static void check_settings(struct migration *migration)
-{
-    const json_t *old = migration->old_self, *ours = migration->our_self;
-    const bool acls = json_is_true(at(old, "DebugConfig.ACLsEnabled"));
-    const json_t *policy = at(old, "DebugConfig.ACLDefaultPolicy");
-    const struct {
-        bool holds;
-        const char *text;
-    } obstacles[] = {
-        {at(ours, "Member.Tags.cluster") == NULL,
-         "-http-addr must be the address of a Proconsul server"},
-        /* The -from server must be a live member of Proconsul's gossip pool. This check also
-         * prevents overwriting a Proconsul cluster that is already in use, because such a cluster
-         * has no Consul server as a member. */
-        {json_integer_value(json_object_get(migration->consul_servers,
-                                            text_at(old, "Config.NodeName"))) != SERF_ALIVE,
-         "-from must be the address of a running Consul server, and the Proconsul servers must "
-         "have joined it"},
-        {acls != json_is_true(at(ours, "DebugConfig.ACLsEnabled")) ||
-             (acls && policy != NULL &&
-              !json_equal(policy, at(ours, "DebugConfig.ACLDefaultPolicy"))),
-         "acl.enabled and acl.default_policy must be the same in Consul and Proconsul"},
-        {is(old, "Stats.serf_lan.encrypted", "true") &&
-             !json_is_true(at(ours, "DebugConfig.AdmitsConsulAgents")),
-         "Consul agents cannot authenticate with the gossip key on port 8300. Add their networks "
-         "to consul_agent_cidrs on the Proconsul servers"},
-        {is(old, "Member.Tags.use_tls", "1") && is(ours, "DebugConfig.CertFile", ""),
-         "the Consul servers use TLS. Give the Proconsul servers certificates from the same CA"},
-        {json_is_true(at(old, "DebugConfig.AutoEncryptAllowTLS")) &&
-             !json_is_true(at(ours, "DebugConfig.AutoEncryptAllowTLS")),
-         "the Consul servers issue the agents' certificates. Set auto_encrypt.allow_tls on the "
-         "Proconsul servers"},
-        {json_is_true(at(old, "DebugConfig.AutoConfig.Authorizer.Enabled")),
-         "agents that use auto_config could not restart after the migration. Give them certificate "
-         "and configuration files, and disable the feature"},
-    };
-
-    for (size_t i = 0; i < sizeof(obstacles) / sizeof(obstacles[0]); i++) {
-        if (obstacles[i].holds) {
-            say(migration, &migration->obstacles, "Cannot migrate: %s", obstacles[i].text);
-        }
-    }
-    if (strtol(text_at(old, "Stats.consul.known_datacenters"), NULL, 10) > 1) {
-        say(migration, &migration->losses, "Left out: federation with other datacenters");
-    }
-}
-
-static bool check(struct migration *migration)
-{
-    json_t *members = NULL;
-
-    if ((migration->old_self = cli_fetch(&migration->old, "/v1/agent/self", &migration->err)) ==
-            NULL ||
-        (migration->our_self = cli_fetch(migration->ours, "/v1/agent/self", &migration->err)) ==
-            NULL ||
-        (members = cli_fetch(migration->ours, "/v1/agent/members", &migration->err)) == NULL) {
-        return false;
-    }
-    check_members(migration, members);
-    check_settings(migration);
-    json_decref(members);
-    return migration->obstacles == 0 ||
-           errmsg_set(&migration->err, false,
-                      "the configuration checks failed, so nothing was copied");
-}
-
-/* --- copying and comparing --- */
-
-static bool copy(struct migration *migration)
-{
-    /* The snapshot contains secrets, so it is kept in memory instead of on disk. */
-    const int fd = memfd_create("snapshot", MFD_CLOEXEC);
-    struct cli_answer saved = {0}, restored = {0};
-    char *rest = NULL;
-
-    if (fd < 0) {
-        return errmsg_set_errno(&migration->err, false,
-                                "failed to create an in-memory file for the snapshot");
-    }
-    const bool ok = cli_send(&migration->old,
-                             &(struct cli_request){.method = "GET",
-                                                   .path = "/v1/snapshot?stale",
-                                                   .body_fd = -1,
-                                                   .answer_fd = fd,
-                                                   .progress = "KiB received"},
-                             &saved, &migration->err) == 0 &&
-                    lseek(fd, 0, SEEK_SET) == 0 &&
-                    cli_send(migration->ours,
-                             &(struct cli_request){.method = "PUT",
-                                                   .path = "/v1/snapshot",
-                                                   .body_fd = fd,
-                                                   .answer_fd = -1,
-                                                   .progress = "KiB sent"},
-                             &restored, &migration->err) == 0;
-
-    migration->index = saved.index;
-    buffer_append_char(&restored.body, '\0');
-    for (char *line = ok && !restored.body.failed ? strtok_r(restored.body.data, "\n", &rest)
-                                                  : NULL;
-         line != NULL; line = strtok_r(NULL, "\n", &rest)) {
-        say(migration, line == restored.body.data ? NULL : &migration->losses, "%s", line);
-    }
-    buffer_deinit(&saved.body);
-    buffer_deinit(&restored.body);
-    (void)close(fd); /* Closing an in-memory file cannot lose data. */
-    return ok;
-}
-
-/* Serializes the fields of a record that must be equal in Consul and Proconsul. The resulting
- * string serves as a lookup key, and the caller frees it. */
-static char *essence(const json_t *record)
-{
-    static const char *const members[] = {"Key",
-                                          "Value",
-                                          "Flags",
-                                          "Session",
-                                          "LockIndex",
-                                          "ID",
-                                          "Node",
-                                          "TTL",
-                                          "Behavior",
-                                          "NodeChecks",
-                                          "ServiceID",
-                                          "ServiceTags",
-                                          "ServiceAddress",
-                                          "ServicePort",
-                                          "ModifyIndex"};
-    json_t *list = json_array();
-
-    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
-        /* A missing member is skipped. */
-        (void)json_array_append(list, json_object_get(record, members[i]));
-    }
-    char *text = json_dumps(list, JSON_COMPACT);
-
-    json_decref(list);
-    return text;
-}
-
-/* Fetches the list at `path` from both clusters and looks up each Consul record in Proconsul's
- * list. Adds the number of matches to `*same`. `name` is the JSON member that identifies a record
- * in messages. Returns false if a request fails. */
-static bool compare_list(struct migration *migration, const char *path, const char *name,
-                         unsigned *same)
-{
-    struct cli_answer answer;
-    json_t *old = cli_fetch_next(&migration->old, path, 0, &answer, &migration->err);
-    json_t *ours =
-        old == NULL ? NULL : cli_fetch_next(migration->ours, path, 0, &answer, &migration->err);
-    json_t *known = json_object(), *record;
-    const bool ok = ours != NULL;
-    size_t i;
-
-    json_array_foreach(ours, i, record)
-    {
-        char *text = essence(record);
-
-        /* If this insertion fails, the matching Consul record is not found below and is reported as
-         * different. */
-        (void)json_object_set_new(known, text, json_true());
-        free(text);
-    }
-    for (i = 0; ok && (record = json_array_get(old, i)) != NULL; i++) {
-        char *text = essence(record);
-
-        if (json_object_get(migration->consul_servers, text_at(record, "Node")) != NULL) {
-            say(migration, &migration->losses,
-                "Left out: %s, because it belongs to the Consul server %s, which will be removed",
-                text_at(record, name), text_at(record, "Node"));
-        } else if (json_object_get(known, text) != NULL) {
-            ++*same;
-        } else if ((migration->frozen ||
-                    (uint64_t)json_integer_value(at(record, "ModifyIndex")) <= migration->index) &&
-                   migration->differences++ < MIGRATE_DIFFERENCES_SHOWN) {
-            say(migration, NULL, "Mismatch: %s in %s", text_at(record, name), path);
-        }
-        free(text);
-    }
-    json_decref(known);
-    json_decref(old);
-    json_decref(ours);
-    return ok;
-}
-
-static bool compare(struct migration *migration)
-{
-    json_t *names = cli_fetch(&migration->old, "/v1/catalog/services?stale", &migration->err),
-           *tags;
-    unsigned keys = 0, sessions = 0, services = 0;
-    bool ok = names != NULL && compare_list(migration, "/v1/kv/?recurse&stale", "Key", &keys) &&
-              compare_list(migration, "/v1/session/list?stale", "ID", &sessions);
-    struct buffer path = {0};
-    const char *name;
-
-    json_object_foreach(names, name, tags)
-    {
-        buffer_clear(&path);
-        buffer_append_text(&path, "/v1/catalog/service/");
-        for (const char *c = name; *c != '\0'; c++) {
-            buffer_printf(&path, *c >= 'a' && *c <= 'z' ? "%c" : "%%%02X", (unsigned char)*c);
-        }
-        buffer_append(&path, "?stale", sizeof("?stale"));
-        ok = ok && !path.failed &&
-             (strcmp(name, "consul") == 0 ||
-              compare_list(migration, path.data, "ServiceID", &services));
-    }
-    buffer_deinit(&path);
-    json_decref(names);
-    if (ok) {
-        say(migration, NULL,
-            "Consul and Proconsul match at index %" PRIu64 ": %u keys, %u sessions, %u services",
-            migration->index, keys, sessions, services);
-    }
-    return ok &&
-           (migration->differences == 0 ||
-            errmsg_set(&migration->err, false, "%u records differ between Consul and Proconsul",
-                       migration->differences));
-}
-
-/* --- switching --- */
+/* --- the state of the site --- */
 
 /* Sends a request to one cluster and returns the HTTP status, or 0 if there is no response within
  * `seconds`. */
@@ -344,98 +50,357 @@ static int ask(struct migration *migration, const struct cli_call *side, const c
     return answer.status;
 }
 
-/* Returns true if the switch from Consul to Proconsul can proceed. Otherwise prints the steps that
- * the operator must take first. `copy_ms` is how long the trial copy took, including its checks. */
-static bool is_ready(struct migration *migration, uint64_t copy_ms)
+/* Replaces `*value` with the response. Returns false if the request fails. */
+static bool refetch(struct migration *migration, const struct cli_call *side, const char *path,
+                    json_t **value)
 {
-    int64_t drain_ns = 0;
+    struct cli_answer answer;
+
+    json_decref(*value);
+    *value = cli_fetch_next(side, path, side == &migration->consul ? MIGRATE_SILENCE_S : 0, &answer,
+                            &migration->err);
+    return *value != NULL;
+}
+
+/* Reads the phase and the members from Proconsul. */
+static bool look_at_proconsul(struct migration *migration)
+{
+    if (!refetch(migration, migration->proconsul, "/v1/operator/takeover", &migration->record) ||
+        !refetch(migration, migration->proconsul, "/v1/agent/members", &migration->members)) {
+        return false;
+    }
+    (void)json_object_clear(migration->consul_servers);
+    for (size_t i = 0; i < json_array_size(migration->members); i++) {
+        const json_t *member = json_array_get(migration->members, i);
+
+        if (migration_is(member, "Tags.role", "consul") && !migration_is_new_server(member) &&
+            json_object_set_new(migration->consul_servers, migration_text(member, "Name"),
+                                json_integer(migration_status(member))) != 0) {
+            return errmsg_set(&migration->err, false, "out of memory");
+        }
+    }
+    return json_is_object(migration->record) ||
+           errmsg_set(&migration->err, false,
+                      "-http-addr must be the address of a Proconsul server of this version");
+}
+
+static bool look_at_consul(struct migration *migration)
+{
+    if (cli_option_text(migration->proconsul, "from") == NULL) {
+        return errmsg_set(&migration->err, false, "-from must be the address of a Consul server");
+    }
+    return refetch(migration, &migration->consul, "/v1/agent/self", &migration->consul_self);
+}
+
+static bool phase_is(const struct migration *migration, const char *phase)
+{
+    return migration_is(migration->record, "Phase", phase);
+}
+
+static bool proconsul_serves(const struct migration *migration)
+{
+    return json_is_false(migration_at(migration->record, "Standby"));
+}
+
+/* Returns whether the -from server has begun to leave. Gossip may not show that yet. */
+static bool source_leaves(const struct migration *migration)
+{
+    return migration_status(migration_at(migration->consul_self, "Member")) > SERF_ALIVE;
+}
+
+/* Returns whether a Consul server is a live member and has not begun to leave. */
+static bool consul_is_member(const struct migration *migration)
+{
     const char *name;
     json_t *status;
 
     json_object_foreach(migration->consul_servers, name, status)
     {
-        if (!is(migration->old_self, "Config.NodeName", name) &&
-            json_integer_value(status) != SERF_LEFT) {
-            say(migration, &migration->obstacles,
-                json_integer_value(status) == SERF_ALIVE ? "Next: run `consul leave` on %s"
-                                                         : "Next: run `consul force-leave %s`",
-                name);
+        if (json_integer_value(status) == SERF_ALIVE &&
+            !(source_leaves(migration) &&
+              migration_is(migration->consul_self, "Config.NodeName", name))) {
+            return true;
         }
     }
-    if (migration->obstacles == 0 && !is(migration->old_self, "Stats.consul.leader", "true")) {
-        say(migration, &migration->obstacles,
-            "Next: wait until the last Consul server is the leader");
+    return false;
+}
+
+static bool source_is_member(const struct migration *migration)
+{
+    const char *name = migration_text(migration->consul_self, "Config.NodeName");
+
+    return !source_leaves(migration) &&
+           json_integer_value(json_object_get(migration->consul_servers, name)) == SERF_ALIVE;
+}
+
+/* Returns who serves the site according to the last look, and what the operator must do. */
+static const char *site_state(const struct migration *migration)
+{
+    if (proconsul_serves(migration)) {
+        return phase_is(migration, "switched")
+                   ? "Proconsul serves the site."
+                   : "The Proconsul servers are not part of a Consul cluster. Nothing was changed.";
     }
-    if (!duration_parse(json_slice(at(migration->old_self, "DebugConfig.LeaveDrainTime")),
-                        &drain_ns, NULL) ||
+    if (consul_is_member(migration)) {
+        return source_is_member(migration) &&
+                       !migration_is(migration->consul_self, "Stats.consul.leader_addr", "")
+                   ? "Consul still serves the site."
+                   : "Proconsul is in standby, and the server at -from does not confirm that "
+                     "Consul "
+                     "serves the site. CHECK NOW that Consul has a leader.";
+    }
+    if (phase_is(migration, "none") || phase_is(migration, "established")) {
+        return "The Proconsul servers have not joined a Consul cluster. Nothing was changed.";
+    }
+    if (phase_is(migration, "returning")) {
+        return "THE SITE IS DOWN: -back was interrupted. No data was lost. Run it again NOW, or "
+               "stay "
+               "with Proconsul by running the command with -switch.";
+    }
+    if (migration->consul_self != NULL && !source_leaves(migration)) {
+        return "THE SITE MAY BE DOWN: Proconsul is in standby, and the Consul server at -from is "
+               "running but is not a member. Run `proconsul join` with its address NOW.";
+    }
+    if (phase_is(migration, "returned")) {
+        return "THE SITE IS DOWN: the data was given back to Consul, but no Consul server is a "
+               "member. Start the Consul servers NOW, and run `proconsul join` with the address of "
+               "one.";
+    }
+    return "THE SITE IS DOWN: Proconsul is in standby and no Consul server is a member. No data "
+           "was "
+           "lost. Start the last Consul server again NOW with its data directory and with "
+           "-retry-join set to a Proconsul server, then run this command again. If that server "
+           "cannot be started, `proconsul migrate -switch -accept-loss=recent-writes` makes "
+           "Proconsul serve its last copy.";
+}
+
+/* Prints the error and the state of the site, which is read again. Returns the exit status. */
+static int fail(struct migration *migration)
+{
+    (void)cli_fail("Error: %s.", migration->err.text);
+    (void)look_at_consul(migration); /* site_state allows for a server that does not respond. */
+    if (!look_at_proconsul(migration)) {
+        return cli_fail("The state of the site is unknown, because the Proconsul servers did not "
+                        "report it. Run this command again as soon as they have a leader.");
+    }
+    return cli_fail("%s", site_state(migration));
+}
+
+/* --- phases --- */
+
+/* Records the phase, unless another run has changed the record since this run read it. Any other
+ * run then fails at its next step. */
+static bool set_phase(struct migration *migration, const char *phase)
+{
+    struct cli_answer answer = {0};
+    char path[96];
+
+    (void)snprintf(path, sizeof(path), "/v1/operator/takeover?phase=%s&cas=%" PRIu64, phase,
+                   migration->serial);
+    const bool ok =
+        cli_ask(migration->proconsul, "PUT", path, SLICE_EMPTY, &answer, &migration->err) == 0 &&
+        (slice_starts_with(buffer_slice(&answer.body), SLICE_LITERAL("true")) ||
+         errmsg_set(&migration->err, false,
+                    "another `proconsul migrate` has started since this one"));
+
+    migration->serial += ok;
+    buffer_deinit(&answer.body);
+    return ok;
+}
+
+/* Waits until `side` sees that every live Proconsul server has reached the phase. */
+static bool await_phase(struct migration *migration, const struct cli_call *side, const char *phase)
+{
+    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_GOSSIP_MS;
+    json_t *members = NULL;
+    bool reached = false;
+
+    while (!reached && wall_now_ms() < deadline_ms &&
+           refetch(migration, side, "/v1/agent/members", &members)) {
+        reached = true;
+        for (size_t i = 0; reached && i < json_array_size(members); i++) {
+            const json_t *member = json_array_get(members, i);
+
+            if (migration_is_new_server(member) && migration_status(member) == SERF_ALIVE &&
+                !migration_is(member, "Tags.takeover", phase)) {
+                reached = errmsg_set(&migration->err, false,
+                                     "the Proconsul server %s has not reached the phase \"%s\"",
+                                     migration_text(member, "Name"), phase);
+                (void)usleep(MIGRATE_POLL_US);
+            }
+        }
+    }
+    json_decref(members);
+    return reached;
+}
+
+/* An interruption between two phases would leave the agents without any server. */
+static void block_signals(void)
+{
+    sigset_t all;
+
+    (void)sigfillset(&all);
+    (void)sigprocmask(SIG_BLOCK, &all, NULL);
+}
+
+/* --- the rehearsal --- */
+
+static bool preflight(struct migration *migration)
+{
+    if (proconsul_serves(migration) || !source_is_member(migration)) {
+        return errmsg_set(&migration->err, false,
+                          "-from must be the address of a running Consul server, and the Proconsul "
+                          "servers must have joined it");
+    }
+    /* A later phase is kept, because the agents already know the servers. A server that has just
+     * seen Consul records the standby itself, so the first attempt may lose to it. */
+    const char *phase = phase_is(migration, "switching")  ? "switching"
+                        : phase_is(migration, "returned") ? "returned"
+                                                          : "standby";
+
+    if (migration->serial == 0 && !set_phase(migration, phase)) {
+        migration->serial = 1;
+    }
+    if (!set_phase(migration, phase) || !await_phase(migration, migration->proconsul, phase) ||
+        !await_phase(migration, &migration->consul, phase) || !look_at_proconsul(migration) ||
+        !migration_check_members(migration)) {
+        return false;
+    }
+    migration_check_settings(migration, false);
+    migration_check_certificates(migration);
+    return migration->obstacles == 0 ||
+           errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
+}
+
+/* Returns true if the switch from Consul to Proconsul can proceed. Otherwise prints the steps that
+ * the operator must take first. `copy_ms` is how long the trial copy took, including its checks. */
+static bool is_ready(struct migration *migration, uint64_t copy_ms)
+{
+    const json_t *self = migration->consul_self;
+    int64_t drain_ns = 0;
+    unsigned steps = 0;
+    const char *name;
+    json_t *value;
+
+    json_object_foreach(migration->consul_servers, name, value)
+    {
+        if (!migration_is(self, "Config.NodeName", name) &&
+            json_integer_value(value) != SERF_LEFT) {
+            migration_say(migration,
+                          json_integer_value(value) == SERF_ALIVE
+                              ? "Next: run `consul leave` on %s"
+                              : "Next: run `consul force-leave %s`",
+                          name);
+            steps++;
+        }
+    }
+    if (steps == 0 && !migration_is(self, "Stats.consul.leader", "true")) {
+        migration_say(migration, "Next: wait until the last Consul server is the leader");
+        steps++;
+    }
+    if (!duration_parse(json_slice(migration_at(self, "DebugConfig.LeaveDrainTime")), &drain_ns,
+                        NULL) ||
         (int64_t)copy_ms * 2 > drain_ns / 1000000) {
-        say(migration, &migration->obstacles,
+        migration_say(
+            migration,
             "Next: on the last Consul server, set performance.leave_drain_time to %" PRIu64
             "s to allow time for the copy. Requests will fail during the copy",
             1 + copy_ms * 3 / 1000);
+        steps++;
     }
-    if (migration->losses > 0 && !cli_option_on(migration->ours, "accept-losses")) {
-        say(migration, &migration->obstacles,
-            "Next: if you do not need the items that are left out, add -accept-losses");
+    json_object_foreach(migration->losses, name, value)
+    {
+        migration_say(migration,
+                      "Next: if you do not need the items marked [%s], add -accept-loss=%s", name,
+                      name);
+        steps++;
     }
-    return migration->obstacles == 0;
+    return (steps == 0 && migration->obstacles == 0) ||
+           errmsg_set(&migration->err, false,
+                      "not ready to switch; complete the steps above first");
 }
 
-static bool freeze(struct migration *migration)
-{
-    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_LEAVE_MS;
+/* --- the switch --- */
 
-    say(migration, NULL, "Asking the last Consul server to leave");
+/* Makes the Proconsul servers visible to the agents, and then asks the last Consul server to leave.
+ * Consul takes seconds to leave, during which gossip carries the servers' tags to every agent. */
+static bool dismiss(struct migration *migration)
+{
+    if (!set_phase(migration, "switching") ||
+        !await_phase(migration, &migration->consul, "switching")) {
+        return false;
+    }
+    block_signals();
+    migration_say(migration, "Asking the last Consul server to leave");
     /* Consul responds to this request only after the server has left, so wait for just one second
      * and accept a timeout. */
-    int status = ask(migration, &migration->old, "PUT", "/v1/agent/leave", 1);
+    const int status = ask(migration, &migration->consul, "PUT", "/v1/agent/leave", 1);
 
-    while ((status == 0 || status == 200) && wall_now_ms() < deadline_ms) {
+    return status == 0 || status == 200;
+}
+
+/* Waits until the leaving Consul server rejects requests that need a leader. */
+static bool await_freeze(struct migration *migration)
+{
+    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_LEAVE_MS;
+    int status;
+
+    do {
         (void)usleep(MIGRATE_POLL_US);
-        status = ask(migration, &migration->old, "GET", "/v1/session/node/-", 1);
+        status = ask(migration, &migration->consul, "GET", "/v1/session/node/-", 1);
+        if (status == 0 && strstr(migration->err.text, "connection refused") != NULL) {
+            return false;
+        }
+    } while ((status == 0 || status == 200) && wall_now_ms() < deadline_ms);
+    if (status == 200) {
+        return errmsg_set(&migration->err, false, "the Consul server has not left");
     }
-    migration->frozen = status == 500 && strstr(migration->err.text, "No cluster leader") != NULL;
+    /* A server that has merely lost its leadership could accept writes again. */
+    migration->frozen =
+        status == 500 && strstr(migration->err.text, "No cluster leader") != NULL &&
+        look_at_consul(migration) &&
+        (source_leaves(migration) ||
+         errmsg_set(&migration->err, false, "the Consul server has no leader, but has not left"));
     if (migration->frozen) {
-        say(migration, NULL, "Consul has stopped accepting writes");
+        migration_say(migration, "Consul has stopped accepting writes");
     }
     return migration->frozen;
 }
 
-/* Makes the final copy of Consul's state. A write that Consul accepted at the last moment may
- * commit after the copy was taken. The copy is therefore repeated until it includes Consul's last
- * log index, but at most MIGRATE_COPIES times. */
+/* Makes the final copy. A write that Consul accepted at the last moment may commit after the
+ * copy was taken. The copy is therefore repeated until it includes Consul's last log index, but
+ * at most MIGRATE_COPIES times. */
 static bool copy_last(struct migration *migration)
 {
     bool copied = false, whole = false;
 
     for (unsigned i = 0; i < MIGRATE_COPIES && !whole; i++) {
         (void)usleep(2 * MIGRATE_POLL_US);
-        copied = copy(migration);
-        json_t *self =
-            copied ? cli_fetch(&migration->old, "/v1/agent/self", &migration->err) : NULL;
+        copied = migration_copy(migration, false);
+        const char *last = copied && look_at_consul(migration)
+                               ? migration_text(migration->consul_self, "Stats.raft.last_log_index")
+                               : "";
 
-        whole = self != NULL &&
-                strtoull(text_at(self, "Stats.raft.last_log_index"), NULL, 10) <= migration->index;
-        json_decref(self);
+        whole = last[0] != '\0' && strtoull(last, NULL, 10) <= migration->index;
     }
     /* Compare the two clusters if possible, but accept the copy if the comparison's requests fail.
      * A leaving Consul server that has never been a follower rejects all stale reads except
      * snapshots. */
-    if (copied && !compare(migration) && migration->differences == 0) {
-        say(migration, NULL,
-            "Skipped the final comparison; the copy was verified only by the snapshot's checksums: "
-            "%s",
-            migration->err.text);
+    if (copied && !migration_compare(migration) && migration->differences == 0) {
+        migration_say(migration,
+                      "Skipped the final comparison; the copy was verified only by the snapshot's "
+                      "checksums: %s",
+                      migration->err.text);
     }
     return copied && migration->differences == 0;
 }
 
-static bool prune(struct migration *migration)
+/* Removes the Consul servers from the member lists. Returns the exit status. */
+static int finish(struct migration *migration)
 {
     struct buffer path = {0};
     const char *name;
     json_t *status;
-    bool ok = true;
 
     json_object_foreach(migration->consul_servers, name, status)
     {
@@ -443,65 +408,203 @@ static bool prune(struct migration *migration)
         buffer_append_text(&path, "/v1/agent/force-leave/");
         cli_put_escaped(&path, name);
         buffer_append(&path, "?prune", sizeof("?prune"));
-        ok = ok && !path.failed && ask(migration, migration->ours, "PUT", path.data, 0) == 200;
+        /* A member that has left does no harm if it stays in the lists. */
+        if (path.failed || ask(migration, migration->proconsul, "PUT", path.data, 0) != 200) {
+            migration_say(migration, "Next: run `proconsul force-leave -prune %s`", name);
+        }
     }
     buffer_deinit(&path);
-    return ok;
+    migration_say(migration, "Switched: the agents use Proconsul. Disable the Consul servers, and "
+                             "remove them from every retry_join");
+    return 0;
 }
 
-static int migrate(struct migration *migration)
+static int complete_switch(struct migration *migration)
 {
-    const bool switches = cli_option_on(migration->ours, "switch");
-    sigset_t all;
+    return await_freeze(migration) && copy_last(migration) && set_phase(migration, "switched")
+               ? finish(migration)
+               : fail(migration);
+}
 
-    if (!check(migration) || !copy(migration) || !compare(migration)) {
-        return cli_fail("Error: %s. Consul is unaffected.", migration->err.text);
+static int migrate(struct migration *migration, bool switches)
+{
+    if (phase_is(migration, "switched")) {
+        return finish(migration);
     }
-    if (!is_ready(migration, wall_now_ms() - migration->began_ms)) {
-        return switches ? cli_fail("Error: not ready to switch; complete the steps above first. "
-                                   "Consul is unaffected.")
-                        : 0;
+    if (switches && phase_is(migration, "returning")) {
+        return set_phase(migration, "switched") ? finish(migration) : fail(migration);
+    }
+    const bool responds = look_at_consul(migration);
+    const bool down = !proconsul_serves(migration) && !consul_is_member(migration);
+
+    if (down && switches && phase_is(migration, "switching") && source_leaves(migration)) {
+        block_signals();
+        migration_say(migration, "Resuming: the last Consul server is leaving");
+        return set_phase(migration, "switching") ? complete_switch(migration) : fail(migration);
+    }
+    if (down && switches && migration_accepts(migration, "recent-writes")) {
+        if (responds && !source_leaves(migration)) {
+            (void)errmsg_set(&migration->err, 0,
+                             "the Consul server at -from is running; join it or stop it");
+            return fail(migration);
+        }
+        migration_say(migration, "Accepted: whatever Consul stored after the last copy is lost");
+        return set_phase(migration, "switched") ? finish(migration) : fail(migration);
+    }
+    if (!responds || !preflight(migration)) {
+        return fail(migration);
+    }
+    const uint64_t copy_began_ms = wall_now_ms();
+
+    if (!migration_copy(migration, false) || !migration_compare(migration)) {
+        return fail(migration);
+    }
+    if (!is_ready(migration, wall_now_ms() - copy_began_ms)) {
+        return switches || migration->obstacles > 0 ? fail(migration) : 0;
     }
     if (!switches) {
-        say(migration, NULL, "Ready: run this command again with -switch to migrate");
+        migration_say(migration, "Ready: run this command again with -switch to migrate");
         return 0;
     }
-    /* Block all signals before making the last Consul server leave. An interruption after that
-     * would leave the agents without any server. */
-    (void)sigfillset(&all);
-    (void)sigprocmask(SIG_BLOCK, &all, NULL);
-    if (!freeze(migration) || !copy_last(migration)) {
-        return cli_fail("Error: %s. No data was lost. Restart the last Consul server NOW, and run "
-                        "`consul join` on it with the address of an agent.",
-                        migration->err.text);
+    return dismiss(migration) ? complete_switch(migration) : fail(migration);
+}
+
+/* --- going back --- */
+
+/* Checks that the -from server belongs to an unused Consul cluster that can take the site over. */
+static bool back_preflight(struct migration *migration)
+{
+    const json_t *self = migration->consul_self;
+    json_t *members = cli_fetch(&migration->consul, "/v1/agent/members", &migration->err);
+
+    if (members == NULL) {
+        return false;
     }
-    if (!prune(migration)) {
-        return cli_fail("Error: %s. The data was copied to Proconsul. To finish the migration, run "
-                        "`proconsul force-leave -prune NAME` for each Consul server NOW.",
-                        migration->err.text);
+    if (!migration_is(self, "Member.Tags.role", "consul") ||
+        migration_is_new_server(migration_at(self, "Member")) ||
+        migration_is(self, "Stats.consul.leader_addr", "") ||
+        !migration_is(json_array_get(migration->members, 0), "Tags.dc",
+                      migration_text(self, "Config.Datacenter"))) {
+        migration_object(migration, NULL,
+                         "-from must be a Consul server of this datacenter that has a leader");
     }
-    say(migration, NULL,
-        "Switched: the agents now use Proconsul. Never restart the Consul servers with their old "
-        "data");
+    for (size_t i = 0; i < json_array_size(members); i++) {
+        const json_t *member = json_array_get(members, i);
+
+        if (migration_status(member) == SERF_ALIVE &&
+            !migration_is(member, "Tags.role", "consul")) {
+            migration_object(migration, NULL,
+                             "agent %s uses the Consul cluster, whose data would be replaced",
+                             migration_text(member, "Name"));
+        }
+    }
+    json_decref(members);
+    for (size_t i = 0; i < json_array_size(migration->members); i++) {
+        const json_t *member = json_array_get(migration->members, i);
+
+        /* A release of Consul adds its revision to this tag. */
+        if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member) &&
+            migration_is(member, "Tags.build", PROCONSUL_CONSUL_VERSION ":")) {
+            migration_object(migration, "agents",
+                             "agent %s (%s) would be cut off: it runs Proconsul",
+                             migration_text(member, "Name"), migration_text(member, "Addr"));
+        }
+    }
+    migration_check_settings(migration, true);
+    return migration->obstacles == 0 ||
+           errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
+}
+
+static bool back_join(struct migration *migration)
+{
+    const json_t *server = migration_at(migration->consul_self, "Member");
+    const char *address = migration_text(server, "Addr");
+    const bool ipv6 = strchr(address, ':') != NULL;
+    char path[128];
+
+    (void)snprintf(path, sizeof(path), "/v1/agent/join/%s%s%s:%d", ipv6 ? "%5B" : "", address,
+                   ipv6 ? "%5D" : "", (int)json_integer_value(migration_at(server, "Port")));
+    return ask(migration, migration->proconsul, "PUT", path, 0) == 200;
+}
+
+static int go_back(struct migration *migration)
+{
+    if (!look_at_consul(migration)) {
+        return fail(migration);
+    }
+    const bool served = proconsul_serves(migration);
+
+    if (!served && consul_is_member(migration)) {
+        migration_say(migration, "Nothing to do. %s", site_state(migration));
+        return 0;
+    }
+    /* In any other case Consul has the newer data, which the copy would overwrite. */
+    if (!served && !phase_is(migration, "returning")) {
+        (void)errmsg_set(&migration->err, 0, "Proconsul has only a copy of Consul's data");
+        return fail(migration);
+    }
+    if (!back_preflight(migration)) {
+        return fail(migration);
+    }
+    block_signals();
+    if (!set_phase(migration, "returning")) {
+        return fail(migration);
+    }
+    migration_say(migration, "Proconsul has stopped accepting writes");
+    /* A server advertises the phase once it refuses requests. The second change of the record then
+     * commits after the writes that the servers had already accepted. */
+    if (!await_phase(migration, migration->proconsul, "returning") ||
+        !set_phase(migration, "returning") || !migration_copy(migration, true)) {
+        const struct errmsg reason = migration->err;
+
+        (void)set_phase(migration, "switched"); /* fail() reports the outcome. */
+        migration->err = reason;
+        return fail(migration);
+    }
+    if (!set_phase(migration, "returned") ||
+        !await_phase(migration, migration->proconsul, "returned") || !back_join(migration)) {
+        return fail(migration);
+    }
+    migration_say(migration, "Switched back: the agents use Consul. Run `proconsul leave` on each "
+                             "Proconsul server");
     return 0;
 }
 
 int cli_migrate(const struct cli_call *call)
 {
     static const struct cli_option address = {"http-addr", CLI_TEXT, NULL, ""};
-    const char *from = cli_option_text(call, "from");
+    const bool switches = cli_option_on(call, "switch"), back = cli_option_on(call, "back");
+    const char *from = cli_option_text(call, "from"), *kind;
+    struct migration migration = {.proconsul = call, .consul = *call, .began_ms = wall_now_ms()};
 
-    if (from == NULL || call->given_count == CLI_GIVEN_MAX) {
+    if ((from == NULL && !(switches && migration_accepts(&migration, "recent-writes"))) ||
+        call->given_count == CLI_GIVEN_MAX) {
         return cli_misuse(call, "-from must be the address of a Consul server");
     }
-    struct migration migration = {
-        .old = *call, .ours = call, .consul_servers = json_object(), .began_ms = wall_now_ms()};
+    if (switches && back) {
+        return cli_misuse(call, "-switch and -back exclude each other");
+    }
+    for (size_t position = 0; (kind = cli_option_next(call, "accept-loss", &position)) != NULL;) {
+        if (!migration_kind_exists(kind)) {
+            return cli_misuse(call, "-accept-loss: \"%s\" is not a kind of loss", kind);
+        }
+    }
+    /* OpenSSL writes to its socket without MSG_NOSIGNAL. */
+    (void)signal(SIGPIPE, SIG_IGN);
+    migration.consul.given[migration.consul.given_count++] = (struct cli_given){&address, from};
+    migration.consul_servers = json_object();
+    migration.losses = json_object();
+    const bool seen = look_at_proconsul(&migration);
 
-    migration.old.given[migration.old.given_count++] = (struct cli_given){&address, from};
-    const int status = migrate(&migration);
+    migration.serial = (uint64_t)json_integer_value(migration_at(migration.record, "Serial"));
+    const int status = !seen  ? fail(&migration)
+                       : back ? go_back(&migration)
+                              : migrate(&migration, switches);
 
-    json_decref(migration.old_self);
-    json_decref(migration.our_self);
+    json_decref(migration.consul_self);
+    json_decref(migration.record);
+    json_decref(migration.members);
     json_decref(migration.consul_servers);
+    json_decref(migration.losses);
     return status;
 }

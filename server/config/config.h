@@ -193,6 +193,9 @@ struct config {
      * against Patroni's leader lock (docs/reference/primary-name.md). This is a Proconsul
      * extension. */
     bool primary_follows_lock;
+    /* This server is in standby until `proconsul migrate` has switched the site from Consul. This
+     * is a Proconsul extension. */
+    bool takeover;
     char *ui_path;         /* URL path of the web UI, such as "/ui/"; NULL if the UI is disabled */
     bool http_unprintable; /* whether URL paths may contain unprintable characters */
     /* If set, SIGTERM makes the agent leave the cluster gracefully and exit with status 0.

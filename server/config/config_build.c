@@ -241,6 +241,7 @@ static void build_limits(struct config_builder *builder)
     config->reloadable.check_output_bytes_max = (uint32_t)builder_int(
         builder, "check_output_max_size", 4096, 1, CONFIG_CHECK_OUTPUT_BYTES_LIMIT);
     config->disable_journal = builder_bool(builder, "disable_journal", false);
+    config->takeover = builder_bool(builder, "takeover", false);
     config->primary_follows_lock = builder_bool(builder, "primary_follows_lock", true);
     build_ui(builder);
     config->http_unprintable = builder_bool(builder, "disable_http_unprintable_char_filter", false);

@@ -44,6 +44,7 @@ const struct config_key config_keys[] = {
     {"advertise_addr_wan_ipv6", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"serf_lan", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"serf_wan", CONFIG_STRING, CONFIG_HONOURED, NULL},
+    {"takeover", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"consul_agent_cidrs", CONFIG_STRINGS, CONFIG_HONOURED, NULL},
     {"rpc_allowed_cidrs", CONFIG_STRINGS, CONFIG_HONOURED, NULL},
     {"serf_lan_allowed_cidrs", CONFIG_STRINGS, CONFIG_HONOURED, NULL},

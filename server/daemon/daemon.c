@@ -113,11 +113,10 @@ static void daemon_on_member(void *context, const struct member *member)
 {
     struct daemon *daemon = context;
 
-    (void)member;
     if (daemon->agent != NULL) {
         agent_cluster_size(daemon->agent, membership_count(daemon->membership));
     }
-    daemon->role->on_member(daemon->context);
+    daemon->role->on_member(daemon->context, member);
 }
 
 /* Called when gossip reaches other members again after this node was cut off. The catalog's records
@@ -177,6 +176,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .data_dir = config->data_dir,
         .rejoin_after_leave = config->rejoin_after_leave,
         .acls = config->acl.enabled,
+        .hidden = config->takeover,
         .bootstrap = config->bootstrap,
         .bootstrap_expect = config->bootstrap_expect,
         .timing = daemon_gossip_timing(&config->gossip_lan),

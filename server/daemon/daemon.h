@@ -34,7 +34,7 @@ struct daemon_role {
      * permanently. The role must call daemon_drain once it has notified the other nodes. */
     void (*end)(void *context);
     /* Called when a member joins, fails, recovers, leaves or changes. */
-    void (*on_member)(void *context);
+    void (*on_member)(void *context, const struct member *member);
     /* Called when gossip reaches other members again after this node was cut off from them for
      * several seconds. May be NULL. */
     void (*on_back)(void *context);

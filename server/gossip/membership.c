@@ -16,6 +16,7 @@
 #include "server/gossip/member_index.h"
 #include "server/gossip/pool.h"
 #include "server/gossip/serf_dir.h"
+#include "server/gossip/wary_join.h"
 #include "server/net/hello.h"
 
 #define LOG_MODULE "agent.server.membership"
@@ -49,6 +50,9 @@ struct membership {
     bool acls;
     bool synced;
     uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
+    struct membership_takeover takeover;
+    struct wary_joins wary_joins;
+    bool expels; /* the last result of membership_expels that was acted on */
     struct cidr allowed[NETWORKS_MAX];
     size_t allowed_count;
 
@@ -79,6 +83,12 @@ bool member_tag_next(const struct member *member, size_t *position, struct gossi
     return gossip_tag_next(&(struct gossip_member){.meta = member->tags}, position, out);
 }
 
+bool member_is_consul_server(const struct member *member)
+{
+    return slice_equal(member_tag(member, "role"), SLICE_LITERAL("consul")) &&
+           member_tag(member, MEMBER_TAG_CLUSTER).size == 0;
+}
+
 uint32_t member_tag_number(const struct member *member, const char *key, uint32_t most)
 {
     const struct slice text = member_tag(member, key);
@@ -105,6 +115,7 @@ struct own_tags {
     char port[8];
     char wan_port[8];
     char expect[12];
+    char settings[17];
 };
 
 static void tag_add(struct own_tags *tags, const char *key, const char *value)
@@ -121,7 +132,7 @@ static void own_tags(const struct membership *membership, const struct member *s
 
     *out = (struct own_tags){.count = 0};
     uuid_format(&identity->id, out->id);
-    tag_add(out, "role", server ? "consul" : "node");
+    tag_add(out, "role", server && !membership->takeover.hidden ? "consul" : "node");
     tag_add(out, "dc", identity->datacenter);
     tag_add(out, "segment", "");
     tag_add(out, "id", out->id);
@@ -148,6 +159,14 @@ static void own_tags(const struct membership *membership, const struct member *s
     if (membership->wan_port != 0) {
         (void)snprintf(out->wan_port, sizeof(out->wan_port), "%u", membership->wan_port);
         tag_add(out, MEMBER_TAG_WAN_PORT, out->wan_port);
+    }
+    if (membership->takeover.phase != NULL) {
+        tag_add(out, MEMBER_TAG_TAKEOVER, membership->takeover.phase);
+    }
+    if (membership->takeover.settings != 0) {
+        (void)snprintf(out->settings, sizeof(out->settings), "%016llx",
+                       (unsigned long long)membership->takeover.settings);
+        tag_add(out, "settings", out->settings);
     }
     if (self->bootstrap) {
         tag_add(out, "bootstrap", "1");
@@ -249,6 +268,11 @@ static void on_gossip(void *context, const struct gossip_event *event)
 {
     struct membership *membership = context;
 
+    if (event->type == GOSSIP_EVENT_PEEKED) {
+        membership->wary_joins.consul_ahead |=
+            member_is_consul_server(&(struct member){.tags = event->member->meta});
+        return;
+    }
     if (event->type == GOSSIP_EVENT_GONE) {
         membership->left = true;
         /* A time in the past, so that the timer saves the member list at once. */
@@ -291,6 +315,55 @@ static bool is_allowed(const struct membership *membership, const struct gossip_
         allowed = cidr_has(&membership->allowed[i], address->ip, address->ip_size);
     }
     return allowed;
+}
+
+static bool phase_owns_data(struct slice phase)
+{
+    return slice_equal(phase, SLICE_LITERAL("switched")) ||
+           slice_equal(phase, SLICE_LITERAL("returning")) ||
+           slice_equal(phase, SLICE_LITERAL("established"));
+}
+
+bool membership_expels(const struct membership *membership)
+{
+    /* A server that knows the phase does not rely on the other servers' tags, which lag. */
+    if (membership->takeover.phase != NULL) {
+        return phase_owns_data(slice_from_text(membership->takeover.phase));
+    }
+    for (size_t i = 0; i < membership_server_count(membership); i++) {
+        const struct member *server = membership_at(membership, i);
+
+        if (server->status == MEMBER_ALIVE &&
+            phase_owns_data(member_tag(server, MEMBER_TAG_TAKEOVER))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns whether the node is a Consul server although Proconsul owns the site's data. Consul's
+ * agents would use that server, and see old data or none. */
+static bool is_outcast(void *context, const struct gossip_member *node)
+{
+    return member_is_consul_server(&(struct member){.tags = node->meta}) &&
+           membership_expels(context);
+}
+
+bool membership_nears_consul(const struct membership *membership)
+{
+    return !LIST_EMPTY(&membership->wary_joins.waiting);
+}
+
+static void follow_takeover(struct membership *membership)
+{
+    const bool expels = membership_expels(membership);
+
+    if (expels != membership->expels) {
+        membership->expels = expels;
+        pool_peek_before_join(membership->pool, expels);
+        gossip_expel_outcasts(pool_gossip(membership->pool), pool_now_us());
+        pool_wake(membership->pool);
+    }
 }
 
 static const char *on_newcomer(void *context, const struct gossip_member *newcomer)
@@ -360,6 +433,7 @@ static void on_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(membership->loop);
     struct entry *entry;
 
+    follow_takeover(membership);
     while ((entry = TAILQ_FIRST(&membership->member_index.changes)) != NULL) {
         TAILQ_REMOVE(&membership->member_index.changes, entry, change);
         entry->changed = false;
@@ -455,6 +529,20 @@ void membership_wan_port(struct membership *membership, uint16_t port)
 {
     membership->wan_port = port;
     self_tell(membership);
+}
+
+void membership_takeover(struct membership *membership, const struct membership_takeover *takeover)
+{
+    struct membership_takeover *own = &membership->takeover;
+
+    own->wary = takeover->wary;
+    if (own->phase != takeover->phase || own->hidden != takeover->hidden ||
+        own->settings != takeover->settings) {
+        *own = *takeover;
+        self_tell(membership);
+        follow_takeover(membership);
+    }
+    wary_joins_resume(&membership->wary_joins, NULL);
 }
 
 void membership_bootstrapped(struct membership *membership)
@@ -561,6 +649,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
         .join_attempts_max = options->join_count > 0 ? options->join_attempts_max : 0,
         .on_event = on_gossip,
         .refuse = on_newcomer,
+        .is_outcast = is_outcast,
         .on_alone = on_alone,
         .on_back = on_back,
         .context = membership,
@@ -624,6 +713,8 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->context = options->context;
     membership->identity = options->self;
     membership->acls = options->acls;
+    membership->takeover.hidden = options->hidden;
+    membership->wary_joins = (struct wary_joins){.loop = options->loop, .membership = membership};
     member_index_init(&membership->member_index);
     (void)uv_timer_init(options->loop, &membership->timer);
     membership->timer.data = membership;
@@ -662,6 +753,7 @@ void membership_free(struct membership *membership)
     if (membership == NULL) {
         return;
     }
+    wary_joins_resume(&membership->wary_joins, "the agent is shutting down");
     pool_free(membership->pool);
     serf_dir_free(membership->dir);
     member_index_deinit(&membership->member_index);
@@ -685,7 +777,11 @@ void membership_leave(struct membership *membership, void (*done)(void *context)
 void membership_join(struct membership *membership, const char *address,
                      void (*done)(void *context, const char *failure), void *context)
 {
-    pool_join(membership->pool, address, done, context);
+    if (membership->takeover.wary) {
+        wary_joins_start(&membership->wary_joins, address, done, context);
+    } else {
+        pool_join(membership->pool, address, done, context);
+    }
 }
 
 bool membership_force_leave(struct membership *membership, struct slice name, bool prune)

@@ -36,6 +36,8 @@ enum member_status {
 #define MEMBER_TAG_CLUSTER "cluster"
 /* The port on which a server listens for WAN gossip. */
 #define MEMBER_TAG_WAN_PORT "wan_join_port"
+/* A gossip tag of Proconsul servers: the phase of a migration from Consul. */
+#define MEMBER_TAG_TAKEOVER "takeover"
 
 /* A member of the datacenter. A pointer to it is valid until the next event loop iteration. */
 struct member {
@@ -73,6 +75,8 @@ bool member_tag_next(const struct member *member, size_t *position, struct gossi
 /* Derives the id, the addresses and the server fields of `member` from the gossip core's view of it
  * and from member->tags, which the caller has set. */
 void member_describe(struct member *member, const struct gossip_member *said);
+/* Returns whether the member is a server that runs Consul itself. */
+bool member_is_consul_server(const struct member *member);
 
 /* Options for membership_new(). The strings are borrowed only for that call. `loop`, `context` and
  * `metrics` must outlive the membership. */
@@ -91,6 +95,7 @@ struct membership_options {
     const char *data_dir;
     bool rejoin_after_leave; /* Rejoin the saved members even after a graceful leave. */
     bool acls;               /* ACLs are enabled. This is advertised in a tag, as in Consul. */
+    bool hidden;             /* the initial value of membership_takeover.hidden */
     bool bootstrap;
     uint32_t bootstrap_expect;
     /* the gossip_lan settings, or all zero for the defaults (GOSSIP_TIMING_LAN) */
@@ -180,6 +185,23 @@ void membership_unsynced(struct membership *membership);
 void membership_cluster_id(struct membership *membership, const struct uuid *id);
 /* Advertises the port of this server's WAN pool, so that the other servers can join it there. */
 void membership_wan_port(struct membership *membership, uint16_t port);
+/* What a server advertises about a migration from Consul. */
+struct membership_takeover {
+    /* The result of takeover_phase_name, or NULL if no phase has been reached. */
+    const char *phase;
+    /* The server advertises the role of a client, so that Consul's agents do not use it. */
+    bool hidden;
+    /* If membership_join() finds a Consul server, it waits until all servers are hidden. */
+    bool wary;
+    uint64_t settings; /* a hash of the settings that all servers must share, or 0 */
+};
+/* Copies `takeover`, and advertises it if it has changed. A server calls this periodically. */
+void membership_takeover(struct membership *membership, const struct membership_takeover *takeover);
+/* Returns whether Proconsul owns the site's data, according to this server's own phase or else to
+ * any live server's. This member then expels Consul servers from the pool. */
+bool membership_expels(const struct membership *membership);
+/* Returns whether a join waits for the servers to hide (membership_takeover.wary). */
+bool membership_nears_consul(const struct membership *membership);
 /* Records that this server has Raft state, and stops advertising bootstrap_expect. */
 void membership_bootstrapped(struct membership *membership);
 

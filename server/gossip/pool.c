@@ -33,6 +33,7 @@ struct exchange {
     /* This node opened the connection and sends the request. If false, it accepted the connection
      * and sends the response. */
     bool asks;
+    bool peeks; /* The request is that of gossip_peek, and the join follows. */
 };
 
 /* An attempt to join. It resolves a host name and then contacts each of its addresses. */
@@ -44,6 +45,7 @@ struct join {
     /* Do not log it if this attempt fails. Set for an address that an earlier run saved, which may
      * be long obsolete. */
     bool quiet;
+    bool only_peeks; /* set by pool_peek */
     bool joined;
     struct errmsg failure;
     /* Receives the result of a join requested with pool_join(). NULL for the pool's automatic
@@ -65,6 +67,7 @@ struct pool {
     void (*on_alone)(void *context);
     void (*on_back)(void *context);
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
+    bool (*is_outcast)(void *context, const struct gossip_member *node);
     void *context;
     bool (*take)(void *context, struct slice datagram); /* see pool_share */
     void *take_context;
@@ -88,6 +91,7 @@ struct pool {
      * member */
     uint32_t join_alone_ms;
     uint64_t join_us; /* time of the next attempt to join */
+    bool peeks;       /* set by pool_peek_before_join */
     bool joined;      /* A join has succeeded, so we have received a member's full state. */
     /* when to report through on_alone that no other member has been found within retry_max, or
      * GOSSIP_NEVER */
@@ -227,7 +231,7 @@ static void exchange_end(struct exchange *exchange, const char *failure)
     pool->exchange_count--;
     pool->exchange_bytes -= exchange->received.size;
     if (join != NULL) {
-        join->joined |= failure == NULL;
+        join->joined |= failure == NULL && (!exchange->peeks || join->only_peeks);
         join->waiting--;
         if (failure != NULL) {
             (void)errmsg_set(&join->failure, 0, "%s", failure);
@@ -293,6 +297,19 @@ static void pool_note_heard(struct pool *pool)
     }
 }
 
+static bool exchange_ask(struct pool *pool, const struct gossip_address *to, struct slice request,
+                         struct join *join, bool peeks);
+
+/* Sends `to` a request to join, or to see its members first. */
+static void join_ask(struct join *join, const struct gossip_address *to, bool peeks)
+{
+    struct buffer request = {0};
+
+    (peeks ? gossip_peek : gossip_join)(join->pool->gossip, &request);
+    (void)exchange_ask(join->pool, to, buffer_slice(&request), join, peeks);
+    buffer_deinit(&request);
+}
+
 /* Processes the peer's message once it has been received completely. */
 static void exchange_turn(struct exchange *exchange)
 {
@@ -301,7 +318,15 @@ static void exchange_turn(struct exchange *exchange)
 
     stream_read_stop(&exchange->stream);
     pool_note_heard(pool);
-    if (exchange->asks) {
+    if (exchange->peeks) {
+        const bool fits =
+            gossip_peeked(pool->gossip, pool_now_us(), buffer_slice(&exchange->received), &err);
+
+        if (fits && !exchange->join->only_peeks) {
+            join_ask(exchange->join, &exchange->peer, false);
+        }
+        exchange_end(exchange, fits ? NULL : err.text);
+    } else if (exchange->asks) {
         const bool taken =
             gossip_answer(pool->gossip, pool_now_us(), buffer_slice(&exchange->received), &err);
         pool->joined |= taken && exchange->join != NULL;
@@ -365,7 +390,7 @@ static struct exchange *exchange_new(struct pool *pool)
 
 /* Opens a connection and sends `request`. Returns false if no exchange could be created. */
 static bool exchange_ask(struct pool *pool, const struct gossip_address *to, struct slice request,
-                         struct join *join)
+                         struct join *join, bool peeks)
 {
     struct exchange *exchange = exchange_new(pool);
     struct sockaddr_storage address;
@@ -374,6 +399,7 @@ static bool exchange_ask(struct pool *pool, const struct gossip_address *to, str
         return false;
     }
     exchange->asks = true;
+    exchange->peeks = peeks;
     exchange->peer = *to;
     exchange->join = join;
     if (join != NULL) {
@@ -461,7 +487,6 @@ static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addri
 {
     struct join *join = resolve->data;
     struct pool *pool = join->pool;
-    struct buffer request = {0};
     size_t count = 0;
 
     /* Count this function as a pending exchange, so that an exchange that fails at once cannot free
@@ -477,12 +502,9 @@ static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addri
             join->joined = true;
             continue;
         }
-        buffer_clear(&request);
-        gossip_join(pool->gossip, &request);
-        (void)exchange_ask(pool, &address, buffer_slice(&request), join);
+        join_ask(join, &address, pool->peeks || join->only_peeks);
     }
     uv_freeaddrinfo(found);
-    buffer_deinit(&request);
     join->waiting--;
     join_finish(join);
     pool_release(pool);
@@ -529,6 +551,17 @@ static void join_start(struct pool *pool, const char *address, const struct join
         return;
     }
     pool->handles++;
+}
+
+void pool_peek(struct pool *pool, const char *address,
+               void (*done)(void *context, const char *failure), void *context)
+{
+    join_start(pool, address, &(struct join){.only_peeks = true, .done = done, .context = context});
+}
+
+void pool_peek_before_join(struct pool *pool, bool on)
+{
+    pool->peeks = on;
 }
 
 void pool_join(struct pool *pool, const char *address,
@@ -664,7 +697,7 @@ static void pool_on_send(void *context, const struct gossip_address *to, struct 
 
 static void pool_on_call(void *context, const struct gossip_address *to, struct slice request)
 {
-    (void)exchange_ask(context, to, request, NULL);
+    (void)exchange_ask(context, to, request, NULL, false);
 }
 
 static void pool_on_tell(void *context, const struct gossip_event *event)
@@ -685,6 +718,13 @@ static const char *pool_on_newcomer(void *context, const struct gossip_member *n
     struct pool *pool = context;
 
     return pool->refuse(pool->context, newcomer);
+}
+
+static bool pool_is_outcast(void *context, const struct gossip_member *node)
+{
+    struct pool *pool = context;
+
+    return pool->is_outcast(pool->context, node);
 }
 
 /* --- creation and destruction --- */
@@ -742,6 +782,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->sleeps_alone = options->sleeps_alone;
     pool->heard_us = pool_now_us();
     pool->refuse = options->refuse;
+    pool->is_outcast = options->is_outcast;
     pool->context = options->context;
     core.callbacks = (struct gossip_callbacks){
         .context = pool,
@@ -749,6 +790,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
         .call = pool_on_call,
         .tell = pool_on_tell,
         .refuse = options->refuse == NULL ? NULL : pool_on_newcomer,
+        .is_outcast = options->is_outcast == NULL ? NULL : pool_is_outcast,
     };
     random_bytes(&core.seed, sizeof(core.seed));
     random_bytes(core.nonce, sizeof(core.nonce));

@@ -64,6 +64,8 @@ struct pool_options {
     /* Decides whether a node that announces itself may be a member. Returns NULL to accept it, or
      * the reason for refusing it, as gossip_callbacks.refuse does. May be NULL. */
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
+    /* See gossip_callbacks.is_outcast. May be NULL. */
+    bool (*is_outcast)(void *context, const struct gossip_member *node);
     void *context;
 };
 
@@ -96,5 +98,10 @@ void pool_send(struct pool *pool, const struct sockaddr *to, struct slice datagr
  * invalid or the lookup cannot start, `done` is called before this function returns. */
 void pool_join(struct pool *pool, const char *address,
                void (*done)(void *context, const char *failure), void *context);
+/* Like pool_join(), but only reports the other pool's members with GOSSIP_EVENT_PEEKED. */
+void pool_peek(struct pool *pool, const char *address,
+               void (*done)(void *context, const char *failure), void *context);
+/* Sets whether each join begins with gossip_peek. Turn this on while there can be outcasts. */
+void pool_peek_before_join(struct pool *pool, bool on);
 
 #endif

@@ -197,6 +197,10 @@ struct http_options {
     struct replica *replica;
     struct watch_table *watches;
     struct metrics *metrics; /* NULL disables metrics. */
+    /* Optional check that runs before each handler. If it returns false, it has taken over the
+     * request. It must then respond, or pass the request to http_route_dispatch later. */
+    bool (*gate)(void *context, struct http_request *request);
+    void *gate_context;
 };
 
 /* Creates a server and starts listening. Returns 0 and stores the server in `*out`, to be freed
@@ -308,6 +312,9 @@ struct http_request {
 
     struct http_request_private *private; /* For use in server/http/ only. */
 };
+
+/* Passes a complete request to http_options.gate, the ACL checks and the handler of its route. */
+void http_route_dispatch(struct http_request *request);
 
 /* Returns true if the server is shutting down. A handler must not start a long wait then. */
 bool http_is_draining(const struct http_request *request);

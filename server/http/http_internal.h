@@ -663,7 +663,6 @@ void http_routes_set(struct http_server *http, const struct http_route *const *t
 bool http_route_check(struct http_request *request);
 /* Returns true if the endpoint does not exist for this request. `route` may be NULL. */
 bool http_route_is_hidden(const struct http_request *request, const struct http_route *route);
-void http_route_dispatch(struct http_request *request);
 /* Returns the maximum body size that the request's endpoint accepts, in bytes. */
 uint64_t http_route_body_max(const struct http_request *request);
 /* If the endpoint writes request bodies to a file, creates the spool for that file before the body

@@ -379,11 +379,14 @@ bool http_route_check(struct http_request *request)
 void http_route_dispatch(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
+    const struct http_options *options = &conn->http->options;
 
     assert(request->private->phase == HTTP_PHASE_HANDLER);
     http_conn_enter(conn);
     http_timing_begin(request);
-    http_acl_dispatch(request);
+    if (options->gate == NULL || options->gate(options->gate_context, request)) {
+        http_acl_dispatch(request);
+    }
     http_conn_leave(conn);
 }
 

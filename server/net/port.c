@@ -277,6 +277,7 @@ static void guest_secure(struct port_guest *guest, bool by_key)
         return;
     }
     const enum tls_callers callers = guest->said[0] == PORT_BYTE_SIGN ? TLS_CALLERS_ANY
+                                     : trust->redirects               ? TLS_CALLERS_UNCHECKED
                                      : trust->verify_incoming         ? TLS_CALLERS_VERIFIED
                                                                       : TLS_CALLERS_ASKED;
     struct tls *tls = by_key ? tls_keyed_new(trust->keyed, &trust->keys, false)
@@ -385,10 +386,14 @@ static void guest_hand_over(struct port_guest *guest, uint8_t protocol)
     const char *objection = guest_objection(guest, protocol);
 
     if (objection != NULL) {
-        guest_refuse(guest, objection);
-        return;
+        port_log_refusal(guest->port, &guest->stream, objection);
+        if (!guest->port->trust->redirects ||
+            (protocol != PORT_BYTE_CALLS && protocol != PORT_BYTE_YAMUX)) {
+            guest_end(guest);
+            return;
+        }
     }
-    guest->stream.admitted = true;
+    guest->stream.admitted = objection == NULL;
     guest_take(guest, protocol);
 }
 

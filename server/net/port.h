@@ -69,6 +69,10 @@ struct trust {
     /* Networks that may use Consul's own protocols without proving that they have the gossip key,
      * which Consul agents cannot do (consul_agent_cidrs). */
     struct cidr_list keyless;
+    /* Consul's RPC connections are handed over even if they fail to authenticate, with
+     * stream.admitted unset. The handler must refuse all their calls. A Consul agent retries a
+     * refused call on another server, but reports a closed connection to its client. */
+    bool redirects;
     /* The local address of outgoing connections (bind_addr). The kernel chooses one instead if this
      * address is a wildcard or cannot reach the destination. */
     struct sockaddr_storage source;

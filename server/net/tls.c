@@ -483,15 +483,24 @@ struct tls *tls_client_new(struct tls_context *context, const char *server_name,
     return tls;
 }
 
+static int tls_verify_continue(int valid, X509_STORE_CTX *chain)
+{
+    (void)valid; /* OpenSSL still records the error for SSL_get_verify_result. */
+    (void)chain;
+    return 1;
+}
+
 struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers)
 {
     struct tls *tls = tls_new(context);
 
     if (tls != NULL) {
         static const int modes[] = {SSL_VERIFY_NONE, SSL_VERIFY_PEER,
-                                    SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT};
+                                    SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT,
+                                    SSL_VERIFY_PEER};
 
-        SSL_set_verify(tls->ssl, modes[callers], NULL);
+        SSL_set_verify(tls->ssl, modes[callers],
+                       callers == TLS_CALLERS_UNCHECKED ? tls_verify_continue : NULL);
         SSL_set_accept_state(tls->ssl);
         if (context->agents != NULL && X509_STORE_up_ref(context->agents) == 1) {
             tls->agents = context->agents;

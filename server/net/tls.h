@@ -71,8 +71,14 @@ bool tls_context_is_for(const struct tls_context *context, const char *name);
  * also sent as SNI. `skip_verify` disables all certificate checks. The context may be freed before
  * the session. */
 struct tls *tls_client_new(struct tls_context *context, const char *server_name, bool skip_verify);
-/* Whether a server ignores, requests or requires a client certificate. */
-enum tls_callers { TLS_CALLERS_ANY, TLS_CALLERS_ASKED, TLS_CALLERS_VERIFIED };
+/* Whether a server ignores, requests or requires a client certificate. TLS_CALLERS_UNCHECKED
+ * requests one, but completes the handshake even if it is invalid, which tls_peer_is then shows. */
+enum tls_callers {
+    TLS_CALLERS_ANY,
+    TLS_CALLERS_ASKED,
+    TLS_CALLERS_VERIFIED,
+    TLS_CALLERS_UNCHECKED
+};
 /* Creates a server session, or returns NULL if memory runs out. The context may be freed before the
  * session. */
 struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers);

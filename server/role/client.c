@@ -37,13 +37,14 @@ struct client {
 /* Called when the gossip members change. Passes the servers that gossip considers alive or leaving
  * to the upstream module, which manages this agent's connection to a server and finds out which of
  * them respond. */
-static void client_on_member(void *context)
+static void client_on_member(void *context, const struct member *changed)
 {
     struct client *client = context;
     const struct membership *membership = client->daemon.membership;
     struct upstream_server servers[UPSTREAM_SERVERS_MAX];
     size_t count = 0;
 
+    (void)changed;
     if (membership == NULL) {
         /* Gossip is still starting. client_start calls this function again once it has started. */
         return;
@@ -94,7 +95,7 @@ static void client_on_certificate(void *context)
 {
     struct client *client = context;
 
-    client_on_member(client);
+    client_on_member(client, NULL);
     if (upstream_server_name(client->upstream) == NULL) {
         upstream_reconnect(client->upstream);
     }
@@ -124,7 +125,7 @@ static int client_start(void *context, struct errmsg *err)
         return -1;
     }
     client_certificate_start(&client->certificate, daemon, client_on_certificate, client);
-    client_on_member(client);
+    client_on_member(client, NULL);
     daemon->v1.server_name = client_server_name;
     client_catalog_init(&client->catalog, daemon->loop, client->upstream, &config->acl);
     const struct agent_catalog catalog = client_catalog_of(&client->catalog);
@@ -236,7 +237,7 @@ static void client_on_credentials(void *context, bool redial)
 
     if (redial) {
         upstream_set_servers(client->upstream, NULL, 0);
-        client_on_member(client);
+        client_on_member(client, NULL);
     }
     client_refresh(client);
 }

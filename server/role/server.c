@@ -17,15 +17,19 @@
 enum { SERVER_SURVEY_MS = 2000 };
 enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
-static void server_on_member(void *context)
+static void server_on_member(void *context, const struct member *member)
 {
     struct server *server = context;
 
     reconcile_soon(&server->reconcile);
     replica_members_changed(server->replica);
-    server->consul_servers.counted = false;
     if (server->wan.pool != NULL) {
         wan_lan_changed(server->wan.pool);
+    }
+    server->takeover.consul.counted = false;
+    /* The server port must know of a Consul server before that server's agents connect. */
+    if (member_is_consul_server(member)) {
+        server_takeover_turn(server);
     }
 }
 
@@ -143,7 +147,9 @@ static int server_start_http(struct server *server, struct errmsg *err)
     struct http_options options = {.store = server->store,
                                    .replica = server->replica,
                                    .router = server->router,
-                                   .watches = server->watches};
+                                   .watches = server->watches,
+                                   .gate = server_takeover_gate,
+                                   .gate_context = server};
 
     server->daemon.v1.router = server->router;
     server->daemon.v1.coordinates = v1_coordinates_new(server->daemon.loop, server->replica);
@@ -199,6 +205,7 @@ static int server_start(void *context, struct errmsg *err)
     server_ca_start(&server->ca, daemon, server->replica, server->watches);
     server->nodes_watch.on_wake = server_on_nodes_changed;
     server_watch_nodes(server);
+    server_takeover_start(server);
     if (server_dns_start(daemon, server->replica, &server->dns, err) != 0) {
         return -1;
     }
@@ -220,6 +227,7 @@ static void server_stop(void *context)
         watch_remove(server->watches, &server->nodes_watch);
     }
     server_subscribe_stop(server);
+    server_takeover_stop(server);
     server_acl_stop(&server->acl);
     server_ca_stop(&server->ca);
     server_ties_stop(&server->ties);
@@ -390,6 +398,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     server_ca_turn(&server->ca);
     server_ties_turn(&server->ties);
     server_wan_tick(server, elapsed_ms);
+    server_takeover_turn(server);
     server_survey(server, elapsed_ms);
     replica_freshness(server->replica, &freshness);
     if (freshness.known_leader) {

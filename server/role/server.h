@@ -18,6 +18,7 @@
 #include "server/role/server_agent.h"
 #include "server/role/server_ca.h"
 #include "server/role/server_dns.h"
+#include "server/role/server_takeover.h"
 #include "server/role/server_ties.h"
 #include "server/rpc/rpc.h"
 #include "server/subscribe/subscribe.h"
@@ -54,14 +55,9 @@ struct server {
     struct rpc rpc;
     struct subscribe *subscribe; /* serves the health subscriptions of Consul agents */
     bool was_led;                /* this server has known a leader at some time since startup */
-    struct {
-        bool counted; /* `any` and `gone_ms` reflect the current gossip member list */
-        bool any;
-        /* When the last Consul server left the gossip pool. UINT64_MAX while one of them has not
-         * left. */
-        uint64_t gone_ms;
-        /* whether servers that run Consul itself are gossip members, as during a migration */
-    } consul_servers;
+    /* Refuses all calls. It serves the connections that trust.redirects has let in. */
+    struct rpc rpc_untrusted;
+    struct server_takeover takeover;
 };
 
 /* Starts the WAN pool and keeps the router informed of its members. The LAN pool must be running.

@@ -16,7 +16,7 @@ static void dns_tick(void *context, struct dns_server *responder)
 
     server_queries_refresh(&dns->queries);
     remote_dns_metrics(dns->remotes);
-    dns_server_set_absent(responder, !replica_has_state(dns->replica));
+    dns_server_set_absent(responder, dns->standby || !replica_has_state(dns->replica));
     replica_freshness(dns->replica, &freshness);
     /* Tell the DNS responder when the store was last known to be current, which is the time of the
      * last contact with a leader. If this server has never had a leader, last_contact_ms is 0, and
@@ -57,7 +57,7 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct serv
         return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
     }
     const struct daemon_dns_source source = {.store = replica_store(replica),
-                                             .absent = !replica_has_state(replica),
+                                             .absent = out->standby || !replica_has_state(replica),
                                              .queries =
                                                  server_queries_start(&out->queries, &daemon->v1),
                                              .remotes = remote_dns_source(out->remotes),

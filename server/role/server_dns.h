@@ -17,6 +17,7 @@ struct server_dns {
     /* A read that completes once the leader has confirmed that this server's store is up to date.
      * It is pending while `reading` is true. */
     struct replica_read read;
+    bool standby; /* The store is only a copy of Consul's, so DNS must not use it. */
     bool reading;
     struct server_queries queries;
 };

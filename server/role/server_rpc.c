@@ -1,72 +1,7 @@
-/* Decides when to serve RPCs from Consul agents on the server port.
- *
- * A Consul agent sends requests to any server that it finds through gossip. If Proconsul servers
- * responded alongside Consul servers, there would be two stores, and each lock could have two
- * holders. A Proconsul server therefore refuses these requests while any Consul server is a member,
- * even a dead one. It starts serving them when the state has been migrated and `force-leave -prune`
- * has removed the Consul servers (docs/how-to/migration.md). */
+/* Decides when to serve RPCs from Consul agents on the server port. */
 
-#include "server/base/duration.h"
 #include "server/net/port.h"
 #include "server/role/server.h"
-#include "server/state/restore.h"
-
-enum {
-    /* During a migration, Consul servers that have left remain gossip members until they are
-     * pruned, and this server refuses RPCs meanwhile. As an exception, for this long after the last
-     * one has left, it serves stale reads, such as DNS lookups, from the state that it imported
-     * from Consul. */
-    RPC_HANDOVER_MS = 30 * 1000,
-};
-
-static void rpc_count_consul_servers(struct server *server)
-{
-    const struct membership *membership = server->daemon.membership;
-    const struct member *consul_server = NULL;
-
-    server->consul_servers.gone_ms = 0;
-    for (size_t i = 0; i < membership_count(membership); i++) {
-        const struct member *member = membership_at(membership, i);
-        const uint64_t gone_ms = member->status == MEMBER_LEFT || member->status == MEMBER_LEAVING
-                                     ? member->changed_ms
-                                     : UINT64_MAX;
-
-        if (member->server_port == 0 &&
-            slice_equal(member_tag(member, "role"), SLICE_LITERAL("consul")) &&
-            gone_ms >= server->consul_servers.gone_ms) {
-            consul_server = member;
-            server->consul_servers.gone_ms = gone_ms;
-        }
-    }
-    if (consul_server != NULL && !server->consul_servers.any) {
-        log_write(LOG_WARN, "agent.server",
-                  "not serving Consul agents because a Consul server is still a member: name=%s "
-                  "see=docs/how-to/migration.md",
-                  consul_server->name);
-    } else if (consul_server == NULL && server->consul_servers.any) {
-        log_write(LOG_INFO, "agent.server",
-                  "no Consul server is a member any more, now serving Consul agents");
-    }
-    server->consul_servers.any = consul_server != NULL;
-    server->consul_servers.counted = true;
-}
-
-static bool rpc_has_fresh_copy(const struct server *server)
-{
-    const uint64_t now_ms = uv_now(server->daemon.loop);
-    struct store_txn txn;
-    uint64_t offset = 0;
-
-    if (server->consul_servers.gone_ms <= now_ms &&
-        duration_since_ms(server->consul_servers.gone_ms, now_ms) < RPC_HANDOVER_MS &&
-        store_read_begin(server->store, &txn) == STORE_OK) {
-        /* The index offset is nonzero only if the state was imported from Consul. If it cannot be
-         * read, it stays 0. */
-        (void)restore_index_offset(&txn, &offset);
-        store_read_end(&txn);
-    }
-    return offset > 0;
-}
 
 static enum rpc_service rpc_service(void *context)
 {
@@ -75,11 +10,9 @@ static enum rpc_service rpc_service(void *context)
     if (server->daemon.stopping) {
         return RPC_SERVES_NO_MORE;
     }
-    if (!server->consul_servers.counted) {
-        rpc_count_consul_servers(server);
-    }
-    if (server->consul_servers.any) {
-        return rpc_has_fresh_copy(server) ? RPC_SERVES_STALE : RPC_SERVES_NONE;
+    if (server_takeover_standby(server)) {
+        /* During the handover, server_takeover_gate makes all but stale reads wait. */
+        return server->takeover.handover ? RPC_SERVES_ALL : RPC_SERVES_NONE;
     }
     /* A Consul agent cannot be told to prefer another server, but it tries one after an error. The
      * server therefore refuses the calls that another server may handle better. */
@@ -97,6 +30,16 @@ static enum rpc_service rpc_service(void *context)
     return RPC_SERVES_ALL;
 }
 
+/* When the switch begins, Consul's CA has been copied. The agent is then made to connect again, and
+ * so to authenticate again. */
+static enum rpc_service rpc_service_untrusted(void *context)
+{
+    const struct server *server = context;
+
+    return server->takeover.standby && !server->takeover.handover ? RPC_SERVES_NONE
+                                                                  : RPC_SERVES_NO_MORE;
+}
+
 static void rpc_freshness(void *context, struct replica_freshness *out)
 {
     const struct server *server = context;
@@ -108,7 +51,8 @@ static void rpc_take(struct server *server, struct stream *stream,
                      const struct http_adapter *adapter)
 {
     if (server->daemon.http != NULL) {
-        http_server_take(server->daemon.http, stream, adapter, &server->rpc);
+        http_server_take(server->daemon.http, stream, adapter,
+                         stream->admitted ? &server->rpc : &server->rpc_untrusted);
     }
 }
 
@@ -129,7 +73,12 @@ static void rpc_take_snapshot(void *context, struct stream *stream)
 
 static void rpc_take_signing(void *context, struct stream *stream)
 {
-    rpc_take(context, stream, &rpc_signing);
+    struct server *server = context;
+
+    /* These peers are never authenticated, and the adapter accepts only one harmless call. */
+    if (server->daemon.http != NULL) {
+        http_server_take(server->daemon.http, stream, &rpc_signing, &server->rpc);
+    }
 }
 
 void server_rpc_start(struct server *server)
@@ -142,6 +91,8 @@ void server_rpc_start(struct server *server)
                      .service = rpc_service,
                      .freshness = rpc_freshness,
                      .value_bytes_max = &server->daemon.config->reloadable.txn_request_bytes_max};
+    server->rpc_untrusted = server->rpc;
+    server->rpc_untrusted.service = rpc_service_untrusted;
     port_serve(port, PORT_BYTE_CALLS, rpc_take_calls, server);
     port_serve(port, PORT_BYTE_YAMUX, rpc_take_yamux, server);
     port_serve(port, PORT_BYTE_SNAPSHOT, rpc_take_snapshot, server);

@@ -56,6 +56,7 @@ static int authorize_command(struct store_txn *txn, const struct caller *caller,
         may = caller_may(caller, RESOURCE_OPERATOR, SLICE_EMPTY, ACCESS_WRITE);
         break;
     case COMMAND_ACL:
+    case COMMAND_TAKEOVER:
     case COMMAND_RESTORE:
         may = caller_may(caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE);
         break;
@@ -417,6 +418,8 @@ static int apply_type(struct apply *apply, const struct command *command,
         return apply_acl(apply, command);
     case COMMAND_QUERY:
         return apply_query(apply, command);
+    case COMMAND_TAKEOVER:
+        return takeover_set(apply->txn, &command->takeover, &apply->result->ok);
     case COMMAND_CLUSTER_ID:
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
     case COMMAND_AGENT_CAS:

@@ -23,6 +23,7 @@
 #include "server/state/primary_write.h"
 #include "server/state/query_write.h"
 #include "server/state/restore.h"
+#include "server/state/takeover.h"
 #include "server/state/txn.h"
 #include "session/session.h"
 
@@ -73,6 +74,7 @@ enum command_type {
     COMMAND_PRIMARY_KEEP = 18,
     COMMAND_AGENT_CAS = 19, /* Adds CAs for agents' certificates (state/agent_ca.h). */
     COMMAND_QUERY = 20,     /* Writes a prepared query (state/query_write.h). */
+    COMMAND_TAKEOVER = 25,  /* Sets the phase of a migration from Consul (state/takeover.h). */
 };
 
 enum command_kv_verb {
@@ -140,6 +142,8 @@ void command_encode_primary_switch(struct buffer *out, bool on);
 /* Encodes the leader's finding on whether a Patroni primary whose node has failed still renews its
  * session. Servers apply it with primary_keep_apply. */
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep);
+/* Encodes a change of the migration's phase. Servers apply it with takeover_set. */
+void command_encode_takeover(struct buffer *out, const struct takeover *change);
 /* Encodes a write of an ACL token, policy or role. Servers apply it with acl_apply. */
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record);
 /* Encodes a write of a prepared query. Servers apply it with query_apply. */

@@ -56,6 +56,7 @@ struct command {
         struct uuid cluster_id;
         struct agent_cas agent_cas;
         bool primary_on;
+        struct takeover takeover;
         struct primary_keep keep;
         struct {
             enum acl_verb verb;

@@ -148,6 +148,14 @@ void command_encode_query(struct buffer *out, enum query_verb verb, const struct
     query_encode(out, query);
 }
 
+void command_encode_takeover(struct buffer *out, const struct takeover *change)
+{
+    encode_header_as(out, COMMAND_TAKEOVER, true);
+    buffer_put_u8(out, (uint8_t)change->phase);
+    buffer_put_u8(out, change->hidden);
+    buffer_put_u64(out, change->serial);
+}
+
 void command_encode_primary_switch(struct buffer *out, bool on)
 {
     encode_header(out, COMMAND_PRIMARY_SWITCH);
@@ -303,6 +311,7 @@ bool command_grows(struct slice command)
     /* The autopilot configuration is one small record, and an operator may need to change it to
      * repair the cluster. It is therefore accepted even when the store is nearly full. */
     case COMMAND_AUTOPILOT:
+    case COMMAND_TAKEOVER:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_CLUSTER_ID:
@@ -491,6 +500,12 @@ static bool decode_plain(struct slice bytes, struct command *out)
         return out->query.verb >= QUERY_CREATE && out->query.verb <= QUERY_DELETE &&
                query_decode(slice_from(rest.data + 1, rest.size - 1), &out->query.record) &&
                !uuid_is_zero(&out->query.record.id);
+    case COMMAND_TAKEOVER:
+        out->takeover.phase = reader_u8(&reader);
+        out->takeover.hidden = reader_u8(&reader) != 0;
+        out->takeover.serial = reader_u64(&reader);
+        return reader_done(&reader) && out->takeover.phase != TAKEOVER_NONE &&
+               out->takeover.phase < TAKEOVER_PHASES;
     case COMMAND_CLUSTER_ID:
         out->cluster_id = read_uuid(&reader);
         return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);

@@ -349,7 +349,8 @@ int restore_abort(struct store_txn *txn, const struct uuid *id)
     struct restore_head head;
     const int rc = head_get(txn, &head);
 
-    if (rc == STORE_ENOTFOUND || (rc == 0 && (head.done || !uuid_equal(&head.id, id)))) {
+    if (rc == STORE_ENOTFOUND ||
+        (rc == 0 && (head.done || (id != NULL && !uuid_equal(&head.id, id))))) {
         return 0;
     }
     return rc != 0 ? rc : store_table_clear(txn, STORE_STAGED);

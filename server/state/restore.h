@@ -105,7 +105,8 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                    const struct uuid *id, const struct restore_sum *sum,
                    const struct restore_origin *origin, struct errmsg *err);
-/* Discards the staged records if they belong to the restore `id`. Returns 0 or a store error. */
+/* Discards the staged records if they belong to the restore `id`, or to any restore if `id` is
+ * NULL. Returns 0 or a store error. */
 int restore_abort(struct store_txn *txn, const struct uuid *id);
 /* Discards a restore that has been idle for RESTORE_IDLE_MS. Returns 0 or a store error. */
 int restore_reap(struct store_txn *txn, struct session_stamp stamp);

@@ -179,7 +179,7 @@ static json_t *debug_security(const struct config *config)
     debug_addresses(addresses, "tcp",
                     config->https_address != NULL ? config->https_address : config->client_addr,
                     config->https_port);
-    return json_pack("{s:b, s:i, s:o, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b, s:b, s:b}",
+    return json_pack("{s:b, s:i, s:o, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b, s:b}",
                      "AutoEncryptAllowTLS", config->auto_encrypt.allow_tls, "HTTPSPort",
                      config->https_port, "HTTPSAddrs", addresses, "ACLDefaultPolicy",
                      config->acl.allow ? "allow" : "deny", "ACLMasterToken", "hidden", "EncryptKey",
@@ -188,9 +188,7 @@ static json_t *debug_security(const struct config *config)
                      rpc->verify_incoming && config->tls_https.verify_incoming, "VerifyIncomingRPC",
                      rpc->verify_incoming, "VerifyIncomingHTTPS", config->tls_https.verify_incoming,
                      "VerifyOutgoing", rpc->verify_outgoing, "VerifyServerHostname",
-                     rpc->verify_server_hostname, "AdmitsConsulAgents",
-                     rpc->verify_incoming || !config->encrypt_verify_incoming ||
-                         config->consul_agents.count > 0);
+                     rpc->verify_server_hostname);
 }
 
 /* Reports which of Consul's optional features are enabled, because clients look for these fields.

@@ -397,6 +397,11 @@ static bool take(struct record *record, uint8_t type)
     case CONSUL_CA_ROOT:
     case CONSUL_CA_KEY:
         return take_agent_ca(record);
+    /* Since 1.14, every Consul cluster has a configuration for the built-in CA. */
+    case CONSUL_CA_CONFIG:
+        record->import->dropped[type] +=
+            !slice_equal(pack_text(record->packed, "Provider"), SLICE_LITERAL("consul"));
+        return true;
     case CONSUL_TOKEN:
     case CONSUL_POLICY:
     case CONSUL_ROLE:
@@ -472,11 +477,12 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
         [CONSUL_OLD_TOKEN] = "legacy tokens (with rules from before Consul 1.4)",
         [CONSUL_POLICY] = "templated policies with an unknown template",
         [CONSUL_QUERY] = "prepared queries with unsupported features (see docs/reference/prepared-queries.md)",
-        [12] = "intentions", [13] = "Connect CA roots",
-        [14] = "Connect CA keys", [15] = "Connect CA configurations",
+        [12] = "intentions",
+        [CONSUL_CA_CONFIG] = "external providers of the Connect CA",
         [22] = "configuration entries", [25] = "binding rules", [27] = "auth methods",
         [35] = "peerings", [38] = "trust bundles of peerings", [40] = "secrets of peerings",
         [42] = "resources", [5] = "", [29] = "", [30] = "", [31] = "", [32] = "", [33] = "",
+        [34] = "",
     };
     /* clang-format on */
     const uint64_t *taken = import->taken;

@@ -20,6 +20,7 @@ enum consul_type {
     CONSUL_AUTOPILOT = 9,
     CONSUL_CA_ROOT = 13,
     CONSUL_CA_KEY = 14,
+    CONSUL_CA_CONFIG = 15,
     CONSUL_INDEX = 16,
     CONSUL_TOKEN = 17,
     CONSUL_POLICY = 19,

@@ -75,6 +75,8 @@ struct snapshot_request {
     /* The cluster's ACL_BOOTSTRAP_KEY entry, if it is restored in addition to the archive. */
     bool keeps_bootstrap;
     char bootstrap[sizeof(uint64_t)];
+    /* set by ?takeover: the serial number that the migration record must have, or 0 */
+    uint64_t takeover_serial;
     struct archive *archive;
     struct uuid id;
     enum command_restore_step proposed;
@@ -310,6 +312,21 @@ static void restore_retry(struct snapshot_request *snapshot, const char *failure
     (void)uv_timer_start(snapshot->timer, restore_on_timer, SNAPSHOT_RETRY_MS, 0);
 }
 
+/* Returns whether a copy for `proconsul migrate` has been overtaken by another run of that command.
+ * One check after the restore has begun is enough, because a later change of the migration record
+ * aborts the restore. */
+static bool restore_is_overtaken(const struct snapshot_request *snapshot)
+{
+    struct takeover record = {0};
+    struct store_txn txn;
+
+    if (snapshot->takeover_serial != 0 && store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
+        (void)takeover_get(&txn, &record); /* An error leaves the serial number at 0. */
+        store_read_end(&txn);
+    }
+    return record.serial != snapshot->takeover_serial;
+}
+
 static void restore_on_proposed(void *context, enum replica_error error,
                                 const struct command_result *result)
 {
@@ -329,6 +346,8 @@ static void restore_on_proposed(void *context, enum replica_error error,
     case COMMAND_RESTORE_ADD:
         if (snapshot_stopping(snapshot)) {
             snapshot_reply_error(snapshot, "the server is shutting down");
+        } else if (restore_is_overtaken(snapshot)) {
+            restore_fail(snapshot, "another `proconsul migrate` has started since this one");
         } else if (snapshot->proposed == COMMAND_RESTORE_BEGIN && snapshot->keeps_bootstrap) {
             restore_record_put(&snapshot->records, STORE_ACL, ACL_BOOTSTRAP_KEY,
                                slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
@@ -578,7 +597,14 @@ static void snapshot_handle(struct http_request *request)
 {
     const struct slice format = http_param_value(request, "format");
     struct snapshot_request *snapshot;
+    uint64_t serial = 0;
+    struct errmsg err;
 
+    if (http_has_param(request, "takeover") &&
+        !http_parse_u64(http_param_value(request, "takeover"), &serial, &err)) {
+        http_reply_error(request, 400, "takeover must be a number");
+        return;
+    }
     if (format.size > 0 && !slice_equal(format, SLICE_LITERAL("consul"))) {
         http_reply_error(request, 400, "format must be \"consul\" or omitted");
         return;
@@ -612,6 +638,7 @@ static void snapshot_handle(struct http_request *request)
         http_has_param(request, "without-acls") &&
         !slice_equal(http_param_value(request, "without-acls"), SLICE_LITERAL("false"));
     snapshot->unchecked = request->caller.unrestricted;
+    snapshot->takeover_serial = serial;
     snapshot->id = random_uuid();
     snapshot_start(snapshot, STEP_OPEN);
 }

@@ -32,6 +32,7 @@ struct listing;
 struct membership;
 struct metrics_stream;
 struct monitor;
+struct trust;
 struct wan;
 
 /* The parts of the running agent that the HTTP handlers use. All pointers are borrowed. During
@@ -58,6 +59,7 @@ struct v1 {
     /* keyring requests that wait for the gossip members' responses */
     LIST_HEAD(, keyring_request) keyring_requests;
     struct restore_history restores;
+    bool standby; /* This server waits for a migration from Consul to complete. */
     /* v1_routes_with_ui builds the web UI's route in `ui`, and the complete list of route tables in
      * `tables`. */
     struct http_route ui[2];
@@ -114,6 +116,7 @@ extern const struct http_route v1_routes_query[];
 extern const struct http_route v1_routes_session[];
 extern const struct http_route v1_routes_snapshot[];
 extern const struct http_route v1_routes_status[];
+extern const struct http_route v1_routes_takeover[];
 extern const struct http_route v1_routes_txn[];
 /* Returns the NULL-terminated list `tables` plus the web UI's route, if the configuration enables
  * the UI. The result is stored in `v1` and is valid as long as `v1` is. */
@@ -155,6 +158,9 @@ void v1_put_coord(struct buffer *out, const struct coordinate *coordinate);
 /* Appends {"Node":...,"Segment":"","Coord":{...}}, which is also the body format of
  * /v1/coordinate/update. */
 void v1_put_coordinate(struct buffer *out, const struct coordinate *coordinate);
+
+/* Returns a hash of the settings that `proconsul migrate` checks, or 0 when out of memory. */
+uint64_t v1_takeover_digest(const struct v1 *v1);
 
 /* Sends the metrics to all streaming clients. Call it at the end of each metrics interval. */
 void v1_metrics_turned(struct v1 *v1);

@@ -1,7 +1,6 @@
-"""Tests restoring Consul's snapshot archives, and the procedure in docs/how-to/migration.md. The
-migration runs against a fake Consul server, and against real ones if CONSUL_BINARY is set."""
+"""Tests restoring Consul's snapshot archives. If CONSUL_BINARY is set, also tests the procedure in
+docs/how-to/migration.md against real servers. test_migration.py tests it against a fake one."""
 import collections
-import http.server
 import json
 import os
 import pathlib
@@ -15,8 +14,8 @@ import pytest
 
 from cluster import BINARY, HTTP_PORT, Cluster, Server, blocks, wait_for
 from patroni_nodes import Group, Inserter
-from test_gossip import CONSUL, KEY, TOOL
-from wire import WIRE, Caller, Refused, archive, vector
+from test_gossip import CONSUL, KEY
+from wire import WIRE, archive, vector
 
 ARCHIVES = sorted(path.stem for path in WIRE.glob("snapshot-vectors/*.snap"))
 LEFT_OUT = {"mesh": "intentions", "acl": "auth methods"}
@@ -150,50 +149,6 @@ class NewServer(Server):
         return [BINARY, "agent", "-config-file", path, "-hcl", blocks("how-to/migration.md")["takeover.hcl"].replace("10.0.0.0/24", "127.0.0.0/8")]
 
 
-class FakeConsul(http.server.BaseHTTPRequestHandler):
-    """Imitates the HTTP API of a Consul server. tests/gossip/gossip-tool provides its gossip."""
-
-    def do_GET(self):
-        fake, path = self.server, self.path.partition("?")[0]
-        # Simulate a write just before the server leaves.
-        key = {"Key": "a", "Flags": 0, "LockIndex": 0, "ModifyIndex": 8 if fake.left else 7}
-        answers = {"/v1/agent/self": {"Config": {"NodeName": "old"}, "Stats": {"consul": {"leader": "true"}}, "DebugConfig": {"LeaveDrainTime": "60s"}},
-                   "/v1/kv/": [{**key, "Value": fake.value}], "/v1/catalog/services": {}}
-        fails = fake.left and self.path not in ("/v1/snapshot?stale", "/v1/agent/self")
-        self.send_response(500 if fails else 200)
-        self.send_header("X-Consul-Index", "1000")
-        self.end_headers()
-        self.wfile.write(b"No cluster leader" if fails else archive([(2, key), (7, {})]) if path == "/v1/snapshot" else json.dumps(answers.get(path, []), separators=",:").encode())
-
-    def do_PUT(self):
-        self.server.left = True
-        self.server.member.terminate()
-        self.server.member.wait(60)
-
-
-def test_agents_are_sent_away_until_migrate_has_switched():
-    with Cluster(3, server_class=NewServer) as cluster, http.server.HTTPServer((cluster.network + "1", HTTP_PORT), FakeConsul) as fake:
-        server, fake.left, fake.value = cluster.servers[0], False, "b3RoZXI="
-        threading.Thread(target=fake.serve_forever, daemon=True).start()
-        assert "must have joined it" in step("switch", server).stdout
-        fake.member = subprocess.Popen([sys.executable, TOOL, "join", server.address, "--server", "--name", "old", "--bind", cluster.network + "1", "--seconds", "600"])
-        try:
-            wait_for("Consul's server", lambda: all("EventMemberJoin: old" in one.log() for one in cluster.servers), 60)
-            assert "1 records differ" in step("switch", server).stdout
-            fake.value = None
-            assert step("rehearse", server).returncode == 0
-            assert "add -accept-losses" in step("switch", server).stdout and not fake.left
-            for one in cluster.servers:
-                with pytest.raises(Refused, match="No cluster leader"):
-                    Caller(one)("KVS.Get", Key="a", AllowStale=True)
-            assert step("switch", server, " -accept-losses").returncode == 0
-            for one in cluster.servers:
-                assert wait_for("an answer", lambda: Caller(one)("KVS.Get", Key="a"), 60)["Entries"][0]["ModifyIndex"] == 8
-        finally:
-            fake.member.kill()
-            fake.shutdown()
-
-
 class Writer(threading.Thread):
     """Increments a counter through an agent with check-and-set, and records failures and lost
     updates."""
@@ -234,7 +189,7 @@ def take_over(cluster, group, holder):
     cluster.servers += new
     for server in new:
         server.start()
-    wait_for("the new servers", lambda: new[0].put("any", ""), 60)
+    wait_for("the new servers", new[0].leader, 60)
     assert step("join", new[0]).returncode == 0
     assert "consul leave" in step("rehearse", new[0]).stdout
     for server in old[1:]:

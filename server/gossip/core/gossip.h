@@ -101,6 +101,7 @@ enum gossip_event_type {
     GOSSIP_EVENT_KEYRING, /* The keyring has changed. The caller should persist gossip_keyring(). */
     GOSSIP_EVENT_GONE,    /* gossip_leave() has finished, and the process may exit. */
     GOSSIP_EVENT_OBSERVED, /* The `silent` field of `member` has changed. */
+    GOSSIP_EVENT_PEEKED,   /* `member` is alive in another pool, according to gossip_peeked(). */
 };
 
 /* An event passed to gossip_callbacks.tell. It is valid only during that call. */
@@ -128,6 +129,10 @@ struct gossip_callbacks {
      * the node, or the reason for refusing it, which must stay valid until the next call. This
      * callback may be NULL. */
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
+    /* Decides whether a node must be kept out of the whole pool. Such a node is not only refused.
+     * The core also makes other members, which would accept the node, drop it. This callback may be
+     * NULL. */
+    bool (*is_outcast)(void *context, const struct gossip_member *node);
 };
 
 /* Consul's gossip_lan settings. They must be the same on all members. */
@@ -223,6 +228,13 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
 /* Appends a join request to `request`. The caller sends it over TCP to any member of the pool and
  * passes the response to gossip_answer(). Sets `request->failed` if memory runs out. */
 void gossip_join(struct gossip *gossip, struct buffer *request);
+/* Appends a request for another pool's members that reveals none of this pool's. A join cannot be
+ * refused afterwards, because the other side merges the request without waiting for a reply. */
+void gossip_peek(struct gossip *gossip, struct buffer *request);
+/* Checks the response to gossip_peek() without merging it, and reports its live members with
+ * GOSSIP_EVENT_PEEKED. Returns false with a message in `err` if the pool must not be joined because
+ * it belongs to an outcast, or if the response is an error. */
+bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err);
 /* Processes the response to a request sent over TCP. Returns false and fills `err` if either side
  * refused the other or the response is malformed. */
 bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err);
@@ -233,6 +245,8 @@ void gossip_leave(struct gossip *gossip, uint64_t now_us);
 /* Marks a failed member as left throughout the pool. If `prune` is set, the member is also
  * forgotten. Returns false if the name is unknown or is this member's own. */
 bool gossip_force_leave(struct gossip *gossip, uint64_t now_us, struct slice name, bool prune);
+/* Expels the live members for which gossip_callbacks.is_outcast has become true. */
+void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us);
 /* Replaces this member's tags with a copy of `tags` and broadcasts them. Returns false and changes
  * nothing if they exceed GOSSIP_META_BYTES_MAX or memory runs out. A member that is leaving does
  * not announce the change. */

@@ -104,6 +104,7 @@ struct gossip_peer {
     /* Remove the member from the member list as soon as it has left, as `force-leave -prune`
      * requests. */
     bool prune;
+    bool expelled; /* This node has declared the member left because it is an outcast. */
 };
 
 /* --- broadcasts --- */
@@ -375,6 +376,13 @@ void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip
 /* Returns NULL if the node in an `alive` message may be a member. Otherwise reports the refusal and
  * returns the reason. */
 const char *gossip_refusal(struct gossip *gossip, const struct message *alive);
+#define GOSSIP_OUTCAST_REASON                                                                      \
+    "a Proconsul cluster that is in use cannot share members with a Consul server; stop that "     \
+    "server, or see docs/how-to/migration.md"
+/* Returns whether the node in an `alive` message is an outcast (gossip_callbacks.is_outcast). */
+bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive);
+/* Reports the node in an `alive` message with GOSSIP_EVENT_PEEKED. */
+void gossip_tell_peeked(struct gossip *gossip, const struct message *alive);
 void gossip_hear_alive(struct gossip *gossip, const struct message *alive);
 /* Marks a member as alive again after this node wrongly considered it suspected or dead. Nothing is
  * broadcast. */

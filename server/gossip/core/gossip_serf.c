@@ -191,7 +191,8 @@ static bool is_forgotten(const struct gossip *gossip, const struct gossip_peer *
         return age_us > (uint64_t)FORGET_UNKNOWN_MS * MS;
     }
     if (member->shown.status == GOSSIP_LEFT) {
-        return member->prune || age_us > (uint64_t)FORGET_LEFT_S * SECOND;
+        return member->prune || (member->expelled && age_us > (uint64_t)REAP_MS * MS) ||
+               age_us > (uint64_t)FORGET_LEFT_S * SECOND;
     }
     return age_us > gossip->forget_failed_us;
 }

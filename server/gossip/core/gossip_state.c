@@ -212,6 +212,85 @@ static bool alive_read(const struct message *alive, struct gossip_member *out)
     return true;
 }
 
+/* Counts a previously unknown member against the limit of GROWTH_MAX new members per minute.
+ * Returns whether the member may be added. */
+static bool may_grow(struct gossip *gossip)
+{
+    if (gossip->newcomer || gossip->now_us - gossip->grown_us > (uint64_t)GROWTH_MS * MS) {
+        gossip->grown_us = gossip->now_us;
+        gossip->grown = 0;
+    }
+    return gossip->grown++ < GROWTH_MAX;
+}
+
+static bool is_outcast(const struct gossip *gossip, const struct gossip_member *node)
+{
+    return gossip->callbacks.is_outcast != NULL &&
+           gossip->callbacks.is_outcast(gossip->callbacks.context, node);
+}
+
+/* Announces that a node has left, with the highest incarnation so that the node cannot refute it.
+ * Consul's agents then ignore the node until they forget it, which takes at least 30 s. The node
+ * stays in the member table for a while, so that push/pulls also carry the announcement. */
+static void expel(struct gossip *gossip, const struct gossip_member *node)
+{
+    struct gossip_peer *member = gossip_member_find(gossip, node->name);
+    const bool known = member != NULL && member->state != STATE_UNKNOWN;
+
+    gossip_refuse(gossip, node->name, &node->address, GOSSIP_OUTCAST_REASON);
+    if (known && !is_outcast(gossip, &member->shown)) {
+        return; /* The name now belongs to a proper member. */
+    }
+    if ((member == NULL &&
+         (!may_grow(gossip) || (member = gossip_member_add(gossip, node->name)) == NULL)) ||
+        (!known && !member_update(member, node)) || (member->expelled && member->news != NULL)) {
+        return;
+    }
+    const struct message dead = {
+        .node = member->shown.name, .from = member->shown.name, .incarnation = UINT32_MAX};
+    const bool shown = known && !member->expelled;
+
+    member->expelled = true;
+    member->shown.incarnation = UINT32_MAX;
+    gossip_member_become(gossip, member, STATE_LEFT, GOSSIP_LEFT);
+    gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, &dead, &member->news);
+    /* Without a leave intent, Serf would count the node as failed and keep reconnecting to it. */
+    gossip_intend(gossip, MESSAGE_LEAVE, member, false);
+    if (shown) {
+        gossip_tell(gossip, GOSSIP_EVENT_LEFT, member);
+    }
+}
+
+bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive)
+{
+    struct gossip_member said;
+
+    return alive_read(alive, &said) && is_outcast(gossip, &said);
+}
+
+void gossip_tell_peeked(struct gossip *gossip, const struct message *alive)
+{
+    struct gossip_member said;
+
+    if (alive_read(alive, &said)) {
+        gossip->callbacks.tell(
+            gossip->callbacks.context,
+            &(struct gossip_event){.type = GOSSIP_EVENT_PEEKED, .member = &said});
+    }
+}
+
+void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us)
+{
+    gossip->now_us = now_us;
+    for (size_t i = 0; i < gossip->member_count; i++) {
+        const struct gossip_peer *member = gossip->members[i];
+
+        if (member->state <= STATE_SUSPECT && is_outcast(gossip, &member->shown)) {
+            expel(gossip, &member->shown);
+        }
+    }
+}
+
 const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
 {
     const struct gossip_peer *known = gossip_member_find(gossip, alive->node);
@@ -232,17 +311,6 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
         gossip_refuse(gossip, said.name, &said.address, reason);
     }
     return reason;
-}
-
-/* Counts a previously unknown member against the limit of GROWTH_MAX new members per minute.
- * Returns whether the member may be added. */
-static bool may_grow(struct gossip *gossip)
-{
-    if (gossip->newcomer || gossip->now_us - gossip->grown_us > (uint64_t)GROWTH_MS * MS) {
-        gossip->grown_us = gossip->now_us;
-        gossip->grown = 0;
-    }
-    return gossip->grown++ < GROWTH_MAX;
 }
 
 static void hear_alive_self(struct gossip *gossip, const struct gossip_member *said)
@@ -280,8 +348,16 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         hear_alive_self(gossip, &said);
         return;
     }
+    if (is_outcast(gossip, &said)) {
+        expel(gossip, &said);
+        return;
+    }
     if (gossip_refusal(gossip, alive) != NULL) {
         return;
+    }
+    if (member != NULL && member->expelled) {
+        gossip_member_remove(gossip, member); /* Its incarnation was made up. */
+        member = NULL;
     }
     if (member == NULL &&
         (!may_grow(gossip) || (member = gossip_member_add(gossip, said.name)) == NULL)) {

@@ -227,37 +227,56 @@ static bool sync_is_hearsay(struct gossip *gossip, const struct message *node,
            (from->ip_size != address.ip_size || memcmp(from->ip, address.ip, address.ip_size) != 0);
 }
 
-/* Reads a push/pull message. If `merge` is false, only checks whether the message is acceptable.
- * `from` is the requester's address, or NULL for a response. Returns NULL on success, or the reason
- * for refusing the message. */
+enum sync_use { SYNC_PEEK, SYNC_CHECK, SYNC_MERGE };
+
+/* Reads a push/pull message. SYNC_CHECK only checks whether the message is acceptable, and
+ * SYNC_PEEK checks it as if it were a join. `from` is the requester's address, or NULL for a
+ * response. Returns NULL on success, or the reason for refusing the message. */
 static const char *sync_read(struct gossip *gossip, struct slice sync,
-                             const struct gossip_address *from, bool merge)
+                             const struct gossip_address *from, enum sync_use use)
 {
     struct reader reader = reader_from(slice_from(sync.data + 1, sync.size - 1));
+    size_t outcasts = 0, known = 0, unknown = 0;
     struct message head;
     struct message node;
 
     if (!message_read(&reader, &head)) {
         return unreadable;
     }
-    gossip->newcomer = merge && gossip->alive_count == 1;
+    gossip->newcomer = use == SYNC_MERGE && gossip->alive_count == 1;
     gossip->newcomers = 0;
     for (uint32_t i = 0; i < head.nodes && message_read(&reader, &node); i++) {
         node.node = node.name;
-        if (merge) {
+        if (use == SYNC_MERGE) {
             sync_merge_node(gossip, &node);
-        } else if (head.join && node.state == STATE_ALIVE &&
-                   !sync_is_hearsay(gossip, &node, from)) {
-            const char *reason = gossip_refusal(gossip, &node);
+        } else if (node.state != STATE_ALIVE || !(head.join || use == SYNC_PEEK)) {
+            continue;
+        } else if (gossip_is_outcast(gossip, &node)) {
+            outcasts++;
+        } else {
+            const char *reason = NULL;
 
-            if (reason != NULL) {
+            if (use == SYNC_PEEK) {
+                gossip_tell_peeked(gossip, &node);
+            } else if (!sync_is_hearsay(gossip, &node, from) &&
+                       (reason = gossip_refusal(gossip, &node)) != NULL) {
                 return reason;
             }
+            ++*(gossip_find(gossip, node.name) != NULL ? &known : &unknown);
         }
     }
     gossip->newcomer = false;
+    /* A pool around an outcast that shares no member with this one is another site. Merging with it
+     * would expel that site's servers and give its agents this cluster's data. A single agent that
+     * has joined the outcast on its way here is accepted, because it would otherwise stay there. */
+    if (outcasts > 0 && known == 0 && (from == NULL || unknown != 1)) {
+        if (from != NULL) {
+            gossip_refuse(gossip, SLICE_EMPTY, from, GOSSIP_OUTCAST_REASON);
+        }
+        return GOSSIP_OUTCAST_REASON;
+    }
     const struct slice state = reader_bytes(&reader, head.user_state_bytes);
-    if (merge) {
+    if (use == SYNC_MERGE && (head.nodes > 0 || state.size > 0)) {
         gossip_state_merge(gossip, state, head.join);
     }
     return reader.failed ? unreadable : NULL;
@@ -286,13 +305,13 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
     if (reason != NULL) {
         gossip_refuse(gossip, SLICE_EMPTY, from, reason);
     } else if (stream.message.data[0] == MESSAGE_PUSH_PULL) {
-        reason = sync_read(gossip, stream.message, from, false);
+        reason = sync_read(gossip, stream.message, from, SYNC_CHECK);
         if (reason == NULL) {
             /* Write the response before merging the requester's state. The response then shows
              * whether the pool considered the requester dead or left until now, so that the
              * requester can refute that. */
             sync_write(gossip, sync_is_join(stream.message), answer);
-            (void)sync_read(gossip, stream.message, from, true);
+            (void)sync_read(gossip, stream.message, from, SYNC_MERGE);
         }
     } else if (stream.message.data[0] == MESSAGE_PING) {
         struct reader reader = reader_from(stream.message);
@@ -340,7 +359,8 @@ static const char *answer_read(struct gossip *gossip, struct slice answer, struc
     return err->text;
 }
 
-bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err)
+static bool answer_take(struct gossip *gossip, uint64_t now_us, struct slice answer, bool peek,
+                        struct errmsg *err)
 {
     struct stream stream = {0};
     struct errmsg refusal;
@@ -352,9 +372,9 @@ bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, 
     if (reason == NULL && stream.message.data[0] != MESSAGE_PUSH_PULL) {
         reason = answer_read(gossip, stream.message, &refusal);
     } else if (reason == NULL) {
-        reason = sync_read(gossip, stream.message, NULL, false);
-        if (reason == NULL) {
-            (void)sync_read(gossip, stream.message, NULL, true);
+        reason = sync_read(gossip, stream.message, NULL, peek ? SYNC_PEEK : SYNC_CHECK);
+        if (reason == NULL && !peek) {
+            (void)sync_read(gossip, stream.message, NULL, SYNC_MERGE);
             if (sync_is_join(stream.message)) {
                 gossip_intend(gossip, MESSAGE_JOIN, gossip->self, false);
             }
@@ -366,6 +386,21 @@ bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, 
     }
     stream_deinit(&stream);
     return reason == NULL;
+}
+
+bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err)
+{
+    return answer_take(gossip, now_us, answer, false, err);
+}
+
+void gossip_peek(struct gossip *gossip, struct buffer *request)
+{
+    stream_write_message(gossip, MESSAGE_PUSH_PULL, &(struct message){.nodes = 0}, request);
+}
+
+bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err)
+{
+    return answer_take(gossip, now_us, answer, true, err);
 }
 
 /* --- scheduling --- */

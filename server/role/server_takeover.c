@@ -1,0 +1,376 @@
+/* Keeps a server from serving a second copy of the site's data during a migration from Consul. With
+ * two stores, each lock could have two holders. */
+
+#include "server/role/server_takeover.h"
+
+#include <stddef.h>
+#include <stdlib.h>
+
+#include "server/base/duration.h"
+#include "server/role/server.h"
+#include "server/state/restore.h"
+
+enum {
+    /* If the switch is not complete this long after the last Consul server has left, it has failed.
+     * Requests then no longer wait for it, and stale reads are refused. */
+    TAKEOVER_HANDOVER_MS = 30 * 1000,
+    /* The copy is too old for a handover once the switch began this long ago. */
+    TAKEOVER_SWITCH_MS = 60 * 1000,
+    /* A cluster is established once it has had client agents for this long without a Consul server.
+     * If the agents were Consul's, their servers would have been seen by then. */
+    TAKEOVER_AGENTS_MS = 3 * 1000,
+    /* The same for a cluster that has only keys, which may be an operator's first test. */
+    TAKEOVER_KEYS_MS = 10 * 60 * 1000,
+    /* An established cluster records that fact after this time, so that it outlasts a restart. */
+    TAKEOVER_RECORD_MS = 60 * 1000,
+};
+
+struct takeover_waiter {
+    LIST_ENTRY(takeover_waiter) entry;
+    struct http_request *request;
+    uint64_t since_ms;
+};
+
+/* --- requests --- */
+
+/* Returns whether a request may read or write data that Consul owns. The exceptions are needed to
+ * set up the servers and to migrate. */
+static bool takeover_is_data(const struct http_request *request)
+{
+    static const struct {
+        const char *prefix;
+        bool writes;
+    } exceptions[] = {{"/v1/agent/", true},
+                      {"/v1/operator/", true},
+                      {"/v1/snapshot", true},
+                      {"/v1/coordinate/", true},
+                      {"/v1/event/", true},
+                      {"/v1/acl/bootstrap", true},
+                      {"/v1/internal/acl/", true},
+                      {"/v1/internal/rights", true},
+                      {"/v1/acl/", false},
+                      {"/v1/status/", false},
+                      {"/v1/catalog/datacenters", false},
+                      {"/v1/catalog/nodes", false},
+                      {"/v1/health/node/", false}};
+    const bool reads = request->method == HTTP_METHOD_GET;
+
+    if (http_is_call(request)) {
+        /* server_rpc.c admits calls in standby only during the handover. */
+        return !(reads && http_has_param(request, "stale"));
+    }
+    if (reads && http_has_param(request, "takeover")) {
+        return false; /* `proconsul migrate` compares the copy with the original. */
+    }
+    for (size_t i = 0; i < sizeof(exceptions) / sizeof(exceptions[0]); i++) {
+        if (slice_starts_with(request->path, slice_from_text(exceptions[i].prefix))) {
+            return !reads && !exceptions[i].writes;
+        }
+    }
+    return slice_starts_with(request->path, SLICE_LITERAL("/v1/"));
+}
+
+static void takeover_refuse(struct http_request *request)
+{
+    /* Consul's agents and clients look for the first words, and then try again. */
+    http_reply_error(request, 500,
+                     "%s: this server is in standby until the migration from Consul is complete, "
+                     "see docs/how-to/migration.md",
+                     replica_strerror(REPLICA_ENOLEADER));
+}
+
+/* During the handover, a request waits instead of being refused. Consul 1.15 and later double the
+ * pause after each refusal, and would come back seconds after the switch. */
+bool server_takeover_gate(void *context, struct http_request *request)
+{
+    struct server *server = context;
+    struct server_takeover *takeover = &server->takeover;
+
+    if (!server_takeover_standby(server) || !takeover_is_data(request)) {
+        return true;
+    }
+    struct takeover_waiter *waiter = takeover->handover ? malloc(sizeof(*waiter)) : NULL;
+
+    if (waiter == NULL) {
+        takeover_refuse(request);
+        return false;
+    }
+    *waiter = (struct takeover_waiter){.request = request, .since_ms = uv_now(server->daemon.loop)};
+    LIST_INSERT_HEAD(&takeover->waiters, waiter, entry);
+    http_request_hold(request);
+    return false;
+}
+
+/* Serves or refuses the waiting requests, except those that may wait longer. */
+static void takeover_release(struct server *server)
+{
+    const struct server_takeover *takeover = &server->takeover;
+    const uint64_t now_ms = uv_now(server->daemon.loop);
+
+    for (struct takeover_waiter *waiter = LIST_FIRST(&takeover->waiters), *next; waiter != NULL;
+         waiter = next) {
+        struct http_request *request = waiter->request;
+        struct http_conn *conn = request->conn;
+
+        next = LIST_NEXT(waiter, entry);
+        if (takeover->handover && duration_since_ms(waiter->since_ms, now_ms) <
+                                      server->daemon.config->rpc_hold_timeout_ms) {
+            continue;
+        }
+        LIST_REMOVE(waiter, entry);
+        free(waiter);
+        http_conn_enter(conn);
+        if (http_request_release(request)) {
+            (takeover->standby ? takeover_refuse : http_route_dispatch)(request);
+        }
+        http_conn_leave(conn);
+    }
+}
+
+/* --- the phase --- */
+
+static void takeover_on_proposed(void *context, enum replica_error error,
+                                 const struct command_result *result)
+{
+    struct server *server = context;
+
+    (void)result;
+    /* The command is refused for as long as a server runs version 0.3.0. */
+    server->takeover.propose_ms =
+        uv_now(server->daemon.loop) + (error == REPLICA_OK ? 0 : TAKEOVER_AGENTS_MS);
+}
+
+/* Records the cluster's first phase, unless another server has done so meanwhile. */
+static void takeover_record(struct server *server, enum takeover_phase phase, bool hidden)
+{
+    struct buffer command = {0};
+
+    if (uv_now(server->daemon.loop) < server->takeover.propose_ms || server->daemon.stopping ||
+        !replica_has_state(server->replica)) {
+        return;
+    }
+    command_encode_takeover(&command, &(struct takeover){.phase = phase, .hidden = hidden});
+    if (!command.failed) {
+        server->takeover.propose_ms = UINT64_MAX;
+        replica_propose(server->replica, buffer_slice(&command), takeover_on_proposed, server);
+    }
+    buffer_deinit(&command);
+}
+
+/* Returns how long the cluster must stay as it is now to count as established, or UINT64_MAX if it
+ * is unused. */
+static uint64_t takeover_probation_ms(const struct server *server)
+{
+    const struct membership *membership = server->daemon.membership;
+    uint64_t sessions = 0, keys = 0, offset = 0;
+    struct store_txn txn;
+
+    if (store_read_begin(server->store, &txn) == STORE_OK) {
+        /* An error leaves the number at 0. */
+        (void)store_table_count(&txn, STORE_SESSION, &sessions);
+        (void)store_table_count(&txn, STORE_KV, &keys);
+        (void)restore_index_offset(&txn, &offset);
+        store_read_end(&txn);
+    }
+    /* Sessions that were imported from Consul may stem from a rehearsal with version 0.3.0. */
+    if (sessions > 0 && offset == 0) {
+        return 0;
+    }
+    if (sessions > 0 || membership_count(membership) > membership_server_count(membership)) {
+        return TAKEOVER_AGENTS_MS;
+    }
+    return keys > 0 ? TAKEOVER_KEYS_MS : UINT64_MAX;
+}
+
+/* Finds the first phase of a cluster that has recorded none. A cluster that is in use when it first
+ * meets a Consul server keeps serving. Any other cluster gives way to Consul. */
+static void takeover_begin(struct server *server)
+{
+    struct server_takeover *takeover = &server->takeover;
+    const uint64_t now_ms = uv_now(server->daemon.loop);
+
+    if (takeover->established) {
+        if (duration_since_ms(takeover->used_ms, now_ms) >= TAKEOVER_RECORD_MS &&
+            replica_is_leader(server->replica) && replica_all_upgraded(server->replica)) {
+            takeover_record(server, TAKEOVER_ESTABLISHED, false);
+        }
+        return;
+    }
+    const uint64_t probation_ms = takeover->standby ? UINT64_MAX : takeover_probation_ms(server);
+
+    if (probation_ms != takeover->probation_ms) {
+        takeover->probation_ms = probation_ms;
+        takeover->used_ms = now_ms;
+    }
+    takeover->established = duration_since_ms(takeover->used_ms, now_ms) >= probation_ms;
+    /* A follower proposes too, because the leader may hear of Consul's agents long before it hears
+     * of their servers. */
+    if (takeover->standby && takeover->consul.any) {
+        takeover_record(server, TAKEOVER_STANDBY, false);
+    } else if (membership_nears_consul(server->daemon.membership)) {
+        takeover_record(server, TAKEOVER_STANDBY, true);
+    }
+}
+
+static void takeover_count_consul_servers(struct server *server)
+{
+    const struct membership *membership = server->daemon.membership;
+    struct server_takeover *takeover = &server->takeover;
+
+    takeover->consul.counted = true;
+    takeover->consul.any = false;
+    takeover->consul.left_ms = 0;
+    for (size_t i = 0; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+        const uint64_t left_ms = member->status == MEMBER_LEFT || member->status == MEMBER_LEAVING
+                                     ? member->changed_ms
+                                     : UINT64_MAX;
+
+        if (member_is_consul_server(member) && left_ms >= takeover->consul.left_ms) {
+            takeover->consul.any = true;
+            takeover->consul.left_ms = left_ms;
+        }
+    }
+}
+
+static bool takeover_is_standby(const struct server *server)
+{
+    const struct server_takeover *takeover = &server->takeover;
+
+    switch (takeover->record.phase) {
+    case TAKEOVER_NONE:
+        return server->daemon.config->takeover || (takeover->consul.any && !takeover->established &&
+                                                   !membership_expels(server->daemon.membership));
+    case TAKEOVER_ESTABLISHED:
+        return server->daemon.config->takeover;
+    case TAKEOVER_SWITCHED:
+        return false;
+    case TAKEOVER_STANDBY:
+    case TAKEOVER_SWITCHING:
+    case TAKEOVER_RETURNING:
+    case TAKEOVER_RETURNED:
+    case TAKEOVER_PHASES:
+        break;
+    }
+    return true;
+}
+
+static void takeover_decide(struct server *server)
+{
+    struct server_takeover *takeover = &server->takeover;
+    struct daemon *daemon = &server->daemon;
+    const uint64_t now_ms = uv_now(daemon->loop);
+
+    if (!takeover->consul.counted) {
+        takeover_count_consul_servers(server);
+    }
+    const bool standby = takeover_is_standby(server);
+
+    if (standby && !takeover->standby) {
+        log_write(LOG_WARN, "agent.server",
+                  "in standby, not serving keys, sessions or services because %s: "
+                  "see=docs/how-to/migration.md",
+                  takeover->consul.any ? "a Consul server is a member"
+                  : daemon->config->takeover
+                      ? "takeover is set and `proconsul migrate` has not switched"
+                      : "the migration from Consul is not complete");
+    } else if (!standby && takeover->standby) {
+        log_write(LOG_INFO, "agent.server",
+                  "no longer in standby, now serving keys, sessions and services");
+    }
+    takeover->standby = daemon->v1.standby = server->dns.standby = standby;
+    daemon->trust.redirects = standby;
+    takeover->handover = now_ms < takeover->switch_end_ms && !daemon->stopping &&
+                         takeover->consul.any && takeover->consul.left_ms != UINT64_MAX &&
+                         duration_since_ms(takeover->consul.left_ms, now_ms) < TAKEOVER_HANDOVER_MS;
+}
+
+bool server_takeover_standby(struct server *server)
+{
+    /* The members are counted on demand, because thousands of them may change at once. */
+    if (!server->takeover.consul.counted && server->takeover.watch.on_wake != NULL) {
+        takeover_decide(server);
+    }
+    return server->takeover.standby;
+}
+
+static void takeover_advertise(struct server *server)
+{
+    const struct server_takeover *takeover = &server->takeover;
+    struct daemon *daemon = &server->daemon;
+    enum takeover_phase phase = takeover->record.phase;
+
+    if (phase == TAKEOVER_NONE && takeover->established) {
+        phase = TAKEOVER_ESTABLISHED;
+    } else if (phase == TAKEOVER_ESTABLISHED && takeover->standby) {
+        phase = TAKEOVER_STANDBY;
+    }
+    /* A server is never hidden after it was visible, because Consul's agents would keep it in their
+     * lists even after it has failed. */
+    membership_takeover(daemon->membership,
+                        &(struct membership_takeover){
+                            .phase = phase == TAKEOVER_NONE ? NULL : takeover_phase_name(phase),
+                            .hidden = (daemon->config->takeover || takeover->record.hidden) &&
+                                      phase <= TAKEOVER_STANDBY,
+                            .wary = phase == TAKEOVER_NONE && !takeover->consul.any,
+                            .settings = takeover->standby ? v1_takeover_digest(&daemon->v1) : 0});
+}
+
+void server_takeover_turn(struct server *server)
+{
+    if (server->takeover.watch.on_wake == NULL) {
+        return;
+    }
+    takeover_decide(server);
+    if (server->takeover.record.phase == TAKEOVER_NONE) {
+        takeover_begin(server);
+    }
+    takeover_advertise(server);
+    takeover_release(server);
+}
+
+static void takeover_read(struct server *server)
+{
+    struct store_txn txn;
+
+    if (store_read_begin(server->store, &txn) == STORE_OK) {
+        (void)takeover_get(&txn, &server->takeover.record); /* An error keeps the old record. */
+        store_read_end(&txn);
+    }
+    /* Adding the watch fails only if memory is exhausted. */
+    (void)watch_add_prefix(server->watches, &server->takeover.watch, STORE_TOPIC_TAKEOVER,
+                           SLICE_EMPTY);
+}
+
+static void takeover_on_wake(struct watch *watch)
+{
+    struct server *server =
+        (struct server *)((char *)watch - offsetof(struct server, takeover.watch));
+    struct server_takeover *takeover = &server->takeover;
+    const uint64_t serial = takeover->record.serial;
+
+    takeover_read(server);
+    if (takeover->record.serial != serial) {
+        takeover->switch_end_ms = takeover->record.phase == TAKEOVER_SWITCHING
+                                      ? uv_now(server->daemon.loop) + TAKEOVER_SWITCH_MS
+                                      : 0;
+    }
+    server_takeover_turn(server);
+}
+
+void server_takeover_start(struct server *server)
+{
+    server->takeover.watch.on_wake = takeover_on_wake;
+    takeover_read(server);
+    server_takeover_turn(server);
+}
+
+void server_takeover_stop(struct server *server)
+{
+    if (server->takeover.watch.on_wake != NULL) {
+        watch_remove(server->watches, &server->takeover.watch);
+        server->takeover.watch.on_wake = NULL;
+        server->takeover.handover = false;
+        takeover_release(server);
+    }
+}

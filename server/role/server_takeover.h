@@ -1,0 +1,49 @@
+#ifndef SERVER_ROLE_SERVER_TAKEOVER_H
+#define SERVER_ROLE_SERVER_TAKEOVER_H
+
+/* A server's part in a migration from Consul (docs/internals/migration.md). While Consul owns the
+ * site's data, the server is in standby and serves none of its own. None of these functions can
+ * fail. */
+
+#include <stdbool.h>
+#include <sys/queue.h>
+
+#include "kv/watch.h"
+#include "server/http/http.h"
+#include "server/state/takeover.h"
+
+struct server;
+
+struct server_takeover {
+    struct takeover record; /* a copy of the replicated record */
+    struct watch watch;     /* keeps `record` current */
+    struct {
+        bool counted; /* the other fields reflect the current gossip member list */
+        bool any;
+        uint64_t left_ms; /* when the last of them left, or UINT64_MAX if one has not left */
+    } consul;             /* the members that are Consul servers */
+    bool standby;
+    /* The last Consul server has just left as part of a switch. The store holds a copy that is a
+     * few seconds old, and the final copy is on its way. */
+    bool handover;
+    uint64_t switch_end_ms; /* when a handover is no longer possible; 0 outside a switch */
+    /* The cluster is in use, although no phase may have been recorded yet. This becomes true once
+     * `probation_ms` has passed since `used_ms`. */
+    bool established;
+    uint64_t used_ms, probation_ms;
+    uint64_t propose_ms; /* earliest time of the next proposal; UINT64_MAX while one is in flight */
+    LIST_HEAD(, takeover_waiter) waiters; /* requests that wait for the handover to end */
+};
+
+/* Starts to follow the record. The replica, the membership and the HTTP server must be running. */
+void server_takeover_start(struct server *server);
+/* Brings server->takeover up to date. Call it periodically. */
+void server_takeover_turn(struct server *server);
+/* Returns whether the server is in standby, taking the latest changes of members into account. */
+bool server_takeover_standby(struct server *server);
+/* Fails the waiting requests and stops following the record. Safe to call if never started. */
+void server_takeover_stop(struct server *server);
+/* The callback for http_options.gate, with the server as its context. */
+bool server_takeover_gate(void *context, struct http_request *request);
+
+#endif

@@ -1,0 +1,328 @@
+"""Tests `proconsul migrate` and the standby of the servers against a fake Consul server.
+test_takeover.py runs the same guide against real servers if CONSUL_BINARY is set."""
+import contextlib
+import http.server
+import json
+import pathlib
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+
+import dns.message
+import dns.query
+import dns.rcode
+import pytest
+
+from cluster import BINARY, DNS_PORT, HTTP_PORT, PATIENT, SERVER_PORT, Cluster, wait_for
+from test_auto_encrypt import call, connect
+from test_gossip import TOOL
+from test_takeover import NewServer, step
+from wire import Caller, Refused, archive, vector
+
+ALIVE, LEAVING = 1, 2
+MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
+
+
+class FakeConsulApi(http.server.BaseHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+    def reply(self, status, body):
+        self.send_response(status)
+        self.send_header("X-Consul-Index", "1000")
+        self.end_headers()
+        self.wfile.write(body if isinstance(body, bytes) else json.dumps(body, separators=",:").encode())
+
+    def do_GET(self):
+        fake, path = self.server, self.path.partition("?")[0]
+        # Simulate a write just before the server leaves.
+        key = {"Key": "a", "Flags": 0, "LockIndex": 0, "ModifyIndex": 8 if fake.left else 7}
+        if path == "/v1/agent/self":
+            self.reply(200, fake.describe())
+        elif path == "/v1/snapshot":
+            self.reply(*((500, b"broken") if fake.left and fake.breaks else (200, archive([(2, key), *fake.records]))))
+        elif fake.left:
+            self.reply(500, b"No cluster leader")
+        elif path == "/v1/agent/members":
+            self.reply(200, fake.wan if "wan" in self.path else [one for one in fake.peer.get_json(path) if "cluster" in one["Tags"] and not fake.apart] + fake.agents)
+        else:
+            self.reply(200, {"/v1/kv/": [{**key, "Value": fake.value}], "/v1/catalog/services": {}}.get(path, []))
+
+    def do_PUT(self):
+        fake = self.server
+        if self.path == "/v1/snapshot":
+            fake.restored = b""
+            while chunk := self.rfile.read(int(self.rfile.readline(), 16) + 2)[:-2]:
+                fake.restored += chunk
+            self.reply(500 if fake.breaks else 200, b"")
+        else:
+            fake.member.terminate()
+            wait_for("the server to leave", lambda: members(fake.peer)["old"]["Status"] > LEAVING, 60)
+            fake.left = True
+
+
+class FakeConsul(http.server.ThreadingHTTPServer):
+    """Imitates the HTTP API of a Consul server. tests/gossip/gossip-tool provides its gossip."""
+
+    def __init__(self, peer):
+        self.peer, self.address, self.member = peer, peer.cluster.network + "1", None
+        super().__init__((self.address, HTTP_PORT), FakeConsulApi)
+        self.left = self.breaks = self.apart = False
+        self.value, self.restored, self.records, self.agents, self.wan, self.tags = None, None, [], [], [], {}
+        self.config = {**vector("debug-config")["DebugConfig"], "LeaveDrainTime": "60s"}
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def __exit__(self, *_):
+        self.kill()
+        self.shutdown()
+        self.server_close()
+
+    def describe(self):
+        return {"Config": {"NodeName": "old", "Datacenter": "dc1", "Version": "1.8.7"}, "DebugConfig": self.config,
+                "Member": {"Addr": self.address, "Port": 8301, "Status": 3 if self.left else ALIVE, "Tags": {"role": "consul", "port": "8300", **self.tags}},
+                "Stats": {"raft": {"last_log_index": "1000"},
+                          "consul": {"leader": "true", "leader_addr": self.address + ":8300", "known_datacenters": str(1 + len(self.wan))}}}
+
+    def start(self, join="-"):
+        self.kill()
+        self.left, self.member = False, gossip(self.peer.cluster, "old", 1, join, "--server")
+
+    def kill(self):
+        if self.member is not None:
+            self.member.kill()
+            self.member.communicate()
+            self.member = None
+
+
+def gossip(cluster, name, number, join, *more):
+    """Starts a member of the gossip pool, and waits until it has joined or was refused."""
+    member = subprocess.Popen([sys.executable, TOOL, "join", join, "--name", name, "--bind", cluster.network + str(number), "--seconds", "600", *more],
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    member.said = ""
+    for line in member.stdout:
+        member.said += line
+        if "running as" in line:
+            break
+    return member
+
+
+@contextlib.contextmanager
+def running(member):
+    try:
+        yield member
+    finally:
+        member.kill()
+        member.said += member.communicate()[0]
+
+
+def members(server):
+    return {one["Name"]: one for one in server.get_json("/v1/agent/members")}
+
+
+def run(name, server, more=""):
+    done = step(name, server, more)
+    return done.returncode, done.stdout
+
+
+def in_standby(server):
+    for method, path in (("GET", "/v1/kv/a?stale"), ("PUT", "/v1/kv/a"), ("PUT", "/v1/session/create"), ("PUT", "/v1/txn"), ("GET", "/v1/health/state/any"),
+                         ("GET", "/v1/catalog/service/pg"), ("GET", "/v1/query"), ("PUT", "/v1/catalog/register")):
+        status, _, body = server.request(method, path, "{}" if method == "PUT" else None)
+        if status != 500 or b"standby" not in body:
+            return False
+    with pytest.raises(Refused, match="No cluster leader"):
+        Caller(server)("KVS.Get", Key="a", AllowStale=True)
+    return dns.query.udp(dns.message.make_query("pg.service.consul", "A"), server.address, 10, DNS_PORT).rcode() == dns.rcode.SERVFAIL
+
+
+def everywhere(cluster, what, condition):
+    for server in cluster.servers:
+        wait_for(what, lambda: condition(server), 60)
+
+
+def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
+    with Cluster(3, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        everywhere(cluster, "the standby before the join", in_standby)
+        assert "have not joined a Consul cluster" in run("switch", server)[1]
+        fake.start()
+        assert run("join", server)[0] == 0
+        assert [name for name, one in members(server).items() if one["Tags"]["role"] == "consul"] == ["old"]
+
+        fake.value = "b3RoZXI="
+        assert "1 records differ" in run("switch", server)[1]
+        fake.value, fake.records = None, [(12, {}), (27, {}), (15, {"Provider": "consul"})]
+        status, said = run("rehearse", server)
+        assert status == 0 and said.count("Left out") == 2
+        for more, missing in ((" -accept-losses", "mesh"), (" -accept-loss=mesh", "auth-methods")):
+            status, said = run("switch", server, more)
+            assert status == 1 and "add -accept-loss=" + missing in said and "Consul still serves" in said and not fake.left
+        everywhere(cluster, "the standby after the rehearsal", in_standby)
+
+        # The final copy fails while the last Consul server leaves.
+        accept, fake.breaks = " -accept-loss=mesh -accept-loss=auth-methods", True
+        for name in ("switch", "rehearse"):
+            status, said = run(name, server, accept)
+            assert status == 1 and "THE SITE IS DOWN" in said
+        assert {one["Tags"]["role"] for one in members(server).values()} == {"consul"}
+        assert "only a copy" in run("back", server)[1]
+        waiting, fake.breaks = Caller(cluster.servers[1]), False
+        waiting.begin("KVS.Get", Key="a")
+        status, said = run("switch", server, accept)
+        assert status == 0 and "Resuming" in said and waiting.reply()["Entries"][0]["ModifyIndex"] == 8
+        everywhere(cluster, "the final copy", lambda one: Caller(one)("KVS.Get", Key="a")["Entries"][0]["ModifyIndex"] == 8)
+
+        # Neither a restart, nor the old server, nor another run of the command brings the old data back.
+        for one in cluster.servers:
+            one.kill()
+        cluster.start()
+        server.store("a", "new")
+        fake.start(server.address)
+        assert "cannot share members with a Consul server" in fake.member.said
+        assert run("switch", server)[0] == 0 and server.request("GET", "/v1/kv/a?raw")[2] == b"new"
+
+        fake.start()
+        fake.apart, fake.breaks = True, True
+        status, said = run("back", server)
+        assert status == 1 and "Proconsul serves the site" in said
+        server.store("a", "newest")
+        fake.breaks = False
+        assert run("back", server)[0] == 0 and members(server)["old"]["Status"] == ALIVE
+        everywhere(cluster, "the standby after going back", in_standby)
+        pathlib.Path(cluster.dir, "back").write_bytes(fake.restored)
+        assert "bmV3ZXN0" in server.cli("snapshot", "decode", "back").stdout
+
+
+class PlainServer(NewServer):
+    """A new server whose operator has not set `takeover`."""
+
+    def command(self, path):
+        return [BINARY, "agent", "-config-file", path]
+
+
+def test_servers_hide_before_they_join_consul_and_stay_in_standby():
+    with Cluster(3, server_class=PlainServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        server.store("test", "")
+        fake.start()
+        assert run("join", server)[0] == 0
+        everywhere(cluster, "the standby", in_standby)
+        with running(fake.member) as member:
+            fake.member = None
+        seen = [line for line in member.said.splitlines() if "alive: server-" in line]
+        assert len(seen) == 3 and not any("consul" in line for line in seen)
+
+        assert server.cli("force-leave", "-prune", "old").returncode == 0
+        for one in cluster.servers:
+            one.kill()
+        cluster.start()
+        everywhere(cluster, "the standby without Consul", in_standby)
+        assert server.cli("migrate", "-switch", "-accept-loss=recent-writes").returncode == 0
+        server.store("test", "again")
+
+
+def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
+    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        cluster.wait_members()
+        session = json.loads(server.request("PUT", "/v1/session/create")[2])["ID"]
+        wait_for("the cluster to be established", lambda: members(server)[server.name]["Tags"].get("takeover") == "established", 60)
+        fake.start()
+        with running(gossip(cluster, "theirs", 2, fake.address)) as theirs:
+            assert "cannot share members" in server.cli("join", fake.address).stderr
+            assert run("rehearse", server)[0] == 1
+        assert server.name not in theirs.said and list(members(server)) == [server.name]
+
+        # An agent of this cluster lets a Consul server into the pool.
+        with running(gossip(cluster, "ours", 3, server.address)) as ours:
+            fake.start(cluster.network + "3")
+            assert any("left: old" in line for line in ours.stdout)
+        assert "old" not in members(server) and server.put("lock", "", "?acquire=" + session)
+        assert Caller(server)("KVS.Get", Key="lock")["Entries"][0]["Session"] == session
+
+
+@pytest.fixture(name="site", scope="module")
+def secured_site(tmp_path_factory):
+    """Yields a server with ACLs and TLS, a fake Consul with the same settings, and the certificates of two CAs."""
+    files = []
+    for _ in range(2):
+        folder = tmp_path_factory.mktemp("tls")
+        for words in ("ca create", "cert create -server"):
+            subprocess.run([BINARY, "tls", *words.split()], cwd=folder, capture_output=True, check=True)
+        files.append({"ca_file": str(folder / "consul-agent-ca.pem"), "cert_file": str(folder / "dc1-server-consul-0.pem"),
+                      "key_file": str(folder / "dc1-server-consul-0-key.pem")})
+    settings = {**PATIENT, **files[0], "verify_incoming_rpc": True, "verify_outgoing": True, "rpc_allowed_cidrs": ["127.0.0.0/8"],
+                "acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MASTER}}}
+    with Cluster(1, settings, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        fake.config.update(ACLsEnabled=True, ACLDefaultPolicy="deny", VerifyIncomingRPC=True)
+        fake.records = [(17, {"AccessorID": MASTER[:-1] + "2", "SecretID": MASTER, "Policies": [{"ID": "00000000-0000-0000-0000-000000000001"}]}),
+                        (19, {"ID": "00000000-0000-0000-0000-000000000001", "Name": "global-management",
+                              "Rules": 'acl = "write" operator = "write" ' + " ".join('%s_prefix "" { policy = "write" }' % kind for kind in ("agent", "node", "key"))})]
+        fake.start()
+        wait_for("the join", lambda: run("join", cluster.servers[0])[0] == 0, 60)
+        yield cluster.servers[0], fake, files
+
+
+def agent(name, address, status=4, **tags):
+    return {"Name": name, "Addr": address, "Status": status, "Tags": {"role": "node", "dc": "dc1", "build": "1.8.7:", **tags}}
+
+
+LATER = {"ACLDefaultPolicy": None, "VerifyIncoming": None, "VerifyIncomingRPC": None, "ACLResolverSettings": {"ACLDefaultPolicy": "deny"},
+         "TLS": {"InternalRPC": {"VerifyIncoming": True}}}
+
+
+@pytest.mark.parametrize("config, changes, expected, kind", [
+    (LATER, {}, None, None),
+    ({"KVMaxValueSize": 1024, "SessionTTLMin": "1m0s", "DNSPort": -1}, {}, None, None),
+    ({**LATER, "ACLResolverSettings": {"ACLDefaultPolicy": "allow"}}, {}, 'acl.default_policy is "allow" in Consul', None),
+    ({"ACLDefaultPolicy": None}, {}, "acl.default_policy is unknown", "acl.default_policy"),
+    ({"ACLEnableKeyListPolicy": True}, {}, "acl.enable_key_list_policy is true", None),
+    ({"VerifyIncomingRPC": False}, {}, "verify_incoming_rpc is false", "verify_incoming_rpc"),
+    ({"KVMaxValueSize": 2**20}, {}, "limits.kv_max_value_size is 1048576", "limits.kv_max_value_size"),
+    ({"RPCMaxConnsPerClient": 0}, {}, "limits.rpc_max_conns_per_client is 0", "limits.rpc_max_conns_per_client"),
+    ({"SessionTTLMin": "2s"}, {}, "session_ttl_min is 2", "session_ttl_min"),
+    ({"DNSDomain": "example."}, {}, 'domain is "example"', "domain"),
+    ({"HTTPBlockEndpoints": ["/v1/kv"]}, {}, "http_config.block_endpoints", "http_config.block_endpoints"),
+    ({"AutoEncryptAllowTLS": True}, {}, "auto_encrypt.allow_tls is true", "auto_encrypt.allow_tls"),
+    ({}, {"agents": [agent("far", "192.0.2.1")]}, "agent far (192.0.2.1) would be cut off: its address is not in rpc_allowed_cidrs", "agents"),
+    ({}, {"agents": [agent("unseen", "127.0.0.9", ALIVE)]}, "agent unseen (127.0.0.9) would be cut off", "agents"),
+    ({}, {"agents": [agent("ancient", "127.0.0.9", build="1.4.0:")]}, "older than Consul 1.8", "agents"),
+    ({}, {"wan": [agent("x.dc2", "127.0.0.9", ALIVE, dc="dc2")]}, "do not know its datacenter", "federation"),
+    ({}, {"tags": {"use_tls": "1"}}, "its certificate could not be read", "certificates"),
+])
+def test_the_preflight_names_each_obstacle(site, monkeypatch, config, changes, expected, kind):
+    server, fake, _ = site
+    monkeypatch.setattr(fake, "config", {name: value for name, value in {**fake.config, **config}.items() if value is not None})
+    for name, value in changes.items():
+        monkeypatch.setattr(fake, name, value)
+    status, said = run("rehearse", server)
+    assert (status, said.count("Cannot migrate")) == ((1, 1) if expected else (0, 0)) and (expected or "Ready") in said
+    assert ("-accept-loss" in said) == bool(kind)
+    if kind:
+        assert "Ready" in run("rehearse", server, " -accept-loss=" + kind)[1]
+
+
+@pytest.mark.parametrize("authority", (0, 1))
+def test_the_preflight_compares_the_issuers_of_the_certificates(site, monkeypatch, authority):
+    server, fake, files = site
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files[authority]["cert_file"], files[authority]["key_file"])
+    monkeypatch.setattr(fake, "tags", {"use_tls": "1"})
+
+    def serve():
+        with listener.accept()[0] as connection, contextlib.suppress(OSError):
+            connection.recv(1)
+            context.wrap_socket(connection, server_side=True).close()
+    with socket.create_server((fake.address, SERVER_PORT)) as listener:
+        threading.Thread(target=serve, daemon=True).start()
+        assert ("another issuer" if authority else "Ready") in run("rehearse", server)[1]
+
+
+def test_an_agent_with_an_unknown_certificate_is_sent_on_instead_of_being_disconnected(site):
+    """A Consul agent retries a write after "No cluster leader", but not after a closed connection."""
+    server, _, files = site
+    pem = "".join(pathlib.Path(files[1][name]).read_text(encoding="ascii") for name in ("cert_file", "key_file"))
+    with connect(server.cluster, pem) as connection, pytest.raises(Refused, match="No cluster leader"):
+        call(connection, "KVS.Get", Key="a", Token=MASTER, AllowStale=True)

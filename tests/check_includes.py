@@ -46,7 +46,7 @@ MODULES = (
     ("server/mirror", "mirror.h", BASE + " dns/dns.h server/state"),
     ("server/replica", "replica.h", BASE + " raft session server/net server/state server/snapshot server/gossip"),
     ("server/reconcile", "reconcile.h reconcile_rules.h", BASE + " server/state server/gossip server/replica"),
-    ("server/subscribe", "subscribe.h", BASE + " server/net server/state server/replica"),
+    ("server/subscribe", "subscribe.h", BASE + " server/net server/state server/forward server/replica"),
     ("server/agent", "agent.h", BASE + " server/net server/state server/json server/config server/check"),
     ("server/http", "http.h", BASE + " server/net server/state server/snapshot server/forward server/replica"),
     ("server/rpc", "rpc.h", BASE + " server/net server/json server/http"),

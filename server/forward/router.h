@@ -23,6 +23,9 @@ enum {
     /* Maximum number of requests that one server has in progress in one other datacenter. Further
      * requests fail. */
     ROUTER_REQUESTS_MAX = 8192,
+    /* Beyond this number of requests in progress in one other datacenter, a server refuses those of
+     * clients. The rest is for its own, such as ACL replication. */
+    ROUTER_CLIENT_REQUESTS_MAX = 6144,
     /* After the last server of a datacenter has stopped responding, requests wait this long for
      * another one. The datacenter then counts as unreachable. */
     ROUTER_HOLD_MS = 2000,

@@ -15,17 +15,11 @@
 #define CALL_HEADER OWN_HEADER_PREFIX "Call" /* The request was a Consul agent's RPC call. */
 
 enum {
-    /* Maximum number of requests that a server forwards to one other datacenter at the same time.
-     * Further ones get a 429. */
-    HTTP_REMOTE_REQUESTS_MAX = 6144,
     /* Maximum total size of the request bodies that a server holds for other datacenters. Further
      * requests with a body get a 429. */
     HTTP_REMOTE_BYTES_MAX = 64 * 1024 * 1024,
     HTTP_NODE_BYTES_MAX = 255,
 };
-
-static_assert((int)HTTP_REMOTE_REQUESTS_MAX < (int)ROUTER_REQUESTS_MAX,
-              "clients must leave room for the server's own requests, such as ACL replication");
 
 struct slice http_other_datacenter(const struct http_request *request)
 {
@@ -94,7 +88,7 @@ bool http_remote_admit(struct http_request *request, const struct upstream *upst
 {
     char name[ROUTER_NAME_BYTES_MAX + 1] = "";
 
-    if (upstream_exchange_count(upstream) < HTTP_REMOTE_REQUESTS_MAX &&
+    if (upstream_exchange_count(upstream) < ROUTER_CLIENT_REQUESTS_MAX &&
         request->conn->http->remote_bytes + body_bytes <= HTTP_REMOTE_BYTES_MAX) {
         return true;
     }

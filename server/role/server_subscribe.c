@@ -27,6 +27,7 @@ int server_subscribe_start(struct server *server, struct errmsg *err)
     const struct subscribe_options options = {.loop = server->daemon.loop,
                                               .store = server->store,
                                               .replica = server->replica,
+                                              .router = server->router,
                                               .watches = server->watches,
                                               .metrics = server->daemon.metrics,
                                               .acl = &server->daemon.config->acl,

@@ -11,6 +11,7 @@
 #include "kv/store.h"
 #include "kv/watch.h"
 #include "server/base/metrics.h"
+#include "server/forward/router.h"
 #include "server/net/stream.h"
 #include "server/replica/replica.h"
 #include "server/state/acl.h"
@@ -28,6 +29,7 @@ struct subscribe_options {
     uv_loop_t *loop;
     struct store *store;
     struct replica *replica;
+    struct router *router; /* NULL if there are no other datacenters. */
     struct watch_table *watches;
     struct metrics *metrics; /* NULL disables metrics. */
     const struct acl_settings *acl;

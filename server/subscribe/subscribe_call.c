@@ -2,7 +2,9 @@
  *
  * Subscribers to the same service share a "topic", which reads the store once per change. Those
  * with the same token share a "grant", which holds the token's permissions. A change only marks
- * calls as due. An idle handle then serves them, within a time budget per loop iteration. */
+ * calls as due. An idle handle then serves them, within a time budget per loop iteration.
+ *
+ * A subscriber to another datacenter has a topic of its own, which a remote_watch fills. */
 
 #include <openssl/crypto.h>
 #include <stdlib.h>
@@ -27,14 +29,17 @@ enum {
     SUBSCRIBE_TURN_NS = 2 * 1000 * 1000,
     /* The memory that is charged for an idle subscription, including that of libnghttp2. */
     SUBSCRIBE_CALL_BYTES = 2048,
+    SUBSCRIBE_REMOTE_BYTES = 2048, /* What a request to another datacenter adds to that. */
 };
 
 struct topic {
     struct watch watch; /* Must be first. It waits while `current` is set. */
     LIST_ENTRY(topic) entry;
     LIST_HEAD(, call) calls;
-    struct view *view; /* NULL before the first read. */
-    bool current;      /* The service has not changed since `view` was read. */
+    struct view *view;           /* NULL before the first read. */
+    bool current;                /* The service has not changed since `view` was read. */
+    struct remote_watch *remote; /* NULL for this datacenter. If set, `entry` is not in use. */
+    size_t remote_bytes;         /* The approximate size of a remote topic's view. */
     size_t size;
     char name[]; /* In lower case. */
 };
@@ -52,6 +57,7 @@ struct grant {
 enum call_state {
     CALL_RECEIVING, /* The request is incomplete. */
     CALL_WAITING,   /* The store is catching up with the leader. */
+    CALL_FETCHING,  /* Another datacenter has not sent the instances yet. */
     CALL_STARTING,
     CALL_SNAPSHOT, /* The initial instances are being sent. */
     CALL_FOLLOWING,
@@ -155,8 +161,11 @@ static void topic_leave(struct call *call)
 
     LIST_REMOVE(call, topic_entry);
     if (LIST_EMPTY(&topic->calls)) {
-        watch_remove(call->subscribe->options.watches, &topic->watch);
-        LIST_REMOVE(topic, entry);
+        if (topic->remote == NULL) {
+            watch_remove(call->subscribe->options.watches, &topic->watch);
+            LIST_REMOVE(topic, entry);
+        }
+        remote_watch_free(topic->remote);
         view_unref(topic->view);
         free(topic);
     }
@@ -317,11 +326,12 @@ static bool call_charge(struct call *call, size_t more)
                                   ? 0
                                   : call->sent->count * sizeof(void *);
     /* The topic and its watch each hold a copy of the name, which the agent has chosen. */
-    const size_t name_bytes = call->topic == NULL ? 0 : 2 * call->topic->size;
+    const size_t topic_bytes =
+        call->topic == NULL ? 0 : 2 * call->topic->size + call->topic->remote_bytes;
 
     if (call->body.failed ||
         !budget_set(&call->charge,
-                    SUBSCRIBE_CALL_BYTES + view_bytes + name_bytes + call->body.capacity + more)) {
+                    SUBSCRIBE_CALL_BYTES + view_bytes + topic_bytes + call->body.capacity + more)) {
         call_end(call, GRPC_RESOURCE_EXHAUSTED,
                  "the server holds too much memory for this address, try again later");
         return false;
@@ -455,7 +465,7 @@ static void call_step(struct call *call)
     struct subscribe *subscribe = call->subscribe;
     struct buffer out = {0};
 
-    if (call->state == CALL_STARTING && !call_start(call)) {
+    if (call->state == CALL_STARTING && call->topic == NULL && !call_start(call)) {
         return;
     }
     if (call->grant != NULL && !grant_holds(subscribe, call->grant)) {
@@ -568,6 +578,60 @@ static void call_on_fresh(void *context, enum replica_error error,
     }
 }
 
+static void call_on_remote(void *context, struct view *view, size_t bytes, const char *problem)
+{
+    struct call *call = context;
+    struct topic *topic = call->topic;
+
+    if (view == NULL) {
+        call_end(call, GRPC_UNKNOWN, problem);
+    } else if (topic->view != NULL && view->index < topic->view->index) {
+        call_end(call, GRPC_ABORTED, CALL_RESET); /* The datacenter was rebuilt. */
+    } else {
+        view_unref(topic->view);
+        topic->view = view_ref(view);
+        topic->remote_bytes = bytes + SUBSCRIBE_REMOTE_BYTES;
+        call->state = call->state == CALL_FETCHING ? CALL_STARTING : call->state;
+        call_schedule(call);
+    }
+}
+
+/* Subscribes to a service of another datacenter, which also authorizes the request. */
+static void call_start_remote(struct call *call)
+{
+    const struct subscribe_options *options = &call->subscribe->options;
+    const struct upstream *upstream =
+        options->router == NULL ? NULL : router_upstream(options->router, call->request.datacenter);
+
+    if (upstream == NULL) {
+        call_end(call, GRPC_UNKNOWN, UPSTREAM_NO_PATH);
+        return;
+    }
+    if (upstream_exchange_count(upstream) >= ROUTER_CLIENT_REQUESTS_MAX) {
+        call_end(call, GRPC_RESOURCE_EXHAUSTED, "too many requests are waiting for the datacenter");
+        return;
+    }
+    if (call->request.topic != TOPIC_HEALTH) {
+        call->state = CALL_STARTING; /* No datacenter has instances for the service mesh. */
+        call->confirmed = true;
+        call_schedule(call);
+        return;
+    }
+    struct topic *topic = calloc(1, sizeof(*topic));
+
+    if (topic == NULL ||
+        (topic->remote = remote_watch_new(options, &call->request, call_on_remote, call)) == NULL) {
+        free(topic);
+        call_end(call, GRPC_UNAVAILABLE, "out of memory");
+        return;
+    }
+    topic->current = true; /* It is never read from the store. */
+    LIST_INSERT_HEAD(&topic->calls, call, topic_entry);
+    call->topic = topic;
+    call->confirmed = true; /* The leader over there responds. */
+    call->state = CALL_FETCHING;
+}
+
 static bool scope_is_default(struct slice name)
 {
     return name.size == 0 || slice_equal_nocase(name, SLICE_LITERAL("default"));
@@ -592,7 +656,7 @@ void call_on_end(struct h2_stream *stream)
                  "Proconsul supports no namespaces, partitions or peers");
     } else if (request->datacenter.size > 0 &&
                !slice_equal_nocase(request->datacenter, slice_from_text(options->datacenter))) {
-        call_end(call, GRPC_UNKNOWN, "No path to datacenter");
+        call_start_remote(call);
     } else {
         /* Catch up with the leader first, if there is one. The agent may have seen a later state on
          * another server, and its token may be new. */

@@ -34,6 +34,10 @@ struct view {
  * error. */
 int view_read(struct store_txn *txn, struct slice service, const char *datacenter,
               const struct view *previous, struct view **out);
+/* Like view_read, for the untrusted response of another datacenter to /v1/internal/service/.
+ * Returns STORE_ECORRUPT if it is malformed. */
+int view_decode(struct slice records, uint64_t index, const char *datacenter,
+                const struct view *previous, struct view **out);
 /* Adds a reference and returns `view`. */
 struct view *view_ref(struct view *view);
 /* Drops a reference. Accepts NULL. */
@@ -79,6 +83,22 @@ enum message_event {
 void message_put_update(struct buffer *out, uint64_t index, struct slice instance, bool gone);
 /* Appends a whole gRPC message with an Event that marks the start or the end of a snapshot. */
 void message_put_mark(struct buffer *out, uint64_t index, enum message_event mark);
+
+/* --- subscribe_remote.c --- */
+
+struct remote_watch;
+/* Receives each new state of the service, which takes about `bytes` of memory, and borrows `view`.
+ * After a failure, `view` is NULL, `problem` says why, and there are no further calls. The handler
+ * may free the watch. */
+typedef void (*remote_watch_handler)(void *context, struct view *view, size_t bytes,
+                                     const char *problem);
+/* Starts following the service in the datacenter that `request` names. A local token is not sent.
+ * Returns NULL if memory runs out. */
+struct remote_watch *remote_watch_new(const struct subscribe_options *options,
+                                      const struct message_request *request,
+                                      remote_watch_handler on_change, void *context);
+/* Accepts NULL. */
+void remote_watch_free(struct remote_watch *watch);
 
 /* --- subscribe_call.c --- */
 

@@ -8,6 +8,7 @@
 #include "kv/catalog/catalog_health.h"
 #include "kv/catalog/primary.h"
 #include "server/net/protobuf.h"
+#include "server/state/command.h"
 #include "server/subscribe/subscribe_internal.h"
 
 static const size_t POINTER_BYTES = sizeof(struct view_instance *);
@@ -108,7 +109,32 @@ static int reading_encode(struct reading *reading, const struct catalog_node *no
     return out->failed || reading->tags.failed ? STORE_ENOMEM : STORE_OK;
 }
 
-/* Appends the next instance of the scan to `*view`, which has room for `*capacity` and may move. */
+/* Appends the instance in `encoded` to `*view`, which has room for `*capacity` and may move. */
+static int view_add(struct view **view, size_t *capacity, const struct view *previous,
+                    const struct catalog_node *node, const struct catalog_service *service,
+                    struct slice encoded)
+{
+    if ((*view)->count == *capacity) {
+        *capacity = 2 * *capacity + 4;
+        struct view *grown = realloc(*view, sizeof(**view) + *capacity * POINTER_BYTES);
+
+        if (grown == NULL) {
+            return STORE_ENOMEM;
+        }
+        *view = grown;
+    }
+    const struct view_instance wanted = {
+        .node = node->name, .id = service->id, .service = service->name, .encoded = encoded};
+    struct view_instance *instance = instance_get(previous, &wanted);
+
+    if (instance == NULL) {
+        return STORE_ENOMEM;
+    }
+    (*view)->instances[(*view)->count++] = instance;
+    return STORE_OK;
+}
+
+/* Appends the next instance of the scan, like view_add. */
 static int reading_add(struct reading *reading, struct catalog_scan *scan,
                        const struct view *previous, struct view **view, size_t *capacity)
 {
@@ -119,26 +145,7 @@ static int reading_add(struct reading *reading, struct catalog_scan *scan,
     if (rc != STORE_OK || (rc = reading_encode(reading, &node, &service)) != STORE_OK) {
         return rc;
     }
-    if ((*view)->count == *capacity) {
-        *capacity = 2 * *capacity + 4;
-        struct view *grown = realloc(*view, sizeof(**view) + *capacity * POINTER_BYTES);
-
-        if (grown == NULL) {
-            return STORE_ENOMEM;
-        }
-        *view = grown;
-    }
-    const struct view_instance wanted = {.node = node.name,
-                                         .id = service.id,
-                                         .service = service.name,
-                                         .encoded = buffer_slice(&reading->encoded)};
-    struct view_instance *instance = instance_get(previous, &wanted);
-
-    if (instance == NULL) {
-        return STORE_ENOMEM;
-    }
-    (*view)->instances[(*view)->count++] = instance;
-    return STORE_OK;
+    return view_add(view, capacity, previous, &node, &service, buffer_slice(&reading->encoded));
 }
 
 static void view_free(struct view *view)
@@ -149,6 +156,14 @@ static void view_free(struct view *view)
         }
     }
     free(view);
+}
+
+static struct view *view_finish(struct view *view)
+{
+    qsort(view->instances, view->count, POINTER_BYTES, instance_compare);
+    /* An agent takes the index 0 to mean that it has no data yet. */
+    view->index = view->index > 0 ? view->index : 1;
+    return view_ref(view);
 }
 
 int view_read(struct store_txn *txn, struct slice service, const char *datacenter,
@@ -177,10 +192,62 @@ int view_read(struct store_txn *txn, struct slice service, const char *datacente
         view_free(view);
         return rc;
     }
-    qsort(view->instances, view->count, POINTER_BYTES, instance_compare);
-    /* An agent takes the index 0 to mean that it has no data yet. */
-    view->index = view->index > 0 ? view->index : 1;
-    *out = view_ref(view);
+    *out = view_finish(view);
+    return STORE_OK;
+}
+
+/* Encodes the instance in a registration command into `out`. */
+static int registration_encode(struct slice command, const char *datacenter,
+                               struct catalog_registration *registration, struct buffer *out)
+{
+    struct catalog_check check;
+
+    if (!command_registration(command, registration) || !registration->has_service) {
+        return STORE_ECORRUPT;
+    }
+    const unsigned flags = primary_mirror_flags(&registration->service);
+    struct reader checks = reader_from(registration->checks);
+
+    buffer_clear(out);
+    message_put_node(out, &registration->node, datacenter);
+    message_put_service(out, &registration->service);
+    for (uint32_t i = 0; i < registration->check_count; i++) {
+        if (!catalog_check_decode(reader_string(&checks), &check)) {
+            return STORE_ECORRUPT;
+        }
+        check = primary_check_shown(flags, &check);
+        message_put_check(out, &check);
+    }
+    return out->failed ? STORE_ENOMEM : STORE_OK;
+}
+
+int view_decode(struct slice records, uint64_t index, const char *datacenter,
+                const struct view *previous, struct view **out)
+{
+    struct view *view = calloc(1, sizeof(*view));
+    struct reader it = reader_from(records);
+    struct catalog_registration registration;
+    struct buffer encoded = {0};
+    size_t capacity = 0;
+    int rc = STORE_OK;
+
+    if (view == NULL) {
+        return STORE_ENOMEM;
+    }
+    view->index = index;
+    while (rc == STORE_OK && it.at < it.end) {
+        rc = registration_encode(reader_string(&it), datacenter, &registration, &encoded);
+        if (rc == STORE_OK) {
+            rc = view_add(&view, &capacity, previous, &registration.node, &registration.service,
+                          buffer_slice(&encoded));
+        }
+    }
+    buffer_deinit(&encoded);
+    if (rc != STORE_OK) {
+        view_free(view);
+        return rc;
+    }
+    *out = view_finish(view);
     return STORE_OK;
 }
 

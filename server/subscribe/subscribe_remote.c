@@ -1,0 +1,108 @@
+/* Follows a service of another datacenter for one subscriber, with the blocking query that also
+ * feeds DNS mirrors. The other datacenter applies the token and the rule for the primary's name. */
+
+#include <stdlib.h>
+
+#include "server/subscribe/subscribe_internal.h"
+
+enum {
+    REMOTE_WAIT_S = 60,
+    REMOTE_ANSWER_MS = REMOTE_WAIT_S * 1000 * 17 / 16 + 5000,
+};
+
+struct remote_watch {
+    struct router *router;
+    struct upstream_call *call;
+    remote_watch_handler on_change;
+    void *context;
+    struct view *view; /* NULL before the first response. */
+    struct buffer path, token;
+    char datacenter[ROUTER_NAME_BYTES_MAX + 1];
+};
+
+static void watch_on_answer(void *context, const struct upstream_answer *answer);
+
+/* Returns false if memory runs out. */
+static bool watch_ask(struct remote_watch *watch)
+{
+    struct upstream_request request = {.method = "GET", .token = buffer_slice(&watch->token)};
+    struct buffer target = {0};
+
+    buffer_append_slice(&target, buffer_slice(&watch->path));
+    if (watch->view != NULL) {
+        buffer_printf(&target, "?index=%llu&wait=%ds", (unsigned long long)watch->view->index,
+                      REMOTE_WAIT_S);
+        request.answer_ms = REMOTE_ANSWER_MS;
+    }
+    request.target = buffer_slice(&target);
+    watch->call = target.failed ? NULL
+                                : router_call(watch->router, slice_from_text(watch->datacenter),
+                                              &request, watch_on_answer, watch);
+    buffer_deinit(&target);
+    return watch->call != NULL;
+}
+
+static void watch_on_answer(void *context, const struct upstream_answer *answer)
+{
+    struct remote_watch *watch = context;
+    char problem[256] = "the other datacenter sent an invalid response, or memory ran out";
+    struct view *view;
+
+    watch->call = NULL;
+    if (answer->status == 200 &&
+        view_decode(answer->body, answer->index, watch->datacenter, watch->view, &view) == 0) {
+        view_unref(watch->view);
+        watch->view = view;
+        if (watch_ask(watch)) {
+            watch->on_change(watch->context, view, answer->body.size, NULL);
+            return;
+        }
+    } else if (answer->status != 200 && answer->body.size > 0) {
+        const size_t size = answer->body.size < sizeof(problem) ? answer->body.size : 0;
+
+        (void)slice_copy_text(slice_from(answer->body.data, size), problem, sizeof(problem));
+    }
+    watch->on_change(watch->context, NULL, 0, problem);
+}
+
+struct remote_watch *remote_watch_new(const struct subscribe_options *options,
+                                      const struct message_request *request,
+                                      remote_watch_handler on_change, void *context)
+{
+    struct remote_watch *watch = calloc(1, sizeof(*watch));
+
+    if (watch == NULL) {
+        return NULL;
+    }
+    watch->router = options->router;
+    watch->on_change = on_change;
+    watch->context = context;
+    /* A name that does not fit is no known datacenter's, and neither is the empty one. */
+    (void)slice_copy_text(request->datacenter, watch->datacenter, sizeof(watch->datacenter));
+    buffer_append_text(&watch->path, "/v1/internal/service/");
+    for (size_t i = 0; i < request->service.size; i++) {
+        buffer_printf(&watch->path, "%%%02X", (unsigned)(unsigned char)request->service.data[i]);
+    }
+    if (acl_secret_valid(request->token) && acl_may_travel(options->store, request->token)) {
+        buffer_append_slice(&watch->token, request->token);
+    }
+    if (watch->path.failed || watch->token.failed || !watch_ask(watch)) {
+        remote_watch_free(watch);
+        return NULL;
+    }
+    return watch;
+}
+
+void remote_watch_free(struct remote_watch *watch)
+{
+    if (watch == NULL) {
+        return;
+    }
+    if (watch->call != NULL) {
+        upstream_cancel(watch->call);
+    }
+    view_unref(watch->view);
+    buffer_deinit(&watch->path);
+    buffer_deinit(&watch->token);
+    free(watch);
+}

@@ -557,6 +557,11 @@ void mirror_refresh(struct mirror *mirror, uint64_t now_ms)
     (void)mirror_turn(mirror, now_ms);
 }
 
+bool mirror_withholds(const struct mirror *mirror)
+{
+    return mirror->release_ms != 0;
+}
+
 uint64_t mirror_version(const struct mirror *mirror)
 {
     return mirror->version;

@@ -126,6 +126,8 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms);
  * when the ACL token has changed. Also call it when the agent connects to a server after having had
  * no connection. That server may belong to a rebuilt cluster, whose indexes are unrelated. */
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms);
+/* Returns true while mirror_find withholds saved entries (mirror_options.withhold_ms). */
+bool mirror_withholds(const struct mirror *mirror);
 /* Returns a number that changes whenever the mirror's contents change. */
 uint64_t mirror_version(const struct mirror *mirror);
 /* Returns the last time at which the mirror was known to match the cluster's catalog. The result is

@@ -103,6 +103,11 @@ int64_t dns_feed_fresh_ms(const struct dns_feed *feed)
                                   : (int64_t)fresh_ms;
 }
 
+bool dns_feed_withholds(const struct dns_feed *feed)
+{
+    return feed->mirror != NULL && mirror_withholds(feed->mirror);
+}
+
 void dns_feed_want(struct dns_feed *feed, enum dns_mirror_kind kind, struct slice name)
 {
     if (feed->mirror != NULL) {

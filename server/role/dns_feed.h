@@ -53,6 +53,8 @@ void dns_feed_free(struct dns_feed *feed);
 struct store *dns_feed_store(const struct dns_feed *feed);
 /* Returns the last time at which the mirror was known to be up to date, as dns_remote.fresh_ms. */
 int64_t dns_feed_fresh_ms(const struct dns_feed *feed);
+/* Like mirror_withholds. */
+bool dns_feed_withholds(const struct dns_feed *feed);
 /* Like mirror_want. Call dns_feed_turn afterwards. */
 void dns_feed_want(struct dns_feed *feed, enum dns_mirror_kind kind, struct slice name);
 /* Sends the requests that are due. */

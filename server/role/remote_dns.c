@@ -137,7 +137,8 @@ static void remote_on_answer(void *context, const struct upstream_answer *answer
     if (answer_says(answer, UPSTREAM_NO_PATH)) {
         remote_forget(remote);
         changed = true;
-    } else if (answer_says(answer, UPSTREAM_UNREACHABLE)) {
+    } else if (answer_says(answer, UPSTREAM_UNREACHABLE) && !dns_feed_withholds(remote->feed)) {
+        /* While saved entries are withheld, their queries must keep waiting for the release. */
         atomic_store(&remote->shared.unreachable_ms, dns_feed_now_ms());
         changed = true;
     } else if (answer->status == 200) {

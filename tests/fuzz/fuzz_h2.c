@@ -1,6 +1,7 @@
-/* Fuzzes the server side of an HTTP/2 session and the decoding of subscription requests and gRPC
- * health responses. The input follows the connection preface, and is fed in chunks to a session
- * that has no socket. A request's path selects how it is answered. */
+/* Fuzzes the server side of an HTTP/2 session and the decoding of subscription requests, of the
+ * instances of another datacenter and of gRPC health responses. The input follows the connection
+ * preface, and is fed in chunks to a session that has no socket. A request's path selects how it is
+ * answered. */
 
 #include "server/check/probe_h2.h"
 #include "server/net/h2.c" /* for its static input functions */
@@ -73,8 +74,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct h2_session *session = session_new(uv_default_loop(), &options);
     const struct slice input = slice_from((const char *)data, size);
     struct message_request request;
+    struct view *view;
 
     (void)message_get_request(input, &request);
+    if (view_decode(input, 1, "dc2", NULL, &view) == 0) {
+        view_unref(view);
+    }
     (void)probe_grpc_serving_status(input);
     session_feed(session, SLICE_LITERAL(NGHTTP2_CLIENT_MAGIC));
     for (size_t at = 0; at < size && !session->closing; at += 61) {

@@ -67,7 +67,14 @@ static int on_hello(struct mux_conn *mux_conn, struct slice bytes)
     struct hello_agent hello;
     const int size = hello_agent_get(bytes, &hello);
 
+    struct hello_agent remote;
+    struct slice origin;
+    const int remote_size = hello_remote_get(bytes, &remote, &origin);
+
     (void)mux_conn;
+    /* The hello of another datacenter's server extends that of a client agent. */
+    assert(remote_size <= (int)bytes.size);
+    assert(remote_size <= 0 || (size > 0 && remote_size == size + 1 + (int)origin.size));
     assert(size <= (int)bytes.size);
     assert(size <= 0 || (hello.datacenter.size > 0 && hello.node.size > 0));
     return size < 0 ? -MUX_BAD_HELLO : size;

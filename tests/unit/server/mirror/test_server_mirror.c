@@ -21,7 +21,7 @@
 /* WORDS_MAX is the maximum number of words in a script line. */
 enum { WORDS_MAX = 16, KINDS = DNS_MIRROR_KINDS };
 
-static const char *const kinds[KINDS] = {"service", "node", "address"};
+static const char *const kinds[KINDS] = {"service", "node", "address", "query", "failover"};
 
 static struct world {
     struct store *store;
@@ -30,7 +30,8 @@ static struct world {
     struct buffer out;
     /* the output text that add_check() gives to each health check in a simulated server response */
     struct slice output;
-    bool offline; /* if true, the mirror's attempts to send a query to the servers fail */
+    uint64_t silence_ms; /* for mirror_options */
+    bool offline;        /* if true, the mirror's attempts to send a query to the servers fail */
     struct {
         bool used;
         char entry[300];
@@ -116,6 +117,7 @@ static void start(void)
 {
     const struct mirror_options options = {.store = world.store,
                                            .withhold_ms = MIRROR_WITHHOLD_MS,
+                                           .silence_ms = world.silence_ms,
                                            .fetch = on_fetch,
                                            .cancel = on_cancel,
                                            .asked_s = on_asked_s,
@@ -660,6 +662,30 @@ static void a_refresh_forgets_all_indexes(void **state)
          "> service db: n1@1.1.1.1 n1@1.1.1.1\n");
 }
 
+/* Another datacenter may be rebuilt during an outage, and its new indexes need not be lower. The
+ * age of the data counts from the outage, not from the last response to a blocking query. */
+static void another_datacenter_is_fetched_anew_after_a_failure(void **state)
+{
+    (void)state;
+    world.silence_ms = 10 * 1000;
+    tell("restart\n"
+         "want service db\n"
+         "> ask service db for a second\n"
+         "answer service db 5 n1@1.1.1.1/db\n"
+         "> news\n"
+         "> ask service db index=5\n"
+         "elapse 50\n"
+         "fail service db\n"
+         "age\n"
+         "> age 10 s\n"
+         "elapse 1\n"
+         "> ask service db\n"
+         "answer service db 5 n2@1.1.1.2/db\n"
+         "> ask service db index=5\n"
+         "show service db\n"
+         "> service db: n2@1.1.1.2\n");
+}
+
 /* However long the servers have been failing, the mirror retries within a second. The retry is not
  * a blocking query. */
 static void retries_stay_frequent(void **state)
@@ -1189,6 +1215,7 @@ int main(void)
         TEST(what_is_no_news_costs_no_patience),
         TEST(another_cluster_is_believed),
         TEST(a_refresh_forgets_all_indexes),
+        TEST(another_datacenter_is_fetched_anew_after_a_failure),
         TEST(retries_stay_frequent),
         TEST(saved_entries_wait_for_a_server),
         TEST(a_full_store_evicts_the_least_recently_queried),

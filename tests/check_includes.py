@@ -50,7 +50,7 @@ MODULES = (
     ("server/agent", "agent.h", BASE + " server/net server/state server/json server/config server/check"),
     ("server/http", "http.h", BASE + " server/net server/state server/snapshot server/forward server/replica"),
     ("server/rpc", "rpc.h", BASE + " server/net server/json server/http"),
-    ("server/v1", "v1.h consul_state.h",
+    ("server/v1", "v1.h acl_fetch.h acl_secondary.h consul_state.h",
      BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
      " server/gossip/core server/gossip server/forward server/replica server/agent server/http"),
     ("server/daemon", "daemon.h daemon_dns.h",

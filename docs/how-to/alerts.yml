@@ -99,3 +99,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach datacenter {{ $labels.datacenter }}."
           page: docs/how-to/standby-datacenter.md#when-the-link-fails
+      - alert: ProconsulAclReplicationStopped
+        expr: consul_acl_replication_stopped > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "ACL replication has stopped on {{ $labels.instance }}, because the primary datacenter is another cluster now. Revoked tokens keep working."
+          page: docs/how-to/acl-replication.md#resume-replication
+      - alert: ProconsulAclReplicationFailing
+        expr: consul_acl_replication_healthy == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot copy the ACLs of the primary datacenter."
+          page: docs/how-to/acl-replication.md#replication-fails

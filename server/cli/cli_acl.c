@@ -568,6 +568,70 @@ static int acl_set_agent_token(const struct cli_call *call)
     return status;
 }
 
+/* Returns the response as a value to release with json_decref, or prints `failure` and the reason
+ * and returns NULL. */
+static json_t *replication_ask(const struct cli_call *call, const char *method, const char *path,
+                               const char *failure)
+{
+    struct errmsg err = {"the response is not JSON"};
+    struct cli_answer answer = {0};
+    json_t *json = cli_ask(call, method, path, SLICE_EMPTY, &answer, &err) == 0
+                       ? json_loadb(answer.body.data, answer.body.size, 0, NULL)
+                       : NULL;
+
+    if (json == NULL) {
+        (void)cli_fail("%s: %s", failure, err.text);
+    }
+    buffer_deinit(&answer.body);
+    return json;
+}
+
+static int acl_replication_show(const struct cli_call *call)
+{
+    static const char *const members[] = {"SourceDatacenter", "ReplicationType", "LastSuccess",
+                                          "LastError", "LastErrorMessage"};
+    json_t *status =
+        replication_ask(call, "GET", "/v1/acl/replication", "Error reading the status");
+
+    if (status == NULL) {
+        return 1;
+    }
+    const bool enabled = json_is_true(json_object_get(status, "Enabled"));
+    const bool running = json_is_true(json_object_get(status, "Running"));
+
+    (void)printf("%-18s%s\n", "State:",
+                 !enabled  ? "primary datacenter"
+                 : running ? "running"
+                           : "stopped");
+    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
+        const char *text = json_slice(json_object_get(status, members[i])).data;
+
+        if (text[0] != '\0' && strncmp(text, "0001-", strlen("0001-")) != 0) {
+            (void)printf("%s:%*s%s\n", members[i], 17 - (int)strlen(members[i]), "", text);
+        }
+    }
+    json_decref(status);
+    return enabled && !running ? 2 : 0;
+}
+
+static int acl_replication_continue(const struct cli_call *call)
+{
+    const bool dry = cli_option_on(call, "dry-run");
+    json_t *counts = replication_ask(
+        call, "PUT", dry ? "/v1/acl/replication/resume?dry-run" : "/v1/acl/replication/resume",
+        "Error resuming ACL replication");
+
+    if (counts == NULL) {
+        return 1;
+    }
+    (void)printf(dry ? "Resuming would write %lld and remove %lld ACL records\n"
+                     : "ACL replication resumed: %lld records written, %lld removed\n",
+                 json_integer_value(json_object_get(counts, "Written")),
+                 json_integer_value(json_object_get(counts, "Removed")));
+    json_decref(counts);
+    return 0;
+}
+
 int cli_login(const struct cli_call *call)
 {
     return cli_fail("%s: Proconsul has no auth methods. Create tokens with `acl token create` and "
@@ -756,6 +820,29 @@ static const struct cli_command token_commands[] = {
     {0},
 };
 
+static const struct cli_option resume_options[] = {
+    {"dry-run", CLI_SWITCH, NULL, "Only counts the records that would be written and removed."},
+    {0},
+};
+
+static const struct cli_command replication_commands[] = {
+    {.name = "resume",
+     .synopsis = "Resumes replication after the primary datacenter was migrated or rebuilt",
+     .arguments = "[options]",
+     .about = "Run it in each secondary datacenter. It removes the global tokens, policies and "
+              "roles that the primary datacenter does not have, so check with -dry-run first.",
+     .examples = "acl replication resume -dry-run",
+     .options = resume_options,
+     .run = acl_replication_continue},
+    {.name = "status",
+     .synopsis = "Shows whether this datacenter copies the ACLs of the primary datacenter",
+     .arguments = "[options]",
+     .about = "The exit status is 2 if replication has stopped.",
+     .examples = "acl replication status",
+     .run = acl_replication_show},
+    {0},
+};
+
 const struct cli_command cli_acl_commands[] = {
     {.name = "bootstrap",
      .synopsis = "Creates the initial management token, which has all permissions",
@@ -769,6 +856,9 @@ const struct cli_command cli_acl_commands[] = {
     {.name = "policy",
      .synopsis = "Manages policies (named sets of rules)",
      .commands = policy_commands},
+    {.name = "replication",
+     .synopsis = "Manages the replication of ACLs to a secondary datacenter",
+     .commands = replication_commands},
     {.name = "role",
      .synopsis = "Manages roles (named sets of policies)",
      .commands = role_commands},

@@ -18,6 +18,7 @@ static void build_tokens(struct config_builder *builder)
                               "acl.tokens.agent_recovery"},
         [ACL_USE_DNS] = {"acl.tokens.dns"},
         [ACL_USE_FILES] = {"acl.tokens.config_file_service_registration"},
+        [ACL_USE_REPLICATION] = {"acl_replication_token", "acl.tokens.replication"},
         [ACL_USE_MANAGEMENT] = {"acl_master_token", "acl.tokens.master",
                                 "acl.tokens.initial_management"},
     };
@@ -54,6 +55,10 @@ static void build_acl(struct config_builder *builder)
     acl->key_list = builder_bool(builder, "acl.enable_key_list_policy",
                                  builder_bool(builder, "acl_enable_key_list_policy", false));
     acl->persist = builder_bool(builder, "acl.enable_token_persistence", false);
+    acl->token_replication =
+        builder_bool(builder, "acl.enable_token_replication",
+                     builder_bool(builder, "enable_acl_replication",
+                                  builder_text(builder, "acl_replication_token", "")[0] != '\0'));
     acl->ttl_ms = policy_ms < token_ms ? policy_ms : token_ms;
     if (!acl->allow && strcmp(policy, "deny") != 0) {
         builder_fail(builder, "Unsupported default ACL policy: %.100s", policy);

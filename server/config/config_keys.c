@@ -9,7 +9,6 @@
 #include "server/config/config_internal.h"
 
 /* Explanations that many of the keys below share. */
-static const char note_one_datacenter[] = "Proconsul supports a single datacenter";
 static const char note_no_mesh[] = "Proconsul has no service mesh";
 static const char note_enterprise[] = "this is a feature of Consul Enterprise";
 static const char note_consul_internal[] = "this setting is internal to Consul";
@@ -220,14 +219,14 @@ const struct config_key config_keys[] = {
     {"acl.down_policy", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl.tokens.master", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl.tokens.initial_management", CONFIG_STRING, CONFIG_HONOURED, NULL},
-    {"acl.tokens.replication", CONFIG_STRING, CONFIG_IGNORED, note_one_datacenter},
+    {"acl.tokens.replication", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl.tokens.agent_master", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl.tokens.agent_recovery", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl.tokens.default", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl.tokens.agent", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl.tokens.config_file_service_registration", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl.tokens.dns", CONFIG_STRING, CONFIG_HONOURED, NULL},
-    {"acl.enable_token_replication", CONFIG_BOOL, CONFIG_IGNORED, note_one_datacenter},
+    {"acl.enable_token_replication", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"acl.enable_key_list_policy", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"acl.enable_token_persistence", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"acl.msp_disable_bootstrap", CONFIG_BOOL, CONFIG_IGNORED, note_enterprise},
@@ -244,14 +243,14 @@ const struct config_key config_keys[] = {
     {"acl_default_policy", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl_down_policy", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl_master_token", CONFIG_STRING, CONFIG_HONOURED, NULL},
-    {"acl_replication_token", CONFIG_STRING, CONFIG_IGNORED, note_one_datacenter},
+    {"acl_replication_token", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl_token", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"acl_ttl", CONFIG_DURATION, CONFIG_HONOURED, NULL},
     {"acl_disabled_ttl", CONFIG_DURATION, CONFIG_IGNORED,
      "the ACL cache uses the shorter of token_ttl and policy_ttl"},
     {"acl_enable_key_list_policy", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"acl_enforce_version_8", CONFIG_BOOL, CONFIG_IGNORED, "all ACL rules are always enforced"},
-    {"enable_acl_replication", CONFIG_BOOL, CONFIG_IGNORED, note_one_datacenter},
+    {"enable_acl_replication", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"verify_incoming", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"verify_incoming_rpc", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"verify_incoming_https", CONFIG_BOOL, CONFIG_HONOURED, NULL},

@@ -16,6 +16,7 @@ static const char *const reloadable[] = {
     "acl_token",
     "acl_agent_token",
     "acl_agent_master_token",
+    "acl_replication_token",
     "tls.*",
     "tls_*",
     "verify_*",

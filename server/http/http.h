@@ -196,6 +196,9 @@ struct http_options {
     struct store *store;
     struct replica *replica;
     struct watch_table *watches;
+    /* On a server, looks elsewhere for a token that the store lacks. If it returns true, it must
+     * call http_acl_resume later, unless the request is cancelled. May be NULL. */
+    bool (*find_token)(struct http_request *request);
     struct metrics *metrics; /* NULL disables metrics. */
     /* Optional check that runs before each handler. If it returns false, it has taken over the
      * request. It must then respond, or pass the request to http_route_dispatch later. */
@@ -383,6 +386,8 @@ bool http_shows(const struct http_request *request, bool may);
  * because the permissions may have changed. If the check fails, sends an error response and returns
  * false. http_read_start calls this function each time before it reads the store. */
 bool http_judge_again(struct http_request *request);
+/* Authorizes and serves a request for which http_options.find_token has returned true. */
+void http_acl_resume(struct http_request *request);
 /* Adds the header of http_shows for any caller. The decision to call this function must not depend
  * on the hidden data. */
 void http_note_hidden(const struct http_request *request);

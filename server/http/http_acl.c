@@ -454,10 +454,37 @@ static bool leader_is_needed(const struct http_request *request)
     return freshness.known_leader || !leader_is_optional(request);
 }
 
-static void leader_resume(struct http_conn *conn)
+static void dispatch_resume(struct http_conn *conn)
 {
     http_conn_enter(conn);
     dispatch_now(&conn->request);
+    http_conn_leave(conn);
+}
+
+void http_acl_resume(struct http_request *request)
+{
+    http_request_run(request, dispatch_resume);
+}
+
+/* Returns true if the request waits because its token is unknown here, but may exist elsewhere. */
+static bool token_is_sought(struct http_request *request)
+{
+    const struct http_options *options = &request->conn->http->options;
+
+    if (options->find_token == NULL || request->caller.rights != NULL ||
+        request->private->token == NULL) {
+        return false;
+    }
+    request_resolve(request, http_token_secret(request));
+    return request->caller.rights == NULL && options->find_token(request);
+}
+
+static void leader_resume(struct http_conn *conn)
+{
+    http_conn_enter(conn);
+    if (!token_is_sought(&conn->request)) {
+        dispatch_now(&conn->request);
+    }
     http_conn_leave(conn);
 }
 

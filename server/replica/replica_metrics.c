@@ -250,6 +250,8 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_ACL:
     case COMMAND_QUERY:
+    case COMMAND_ACL_COPY:
+    case COMMAND_ACL_STATUS:
     case COMMAND_MEMBER:
     case COMMAND_ATTESTED:
         break;

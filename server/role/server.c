@@ -11,6 +11,7 @@
 #include "raft/raft.h"
 #include "server/base/wall.h"
 #include "server/net/port.h"
+#include "server/v1/acl_secondary.h"
 #include "session/session.h"
 
 /* pause between two scans of the store for the patroni.* metrics */
@@ -149,7 +150,8 @@ static int server_start_http(struct server *server, struct errmsg *err)
                                    .router = server->router,
                                    .watches = server->watches,
                                    .gate = server_takeover_gate,
-                                   .gate_context = server};
+                                   .gate_context = server,
+                                   .find_token = acl_secondary_find_token};
 
     server->daemon.v1.router = server->router;
     server->daemon.v1.coordinates = v1_coordinates_new(server->daemon.loop, server->replica);
@@ -192,8 +194,10 @@ static int server_start(void *context, struct errmsg *err)
                                                 .metrics = daemon->metrics,
                                                 .datacenter = daemon->config->datacenter,
                                                 .limits = server_reconcile_limits(daemon->config)});
-    server->agent = (struct server_agent){
-        .loop = daemon->loop, .config = daemon->config, .replica = server->replica};
+    server->agent = (struct server_agent){.loop = daemon->loop,
+                                          .config = daemon->config,
+                                          .replica = server->replica,
+                                          .v1 = &daemon->v1};
     const struct agent_catalog catalog = server_agent_catalog(&server->agent);
 
     if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0 ||
@@ -229,6 +233,7 @@ static void server_stop(void *context)
     server_subscribe_stop(server);
     server_takeover_stop(server);
     server_acl_stop(&server->acl);
+    acl_secondary_stop(&daemon->v1);
     server_ca_stop(&server->ca);
     server_ties_stop(&server->ties);
     daemon_stop_agent(daemon);
@@ -307,6 +312,7 @@ static void server_on_credentials(void *context, bool redial)
      * servers close any connection that they no longer accept. */
     (void)redial;
     remote_dns_refresh(server->dns.remotes);
+    server_replication_restart(&server->acl.replication);
     server_acl_refresh(&server->acl);
 }
 

@@ -3,10 +3,12 @@
 
 /* A server's background work for ACLs. Every server updates the DNS responder's permissions
  * whenever those of the DNS token change. The leader also creates the built-in ACL records and the
- * configured management token, and removes expired tokens. */
+ * configured management token, and removes expired tokens. In a secondary datacenter it copies
+ * the records of the primary datacenter instead of creating any. */
 
 #include "kv/watch.h"
 #include "server/daemon/daemon.h"
+#include "server/role/server_replication.h"
 
 /* State of a server's background work for ACLs. A zeroed struct means that the work has not
  * started, and all functions accept that state. */
@@ -19,6 +21,7 @@ struct server_acl {
     uint64_t dns_due_ms;    /* Unix time at which to refresh the DNS permissions; 0 for never */
     uint64_t reap_due_ms;   /* when to look for expired tokens next (uv_now) */
     unsigned reaped;        /* expired tokens found in the current pass */
+    struct server_replication replication;
     bool watched, initializing;
     /* This server's own configuration disables ACLs, but those of the cluster may apply. Set it
      * before server_acl_start. */
@@ -40,8 +43,9 @@ void server_acl_stop(struct server_acl *acl);
 
 /* Looks up the ACL token with this secret in `txn`, and fills `*out` so that it describes a caller
  * with that token. Returns the token's permissions. `*out` points to them, and they must be
- * released with free(). Returns NULL if ACLs are disabled or the token is unknown. */
-struct rights *server_acl_resolve(const struct config *config, struct store_txn *txn,
-                                  struct slice secret, struct caller *out);
+ * released with free(). Returns NULL if ACLs are disabled or the token is unknown. A
+ * secondary datacenter then looks the token up in the background. */
+struct rights *server_acl_resolve(struct v1 *v1, struct store_txn *txn, struct slice secret,
+                                  struct caller *out);
 
 #endif

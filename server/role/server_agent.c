@@ -69,7 +69,7 @@ static int server_agent_tell(struct server_agent_fetch *fetch)
         return rc;
     }
     struct rights *rights =
-        server_acl_resolve(fetch->way->config, &txn, slice_from_text(fetch->token), &fetch->caller);
+        server_acl_resolve(fetch->way->v1, &txn, slice_from_text(fetch->token), &fetch->caller);
 
     rc = catalog_node_get(&txn, buffer_slice(&fetch->node), &node);
     if (rc == STORE_OK && !caller_sees(&fetch->caller, node.name, SLICE_EMPTY)) {
@@ -157,7 +157,7 @@ static void server_agent_send(const struct server_agent *way, struct slice token
     int rc = store_read_begin(replica_store(way->replica), &txn);
 
     if (rc == STORE_OK) {
-        struct rights *rights = server_acl_resolve(way->config, &txn, token, &caller);
+        struct rights *rights = server_acl_resolve(way->v1, &txn, token, &caller);
 
         rc = command_authorize(&txn, &caller, command, &result.error);
         free(rights);

@@ -7,6 +7,7 @@
 #include "server/state/restore_history.h"
 
 struct replica;
+struct v1;
 
 /* What the agent inside a server needs to read and write the catalog through the server's replica.
  * All pointers are borrowed. `restores` must be zeroed before the first use. */
@@ -14,6 +15,7 @@ struct server_agent {
     uv_loop_t *loop;
     const struct config *config;
     struct replica *replica;
+    struct v1 *v1;
     struct restore_history restores;
 };
 

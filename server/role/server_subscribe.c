@@ -2,6 +2,7 @@
 
 #include "server/net/port.h"
 #include "server/role/server.h"
+#include "server/v1/acl_secondary.h"
 
 static enum subscribe_service subscribe_service(void *context)
 {
@@ -11,6 +12,13 @@ static enum subscribe_service subscribe_service(void *context)
     return service == RPC_SERVES_ALL     ? SUBSCRIBE_SERVES_ALL
            : service == RPC_SERVES_STALE ? SUBSCRIBE_SERVES_LAST_RESORT
                                          : SUBSCRIBE_SERVES_NONE;
+}
+
+static void subscribe_on_unknown_token(void *context, struct slice secret)
+{
+    struct server *server = context;
+
+    acl_secondary_look_up(&server->daemon.v1, secret);
 }
 
 static void subscribe_on_connection(void *context, struct stream *stream)
@@ -33,6 +41,7 @@ int server_subscribe_start(struct server *server, struct errmsg *err)
                                               .acl = &server->daemon.config->acl,
                                               .datacenter = server->daemon.config->datacenter,
                                               .service = subscribe_service,
+                                              .on_unknown_token = subscribe_on_unknown_token,
                                               .context = server};
 
     server->subscribe = subscribe_new(&options);

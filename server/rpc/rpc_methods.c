@@ -13,6 +13,7 @@
 #define PUT(target, from) .request = "PUT /v1/" target, .body = (from)
 #define DELETE(target) .request = "DELETE /v1/" target
 #define KV_PUT(more) PUT("kv/{DirEnt.Key}?flags={#DirEnt.Flags}" more, "DirEnt.Value"), .flags = RPC_RAW
+#define TOKENS(more) READ("acl/tokens?policy={Policy}&role={Role}&authmethod={AuthMethod}&servicename={ServiceName}" more, "Tokens")
 #define DONE .answer = "{}"
 /* Maps an RPC method to a read whose result is always empty. The read supports blocking queries, so
  * that agents that watch it do not poll in a tight loop. */
@@ -110,7 +111,11 @@ static const struct rpc_method methods[] = {
     {"ACL.PolicyResolve", READ("internal/acl/policies/{,PolicyIDs}", "Policies")},
     {"ACL.RoleResolve", READ("internal/acl/roles/{,RoleIDs}", "Roles")},
     {"ACL.BootstrapTokens", PUT("acl/bootstrap", "")},
-    {"ACL.TokenList", READ("acl/tokens?policy={Policy}&role={Role}&authmethod={AuthMethod}&servicename={ServiceName}", "Tokens")},
+    {"ACL.TokenBatchRead", .request = "POST /v1/internal/acl/token-batch", .body = "", .member = "Tokens"},
+    {"ACL.PolicyBatchRead", .request = "POST /v1/internal/acl/policy-batch", .body = "", .member = "Policies"},
+    {"ACL.TokenList", "IncludeLocal", TOKENS("")},
+    {"ACL.TokenList", "IncludeGlobal", TOKENS("&global")},
+    {"ACL.TokenList", TOKENS("")},
     {"ACL.TokenSet", "Create", PUT("acl/token", "ACLToken")},
     {"ACL.TokenSet", PUT("acl/token/{ACLToken.AccessorID}", "ACLToken")},
     {"ACL.TokenClone", PUT("acl/token/{ACLToken.AccessorID}/clone", "ACLToken")},

@@ -6,6 +6,7 @@
 #include "server/state/acl.h"
 
 #include <assert.h>
+#include <endian.h>
 #include <inttypes.h>
 #include <openssl/sha.h>
 #include <string.h>
@@ -646,11 +647,69 @@ int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
         rc = apply_initialize(txn, index, *record, err);
         break;
     }
+    return rc != STORE_OK ? rc : acl_set_index(txn, index);
+}
+
+int acl_set_index(struct store_txn *txn, uint64_t index)
+{
+    store_note(txn, STORE_TOPIC_ACL, SLICE_EMPTY);
+    return store_index_set(txn, ACL_INDEX_NAME, index);
+}
+
+int acl_set_bootstrapped(struct store_txn *txn, uint64_t index)
+{
+    const uint64_t bytes = htole64(index);
+    struct slice value;
+    const int rc = store_get(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
+
+    return rc != STORE_ENOTFOUND ? rc
+                                 : store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY,
+                                             slice_from((const char *)&bytes, sizeof(bytes)));
+}
+
+/* Removes the entry under a stored record's name, unless another record has taken that name. */
+static int name_release(struct store_txn *txn, const struct acl_record *stored)
+{
+    struct acl_key key;
+    struct slice id;
+    const struct slice name = key_of_name(&key, stored->kind, stored->name);
+    const int rc = store_get(txn, STORE_ACL, name, &id);
+
+    if (rc == STORE_OK && slice_equal_nocase(id, stored->id)) {
+        return store_delete(txn, STORE_ACL, name);
+    }
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+int acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record *record,
+                  bool remove)
+{
+    struct acl_record before, after = *record;
+    struct buffer bytes = {0};
+    struct acl_key key;
+    int rc = acl_get(txn, record->kind, record->id, &before);
+
+    if (rc == STORE_ENOTFOUND && remove) {
+        return STORE_OK;
+    }
+    after.create_index = rc == STORE_OK ? before.create_index : index;
+    after.modify_index = index;
+    rc = rc == STORE_OK ? name_release(txn, &before) : rc == STORE_ENOTFOUND ? STORE_OK : rc;
     if (rc != STORE_OK) {
         return rc;
     }
-    store_note(txn, STORE_TOPIC_ACL, SLICE_EMPTY);
-    return store_index_set(txn, ACL_INDEX_NAME, index);
+    if (remove) {
+        return store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
+    }
+    acl_encode(&bytes, &after);
+    rc = bytes.failed
+             ? STORE_ENOMEM
+             : store_put(txn, STORE_ACL, key_of_name(&key, after.kind, after.name), after.id);
+    if (rc == STORE_OK) {
+        rc = store_put(txn, STORE_ACL, key_of(&key, after.kind, after.id), buffer_slice(&bytes));
+    }
+    buffer_deinit(&bytes);
+    return rc;
 }
 
 /* --- settings --- */

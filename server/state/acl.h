@@ -53,7 +53,11 @@ struct acl_record {
      * datacenters. Version 0.3.0 cannot decode a record that has any. */
     struct strings templates;
     bool local;
-    uint64_t created_ms; /* When the token was created, in Unix time. */
+    union {
+        uint64_t created_ms; /* When the token was created, in Unix time. */
+        /* For the copy of a policy, the start of its Hash in the primary datacenter; else 0. */
+        uint64_t source_hash;
+    };
     uint64_t expires_ms; /* When the token expires, in Unix time; 0 means never. */
     uint64_t create_index;
     uint64_t modify_index;
@@ -133,6 +137,17 @@ int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errm
  * message in `err`. */
 int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
               const struct acl_record *record, struct errmsg *err);
+/* Stores `record` as it is, or removes the record with its kind and ID. Unlike acl_apply, this
+ * checks nothing: links may dangle, and the record takes its name from any other that has it.
+ * `record` must not borrow from `txn`. Call acl_set_index afterwards. Returns 0 or a store error.
+ */
+int acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record *record,
+                  bool remove);
+/* Records a change of the ACLs at Raft index `index`, and wakes its watchers. Returns 0 or a store
+ * error. */
+int acl_set_index(struct store_txn *txn, uint64_t index);
+/* Forbids ACL_BOOTSTRAP from now on, unless it is already forbidden. Returns 0 or a store error. */
+int acl_set_bootstrapped(struct store_txn *txn, uint64_t index);
 /* Returns the built-in policy that grants `access`, which is ACCESS_READ or ACCESS_WRITE, to
  * everything. The result borrows from the empty buffers `rules` and `compiled`. The caller checks
  * them for a failed allocation and frees them. */
@@ -163,7 +178,7 @@ enum acl_use {
     ACL_USE_RECOVERY, /* Grants access to this agent's endpoints without contacting a server. */
     ACL_USE_DNS,
     ACL_USE_FILES,       /* For services and checks in configuration files that specify no token. */
-    ACL_USE_REPLICATION, /* For replication between datacenters; stored but never used. */
+    ACL_USE_REPLICATION, /* For reading the ACLs of the primary datacenter. */
     ACL_USE_MANAGEMENT,  /* The initial management token, which the leader creates. */
     ACL_USES
 };
@@ -176,6 +191,8 @@ struct acl_settings {
     bool allow;    /* True if default_policy is "allow". */
     bool key_list; /* True if listing KV keys requires "list" permission (ACCESS_LIST). */
     bool persist;  /* True if the agent saves tokens that are set through its API to disk. */
+    /* True if a secondary datacenter copies all global tokens, instead of only those in use. */
+    bool token_replication;
     enum acl_down_policy down_policy;
     uint32_t ttl_ms; /* How long a client agent caches a token's permissions. */
     char tokens[ACL_USES][ACL_SECRET_BYTES_MAX + 1];

@@ -62,6 +62,8 @@ static int authorize_command(struct store_txn *txn, const struct caller *caller,
         break;
     /* Only servers propose these commands, so no ACL permission allows a client to send them. */
     case COMMAND_LEADER_START:
+    case COMMAND_ACL_COPY:
+    case COMMAND_ACL_STATUS:
     case COMMAND_REAP:
     case COMMAND_COORDINATES:
     case COMMAND_CLUSTER_ID:
@@ -384,6 +386,14 @@ static int apply_query(struct apply *apply, const struct command *command)
     return rc == QUERY_EINVAL ? apply_refused(apply) : rc;
 }
 
+static int apply_acl_copy(struct apply *apply, const struct command *command)
+{
+    const int rc = acl_copy_apply(apply->txn, apply->index, &command->acl_copy, &apply->result->ok,
+                                  &apply->result->error);
+
+    return rc == ACL_EINVAL ? apply_refused(apply) : rc;
+}
+
 static int apply_type(struct apply *apply, const struct command *command,
                       const struct primary_write *primary)
 {
@@ -420,6 +430,11 @@ static int apply_type(struct apply *apply, const struct command *command,
         return apply_query(apply, command);
     case COMMAND_TAKEOVER:
         return takeover_set(apply->txn, &command->takeover, &apply->result->ok);
+    case COMMAND_ACL_COPY:
+        return apply_acl_copy(apply, command);
+    case COMMAND_ACL_STATUS:
+        apply->result->ok = true;
+        return acl_replication_status_set(apply->txn, command->acl_status);
     case COMMAND_CLUSTER_ID:
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
     case COMMAND_AGENT_CAS:

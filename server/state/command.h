@@ -16,6 +16,7 @@
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "server/state/acl.h"
+#include "server/state/acl_replication.h"
 #include "server/state/agent_ca.h"
 #include "server/state/autopilot.h"
 #include "server/state/catalog_write.h"
@@ -62,6 +63,8 @@ enum command_type {
     COMMAND_COORDINATES = 11, /* A batch of network coordinates (state/coordinate.h). */
     COMMAND_CLUSTER_ID = 13,  /* Sets the cluster ID if there is none (state/cluster_id.h). */
     COMMAND_MEMBER = 14,      /* Sets the status of a member (catalog_member_set). */
+    COMMAND_ACL_COPY = 21,    /* Copies the primary datacenter's ACLs (state/acl_replication.h). */
+    COMMAND_ACL_STATUS = 22,  /* Stores the status of ACL replication. */
     COMMAND_ACL = 15,         /* Writes a token, policy or role (state/acl.h). */
     /* Carries details for the event journal, such as the time and the sender. It may wrap another
      * command, whose effects are then recorded in the journal. */
@@ -130,6 +133,11 @@ void command_encode_reap(struct buffer *out, uint64_t tombstone_index);
  * used only with AUTOPILOT_SET_CAS. */
 void command_encode_autopilot(struct buffer *out, enum autopilot_set_mode mode, uint64_t cas,
                               const struct autopilot_config *config);
+/* Encodes a batch of copied ACL records (acl_copy_apply). The result's `ok` is true if no ACL
+ * record had changed since copy->base_index. */
+void command_encode_acl_copy(struct buffer *out, const struct acl_copy *copy);
+/* Encodes the status of ACL replication. */
+void command_encode_acl_status(struct buffer *out, const struct acl_replication_status *status);
 /* Encodes a command that sets the cluster ID unless one exists (cluster_id_set). `id` must not be
  * zero. The result's `ok` is true if the cluster had no ID yet. */
 void command_encode_cluster_id(struct buffer *out, const struct uuid *id);

@@ -53,6 +53,8 @@ struct command {
             uint64_t cas;
             struct autopilot_config config;
         } autopilot;
+        struct acl_copy acl_copy;
+        struct slice acl_status;
         struct uuid cluster_id;
         struct agent_cas agent_cas;
         bool primary_on;

@@ -69,6 +69,18 @@ void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl
     acl_encode(out, record);
 }
 
+void command_encode_acl_copy(struct buffer *out, const struct acl_copy *copy)
+{
+    encode_header_as(out, COMMAND_ACL_COPY, true);
+    acl_copy_encode(out, copy);
+}
+
+void command_encode_acl_status(struct buffer *out, const struct acl_replication_status *status)
+{
+    encode_header_as(out, COMMAND_ACL_STATUS, true);
+    acl_replication_status_encode(out, status);
+}
+
 void command_encode_session_create(struct buffer *out, const struct session *session)
 {
     encode_header(out, COMMAND_SESSION_CREATE);
@@ -308,6 +320,8 @@ bool command_grows(struct slice command)
     case COMMAND_DEREGISTER:
     case COMMAND_REAP:
     case COMMAND_MEMBER:
+    case COMMAND_ACL_COPY: /* A full store must not keep a revoked token alive. */
+    case COMMAND_ACL_STATUS:
     /* The autopilot configuration is one small record, and an operator may need to change it to
      * repair the cluster. It is therefore accepted even when the store is nearly full. */
     case COMMAND_AUTOPILOT:
@@ -506,6 +520,11 @@ static bool decode_plain(struct slice bytes, struct command *out)
         out->takeover.serial = reader_u64(&reader);
         return reader_done(&reader) && out->takeover.phase != TAKEOVER_NONE &&
                out->takeover.phase < TAKEOVER_PHASES;
+    case COMMAND_ACL_COPY:
+        return acl_copy_decode(rest, &out->acl_copy);
+    case COMMAND_ACL_STATUS:
+        out->acl_status = rest;
+        return acl_replication_status_decode(rest, &(struct acl_replication_status){0});
     case COMMAND_CLUSTER_ID:
         out->cluster_id = read_uuid(&reader);
         return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);

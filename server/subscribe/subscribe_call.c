@@ -253,6 +253,9 @@ static int grant_get(struct subscribe *subscribe, struct slice secret, struct gr
         const int rc =
             grant == NULL ? STORE_ENOMEM : grant_resolve(subscribe, secret, &grant->rights);
 
+        if (rc == STORE_ENOTFOUND && subscribe->options.on_unknown_token != NULL) {
+            subscribe->options.on_unknown_token(subscribe->options.context, secret);
+        }
         if (rc != STORE_OK) {
             free(grant);
             return rc;

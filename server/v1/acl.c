@@ -12,22 +12,32 @@
 #include "server/base/random.h"
 #include "server/base/wall.h"
 #include "server/state/authorize.h"
+#include "server/state/cluster_id.h"
+#include "server/v1/acl_secondary.h"
 #include "server/v1/listing.h"
 
 enum {
     ACL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS | HTTP_READ_BARE_404,
     /* maximum number of checks in one request to /v1/internal/acl/authorize */
     ACL_QUESTIONS_MAX = 64,
+    /* maximum size of the policies or tokens that a secondary datacenter reads in one request */
+    ACL_BATCH_BYTES_MAX = 64 * 1024 * 1024,
 };
 
 bool v1_acl_enabled(struct http_request *request)
 {
-    const bool enabled = v1_of(request)->config->acl.enabled;
+    const struct config *config = v1_of(request)->config;
 
-    if (!enabled) {
+    if (!config->acl.enabled) {
         http_reply_text(request, 401, SLICE_LITERAL("ACL support disabled"));
+    } else if (acl_is_secondary(config) && http_has_param(request, ACL_PRIMARY_PARAM)) {
+        http_reply_error(request, 500,
+                         "%s is not the primary datacenter: its primary_datacenter is %s",
+                         config->datacenter, config->primary_datacenter);
+    } else {
+        return true;
     }
-    return enabled;
+    return false;
 }
 
 static bool path_is_below(const struct http_request *request, const char *prefix)
@@ -148,7 +158,7 @@ static void acl_by_name(struct http_request *request)
     if (request->rest.size == 0) {
         http_reply_error(request, 400, "Bad request: Missing %s Name",
                          acl_kind_name(kind_of(request)));
-    } else {
+    } else if (!acl_secondary_serve(request, kind_of(request))) {
         read_start(request, run_by_name);
     }
 }
@@ -161,13 +171,35 @@ static bool has_token(const struct http_request *request)
            !slice_equal(http_token_secret(request), SLICE_LITERAL(ACL_ANONYMOUS_SECRET));
 }
 
+/* Adds the cluster ID to the anonymous token, for a secondary datacenter (struct acl_source). */
+static int put_source(struct store_txn *txn, struct buffer *token)
+{
+    char text[UUID_TEXT_BYTES + 1];
+    struct uuid id;
+    const int rc = cluster_id_get(txn, &id);
+
+    if (rc == STORE_OK && !token->failed) {
+        uuid_format(&id, text);
+        token->size--; /* Reopen the token's object. */
+        json_member_text(token, "ClusterID", text);
+        buffer_append_char(token, '}');
+    }
+    return rc;
+}
+
 static int run_self(struct http_request *request, struct store_txn *txn,
                     struct http_read_result *result)
 {
     struct acl_record record;
-    const int rc = acl_find(txn, ACL_TOKEN, http_token_secret(request), &record);
+    const struct slice secret = http_token_secret(request);
+    const int found = acl_find(txn, ACL_TOKEN, secret, &record);
+    const int rc = read_show(request, txn, found, &record, ACL_VIEW_WHOLE, result);
 
-    return read_show(request, txn, rc, &record, ACL_VIEW_WHOLE, result);
+    return rc == STORE_OK && found == STORE_OK && http_is_remote(request) &&
+                   http_has_param(request, ACL_PRIMARY_PARAM) &&
+                   slice_equal(secret, SLICE_LITERAL(ACL_ANONYMOUS_SECRET))
+               ? put_source(txn, &result->body)
+               : rc;
 }
 
 static void acl_self(struct http_request *request)
@@ -203,14 +235,18 @@ static void list_one(void *context, const struct acl_record *record)
     const struct slice role = http_param_value(listing->request, "role");
     const struct slice service = http_param_value(listing->request, "servicename");
     const bool token = record->kind == ACL_TOKEN;
+    /* A secondary datacenter lists the global tokens, and then reads the secrets that it needs. */
+    const bool global = http_has_param(listing->request, "global");
 
-    if (!acl_is_expired(record->expires_ms, wall_now_ms()) &&
+    if (!acl_is_expired(record->expires_ms, wall_now_ms()) && !(global && record->local) &&
         http_param_value(listing->request, "authmethod").size == 0 &&
         (policy.size == 0 || strings_contain_nocase(record->policies, policy)) &&
         (role.size == 0 || strings_contain_nocase(record->roles, role)) &&
         (service.size == 0 || !token || token_is_for(record, service))) {
         acl_put_record(listing->out, listing->txn, record,
-                       token ? token_view(listing->request) : ACL_VIEW_LISTED);
+                       !token   ? ACL_VIEW_LISTED
+                       : global ? ACL_VIEW_HIDDEN
+                                : token_view(listing->request));
     }
 }
 
@@ -228,7 +264,61 @@ static int run_list(struct http_request *request, struct store_txn *txn,
 
 static void acl_list(struct http_request *request)
 {
-    read_start(request, run_list);
+    if (!acl_secondary_serve(request, kind_of(request))) {
+        read_start(request, run_list);
+    }
+}
+
+static bool batch_has_tokens(const struct http_request *request)
+{
+    return path_is_below(request, "/v1/internal/acl/token");
+}
+
+static int run_batch(struct http_request *request, struct store_txn *txn,
+                     struct http_read_result *result)
+{
+    const bool tokens = batch_has_tokens(request);
+    const json_t *ids = json_find(request->state, tokens ? "AccessorIDs" : "PolicyIDs");
+    struct acl_record record;
+
+    if (!caller_may(&request->caller, RESOURCE_ACL, SLICE_EMPTY,
+                    tokens ? ACCESS_WRITE : ACCESS_READ)) {
+        return CALLER_EDENIED;
+    }
+    buffer_append_char(&result->body, '[');
+    for (size_t i = 0; i < json_array_size(ids); i++) {
+        const int rc = acl_get(txn, tokens ? ACL_TOKEN : ACL_POLICY,
+                               json_slice(json_array_get(ids, i)), &record);
+
+        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+        if (result->body.size > ACL_BATCH_BYTES_MAX) {
+            return STORE_ENOMEM;
+        }
+        if (rc == STORE_OK && !record.local && !acl_is_expired(record.expires_ms, wall_now_ms())) {
+            acl_put_record(&result->body, txn, &record, ACL_VIEW_WHOLE);
+        }
+    }
+    buffer_append_char(&result->body, ']');
+    return acl_index(txn, &result->index);
+}
+
+static void batch_on_free(struct http_request *request)
+{
+    json_decref(request->state);
+}
+
+/* Serves whole policies or global tokens, with their secrets, to a secondary datacenter. */
+static void acl_batch(struct http_request *request)
+{
+    json_t *root = http_body_json(request, "Bad request: Failed to decode request body");
+
+    if (root != NULL) {
+        request->state = root;
+        request->on_free = batch_on_free;
+        read_start(request, run_batch);
+    }
 }
 
 static bool is_linked(struct strings pairs, struct slice id)
@@ -400,6 +490,13 @@ static void acl_put(struct http_request *request)
     acl_form_deinit(&form);
 }
 
+static void acl_create(struct http_request *request)
+{
+    if (!acl_secondary_serve(request, kind_of(request))) {
+        acl_put(request);
+    }
+}
+
 static void acl_clone(struct http_request *request)
 {
     struct acl_form form = {0};
@@ -448,6 +545,9 @@ static void acl_one(struct http_request *request)
     const enum acl_kind kind = kind_of(request);
     const struct slice rest = request->rest;
 
+    if (acl_secondary_serve(request, kind)) {
+        return;
+    }
     if (request->method == HTTP_METHOD_PUT && kind == ACL_TOKEN && rest.size >= clone.size &&
         slice_equal(slice_from(rest.data + rest.size - clone.size, clone.size), clone)) {
         request->rest.size -= clone.size;
@@ -549,6 +649,12 @@ static void acl_bootstrap(struct http_request *request)
     struct slice secret = SLICE_EMPTY;
     struct errmsg err;
 
+    if (acl_is_secondary(v1_of(request)->config)) {
+        http_reply_error(request, 401,
+                         "ACL support disabled: bootstrap the primary datacenter, %s, instead",
+                         v1_of(request)->config->primary_datacenter);
+        return;
+    }
     if (request->body.size == 0) {
         bootstrap_start(request, secret);
         return;
@@ -633,7 +739,7 @@ static void acl_authorize(struct http_request *request)
     json_decref(questions);
 }
 
-/* --- Unsupported features: auth methods, replication and the ACL API before Consul 1.4 --- */
+/* --- Unsupported features: auth methods and the ACL API before Consul 1.4 --- */
 
 static void login_list(struct http_request *request)
 {
@@ -702,16 +808,6 @@ static void acl_logout(struct http_request *request)
     http_reply_error(request, 403, has_token(request) ? "Permission denied" : "ACL not found");
 }
 
-static void acl_replication(struct http_request *request)
-{
-    http_reply_json(
-        request,
-        SLICE_LITERAL("{\"Enabled\":false,\"Running\":false,\"SourceDatacenter\":\"\","
-                      "\"ReplicationType\":\"\",\"ReplicatedIndex\":0,\"ReplicatedRoleIndex\":0,"
-                      "\"ReplicatedTokenIndex\":0,\"LastSuccess\":\"0001-01-01T00:00:00Z\","
-                      "\"LastError\":\"0001-01-01T00:00:00Z\"}"));
-}
-
 static void acl_legacy(struct http_request *request)
 {
     http_reply_error(
@@ -729,9 +825,9 @@ const struct http_route v1_routes_acl[] = {
     {"/v1/acl/tokens", GET, RESOURCE_ACL, BY(acl_list)},
     {"/v1/acl/policies", GET, RESOURCE_ACL, BY(acl_list)},
     {"/v1/acl/roles", GET, RESOURCE_ACL, BY(acl_list)},
-    {"/v1/acl/token", PUT, RESOURCE_ACL, BY(acl_put)},
-    {"/v1/acl/policy", PUT, RESOURCE_ACL, BY(acl_put)},
-    {"/v1/acl/role", PUT, RESOURCE_ACL, BY(acl_put)},
+    {"/v1/acl/token", PUT, RESOURCE_ACL, BY(acl_create)},
+    {"/v1/acl/policy", PUT, RESOURCE_ACL, BY(acl_create)},
+    {"/v1/acl/role", PUT, RESOURCE_ACL, BY(acl_create)},
     {"/v1/acl/token/", ONE, RESOURCE_ACL, BY(acl_one)},
     {"/v1/acl/policy/", ONE, RESOURCE_ACL, BY(acl_one)},
     {"/v1/acl/role/", ONE, RESOURCE_ACL, BY(acl_one)},
@@ -748,6 +844,10 @@ const struct http_route v1_routes_acl[] = {
      .agents_only = true},
     {"/v1/internal/acl/roles/", GET, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_own),
      .agents_only = true},
+    {"/v1/internal/acl/policy-batch", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_batch),
+     .agents_only = true},
+    {"/v1/internal/acl/token-batch", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_batch),
+     .agents_only = true},
     {"/v1/acl/auth-methods", GET, RESOURCE_ACL, BY(login_list)},
     {"/v1/acl/binding-rules", GET, RESOURCE_ACL, BY(login_list)},
     {"/v1/acl/auth-method", PUT, RESOURCE_ACL, BY(login_put)},
@@ -756,7 +856,8 @@ const struct http_route v1_routes_acl[] = {
     {"/v1/acl/binding-rule/", ONE, RESOURCE_ACL, BY(login_one)},
     {"/v1/acl/login", POST, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_login)},
     {"/v1/acl/logout", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_logout)},
-    {"/v1/acl/replication", GET, RESOURCE_PUBLIC, BY(acl_replication)},
+    {"/v1/acl/replication", GET, RESOURCE_PUBLIC, BY(acl_replication_read)},
+    {"/v1/acl/replication/resume", PUT, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_replication_resume)},
     {"/v1/acl/create", PUT, RESOURCE_ACL, BY(acl_legacy)},
     {"/v1/acl/update", PUT, RESOURCE_ACL, BY(acl_legacy)},
     {"/v1/acl/destroy/", PUT, RESOURCE_ACL, BY(acl_legacy)},

@@ -21,6 +21,7 @@
 #include "server/state/coordinate.h"
 #include "server/state/restore_history.h"
 
+struct acl_lookup;
 struct agent;
 struct coordinates;
 struct events;
@@ -58,6 +59,9 @@ struct v1 {
     LIST_HEAD(, metrics_stream) metrics_streams; /* clients that stream the metrics */
     /* keyring requests that wait for the gossip members' responses */
     LIST_HEAD(, keyring_request) keyring_requests;
+    /* unknown tokens that are being looked up in the primary datacenter */
+    LIST_HEAD(, acl_lookup) acl_lookups;
+    bool acl_lookups_stopped;
     struct restore_history restores;
     bool standby; /* This server waits for a migration from Consul to complete. */
     /* v1_routes_with_ui builds the web UI's route in `ui`, and the complete list of route tables in
@@ -207,7 +211,7 @@ void v1_query_fetch_cancel(struct v1_query_fetch *fetch);
 /* --- Functions shared between endpoint families --- */
 
 /* An http_route.check callback that returns whether ACLs are enabled. If they are not, it sends a
- * 401 response. */
+ * 401 response. It also rejects a request that mistakes this datacenter for the primary one. */
 bool v1_acl_enabled(struct http_request *request);
 
 /* Handle /v1/catalog/datacenters and /v1/coordinate/datacenters. */

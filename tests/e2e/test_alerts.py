@@ -37,6 +37,7 @@ def prometheus(cluster, folder):
 def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_path):
     subprocess.run(["promtool", "check", "rules", DOCS / "alerts.yml"], check=True)
     left = set(re.findall(r"alert: Proconsul(\w+)", (DOCS / "alerts.yml").read_text()))
+    left -= {"AclReplicationStopped", "AclReplicationFailing"}  # test_acl_replication.py triggers these.
     authority = Authority(tmp_path)
     authority.run("proconsul tls cert create -server -days 10")
     cluster = shimmed(shim, 3, **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]), **authority.files("server"), limits={"state_max_size": 100 << 20},

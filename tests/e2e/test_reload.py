@@ -149,8 +149,8 @@ def probe(server, path):
     }.get(path) or tls_probe(server, path)
 
 
-# The tests at the end of this file show the effect of these keys.
-ELSEWHERE = ("consul_agent_cidrs", "enable_local_script_checks")
+# The tests at the end of this file, and test_acl_replication.py, show the effect of these keys.
+ELSEWHERE = ("consul_agent_cidrs", "enable_local_script_checks", "acl.tokens.replication", "acl_replication_token")
 
 
 @pytest.mark.parametrize("path, kind, use", [key for key in KEYS if not re.fullmatch(NOT_SECURITY, key[0]) and key[0] not in ELSEWHERE])

@@ -1,0 +1,402 @@
+/* Serves the ACL requests that involve the primary datacenter. */
+
+#include "server/v1/acl_secondary.h"
+
+#include <openssl/crypto.h>
+#include <stdlib.h>
+
+#include "server/base/wall.h"
+#include "server/forward/router.h"
+#include "server/v1/acl_difference.h"
+
+#define ACL_LOG "agent.server.acl"
+
+static bool secret_equal(struct slice a, struct slice b)
+{
+    return a.size == b.size && CRYPTO_memcmp(a.data, b.data, a.size) == 0;
+}
+
+/* --- unknown tokens --- */
+
+/* The lookup of one secret, which all requests with that secret share. */
+struct acl_lookup {
+    LIST_ENTRY(acl_lookup) entry;
+    struct acl_fetch *fetch;
+    LIST_HEAD(, lookup_wait) waits;
+    size_t size;
+    char secret[];
+};
+
+struct lookup_wait {
+    LIST_ENTRY(lookup_wait) entry;
+    struct http_request *request;
+};
+
+static void lookup_on_cancel(struct http_request *request)
+{
+    struct lookup_wait *wait = request->state;
+
+    LIST_REMOVE(wait, entry);
+    free(wait);
+    request->state = NULL;
+    request->on_cancel = NULL;
+}
+
+/* The result does not matter: the requests are authorized with whatever the store has now. */
+static void lookup_on_done(void *context, const struct acl_fetch_result *result)
+{
+    struct acl_lookup *lookup = context;
+
+    if (result != NULL && result->state != ACL_REPLICATION_HEALTHY) {
+        log_write(LOG_DEBUG, ACL_LOG, "cannot look up an unknown token: %s", result->error.text);
+    }
+    LIST_REMOVE(lookup, entry);
+    while (!LIST_EMPTY(&lookup->waits)) {
+        struct http_request *request = LIST_FIRST(&lookup->waits)->request;
+
+        lookup_on_cancel(request);
+        if (result != NULL) {
+            http_acl_resume(request);
+        } else {
+            struct http_conn *conn = request->conn;
+
+            http_conn_enter(conn);
+            http_reply_failure(request, 0, replica_strerror(REPLICA_ENOLEADER));
+            http_conn_leave(conn);
+        }
+    }
+    free(lookup);
+}
+
+static struct acl_lookup *lookup_start(struct v1 *v1, struct slice secret)
+{
+    struct acl_lookup *lookup;
+    size_t count = 0;
+
+    if (v1->store == NULL || v1->acl_lookups_stopped || !acl_is_secondary(v1->config) ||
+        !acl_secret_usable(secret)) {
+        return NULL;
+    }
+    LIST_FOREACH(lookup, &v1->acl_lookups, entry)
+    {
+        if (secret_equal(secret, slice_from(lookup->secret, lookup->size))) {
+            return lookup;
+        }
+        count++;
+    }
+    if (count == ACL_LOOKUPS_MAX || (lookup = calloc(1, sizeof(*lookup) + secret.size)) == NULL) {
+        return NULL;
+    }
+    lookup->size = secret.size;
+    memcpy(lookup->secret, secret.data, secret.size);
+    lookup->fetch = acl_fetch_token(v1, secret, lookup_on_done, lookup);
+    if (lookup->fetch == NULL) {
+        free(lookup);
+        return NULL;
+    }
+    LIST_INSERT_HEAD(&v1->acl_lookups, lookup, entry);
+    return lookup;
+}
+
+void acl_secondary_look_up(struct v1 *v1, struct slice secret)
+{
+    (void)lookup_start(v1, secret); /* The caller tries again while the token is unknown. */
+}
+
+bool acl_secondary_find_token(struct http_request *request)
+{
+    struct acl_lookup *lookup = lookup_start(v1_of(request), http_token_secret(request));
+    struct lookup_wait *wait = lookup == NULL ? NULL : malloc(sizeof(*wait));
+
+    if (wait != NULL) {
+        wait->request = request;
+        LIST_INSERT_HEAD(&lookup->waits, wait, entry);
+        request->state = wait;
+        request->on_cancel = lookup_on_cancel;
+    }
+    return wait != NULL;
+}
+
+void acl_secondary_stop(struct v1 *v1)
+{
+    v1->acl_lookups_stopped = true;
+    while (!LIST_EMPTY(&v1->acl_lookups)) {
+        struct acl_lookup *lookup = LIST_FIRST(&v1->acl_lookups);
+
+        acl_fetch_cancel(lookup->fetch);
+        lookup_on_done(lookup, NULL);
+    }
+}
+
+/* --- requests that wait for the primary datacenter --- */
+
+struct errand {
+    enum acl_table table;
+    struct upstream_call *call;
+    struct acl_fetch *fetch;
+    struct buffer response; /* The primary datacenter's response to a write. */
+};
+
+static void errand_on_cancel(struct http_request *request)
+{
+    struct errand *errand = request->state;
+
+    if (errand->call != NULL) {
+        upstream_cancel(errand->call);
+    }
+    acl_fetch_cancel(errand->fetch);
+    errand->call = NULL;
+    errand->fetch = NULL;
+}
+
+static void errand_on_free(struct http_request *request)
+{
+    struct errand *errand = request->state;
+
+    errand_on_cancel(request);
+    buffer_deinit(&errand->response);
+    free(errand);
+}
+
+static struct errand *errand_new(struct http_request *request)
+{
+    struct errand *errand = calloc(1, sizeof(*errand));
+
+    if (errand != NULL) {
+        request->state = errand;
+        request->on_cancel = errand_on_cancel;
+        request->on_free = errand_on_free;
+    }
+    return errand;
+}
+
+/* The write has succeeded even if it could not be copied. Replication then copies it later. */
+static void write_on_copied(void *context, const struct acl_fetch_result *result)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+    struct errand *errand = request->state;
+
+    (void)result;
+    errand->fetch = NULL;
+    http_conn_enter(conn);
+    if (errand->response.failed) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+    } else {
+        http_reply_json(request, buffer_slice(&errand->response));
+    }
+    http_conn_leave(conn);
+}
+
+/* Responds only when the change is also stored here, so that the client can rely on it at once. */
+static void write_on_answer(void *context, const struct upstream_answer *answer)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+    struct errand *errand = request->state;
+    const bool deletes = request->method == HTTP_METHOD_DELETE;
+
+    errand->call = NULL;
+    http_conn_enter(conn);
+    /* As in acl_delete, a Consul agent is not told that the record was missing. */
+    if (answer->status == 200 || (answer->status == 404 && deletes && http_is_call(request))) {
+        buffer_append_slice(&errand->response, deletes ? SLICE_LITERAL("true") : answer->body);
+        errand->fetch =
+            acl_fetch_written(v1_of(request), errand->table, request->rest,
+                              deletes ? SLICE_EMPTY : answer->body, write_on_copied, request);
+        if (errand->fetch == NULL) {
+            write_on_copied(request, NULL);
+        }
+    } else {
+        http_reply_text(request, answer->status >= 400 ? (int)answer->status : 500, answer->body);
+    }
+    http_conn_leave(conn);
+}
+
+static void write_forward(struct http_request *request, enum acl_table table)
+{
+    const struct v1 *v1 = v1_of(request);
+    struct errand *errand = errand_new(request);
+    struct buffer target = {0};
+
+    http_path_escape(&target, request->path);
+    buffer_append_text(&target, "?" ACL_PRIMARY_PARAM);
+    if (errand != NULL && !target.failed) {
+        const struct upstream_request write = {
+            .method = request->method == HTTP_METHOD_DELETE ? "DELETE" : "PUT",
+            .target = buffer_slice(&target),
+            .token = http_token_abroad(request),
+            .body = request->body};
+
+        errand->table = table;
+        errand->call = router_call(v1->router, slice_from_text(v1->config->primary_datacenter),
+                                   &write, write_on_answer, request);
+    }
+    buffer_deinit(&target);
+    if (errand == NULL || errand->call == NULL) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+    }
+}
+
+/* Returns true if the path, which may end in "/clone", names a local token. */
+static bool names_local_token(const struct http_request *request)
+{
+    struct acl_record token;
+    struct store_txn txn;
+
+    if (request->rest.size < UUID_TEXT_BYTES ||
+        store_read_begin(v1_of(request)->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const bool local = acl_get(&txn, ACL_TOKEN, slice_from(request->rest.data, UUID_TEXT_BYTES),
+                               &token) == STORE_OK &&
+                       token.local;
+
+    store_read_end(&txn);
+    return local;
+}
+
+/* Serves the creation or update of a token that is not stored as a local one. */
+static bool token_put(struct http_request *request)
+{
+    json_t *body = http_body_json(request, "Bad request: Token decoding failed");
+    const bool local = json_is_true(json_find(body, "Local"));
+
+    if (body == NULL) {
+        return true;
+    }
+    json_decref(body);
+    if (!local || request->rest.size > UUID_TEXT_BYTES) { /* A clone is as global as its model. */
+        write_forward(request, ACL_TOKENS);
+    } else if (!acl_replicates(v1_of(request)->config, ACL_TOKENS)) {
+        http_reply_failure(request, 0, "Local tokens are disabled");
+    } else {
+        return false;
+    }
+    return true;
+}
+
+bool acl_secondary_serve(struct http_request *request, enum acl_kind kind)
+{
+    const struct config *config = v1_of(request)->config;
+    const enum acl_table table = kind == ACL_POLICY ? ACL_POLICIES
+                                 : kind == ACL_ROLE ? ACL_ROLES
+                                                    : ACL_TOKENS;
+    const bool reads = request->method == HTTP_METHOD_GET;
+
+    if (!acl_is_secondary(config) || (reads && acl_replicates(config, table)) ||
+        (kind == ACL_TOKEN && names_local_token(request))) {
+        return false;
+    }
+    if (reads && http_is_remote(request)) { /* http_forward would refuse a second hop. */
+        http_reply_error(request, 500, "%s does not replicate these records: read them from %s",
+                         config->datacenter, config->primary_datacenter);
+    } else if (reads) {
+        http_forward(request, slice_from_text(config->primary_datacenter));
+    } else if (kind == ACL_TOKEN && request->method == HTTP_METHOD_PUT) {
+        return token_put(request);
+    } else {
+        write_forward(request, table);
+    }
+    return true;
+}
+
+/* --- the status of replication --- */
+
+static void put_time(struct buffer *out, const char *name, uint64_t ms)
+{
+    char text[WALL_TEXT_BYTES];
+
+    json_member_text(out, name, ms == 0 ? "0001-01-01T00:00:00Z" : wall_format(ms, text));
+}
+
+void acl_replication_read(struct http_request *request)
+{
+    const struct v1 *v1 = v1_of(request);
+    const bool enabled = acl_is_secondary(v1->config);
+    struct acl_replication_status status = {0};
+    struct buffer json = {0};
+    struct store_txn txn;
+    int rc = enabled ? store_read_begin(v1->store, &txn) : STORE_OK;
+
+    if (enabled && rc == STORE_OK) {
+        rc = acl_replication_status_get(&txn, &status);
+        store_read_end(&txn);
+    }
+    json_open(&json, '{');
+    json_member_bool(&json, "Enabled", enabled);
+    json_member_bool(&json, "Running", enabled && status.state != ACL_REPLICATION_STOPPED);
+    json_member_text(&json, "SourceDatacenter", enabled ? v1->config->primary_datacenter : "");
+    json_member_text(&json, "ReplicationType",
+                     !enabled                            ? ""
+                     : v1->config->acl.token_replication ? "tokens"
+                                                         : "policies");
+    json_member_u64(&json, "ReplicatedIndex", status.indexes[ACL_POLICIES]);
+    json_member_u64(&json, "ReplicatedRoleIndex", status.indexes[ACL_ROLES]);
+    json_member_u64(&json, "ReplicatedTokenIndex", status.indexes[ACL_TOKENS]);
+    put_time(&json, "LastSuccess", status.success_ms);
+    put_time(&json, "LastError", status.error_ms);
+    if (status.error.text[0] != '\0') {
+        json_member_text(&json, "LastErrorMessage", status.error.text);
+    }
+    buffer_append_char(&json, '}');
+    if (rc != STORE_OK || json.failed) {
+        http_reply_failure(request, 0, store_strerror(rc != STORE_OK ? rc : STORE_ENOMEM));
+    } else {
+        http_reply_json(request, buffer_slice(&json));
+    }
+    buffer_deinit(&json);
+}
+
+static void resume_on_done(void *context, const struct acl_fetch_result *result)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+    struct errand *errand = request->state;
+    char json[64];
+
+    errand->fetch = NULL;
+    http_conn_enter(conn);
+    if (result->state != ACL_REPLICATION_HEALTHY) {
+        http_reply_failure(request, 0, result->error.text);
+    } else {
+        if (!http_has_param(request, "dry-run")) {
+            log_write(LOG_INFO, ACL_LOG,
+                      "accepted the present cluster of the primary datacenter: written=%zu "
+                      "removed=%zu",
+                      result->written, result->removed);
+        }
+        (void)snprintf(json, sizeof(json), "{\"Written\":%zu,\"Removed\":%zu}", result->written,
+                       result->removed);
+        http_reply_json(request, slice_from_text(json));
+    }
+    http_conn_leave(conn);
+}
+
+void acl_replication_resume(struct http_request *request)
+{
+    struct v1 *v1 = v1_of(request);
+    const struct slice management = slice_from_text(v1->config->acl.tokens[ACL_USE_MANAGEMENT]);
+
+    /* No new token arrives while replication is stopped. The server's configuration is then the
+     * only way to authorize an operator who has none of the old ones. */
+    if (!(management.size > 0 && secret_equal(management, http_token_sent(request))) &&
+        !http_may(request, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE)) {
+        return;
+    }
+    if (!acl_is_secondary(v1->config)) {
+        http_reply_error(request, 400, "Bad request: %s is the primary datacenter",
+                         v1->config->datacenter);
+        return;
+    }
+    struct errand *errand = errand_new(request);
+
+    if (errand != NULL) {
+        errand->fetch = acl_fetch_all(
+            v1, http_has_param(request, "dry-run") ? ACL_FETCH_PREVIEW : ACL_FETCH_ADOPT,
+            resume_on_done, request);
+    }
+    if (errand == NULL || errand->fetch == NULL) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+    }
+}

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
@@ -148,6 +149,26 @@ static int catalog_compare(const void *left, const void *right)
     return strcmp(*(const char *const *)left, *(const char *const *)right);
 }
 
+/* Prints the tags, sorted and separated by commas. */
+static void catalog_print_tags(const json_t *tags)
+{
+    const size_t count = json_array_size(tags);
+    const char **sorted = calloc(count + 1, sizeof(sorted[0]));
+
+    if (sorted == NULL) {
+        (void)cli_fail("out of memory");
+        return;
+    }
+    for (size_t i = 0; i < count; i++) {
+        sorted[i] = json_slice(json_array_get(tags, i)).data;
+    }
+    qsort(sorted, count, sizeof(sorted[0]), catalog_compare);
+    for (size_t i = 0; i < count; i++) {
+        (void)printf("%s%s", i > 0 ? "," : "", sorted[i]);
+    }
+    free(sorted);
+}
+
 static void catalog_print_services(json_t *services, const char **names, bool with_tags)
 {
     size_t count = 0;
@@ -167,10 +188,7 @@ static void catalog_print_services(json_t *services, const char **names, bool wi
             continue;
         }
         (void)printf("%-*s", width + CATALOG_TAGS_GAP, names[i]);
-        tags = json_object_get(services, names[i]);
-        for (size_t at = 0; at < json_array_size(tags); at++) {
-            (void)printf("%s%s", at > 0 ? "," : "", json_string_value(json_array_get(tags, at)));
-        }
+        catalog_print_tags(json_object_get(services, names[i]));
         (void)printf("\n");
     }
 }

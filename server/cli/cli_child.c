@@ -37,7 +37,8 @@ static void child_input(int input)
  * when a program is not found. */
 static void child_exec(const struct cli_child *child)
 {
-    char shell[] = "/bin/sh";
+    char standard[] = "/bin/sh";
+    char *shell = getenv("SHELL");
     char option[] = "-c";
     struct buffer line = {0};
 
@@ -51,8 +52,9 @@ static void child_exec(const struct cli_child *child)
         buffer_append_text(&line, child->argv[i]);
     }
     buffer_append_char(&line, 0);
+    shell = shell == NULL || shell[0] == '\0' || child->ignores_user_shell ? standard : shell;
     if (!line.failed) {
-        (void)execv(shell, (char *[]){shell, option, line.data, NULL});
+        (void)execvp(shell, (char *[]){shell, option, line.data, NULL});
     }
     _exit(127);
 }

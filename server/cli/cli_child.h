@@ -10,8 +10,10 @@
 struct cli_child {
     int argc; /* number of words in `argv` */
     char **argv;
-    /* If true, the words are joined and run by /bin/sh. Otherwise argv[0] is executed. */
+    /* If true, the words are joined and run by $SHELL or /bin/sh. Otherwise argv[0] is executed. */
     bool shell;
+    /* Always use /bin/sh. The shell of an agent's account is usually nologin. */
+    bool ignores_user_shell;
     int input;            /* descriptor for the child's standard input, or -1 for /dev/null */
     const char *name;     /* name of an environment variable to set, or NULL */
     const char *variable; /* value of that environment variable */

@@ -22,6 +22,8 @@ const struct cli_option cli_client_options[] = {
     {"token", CLI_TEXT, "value", "ACL token to send (CONSUL_HTTP_TOKEN)."},
     {"token-file", CLI_TEXT, "path", "File that contains the ACL token (CONSUL_HTTP_TOKEN_FILE)."},
     {"datacenter", CLI_TEXT, "name", "Datacenter to query. Default: the agent's datacenter."},
+    {"namespace", CLI_TEXT, "name", "Accepts only \"default\". Proconsul has no namespaces."},
+    {"partition", CLI_TEXT, "name", "Accepts only \"default\". Proconsul has no partitions."},
     {"stale", CLI_SWITCH, NULL,
      "Allows any server to respond, even without a leader. The data may be out of date."},
     {"ca-file", CLI_TEXT, "path", "PEM file of trusted CA certificates (CONSUL_CACERT)."},
@@ -99,6 +101,17 @@ static int client_split(const char *address, const char *default_port, struct cl
     return 0;
 }
 
+/* Rejects an option of Consul Enterprise unless it selects the default. */
+static int client_check_default(const struct cli_call *call, const char *flag, struct errmsg *err)
+{
+    const char *value = cli_option_text(call, flag);
+
+    return value == NULL || strcmp(value, "default") == 0
+               ? 0
+               : errmsg_set(err, -1, "-%s=%.100s: %ss are a feature of Consul Enterprise", flag,
+                            value, flag);
+}
+
 static int client_find(const struct cli_call *call, struct cli_place *out, struct errmsg *err)
 {
     const char *address = client_setting(call, "http-addr", "CONSUL_HTTP_ADDR");
@@ -106,14 +119,20 @@ static int client_find(const struct cli_call *call, struct cli_place *out, struc
                   /* An "http://" prefix does not override CONSUL_HTTP_SSL=true. */
                   client_is_true(getenv("CONSUL_HTTP_SSL"));
 
+    if (client_check_default(call, "namespace", err) != 0 ||
+        client_check_default(call, "partition", err) != 0) {
+        return -1;
+    }
     address = address == NULL ? "127.0.0.1:8500" : address;
     const char *scheme_end = strstr(address, "://");
 
     if (scheme_end != NULL) {
         const struct slice scheme = slice_from(address, (size_t)(scheme_end - address));
 
-        out->local = slice_equal(scheme, SLICE_LITERAL("unix"));
-        secure = secure || slice_equal(scheme, SLICE_LITERAL("https"));
+        /* An agent passes "https+unix" to its watches if its socket requires TLS. */
+        out->local = slice_equal(scheme, SLICE_LITERAL("unix")) ||
+                     (call->own_agent && slice_equal(scheme, SLICE_LITERAL("https+unix")));
+        secure = secure || slice_starts_with(scheme, SLICE_LITERAL("https"));
         if (!out->local && !slice_equal(scheme, SLICE_LITERAL("https")) &&
             !slice_equal(scheme, SLICE_LITERAL("http"))) {
             return errmsg_set(err, -1, "Unknown protocol scheme: %.*s", (int)scheme.size,

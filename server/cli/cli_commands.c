@@ -129,6 +129,8 @@ static const struct cli_option services_register_options[] = {
     {"port", CLI_UINT, NULL, "Port of the service."},
     {"tag", CLI_TEXT, NULL, "Tag to add to the service. Can be repeated."},
     {"meta", CLI_PAIR, NULL, "Metadata to add to the service. Can be repeated."},
+    {"tagged-address", CLI_PAIR, "name=host[:port]",
+     "Additional address of the service. Can be repeated."},
     {"kind", CLI_TEXT, NULL, "Accepted for compatibility. Proconsul has no service mesh."},
     CLI_END,
 };
@@ -455,8 +457,10 @@ static const struct cli_option lock_options[] = {
     {"name", CLI_TEXT, NULL, "Name of the session that holds the lock."},
     {"pass-stdin", CLI_SWITCH, NULL, "Passes standard input to the child process."},
     {"shell", CLI_SWITCH, NULL,
-     "Runs the child command through /bin/sh. If false, executes it directly. Default: true."},
-    {"try", CLI_DURATION, NULL, "Fails if the lock is not acquired within this time."},
+     "Runs the child command through $SHELL or /bin/sh. If false, executes it directly. Default: "
+     "true."},
+    {"timeout", CLI_DURATION, NULL, "Fails if the lock is not acquired within this time."},
+    {"try", CLI_DURATION, NULL, "Former name of -timeout."},
     {"verbose", CLI_SWITCH, NULL, "Prints a message for each step."},
     CLI_END,
 };
@@ -477,7 +481,8 @@ static const struct cli_option watch_options[] = {
     {"plan", CLI_SWITCH, NULL,
      "Internal. An agent uses this option to run its configured `watches`."},
     {"shell", CLI_SWITCH, NULL,
-     "Runs the child command through /bin/sh. If false, executes it directly. Default: true."},
+     "Runs the child command through $SHELL or /bin/sh. If false, executes it directly. Default: "
+     "true."},
     CLI_END,
 };
 static const struct cli_option maint_options[] = {

@@ -97,7 +97,7 @@ static int lock_put(const struct lock *lock, const struct buffer *path, const ch
 }
 
 /* Returns the ?wait time for the next blocking query on the lock's key. Until the lock is acquired,
- * the time is short and ends by the -try deadline. */
+ * the time is short and ends by the -timeout deadline. */
 static uint64_t lock_wait_ms(const struct lock *lock)
 {
     const uint64_t now_ms = monotonic_now_ms();
@@ -579,7 +579,8 @@ static int lock_hold(struct lock *lock)
 
 int cli_lock(const struct cli_call *call)
 {
-    const int64_t wait_ns = cli_option_duration(call, "try", 0);
+    const int64_t wait_ns =
+        cli_option_duration(call, "timeout", cli_option_duration(call, "try", 0));
     struct errmsg err = {""};
     struct lock lock = {.call = call,
                         .places = cli_option_uint(call, "n", 1),

@@ -9,6 +9,29 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 #include "server/config/config.h"
+#include "server/net/address.h"
+
+/* Reads the definitions in all files that the arguments name, so that a bad file changes nothing.
+ * Returns an owned array, or NULL after printing an error. */
+static json_t *services_read_files(const struct cli_call *call)
+{
+    struct errmsg err = {"out of memory"};
+    json_t *all = json_array();
+
+    for (int i = 0; all != NULL && i < call->argc; i++) {
+        json_t *services = config_read_services(call->argv[i], &err);
+
+        if (json_array_extend(all, services) != 0) {
+            json_decref(all);
+            all = NULL;
+        }
+        json_decref(services);
+    }
+    if (all == NULL) {
+        (void)cli_fail("Error: %s", err.text);
+    }
+    return all;
+}
 
 /* --- register --- */
 
@@ -34,6 +57,34 @@ static int services_register_one(const struct cli_call *call, const json_t *defi
     }
     (void)printf("Registered service: %s\n", name);
     return 0;
+}
+
+/* Adds the -tagged-address options to `service`. Returns false after printing an error. */
+static bool services_add_addresses(const struct cli_call *call, json_t *service)
+{
+    json_t *addresses = json_object();
+    size_t position = 0;
+    const char *pair;
+    bool valid = true;
+
+    while (valid && (pair = cli_option_next(call, "tagged-address", &position)) != NULL) {
+        const size_t key_size = strcspn(pair, "=");
+        char host[CONFIG_HOST_BYTES_MAX + 1];
+        uint16_t port;
+
+        valid = address_parse(pair + key_size + 1, 0, host, sizeof(host), &port) &&
+                json_object_setn_new(addresses, pair, key_size,
+                                     json_pack("{s:s, s:i}", "address", host, "port", port)) == 0;
+        if (!valid) {
+            (void)cli_fail("Invalid Tagged Address: \"%s\" is not NAME=HOST or NAME=HOST:PORT",
+                           pair);
+        }
+    }
+    if (json_object_size(addresses) > 0) {
+        (void)json_object_set(service, "tagged_addresses", addresses);
+    }
+    json_decref(addresses);
+    return valid;
 }
 
 /* Builds a service definition from the options. The caller owns the result. */
@@ -84,21 +135,17 @@ int cli_services_register(const struct cli_call *call)
     if (named) {
         json_t *service = services_from_options(call);
 
-        status = services_register_one(call, service);
+        status = services_add_addresses(call, service) ? services_register_one(call, service) : 1;
         json_decref(service);
+        return status;
     }
-    for (int i = 0; status == 0 && i < call->argc; i++) {
-        struct errmsg err = {""};
-        json_t *services = config_read_services(call->argv[i], &err);
+    json_t *services = services_read_files(call);
 
-        if (services == NULL) {
-            return cli_fail("Error: %s", err.text);
-        }
-        for (size_t at = 0; status == 0 && at < json_array_size(services); at++) {
-            status = services_register_one(call, json_array_get(services, at));
-        }
-        json_decref(services);
+    status = services == NULL;
+    for (size_t at = 0; status == 0 && at < json_array_size(services); at++) {
+        status = services_register_one(call, json_array_get(services, at));
     }
+    json_decref(services);
     return status;
 }
 
@@ -139,22 +186,17 @@ int cli_services_deregister(const struct cli_call *call)
     if (id != NULL) {
         return services_deregister_one(call, id);
     }
-    for (int i = 0; status == 0 && i < call->argc; i++) {
-        struct errmsg err = {""};
-        json_t *services = config_read_services(call->argv[i], &err);
+    json_t *services = services_read_files(call);
 
-        if (services == NULL) {
-            return cli_fail("Error: %s", err.text);
-        }
-        for (size_t at = 0; status == 0 && at < json_array_size(services); at++) {
-            const json_t *service = json_array_get(services, at);
-            const char *name = json_string_value(json_find(service, "id"));
+    status = services == NULL;
+    for (size_t at = 0; status == 0 && at < json_array_size(services); at++) {
+        const json_t *service = json_array_get(services, at);
+        const char *name = json_string_value(json_find(service, "id"));
 
-            name = name == NULL ? json_string_value(json_find(service, "name")) : name;
-            status = name == NULL ? 0 : services_deregister_one(call, name);
-        }
-        json_decref(services);
+        name = name == NULL ? json_string_value(json_find(service, "name")) : name;
+        status = name == NULL ? 0 : services_deregister_one(call, name);
     }
+    json_decref(services);
     return status;
 }
 

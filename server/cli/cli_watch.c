@@ -215,6 +215,18 @@ static void watch_on_signal(int number)
     _exit(0); /* Consul's CLI also exits with status 0. */
 }
 
+/* State for watch_on_hangup. */
+static volatile sig_atomic_t watch_handler_runs, watch_retired;
+
+/* An agent sends SIGHUP when a reload replaces this watch. A running handler must finish first. */
+static void watch_on_hangup(int number)
+{
+    watch_retired = 1;
+    if (!watch_handler_runs) {
+        watch_on_signal(number);
+    }
+}
+
 /* Runs the handler with the result on its standard input. Returns 0 on success. On failure, prints
  * an error and returns 1. */
 static int watch_execute(const struct watch_run *run, const struct buffer *result, uint64_t index)
@@ -237,6 +249,7 @@ static int watch_execute(const struct watch_run *run, const struct buffer *resul
     const struct cli_child child = {.argc = run->call->argc,
                                     .argv = run->call->argv,
                                     .shell = run->shell,
+                                    .ignores_user_shell = run->steadfast,
                                     .input = fileno(file),
                                     .name = "CONSUL_INDEX",
                                     .variable = number};
@@ -362,12 +375,14 @@ static int watch_follow(const struct watch_run *run)
         buffer_append_char(&result, '\n');
         if (!once &&
             (events ? index != before : !slice_equal(buffer_slice(&result), buffer_slice(&last)))) {
+            watch_handler_runs = 1;
             status = run->http != NULL ? watch_post(run->http, &result, index)
                                        : watch_execute(run, &result, index);
+            watch_handler_runs = 0;
         }
         buffer_deinit(&last);
         last = result;
-        if (once || (status != 0 && !run->steadfast)) {
+        if (once || watch_retired || (status != 0 && !run->steadfast)) {
             break;
         }
     }
@@ -389,6 +404,7 @@ static int watch_for_agent(const struct cli_call *outer)
         .call = &call, .plan = plan, .type = config_watch_type(plan, &err), .steadfast = true};
 
     (void)prctl(PR_SET_PDEATHSIG, SIGTERM);
+    (void)signal(SIGHUP, watch_on_hangup);
     (void)prctl(PR_SET_NAME, "proconsul-watch");
     (void)prctl(PR_SET_DUMPABLE, 0);
     closefrom(STDERR_FILENO + 1);

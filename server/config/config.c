@@ -22,6 +22,7 @@ struct config_sources {
     int argc;
     char **argv; /* owned copies */
     struct config_settings settings;
+    json_t *files; /* the -config-file and -config-dir paths */
 };
 
 /* If `rc` is nonzero, records the error in `err` from reading a configuration file or flag, and
@@ -223,6 +224,7 @@ static void config_sources_free(struct config_sources *sources)
         free(sources->argv[i]);
     }
     free(sources->argv);
+    json_decref(sources->files);
     config_settings_deinit(&sources->settings);
     free(sources);
 }
@@ -241,6 +243,7 @@ struct config *config_examine(int argc, char **argv, bool opens_log, struct buff
     }
     struct config_settings *settings = &config->sources->settings;
 
+    config->sources->files = json_incref(flags.files);
     config_merge_sources(settings, &flags);
     config_build_log(settings, opens_log);
     config_warn("skipping files, extension must be .hcl or .json, or config format must be set",
@@ -306,6 +309,25 @@ json_t *config_read_services(const char *path, struct errmsg *err)
 int config_reload(const struct config *old, struct config **out, struct errmsg *err)
 {
     return config_load(old->sources->argc, old->sources->argv, out, err);
+}
+
+void config_list_files(const struct config *config, struct buffer *out)
+{
+    const struct config_tls *const ports[] = {&config->tls_https, &config->tls_rpc};
+
+    for (size_t i = 0; i < json_array_size(config->sources->files); i++) {
+        buffer_printf(out, "%s%c", json_slice(json_array_get(config->sources->files, i)).data, 0);
+    }
+    for (size_t i = 0; i < 2; i++) {
+        const char *const paths[] = {ports[i]->ca_file, ports[i]->ca_path, ports[i]->cert_file,
+                                     ports[i]->key_file};
+
+        for (size_t j = 0; j < sizeof(paths) / sizeof(paths[0]); j++) {
+            if (paths[j] != NULL) {
+                buffer_printf(out, "%s%c", paths[j], 0);
+            }
+        }
+    }
 }
 
 void config_list_unapplied(const struct config *running, const struct config *reloaded,

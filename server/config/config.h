@@ -43,6 +43,9 @@ struct config_reloadable {
     uint64_t txn_request_bytes_max;     /* limits.txn_max_req_len, at least kv_max_value_size */
     /* limits.http_max_conns_per_client; default 200; UINT32_MAX means no limit */
     uint32_t http_conns_per_client_max;
+    /* http_config.read_header_timeout, read_timeout, write_timeout, idle_timeout and
+     * max_header_bytes; 0 selects the HTTP server's default */
+    uint32_t http_header_ms, http_body_ms, http_write_ms, http_idle_ms, http_head_bytes_max;
     /* limits.rpc_max_conns_per_client; default 100; 0 means no limit */
     uint32_t rpc_conns_per_client_max;
     /* limits.rpc_rate and limits.rpc_max_burst, which apply to all requests */
@@ -141,6 +144,8 @@ struct config {
     struct config_gossip gossip_lan;
     /* time after which a failed gossip member is forgotten; default 72 hours */
     uint32_t reconnect_timeout_s;
+    /* advertise_reconnect_timeout: the same, as others apply it to this agent; 0 if not set */
+    uint32_t advertised_reconnect_s;
     char *serf_lan;          /* the listen address for gossip; defaults to bind_addr */
     char **serf_lan_allowed; /* serf_lan_allowed_cidrs: allowed member networks; empty allows all */
     size_t serf_lan_allowed_count;
@@ -163,6 +168,9 @@ struct config {
     int serf_wan_port;    /* default 8302; only servers listen on it */
     char *http_address;   /* addresses.http, or NULL to use client_addr */
     char *dns_address;    /* addresses.dns, or NULL to use client_addr */
+    /* unix_sockets: the owner of the socket files in addresses.http and addresses.https, or "" */
+    const char *unix_socket_user, *unix_socket_group;
+    int unix_socket_mode; /* their permissions, or -1 to apply the umask */
     /* performance.raft_multiplier, which scales Raft's timeouts; default 1 */
     uint32_t raft_multiplier;
     /* performance.rpc_hold_timeout: how long a request may wait for a leader; default 7 s */
@@ -201,6 +209,9 @@ struct config {
     /* If set, SIGTERM makes the agent leave the cluster gracefully and exit with status 0.
      * Otherwise the agent exits with status 1, as in Consul. */
     bool leave_on_terminate;
+    bool auto_reload; /* auto_reload_config: reload when a configuration or TLS file changes */
+    /* server_rejoin_age_max: a server that was down for longer does not start; 0 means no limit */
+    uint32_t rejoin_age_max_s;
     /* If set, the agent does not leave the cluster on SIGINT. The default is true on servers. */
     bool skip_leave_on_interrupt;
     struct acl_settings acl; /* ACL settings. The tokens in them can change at run time. */
@@ -267,6 +278,9 @@ int config_reload(const struct config *old, struct config **out, struct errmsg *
  * does not apply. Each path is preceded by a space. Sets out->failed if memory runs out. */
 void config_list_unapplied(const struct config *running, const struct config *reloaded,
                            struct buffer *out);
+/* Appends the paths of the configuration files and directories and of the TLS files, each followed
+ * by a NUL. Sets out->failed if memory runs out. */
+void config_list_files(const struct config *config, struct buffer *out);
 /* Frees a configuration. Accepts NULL. */
 void config_free(struct config *config);
 /* Prints one line of help for each flag. Write errors are ignored. */

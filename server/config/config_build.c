@@ -17,6 +17,7 @@ enum {
     CONFIG_RAFT_MULTIPLIER_MAX = 10,
     /* limits.request_limits allows a burst of this many seconds' worth of requests */
     CONFIG_REQUEST_BURST_S = 10,
+    CONFIG_HEAD_BYTES_LIMIT = 16 * 1024 * 1024, /* largest allowed http_config.max_header_bytes */
     CONFIG_KV_VALUE_BYTES_LIMIT = 32 * 1024 * 1024, /* largest allowed limits.kv_max_value_size */
     CONFIG_CHECK_OUTPUT_BYTES_LIMIT = 64 * 1024,    /* largest allowed check_output_max_size */
     /* largest allowed bootstrap_expect, which is the maximum number of servers in Raft */
@@ -343,12 +344,52 @@ static void build_process(struct config_builder *builder)
     if (pid_file[0] != '\0') {
         config->pid_file = builder_copy(builder, pid_file);
     }
+    config->auto_reload = builder_bool(builder, "auto_reload_config", false);
     config->leave_on_terminate = builder_bool(builder, "leave_on_terminate", false);
     config->skip_leave_on_interrupt =
         builder_bool(builder, "skip_leave_on_interrupt", config->server);
     builder_strings(builder, "http_config.block_endpoints", &config->http_blocked_prefixes,
                     &config->http_blocked_count, CONFIG_ADDRESSES_MAX);
     build_response_headers(builder);
+}
+
+/* Reads a duration that is either 0 or at least one second. Returns milliseconds. */
+static uint32_t build_timeout_ms(struct config_builder *builder, const char *path)
+{
+    const int64_t ns = builder_duration(builder, path, 0);
+
+    if (ns != 0 && ns < CONFIG_SECOND_NS) {
+        builder_fail(builder, "%s must be at least 1s", path);
+    }
+    return builder_ms(builder, path, 0);
+}
+
+static void build_http_limits(struct config_builder *builder)
+{
+    struct config_reloadable *out = &builder->config->reloadable;
+    const int64_t bytes =
+        builder_int(builder, "http_config.max_header_bytes", 0, INT64_MIN, CONFIG_HEAD_BYTES_LIMIT);
+
+    out->http_header_ms = build_timeout_ms(builder, "http_config.read_header_timeout");
+    out->http_body_ms = build_timeout_ms(builder, "http_config.read_timeout");
+    out->http_write_ms = build_timeout_ms(builder, "http_config.write_timeout");
+    out->http_idle_ms = build_timeout_ms(builder, "http_config.idle_timeout");
+    /* Go's HTTP server allows 4096 bytes more than the setting. */
+    out->http_head_bytes_max = bytes <= 0 ? 0 : (uint32_t)bytes + 4096;
+}
+
+static void build_rejoin(struct config_builder *builder)
+{
+    struct config *config = builder->config;
+
+    config->rejoin_age_max_s = builder_seconds(builder, "server_rejoin_age_max", 0);
+    if (config->rejoin_age_max_s != 0 && config->rejoin_age_max_s < 6 * 3600) {
+        builder_fail(builder, "server_rejoin_age_max must be at least 6h");
+    }
+    config->advertised_reconnect_s = builder_seconds(builder, "advertise_reconnect_timeout", 0);
+    if (config->advertised_reconnect_s != 0 && config->server) {
+        builder_fail(builder, "advertise_reconnect_timeout can only be used on a client");
+    }
 }
 
 void config_build_log(struct config_settings *settings, bool opens)
@@ -387,6 +428,8 @@ void config_build(struct config_settings *settings, bool dev, struct config *con
     build_process(&builder);
     build_log_level(&builder);
     build_limits(&builder);
+    build_http_limits(&builder);
+    build_rejoin(&builder);
     build_autopilot(&builder);
     build_telemetry(&builder);
     config_build_network(&builder);

@@ -2,25 +2,34 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/un.h>
 
 #include "server/base/cidr.h"
 #include "server/base/json.h"
 #include "server/config/config_builder.h"
 
-/* Validates a space-separated list of IP addresses. */
+/* Validates a space-separated list of IP addresses. The HTTP API may also have Unix sockets. */
 static void build_check_addresses(struct config_builder *builder, const char *key, const char *text)
 {
-    char word[64];
+    const size_t path_max = sizeof((struct sockaddr_un){0}.sun_path) - 1;
+    char word[256];
     int used = 0;
     unsigned count = 0;
 
-    while (sscanf(text, " %63s%n", word, &used) == 1) {
-        if (strncmp(word, "unix:", 5) == 0) {
+    while (sscanf(text, " %255s%n", word, &used) == 1) {
+        if (strncmp(word, "unix://", 7) != 0) {
+            if (!config_is_ip(word)) {
+                builder_fail(builder, "%s: invalid ip address: %s", key, word);
+            }
+        } else if (strncmp(key, "addresses.http", 14) != 0) {
             builder_fail(builder, "%s cannot be a unix socket", key);
-        } else if (!config_is_ip(word)) {
-            builder_fail(builder, "%s: invalid ip address: %s", key, word);
-        } else if (++count > DNS_ADDRESSES_MAX) {
+        } else if (word[7] == '\0' || strlen(word + 7) > path_max) {
+            builder_fail(builder, "%s: the path of a Unix socket must have 1 to %zu bytes", key,
+                         path_max);
+        }
+        if (++count > DNS_ADDRESSES_MAX) {
             builder_fail(builder, "%s: more than %d addresses", key, DNS_ADDRESSES_MAX);
         }
         text += used;
@@ -44,6 +53,19 @@ static char *build_address(struct config_builder *builder, const char *path, con
     if (address == NULL) {
         builder_fail(builder, "%s", reason.text);
         return NULL;
+    }
+    if (address[0] == '\0' && text[0] != '\0') {
+        free(address);
+        if (strcmp(path, "bind_addr") == 0 || strcmp(path, "client_addr") == 0) {
+            builder_fail(builder, "%s: %.200s found no address", path, text);
+            return NULL;
+        }
+        /* As in Consul, the other settings fall back to their defaults. */
+        if (!builder->settings->quiet) {
+            log_write(LOG_WARN, "agent", "%s: %.200s found no address; using the default", path,
+                      text);
+        }
+        return otherwise == NULL ? NULL : builder_copy(builder, otherwise);
     }
     /* Rewrite the wildcard "[::]" as "::", which is a valid IP address. Consul accepts the
      * bracketed form, and the sample configuration in its package suggests it. */
@@ -107,10 +129,9 @@ static void build_advertise(struct config_builder *builder)
     }
     if (config->advertise_addr == NULL && !config_is_any_ip(config->bind_addr)) {
         config->advertise_addr = builder_copy(builder, config->bind_addr);
-    } else if (config->advertise_addr == NULL && strchr(config->bind_addr, ':') != NULL) {
-        builder_fail(builder, "bind_addr is \"::\"; set this agent's address with 'advertise'");
     } else if (config->advertise_addr == NULL) {
-        config->advertise_addr = config_address_private(&reason);
+        config->advertise_addr =
+            config_address_default(strchr(config->bind_addr, ':') != NULL, &reason);
         if (config->advertise_addr == NULL) {
             builder_fail(builder, "%s", reason.text);
         }
@@ -146,6 +167,9 @@ static bool build_addresses_meet(const char *a, const char *b)
         const char *found = strstr(b, word);
         const size_t size = strlen(word);
 
+        if (strncmp(word, "unix://", 7) == 0) {
+            continue;
+        }
         if (config_is_any_ip(word) || strncmp(b, "0.0.0.0", 7) == 0 ||
             (found != NULL && (found == b || found[-1] == ' ') &&
              (found[size] == '\0' || found[size] == ' '))) {
@@ -342,6 +366,20 @@ static void build_wan(struct config_builder *builder)
     config->translate_wan_addrs = builder_bool(builder, "translate_wan_addrs", false);
 }
 
+static void build_unix_sockets(struct config_builder *builder)
+{
+    struct config *config = builder->config;
+    const char *mode = builder_text(builder, "unix_sockets.mode", "");
+    const unsigned long bits = strtoul(mode, NULL, 8);
+
+    if (mode[strspn(mode, "01234567")] != '\0' || bits > 07777) {
+        builder_fail(builder, "unix_sockets.mode must be an octal number such as \"0660\"");
+    }
+    config->unix_socket_mode = mode[0] == '\0' ? -1 : (int)(bits & 0777);
+    config->unix_socket_user = builder_text(builder, "unix_sockets.user", "");
+    config->unix_socket_group = builder_text(builder, "unix_sockets.group", "");
+}
+
 void config_build_network(struct config_builder *builder)
 {
     struct config *config = builder->config;
@@ -365,6 +403,7 @@ void config_build_network(struct config_builder *builder)
     if (config->https_address != NULL) {
         build_check_addresses(builder, "addresses.https", config->https_address);
     }
+    build_unix_sockets(builder);
     config->https_port = build_port(builder, "ports.https", -1);
     config->http_port = build_port(builder, "ports.http", 8500);
     config->dns_port = build_port(builder, "ports.dns", 8600);

@@ -147,35 +147,52 @@ uint32_t builder_seconds(struct config_builder *builder, const char *path, int64
     return builder_ms(builder, path, otherwise_ns) / 1000;
 }
 
-void builder_strings(struct config_builder *builder, const char *path, char ***strings,
-                     size_t *count, size_t max)
+static void builder_add_string(struct config_builder *builder, const char *path, const char *text,
+                               char ***strings, size_t *count, size_t max)
 {
-    const json_t *list = builder_get(builder, path);
-    const size_t added = json_array_size(list);
-
-    if (added == 0 || builder->failed) {
-        return;
-    }
-    if (*count + added > max) {
+    if (*count >= max) {
         builder_fail(builder, "%s: more than %zu entries", path, max);
         return;
     }
-    char **grown = realloc(*strings, (*count + added) * sizeof(*grown));
+    char **grown = realloc(*strings, (*count + 1) * sizeof(*grown));
     if (grown == NULL) {
         builder_fail(builder, "out of memory");
         return;
     }
     *strings = grown;
-    for (size_t i = 0; i < added; i++) {
-        struct errmsg reason = {""};
-        char *text =
-            config_address_expand(path, json_string_value(json_array_get(list, i)), &reason);
+    grown[*count] = builder_copy(builder, text);
+    *count += grown[*count] != NULL;
+}
 
-        if (text == NULL) {
+void builder_strings(struct config_builder *builder, const char *path, char ***strings,
+                     size_t *count, size_t max)
+{
+    const json_t *list = builder_get(builder, path);
+
+    for (size_t i = 0; i < json_array_size(list) && !builder->failed; i++) {
+        const char *entry = json_string_value(json_array_get(list, i));
+        struct errmsg reason = {""};
+        char *rest = NULL;
+
+        if (strstr(entry, "{{") == NULL) {
+            builder_add_string(builder, path, entry, strings, count, max);
+            continue;
+        }
+        char *words = config_address_expand(path, entry, &reason);
+
+        if (words == NULL) {
             builder_fail(builder, "%s", reason.text);
             return;
         }
-        grown[(*count)++] = text;
+        /* An empty result is an error, because an empty allow list would allow everything. */
+        if (words[0] == '\0') {
+            builder_fail(builder, "%s: %.200s found no address", path, entry);
+        }
+        for (const char *word = strtok_r(words, " ", &rest); word != NULL;
+             word = strtok_r(NULL, " ", &rest)) {
+            builder_add_string(builder, path, word, strings, count, max);
+        }
+        free(words);
     }
 }
 

@@ -148,11 +148,12 @@ void config_build_log(struct config_settings *settings, bool opens);
 /* Returns whether `text` is an IPv4 or IPv6 address without a port. */
 bool config_is_ip(const char *text);
 bool config_is_any_ip(const char *text); /* true for a wildcard such as "0.0.0.0" or "::" */
-/* Expands the templates {{ GetPrivateIP }}, {{ GetPublicIP }} and {{ GetInterfaceIP "eth0" }} in
- * `text`. Returns a string that the caller frees, or NULL on failure. */
+/* Expands the address templates (template.h) in `text`, the value of the setting `key`. The result
+ * is empty if they find no address. Returns a string that the caller frees, or NULL on failure. */
 char *config_address_expand(const char *key, const char *text, struct errmsg *err);
-/* Returns this machine's private IPv4 address as a string that the caller frees. Like Consul, this
- * function fails unless the machine has exactly one such address. Returns NULL on failure. */
-char *config_address_private(struct errmsg *err);
+/* Returns this machine's private IPv4 address, or its global (otherwise unique local) IPv6 address,
+ * as a string that the caller frees. Like Consul, this function fails unless the machine has
+ * exactly one such address. Returns NULL on failure. */
+char *config_address_default(bool ipv6, struct errmsg *err);
 
 #endif

@@ -34,6 +34,8 @@ static const char *const reloadable[] = {
     "limits.*",
     "!dns_config.threads",
     "dns_config.*",
+    "http_config.*_timeout",
+    "http_config.max_header_bytes",
     "recursors",
     "log_level",
     "raft_snapshot_*",

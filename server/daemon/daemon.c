@@ -181,6 +181,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .bootstrap_expect = config->bootstrap_expect,
         .timing = daemon_gossip_timing(&config->gossip_lan),
         .forget_failed_s = config->reconnect_timeout_s,
+        .advertised_reconnect_s = config->advertised_reconnect_s,
         .encrypt = config->encrypt,
         .forget_keys = config->disable_keyring_file,
         .accept_plain = !config->encrypt_verify_incoming,
@@ -310,6 +311,7 @@ int daemon_reload(struct daemon *daemon, struct errmsg *err)
     /* DNS was reloaded above, but the web UI reads only_passing from here. */
     daemon->config->dns.only_passing = config->dns.only_passing;
     daemon_reload_http(daemon, config);
+    daemon_files_reload(daemon, config);
     daemon_watches_set(daemon, daemon->stopping ? NULL : config);
     config->services = services;
     config->checks = checks;
@@ -335,6 +337,7 @@ void daemon_drain(struct daemon *daemon)
     /* End the log streams first, because they never finish and would delay the drain. */
     daemon_stop_monitor(daemon);
     http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_on_drained, daemon);
+    v1_left(&daemon->v1);
     /* End the blocking queries that the agent serves itself, such as /v1/event/list. */
     if (daemon->agent != NULL) {
         agent_wake_soon(daemon->agent);
@@ -418,6 +421,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
         daemon_metrics_tick(daemon, now_ms);
         daemon_coordinate_tick(daemon, now_ms);
         daemon_watches_tick(daemon);
+        daemon_files_tick(daemon, now_ms);
         if (daemon->http != NULL) {
             http_server_check_follows(daemon->http);
         }
@@ -490,6 +494,11 @@ static bool daemon_close_handles(struct daemon_life *life)
         return true;
     }
     uv_close((uv_handle_t *)&life->on_term, NULL);
+    if (life->leave_requested) {
+        /* The service manager sends SIGTERM about now, because `leave` has just returned. Closing
+         * the handle has restored the default action, which would replace the exit status. */
+        (void)signal(SIGTERM, SIG_IGN);
+    }
     uv_close((uv_handle_t *)&life->on_int, NULL);
     uv_close((uv_handle_t *)&life->on_hup, NULL);
     uv_close((uv_handle_t *)&life->watchdog, NULL);
@@ -543,7 +552,8 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     const struct config *config = daemon->config;
 
     if (activation_begin(err) != 0 || daemon_prepare(life, err) != 0 ||
-        daemon_open_handles(life, err) != 0 || daemon_open_reload_socket(life, err) != 0) {
+        daemon_files_start(daemon, err) != 0 || daemon_open_handles(life, err) != 0 ||
+        daemon_open_reload_socket(life, err) != 0) {
         return -1;
     }
     daemon_note_cluster_ports(config);
@@ -612,6 +622,7 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
 
     const bool guarded = process_guard_start(daemon_stop_signalled, &life);
     daemon_watches_set(daemon, NULL);
+    daemon_files_stop(daemon);
     role->stop(context);
     if (guarded) {
         process_guard_end();

@@ -113,6 +113,7 @@ struct daemon {
     struct http_server *http;
     struct http_hosts hosts; /* the names that `http` accepts; owned */
     struct daemon_coordinate coordinate;
+    struct daemon_files *files;   /* NULL unless a setting needs periodic work on files */
     struct daemon_watch *watches; /* linked list of the configured watches */
     /* batches of metrics that wait for the statsd server's name to be resolved */
     unsigned statsd_batches;

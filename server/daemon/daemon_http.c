@@ -15,7 +15,7 @@ static int http_on_reload(void *context, struct errmsg *err)
     return daemon_reload(context, err);
 }
 
-static void http_on_leave(void *context)
+static bool http_on_leave(void *context)
 {
     struct daemon *daemon = context;
 
@@ -25,6 +25,7 @@ static void http_on_leave(void *context)
         daemon->leaving = true;
         (void)kill(getpid(), SIGTERM); /* daemon_on_signal starts the shutdown. */
     }
+    return daemon->leaving;
 }
 
 static void http_on_read_metrics(void *context)
@@ -62,6 +63,11 @@ static struct http_limits http_limits(const struct config *config)
         .reads = config->reloadable.read_rate,
         .writes = config->reloadable.write_rate,
         .enforced = config->reloadable.request_limits_enforced,
+        .header_ms = config->reloadable.http_header_ms,
+        .body_ms = config->reloadable.http_body_ms,
+        .write_ms = config->reloadable.http_write_ms,
+        .idle_ms = config->reloadable.http_idle_ms,
+        .head_bytes_max = config->reloadable.http_head_bytes_max,
     };
 }
 
@@ -128,6 +134,8 @@ int daemon_start_http(struct daemon *daemon, struct http_options *options, struc
 
     options->loop = daemon->loop;
     options->addresses = config->http_address != NULL ? config->http_address : config->client_addr;
+    options->unix_sockets = (struct unix_socket_access){
+        config->unix_socket_user, config->unix_socket_group, config->unix_socket_mode};
     options->port = config->http_port;
     options->routes =
         v1_routes_with_ui(&daemon->v1, options->upstream != NULL ? v1_client_routes : v1_routes);

@@ -64,11 +64,23 @@ void daemon_auto_encrypt_stop(struct daemon *daemon);
 
 /* --- daemon_watch.c --- */
 
-/* Stops all watches and starts those in `config`, which is borrowed for the call. If `config` is
- * NULL, no watches are started. */
+/* Stops all watches and starts those in `config`, which is borrowed for the call. Running handlers
+ * finish their work. If `config` is NULL, they are terminated and no watches are started. */
 void daemon_watches_set(struct daemon *daemon, const struct config *config);
 /* Restarts the watches whose process has exited. */
 void daemon_watches_tick(struct daemon *daemon);
+
+/* --- daemon_files.c --- */
+
+/* Applies server_rejoin_age_max and auto_reload_config. Call it once data_dir is locked. Returns 0,
+ * or -1 with `err` set if this server was down for too long or memory runs out. */
+int daemon_files_start(struct daemon *daemon, struct errmsg *err);
+/* Watches the files that `config` names from now on. `config` is borrowed for the call. */
+void daemon_files_reload(struct daemon *daemon, const struct config *config);
+/* Starts the work that is due. It may lead to a reload. */
+void daemon_files_tick(struct daemon *daemon, uint64_t now_ms);
+/* Ends the periodic work. The event loop must run again to finish work in progress. */
+void daemon_files_stop(struct daemon *daemon);
 
 /* --- daemon_loss.c --- */
 

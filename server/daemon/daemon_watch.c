@@ -23,7 +23,8 @@ struct daemon_watch {
     uv_pipe_t output;  /* output of the process and its handlers */
     unsigned handles;  /* how many of `process` and `output` are still open */
     uint64_t start_ms; /* earliest time for the next start */
-    bool dismissed;    /* the watch was stopped, and is freed when its handles have closed */
+    bool retired;      /* the watch was stopped, and its process is not restarted */
+    bool dismissed;    /* the watch is not in the list, and is freed when its handles have closed */
     char line[WATCH_LINE_BYTES];
 };
 
@@ -47,7 +48,7 @@ static void watch_on_exit(uv_process_t *process, int64_t status, int signal_numb
 {
     struct daemon_watch *watch = process->data;
 
-    if (!watch->dismissed) {
+    if (!watch->retired) {
         log_write(LOG_ERROR, WATCH_LOG,
                   "a watch process exited and will be restarted: watch=%zu status=%lld signal=%d",
                   watch->number, (long long)status, signal_number);
@@ -130,7 +131,7 @@ static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
 void daemon_watches_tick(struct daemon *daemon)
 {
     for (struct daemon_watch *watch = daemon->watches; watch != NULL; watch = watch->next) {
-        if (watch->handles == 0 && uv_now(daemon->loop) >= watch->start_ms) {
+        if (!watch->retired && watch->handles == 0 && uv_now(daemon->loop) >= watch->start_ms) {
             watch_start(daemon, watch);
         }
     }
@@ -151,27 +152,36 @@ static json_t *watch_options(const struct daemon *daemon, const struct config_tl
 
     /* Connect to the first address on which the HTTP API listens. That works even for a wildcard
      * address such as 0.0.0.0, because Linux treats it as the local host. */
-    return json_pack("[o, o, o]",
-                     json_sprintf("-http-addr=http%s://%s%.*s%s:%d", plain ? "" : "s",
-                                  v6 ? "[" : "", size, first, v6 ? "]" : "",
-                                  plain ? config->http_port : config->https_port),
+    json_t *address =
+        strncmp(first, "unix://", 7) == 0
+            ? json_sprintf("-http-addr=%s%.*s", plain ? "" : "https+", size, first)
+            : json_sprintf("-http-addr=http%s://%s%.*s%s:%d", plain ? "" : "s", v6 ? "[" : "", size,
+                           first, v6 ? "]" : "", plain ? config->http_port : config->https_port);
+
+    return json_pack("[o, o, o]", address,
                      json_sprintf("-client-cert=%s", tls->cert_file != NULL ? tls->cert_file : ""),
                      json_sprintf("-client-key=%s", tls->key_file != NULL ? tls->key_file : ""));
 }
 
 void daemon_watches_set(struct daemon *daemon, const struct config *config)
 {
-    while (daemon->watches != NULL) {
-        struct daemon_watch *watch = daemon->watches;
+    for (struct daemon_watch **at = &daemon->watches; *at != NULL;) {
+        struct daemon_watch *watch = *at;
+        const bool runs = watch->handles > 0 && uv_is_active((uv_handle_t *)&watch->process);
 
-        daemon->watches = watch->next;
-        watch->dismissed = true;
-        if (watch->handles > 0 && uv_is_active((uv_handle_t *)&watch->process)) {
-            /* Kill only the watch process. Any handler that it is running receives SIGTERM when the
-             * process dies. */
-            (void)uv_process_kill(&watch->process, SIGKILL);
+        if (runs) {
+            /* After SIGHUP, the process exits as soon as no handler runs. After SIGKILL, a running
+             * handler receives SIGTERM. */
+            (void)uv_process_kill(&watch->process, config != NULL ? SIGHUP : SIGKILL);
         }
-        watch_release(watch);
+        watch->retired = true;
+        if (runs && config != NULL) {
+            at = &watch->next; /* It stays in the list, so that a shutdown ends its handler. */
+        } else {
+            *at = watch->next;
+            watch->dismissed = true;
+            watch_release(watch);
+        }
     }
     for (size_t i = 0; config != NULL && i < json_array_size(config->watches); i++) {
         json_t *input =

@@ -48,6 +48,7 @@ struct membership {
     void *context;
     struct link_identity identity;
     bool acls;
+    char reconnect[16]; /* The value of GOSSIP_TAG_RECONNECT, or empty. */
     bool synced;
     uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
     struct membership_takeover takeover;
@@ -143,6 +144,9 @@ static void own_tags(const struct membership *membership, const struct member *s
     tag_add(out, "acls", membership->acls ? "1" : "0");
     if (!membership->synced) {
         tag_add(out, MEMBER_TAG_UNSYNCED, "1");
+    }
+    if (membership->reconnect[0] != '\0') {
+        tag_add(out, GOSSIP_TAG_RECONNECT, membership->reconnect);
     }
     if (!server) {
         return;
@@ -715,6 +719,10 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->acls = options->acls;
     membership->takeover.hidden = options->hidden;
     membership->wary_joins = (struct wary_joins){.loop = options->loop, .membership = membership};
+    if (options->advertised_reconnect_s > 0) {
+        (void)snprintf(membership->reconnect, sizeof(membership->reconnect), "%us",
+                       options->advertised_reconnect_s);
+    }
     member_index_init(&membership->member_index);
     (void)uv_timer_init(options->loop, &membership->timer);
     membership->timer.data = membership;

@@ -103,6 +103,8 @@ struct membership_options {
     /* how long a failed member stays in the member list (reconnect_timeout), or 0 for Consul's
      * default of 72 h */
     uint32_t forget_failed_s;
+    /* The same time, as other members apply it to this one. 0 leaves it to them. */
+    uint32_t advertised_reconnect_s;
     /* Gossip key in base64, or NULL. It is ignored if serf/local.keyring exists. */
     const char *encrypt;
     /* Do not save the gossip keys to disk or load them from there (disable_keyring_file is
@@ -164,7 +166,7 @@ const struct member *membership_find_name(const struct membership *membership, s
 void membership_join(struct membership *membership, const char *address,
                      void (*done)(void *context, const char *failure), void *context);
 /* Marks a failed member as left throughout the pool. If `prune` is set, the member is also
- * forgotten. A member that returns anyway becomes alive again. Returns false if no other member has
+ * forgotten. A member that returns anyway becomes alive again. Returns false if no member has
  * this name. */
 bool membership_force_leave(struct membership *membership, struct slice name, bool prune);
 

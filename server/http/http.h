@@ -30,6 +30,7 @@
 #include "server/base/json.h"
 #include "server/base/metrics.h"
 #include "server/base/rate.h"
+#include "server/net/unix_socket.h"
 #include "server/replica/replica.h"
 #include "server/state/acl.h"
 
@@ -139,6 +140,9 @@ struct http_limits {
     /* Requests that exceed the `reads` or `writes` rate limit are rejected. If false, they are
      * logged but still served. */
     bool enforced;
+    /* If not 0, these replace the defaults in http_internal.h for the clients of the HTTP ports. */
+    uint32_t header_ms, body_ms, write_ms, idle_ms;
+    uint32_t head_bytes_max; /* Maximum size of the request line and the headers together. */
 };
 
 /* HTTPS settings. The members after `port` may change at any time, and changes apply to new
@@ -163,7 +167,8 @@ struct http_hosts {
  * and `response_headers`, which it uses only during that call. */
 struct http_options {
     uv_loop_t *loop;
-    const char *addresses; /* Space-separated IP addresses to listen on. */
+    const char *addresses; /* Space-separated IP addresses and "unix://PATH" to listen on. */
+    struct unix_socket_access unix_sockets;
     int port; /* Port for all addresses. 0 picks a free port, and a negative value disables HTTP. */
     const struct http_tls *tls; /* NULL disables HTTPS. */
     /* NULL-terminated array of route tables. Each request is compared with the first route of the

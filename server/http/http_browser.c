@@ -58,7 +58,9 @@ static bool client_is_on_loopback(const struct http_conn *conn)
                   {.ip = {[15] = 1}, .ip_size = 16, .bits = 128}}};
     struct sockaddr_storage from;
 
-    return stream_peer(&conn->stream, &from) != 0 || cidr_list_admits(&loopback, &from);
+    /* A browser cannot reach a Unix socket, and its clients send the socket's path as Host. */
+    return !stream_is_unix(&conn->stream) &&
+           (stream_peer(&conn->stream, &from) != 0 || cidr_list_admits(&loopback, &from));
 }
 
 /* Detects DNS rebinding: a site points its own name at a loopback address, and the browser then

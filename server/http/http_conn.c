@@ -11,6 +11,7 @@
 #include "kv/store.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
+#include "server/http/http_timeouts.h"
 #include "server/net/tls.h"
 
 /* --- connection lifecycle --- */
@@ -333,7 +334,7 @@ void http_conn_next(struct http_conn *conn)
          * closed an idle channel, the agent would still reuse it, and its next call would fail. */
         conn->deadline_ms = UINT64_MAX;
     } else {
-        http_conn_set_deadline(conn, HTTP_IDLE_TIMEOUT_MS);
+        http_conn_set_deadline(conn, http_idle_ms(conn));
     }
     http_conn_resume(conn);
 }
@@ -366,7 +367,7 @@ void http_conn_answered(struct http_conn *conn)
         conn->raw_bytes = 0;
         conn->rate_bytes = 0;
         conn->state = HTTP_CONN_DRAIN;
-        http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
+        http_conn_set_deadline(conn, http_body_ms(conn));
         http_conn_resume(conn);
     } else {
         http_conn_next(conn);
@@ -457,7 +458,7 @@ static int conn_send_rest(struct http_conn *conn, struct slice head, struct http
         return rc;
     }
     conn->write_queued = stream_queue_bytes(&conn->stream);
-    http_conn_set_deadline(conn, HTTP_WRITE_TIMEOUT_MS);
+    http_conn_set_deadline(conn, http_write_ms(conn));
     return 0;
 }
 
@@ -681,7 +682,7 @@ static void conn_on_secure(struct stream *stream, int status)
     if (status == 0 && tls_is_h2(stream->tls)) {
         http_h2_take(stream->context);
     } else if (status == 0 && stream_read_start(stream) == 0) {
-        http_conn_set_deadline(stream->context, HTTP_IDLE_TIMEOUT_MS);
+        http_conn_set_deadline(stream->context, http_idle_ms(stream->context));
     } else {
         log_write(LOG_DEBUG, "agent.http", "TLS handshake failed: error=\"%s\"",
                   stream_strerror(stream, status == 0 ? UV_EOF : status));

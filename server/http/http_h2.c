@@ -12,6 +12,7 @@
 
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
+#include "server/http/http_timeouts.h"
 #include "server/net/h2.h"
 #include "server/net/http_response.h"
 
@@ -508,7 +509,7 @@ void http_h2_take(struct http_conn *conn)
     struct http_server *http = conn->http;
     struct http_h2 *owner = http->draining ? NULL : calloc(1, sizeof(*owner));
     const struct h2_options options = {.streams_max = HTTP_H2_STREAMS_MAX,
-                                       .idle_ms = HTTP_IDLE_TIMEOUT_MS,
+                                       .idle_ms = http_idle_ms(conn),
                                        .handlers = &connection_handlers,
                                        .context = owner};
 

@@ -378,6 +378,7 @@ struct http_server {
     const struct http_route *routes[HTTP_ROUTE_SLOTS]; /* Hash table of options.routes, by path. */
     uv_loop_t *loop;                                   /* Copied from options.loop. */
     struct stream_listener listeners[HTTP_LISTENERS_MAX];
+    char *socket_paths[HTTP_LISTENERS_MAX]; /* The files of the Unix sockets among them. */
     size_t listener_count;
     size_t plain_count; /* Number of plain HTTP listeners. The HTTPS listeners follow them. */
     struct http_conn *conns;

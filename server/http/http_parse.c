@@ -13,6 +13,7 @@
 #include "kv/store.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
+#include "server/http/http_timeouts.h"
 
 enum {
     /* Maximum size of the request line and headers together. */
@@ -312,7 +313,7 @@ static void conn_take_request(struct http_conn *conn)
     }
     conn->state = HTTP_CONN_BODY;
     conn->rate_bytes = 0;
-    http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
+    http_conn_set_deadline(conn, http_body_ms(conn));
     if (conn->expects_continue && conn->in.size == conn->head_bytes &&
         /* If this client agent forwards the request, the "100 Continue" comes from the server that
          * receives it. */
@@ -376,17 +377,19 @@ static bool conn_step_head(struct http_conn *conn)
         return false; /* The input is empty or only the CR of an empty line. */
     }
     const bool first = conn->scanned == 0;
+    const size_t bytes_max =
+        http_limit_or(conn, conn->http->options.limits.head_bytes_max, HEAD_BYTES_MAX);
 
-    if (conn_find_head(conn)) {
+    if (conn_find_head(conn) && conn->head_bytes <= bytes_max) {
         conn_take_request(conn);
         return true;
     }
-    if (conn->in.size > HEAD_BYTES_MAX) {
+    if (conn->in.size > bytes_max) {
         http_conn_refuse(conn, 431, "431 Request Header Fields Too Large");
         return true;
     }
     if (first) {
-        http_conn_set_deadline(conn, HTTP_HEADER_TIMEOUT_MS);
+        http_conn_set_deadline(conn, http_header_ms(conn));
     }
     return false;
 }
@@ -424,7 +427,7 @@ static void conn_body_progress(struct http_conn *conn, size_t count)
     conn->rate_bytes += count;
     if (conn->rate_bytes >= HTTP_RATE_BYTES) {
         conn->rate_bytes = 0;
-        http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
+        http_conn_set_deadline(conn, http_body_ms(conn));
     }
     if (conn->private.relay != NULL) {
         http_relay_step(conn);

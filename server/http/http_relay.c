@@ -11,6 +11,7 @@
 
 #include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
+#include "server/http/http_timeouts.h"
 
 /* The memory that a streamed request body is assumed to hold while it is forwarded. */
 enum { RELAY_STREAMED_BYTES = 512 * 1024 };
@@ -195,7 +196,7 @@ static void relay_on_room(void *context)
     const struct http_relay *relay = context;
 
     if (relay->conn->state == HTTP_CONN_BODY) {
-        http_conn_set_deadline(relay->conn, HTTP_BODY_TIMEOUT_MS);
+        http_conn_set_deadline(relay->conn, http_body_ms(relay->conn));
         http_conn_resume(relay->conn);
     }
 }

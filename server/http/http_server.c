@@ -6,11 +6,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #include "kv/store.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/http/http_internal.h"
+#include "server/http/http_timeouts.h"
 #include "server/net/activation.h"
 #include "server/net/tls.h"
 
@@ -195,7 +197,7 @@ static void conn_on_deadline(struct http_conn *conn)
 
         if (queued + HTTP_RATE_BYTES <= conn->write_queued) {
             conn->write_queued = queued;
-            http_conn_set_deadline(conn, HTTP_WRITE_TIMEOUT_MS);
+            http_conn_set_deadline(conn, http_write_ms(conn));
         } else {
             /* The client has read less than HTTP_RATE_BYTES during a whole write timeout, so drop
              * it and free the response. */
@@ -345,8 +347,8 @@ static void conn_secure(struct http_conn *conn)
     if (tls == NULL || stream_secure(&conn->stream, tls) != 0) {
         http_conn_close(conn);
     } else {
-        http_conn_set_deadline(conn, https->handshake_ms > 0 ? https->handshake_ms
-                                                             : HTTP_IDLE_TIMEOUT_MS);
+        http_conn_set_deadline(conn,
+                               https->handshake_ms > 0 ? https->handshake_ms : http_idle_ms(conn));
     }
 }
 
@@ -357,7 +359,7 @@ void http_conn_start(struct http_conn *conn)
     } else if (stream_read_start(&conn->stream) != 0) {
         http_conn_close(conn);
     } else {
-        http_conn_set_deadline(conn, HTTP_IDLE_TIMEOUT_MS);
+        http_conn_set_deadline(conn, http_idle_ms(conn));
     }
 }
 
@@ -396,6 +398,24 @@ static void server_on_listener_closed(struct stream_listener *listener)
     http_server_maybe_free(http);
 }
 
+static int server_listen_unix(struct http_server *http, const char *path, struct errmsg *err)
+{
+    char *copy = strdup(path);
+    const int fd = copy == NULL ? errmsg_set(err, -1, "out of memory")
+                                : unix_socket_bind(path, &http->options.unix_sockets, err);
+
+    if (fd < 0) {
+        free(copy);
+        return UV_EINVAL;
+    }
+    http->socket_paths[http->listener_count] = copy;
+    http->handles++;
+    const int rc = stream_listen_unix(&http->listeners[http->listener_count++], http->loop, fd,
+                                      LISTEN_BACKLOG);
+
+    return rc == 0 ? 0 : errmsg_set(err, rc, "cannot listen on %s: %s", path, uv_strerror(rc));
+}
+
 static int server_listen(struct http_server *http, const char *scheme, const char *address,
                          int port, struct errmsg *err)
 {
@@ -408,14 +428,17 @@ static int server_listen(struct http_server *http, const char *scheme, const cha
                           "too many HTTP and HTTPS addresses: at most %d are supported",
                           HTTP_LISTENERS_MAX);
     }
+    listener->context = http;
+    listener->on_connection = server_on_connection;
+    listener->on_close = server_on_listener_closed;
+    if (strncmp(address, "unix://", 7) == 0) {
+        return server_listen_unix(http, address + 7, err);
+    }
     if (stream_address(address, (uint16_t)port, &storage) != 0) {
         return errmsg_set(err, UV_EINVAL, "HTTP address \"%s\" is not an IP address", address);
     }
     http->listener_count++;
     http->handles++;
-    listener->context = http;
-    listener->on_connection = server_on_connection;
-    listener->on_close = server_on_listener_closed;
     const int fd = activation_take(scheme, SOCK_STREAM, (const struct sockaddr *)&storage);
 
     rc = fd >= 0 ? stream_listen_on(listener, http->loop, fd, LISTEN_BACKLOG)
@@ -435,7 +458,7 @@ static int server_listen_all(struct http_server *http, const char *scheme, const
         return 0;
     }
     while (*at != '\0') {
-        char address[64];
+        char address[128];
         const size_t blank = strspn(at, " \t");
         const size_t size = strcspn(at + blank, " \t");
 
@@ -565,6 +588,12 @@ static void server_on_handle_closed(uv_handle_t *handle)
 static void server_close_listeners(struct http_server *http)
 {
     for (size_t i = 0; i < http->listener_count; i++) {
+        /* Remove the file first: once the socket is closed, a new agent may replace it. */
+        if (http->socket_paths[i] != NULL) {
+            (void)unlink(http->socket_paths[i]);
+            free(http->socket_paths[i]);
+            http->socket_paths[i] = NULL;
+        }
         stream_listener_close(&http->listeners[i]);
     }
 }

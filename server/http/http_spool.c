@@ -11,6 +11,7 @@
 
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
+#include "server/http/http_timeouts.h"
 #include "server/snapshot/archive.h"
 
 enum {
@@ -212,7 +213,7 @@ static void spool_on_written(uv_work_t *work, int status)
     } else {
         http_spool_step(conn);
         if (conn->paused) {
-            http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
+            http_conn_set_deadline(conn, http_body_ms(conn));
             http_conn_resume(conn);
         }
     }

@@ -595,6 +595,11 @@ const char *stream_strerror(const struct stream *stream, int code)
     return code == UV_EPROTO && stream->tls != NULL ? tls_problem(stream->tls) : uv_strerror(code);
 }
 
+bool stream_is_unix(const struct stream *stream)
+{
+    return stream_has_socket(stream) && stream->uv.handle.type == UV_NAMED_PIPE;
+}
+
 int stream_peer(const struct stream *stream, struct sockaddr_storage *out)
 {
     int size = sizeof(*out);
@@ -602,7 +607,10 @@ int stream_peer(const struct stream *stream, struct sockaddr_storage *out)
     if (stream->open && stream->carrier != NULL) {
         return stream->carrier->peer(stream, out);
     }
-    return stream_has_socket(stream) && stream->uv.handle.type == UV_TCP
+    if (stream_is_unix(stream)) {
+        return stream_address("127.0.0.1", 0, out);
+    }
+    return stream_has_socket(stream)
                ? uv_tcp_getpeername(&stream->uv.tcp, (struct sockaddr *)out, &size)
                : UV_ENOTCONN;
 }
@@ -673,11 +681,11 @@ static void listener_on_connection(uv_stream_t *uv, int status)
 
 static void listener_init(struct stream_listener *listener, uv_loop_t *loop)
 {
-    const int rc = uv_tcp_init(loop, &listener->uv);
+    const int rc = uv_tcp_init(loop, &listener->uv.tcp);
 
     assert(rc == 0); /* This cannot fail, because no socket is created yet. */
     (void)rc;
-    listener->uv.data = listener;
+    listener->uv.handle.data = listener;
     listener->closed = false;
 }
 
@@ -685,7 +693,7 @@ int stream_listen(struct stream_listener *listener, uv_loop_t *loop, const struc
                   int backlog)
 {
     listener_init(listener, loop);
-    const int rc = uv_tcp_bind(&listener->uv, address, 0);
+    const int rc = uv_tcp_bind(&listener->uv.tcp, address, 0);
 
     return rc != 0 ? rc : uv_listen((uv_stream_t *)&listener->uv, backlog, listener_on_connection);
 }
@@ -693,7 +701,7 @@ int stream_listen(struct stream_listener *listener, uv_loop_t *loop, const struc
 int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, int backlog)
 {
     listener_init(listener, loop);
-    const int rc = uv_tcp_open(&listener->uv, fd);
+    const int rc = uv_tcp_open(&listener->uv.tcp, fd);
 
     if (rc != 0) {
         (void)close(fd); /* Nothing was written, so errors do not matter. */
@@ -702,10 +710,30 @@ int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, 
     return uv_listen((uv_stream_t *)&listener->uv, backlog, listener_on_connection);
 }
 
+int stream_listen_unix(struct stream_listener *listener, uv_loop_t *loop, int fd, int backlog)
+{
+    (void)uv_pipe_init(loop, &listener->uv.pipe, 0); /* Cannot fail. */
+    listener->uv.handle.data = listener;
+    listener->closed = false;
+    const int rc = uv_pipe_open(&listener->uv.pipe, fd);
+
+    if (rc != 0) {
+        (void)close(fd); /* Nothing was written, so errors do not matter. */
+        return rc;
+    }
+    return uv_listen((uv_stream_t *)&listener->uv, backlog, listener_on_connection);
+}
+
+static int handle_family(const uv_handle_t *handle)
+{
+    return handle->type == UV_NAMED_PIPE ? AF_UNIX : AF_UNSPEC;
+}
+
 int stream_accept(struct stream_listener *listener, struct stream *stream,
                   const struct stream_handlers *handlers, void *context)
 {
-    stream_open(stream, listener->uv.loop, AF_UNSPEC, handlers, context);
+    stream_open(stream, listener->uv.handle.loop, handle_family(&listener->uv.handle), handlers,
+                context);
     return uv_accept((uv_stream_t *)&listener->uv, &stream->uv.stream);
 }
 
@@ -716,14 +744,19 @@ int stream_take(struct stream *stream, struct stream *from, const struct stream_
 
     assert(fd >= 0);
     assert(!from->reading);
-    stream_open(stream, from->uv.handle.loop, AF_UNSPEC, handlers, context);
+    stream_open(stream, from->uv.handle.loop, handle_family(&from->uv.handle), handlers, context);
     /* A libuv handle cannot be moved to other memory, so give the new stream its own handle with a
      * duplicate of the descriptor. */
     const int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
-    int rc = copy < 0 ? -errno : uv_tcp_open(&stream->uv.tcp, copy);
+    const bool is_unix = stream_is_unix(from);
+    int rc = copy < 0  ? -errno
+             : is_unix ? uv_pipe_open(&stream->uv.pipe, copy)
+                       : uv_tcp_open(&stream->uv.tcp, copy);
 
-    if (rc == 0) {
+    if (rc == 0 && !is_unix) {
         (void)uv_tcp_nodelay(&stream->uv.tcp, 1);
+    }
+    if (rc == 0) {
         stream->tls = from->tls;
         stream->secure = from->secure;
         stream->lease = from->lease;
@@ -745,7 +778,7 @@ void stream_refuse(struct stream_listener *listener)
          * listener_on_spare_closed calls this function again when it is free. */
         return;
     }
-    const int rc = uv_tcp_init(listener->uv.loop, &listener->spare);
+    const int rc = uv_tcp_init(listener->uv.handle.loop, &listener->spare);
 
     assert(rc == 0); /* This cannot fail, because no socket is created yet. */
     (void)rc;
@@ -767,7 +800,8 @@ uint16_t stream_listener_port(const struct stream_listener *listener)
     struct sockaddr_storage address;
     int size = sizeof(address);
 
-    if (uv_tcp_getsockname(&listener->uv, (struct sockaddr *)&address, &size) != 0) {
+    if (listener->uv.handle.type == UV_NAMED_PIPE ||
+        uv_tcp_getsockname(&listener->uv.tcp, (struct sockaddr *)&address, &size) != 0) {
         return 0;
     }
     /* The cast also works for IPv6, because the port is at the same offset in both address

@@ -238,8 +238,10 @@ const char *stream_strerror(const struct stream *stream, int code);
 
 /* Returns false if the server port admitted this connection, but would no longer do so. */
 bool stream_is_authorized(const struct stream *stream);
-/* Stores the peer's address in `*out`. Returns 0 or an error, which is UV_ENOTCONN if the stream is
- * not an open TCP socket. */
+/* Returns whether the stream is an open Unix socket. */
+bool stream_is_unix(const struct stream *stream);
+/* Stores the peer's address in `*out`. The peer of a Unix socket counts as 127.0.0.1. Returns 0 or
+ * an error, which is UV_ENOTCONN if the stream is not an open socket. */
 int stream_peer(const struct stream *stream, struct sockaddr_storage *out);
 /* Returns the socket's file descriptor, which the stream still owns, or -1 if it has no socket. */
 int stream_descriptor(const struct stream *stream);
@@ -248,10 +250,14 @@ int stream_descriptor(const struct stream *stream);
  * `keepalive_s` seconds while it is idle. Errors are ignored. */
 void stream_watch_peer(struct stream *stream, unsigned unacknowledged_ms, unsigned keepalive_s);
 
-/* A listening TCP socket. The owner embeds it in its own memory, which must stay valid until
+/* A listening socket. The owner embeds it in its own memory, which must stay valid until
  * on_close. */
 struct stream_listener {
-    uv_tcp_t uv; /* Private. */
+    union {
+        uv_handle_t handle;
+        uv_tcp_t tcp;
+        uv_pipe_t pipe;
+    } uv; /* Private. */
     /* If `status` is 0, a connection is pending, and this callback must call stream_accept or
      * stream_refuse. Otherwise accepting has failed, and the listener keeps running. */
     void (*on_connection)(struct stream_listener *listener, int status);
@@ -275,6 +281,8 @@ int stream_listen(struct stream_listener *listener, uv_loop_t *loop, const struc
 /* Like stream_listen, for a socket that is already bound. Takes ownership of `fd`, even on
  * failure. */
 int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, int backlog);
+/* Like stream_listen_on, for a Unix socket. */
+int stream_listen_unix(struct stream_listener *listener, uv_loop_t *loop, int fd, int backlog);
 /* Accepts the pending connection into `stream`, which may be uninitialized. `handlers` is borrowed
  * until on_close. Returns 0 or an error; stream_close is required either way. */
 int stream_accept(struct stream_listener *listener, struct stream *stream,

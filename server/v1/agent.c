@@ -423,12 +423,43 @@ static void agent_join(struct http_request *request)
     }
 }
 
+/* The waiting requests form a list through their `state`. */
+static void agent_leave_forget(struct http_request *request)
+{
+    void **at = &((struct v1 *)request->context)->leaves;
+
+    while (*at != request) {
+        at = &((struct http_request *)*at)->state;
+    }
+    *at = request->state;
+}
+
+/* As in Consul, the response waits until the other members have been told. A script may switch the
+ * machine off as soon as it arrives. */
 static void agent_leave(struct http_request *request)
 {
-    const struct v1 *v1 = v1_of(request);
+    struct v1 *v1 = request->context;
 
-    http_reply_empty(request, 200);
-    v1->leave(v1->context);
+    if (!v1->leave(v1->context)) {
+        http_reply_error(request, 500, "agent: already shutting down without leaving the cluster");
+    } else if (http_is_draining(request)) {
+        http_reply_empty(request, 200);
+    } else {
+        request->state = v1->leaves;
+        request->on_cancel = agent_leave_forget;
+        v1->leaves = request;
+    }
+}
+
+void v1_left(struct v1 *v1)
+{
+    while (v1->leaves != NULL) {
+        struct http_request *request = v1->leaves;
+
+        v1->leaves = request->state;
+        request->on_cancel = NULL;
+        http_reply_empty(request, 200);
+    }
 }
 
 static void agent_reload_config(struct http_request *request)

@@ -31,6 +31,9 @@ static json_t *debug_address(const char *scheme, const char *host, int port)
 {
     const bool v6 = strchr(host, ':') != NULL;
 
+    if (port >= 0 && strncmp(host, "unix://", 7) == 0) {
+        return json_string_nocheck(host);
+    }
     return port < 0
                ? json_string("")
                : json_sprintf("%s://%s%s%s:%d", scheme, v6 ? "[" : "", host, v6 ? "]" : "", port);

@@ -74,8 +74,10 @@ struct v1 {
     /* Changes the ACL token that this agent uses for the purpose `use`. The caller has validated
      * `secret` with acl_secret_valid. */
     int (*set_token)(void *context, enum acl_use use, struct slice secret, struct errmsg *err);
-    /* Makes this agent leave the cluster and stop, unless it is already stopping. */
-    void (*leave)(void *context);
+    /* Makes this agent leave the cluster and stop, and call v1_left in between. Returns false if
+     * the agent is already stopping without a leave. */
+    bool (*leave)(void *context);
+    void *leaves; /* The first request that waits for v1_left, or NULL. */
     void (*read_metrics)(
         void *context); /* Refreshes the gauges that are polled from other modules. */
     /* On a client agent, returns the name of the server that requests are forwarded to, or NULL if
@@ -258,5 +260,9 @@ void v1_put_autopilot(struct buffer *out, struct autopilot_config config);
 /* Appends one page of a node's records for a client agent, as described in client_node.c. Returns 0
  * or a store error. */
 int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);
+
+/* Responds to the requests that wait for this agent to leave the cluster. Call it directly after
+ * http_server_drain. */
+void v1_left(struct v1 *v1);
 
 #endif

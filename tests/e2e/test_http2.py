@@ -252,3 +252,36 @@ def test_a_stopping_agent_completes_its_streams(cluster, authority):
         data = data[9 + len(frames[-1][2]):]
     assert any(kind == 7 for kind, _, _ in frames)
     assert b'"Key":"ready"' in b"".join(payload for kind, number, payload in frames if (kind, number) == (0, stream))
+
+
+def test_the_service_discovery_of_prometheus_fits_on_one_connection(authority):
+    """Sends the requests of Prometheus 2.34 for 320 services, with the default limits. Debian's
+    Prometheus cannot take its place, because it is built without Consul discovery."""
+    settings = {**authority.files("server"), **HTTPS}
+    with Cluster(1, {**settings, **PATIENT}) as cluster:
+        agent = cluster.start_agent(settings)
+        agent.store("ready", "1")
+
+        def register(port):
+            for first in range(0, 320, 64):
+                operations = [{"Service": {"Verb": "set", "Node": "far", "Service": {"ID": "p%d" % n, "Service": "p%d" % n, "Port": port}}}
+                              for n in range(first, first + 64)]
+                assert agent.request("PUT", "/v1/txn", json.dumps(operations))[0] == 200
+
+        def watch(name, query=""):
+            return client.begin("GET", "/v1/health/service/%s?%sstale=&wait=120000ms" % (name, query), headers=[("accept-encoding", "gzip")])
+
+        def ports(streams):
+            responses = [client.wait(stream) for stream in streams]
+            return [json.loads(gzip.decompress(one.body) if "content-encoding" in one.headers else one.body)[0]["Service"]["Port"]
+                    for one in responses]
+
+        assert agent.request("PUT", "/v1/catalog/register", json.dumps({"Node": "far", "Address": "127.0.0.1"}))[0] == 200
+        register(1)
+        with Client(agent, authority) as client:
+            names = [name for name in json.loads(client("GET", "/v1/catalog/services?stale=&wait=120000ms").body) if name != "consul"]
+            streams = [watch(name) for name in names]
+            assert ports(streams) == [1] * 320
+            streams = [watch(name, "index=%s&" % client.responses[stream].headers["x-consul-index"]) for name, stream in zip(names, streams)]
+            register(2)  # This also shows that the host's other clients are served.
+            assert ports(streams) == [2] * 320

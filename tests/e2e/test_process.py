@@ -55,7 +55,7 @@ def test_an_address_by_template_is_of_the_default_route_and_no_link_s_own():
     done = subprocess.run(["unshare", "-n", "sh", "-c", INTERFACES, BINARY], stdin=subprocess.DEVNULL,
                           capture_output=True, text=True, timeout=60, check=False)
     assert "invalid ip address: 10.0.0.5x" in done.stderr, done.stderr
-    assert "{{ GetPublicIP }} found no IPv4 address" in done.stderr, done.stderr
+    assert "invalid ip address: x" in done.stderr, done.stderr
 
 
 def test_closed_streams_are_not_taken_for_files():

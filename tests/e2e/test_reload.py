@@ -19,7 +19,8 @@ with open(os.path.join(ROOT, "server", "config", "config_keys.c"), encoding="utf
 
 # A reload applies these keys, which do not control access. Other tests check their effect.
 NOT_SECURITY = (r"services?|checks?|watches|recursors|log_level|dns_config\..*|limits\..*|raft_snapshot_.*|raft_trailing_logs"
-                r"|check_update_interval|check_output_max_size|discard_check_output|session_check_grace|leave_ends_sessions")
+                r"|check_update_interval|check_output_max_size|discard_check_output|session_check_grace|leave_ends_sessions"
+                r"|http_config\.(.*_timeout|max_header_bytes)")
 SECURITY = r"auto_encrypt\.(allow_tls|.*_san)|acl.*|tls.*|verify_.*|encrypt.*|.*_cidrs|http_config\..*|.*_script_checks"
 BY_KIND = {"BOOL": True, "INT": 7, "NUMBER": 7, "STRING": "changed", "DURATION": "9h", "STRINGS": ["10.0.0.0/8"], "MAP": {"a": "b"}, "ANY": {"a": "b"}}
 VALUES = {"encrypt": KEY, "acl.enabled": False, "acl.default_policy": "allow", "acl_default_policy": "allow", "acl.down_policy": "deny",

@@ -30,6 +30,9 @@
 #include "kv/util/slice.h"
 #include "server/gossip/core/keyring.h"
 
+/* The tag that says how long a member is remembered after it has failed, as a Go duration. */
+#define GOSSIP_TAG_RECONNECT "rc_tm"
+
 enum {
     /* Maximum length of a member's name. */
     GOSSIP_NAME_BYTES_MAX = 128,
@@ -243,7 +246,7 @@ bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, 
  * takes 3 to 13 s unless this member is alone. Repeated calls have no effect. */
 void gossip_leave(struct gossip *gossip, uint64_t now_us);
 /* Marks a failed member as left throughout the pool. If `prune` is set, the member is also
- * forgotten. Returns false if the name is unknown or is this member's own. */
+ * forgotten. Returns false if the name is unknown. This member's own name has no effect. */
 bool gossip_force_leave(struct gossip *gossip, uint64_t now_us, struct slice name, bool prune);
 /* Expels the live members for which gossip_callbacks.is_outcast has become true. */
 void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us);

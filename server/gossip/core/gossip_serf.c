@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "server/base/duration.h"
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
@@ -128,10 +129,13 @@ bool gossip_force_leave(struct gossip *gossip, uint64_t now_us, struct slice nam
     struct gossip_peer *member = gossip_member_find(gossip, name);
 
     gossip->now_us = now_us;
-    if (member == NULL || member == gossip->self || member->state == STATE_UNKNOWN) {
+    if (member == NULL || member->state == STATE_UNKNOWN) {
         return false;
     }
-    gossip_intend(gossip, MESSAGE_LEAVE, member, prune);
+    /* A live member refutes a leave, so there is no point in announcing this member's own. */
+    if (member != gossip->self) {
+        gossip_intend(gossip, MESSAGE_LEAVE, member, prune);
+    }
     return true;
 }
 
@@ -193,6 +197,13 @@ static bool is_forgotten(const struct gossip *gossip, const struct gossip_peer *
     if (member->shown.status == GOSSIP_LEFT) {
         return member->prune || (member->expelled && age_us > (uint64_t)REAP_MS * MS) ||
                age_us > (uint64_t)FORGET_LEFT_S * SECOND;
+    }
+    /* A member may ask for a time of its own (Consul's advertise_reconnect_timeout). */
+    const struct slice asked = gossip_tag(&member->shown, GOSSIP_TAG_RECONNECT);
+    int64_t ns;
+
+    if (asked.size > 0 && duration_parse(asked, &ns, NULL) && ns > 0) {
+        return age_us > (uint64_t)ns / 1000;
     }
     return age_us > gossip->forget_failed_us;
 }

@@ -159,13 +159,15 @@ void http_share_admit(struct http_conn *conn)
     }
 }
 
+/* The first query of a watch has no index yet, but it has ?wait. It counts as well, because its
+ * connection may stay idle for a long time: Prometheus sends the next query only after 30 s. */
 static bool request_may_block(const struct http_request *request)
 {
     const struct slice index = http_param_value(request, "index");
 
     return request->method == HTTP_METHOD_GET &&
            ((index.size > 0 && !slice_equal(index, SLICE_LITERAL("0"))) ||
-            http_param_value(request, "hash").size > 0);
+            http_param_value(request, "hash").size > 0 || http_has_param(request, "wait"));
 }
 
 static bool share_fits_request(struct http_conn *conn)

@@ -222,6 +222,16 @@ def test_watches_in_plain_http_leave_room_for_patroni(node):
         connection.close()
 
 
+def test_the_first_queries_of_watches_leave_room_for_patroni(node):
+    """Regression test: the first query of Prometheus for each service has no index. Its connections
+    then stayed idle in the general limit, and all other clients of the host got status 429."""
+    watches = [watch(node, "/v1/health/service/s%d?stale=&wait=120000ms" % number) for number in range(2 * LIMIT)]
+    assert {connection.recv(12) for connection in watches} == {b"HTTP/1.1 200"}
+    assert node.put("leader", "x")
+    for connection in watches:
+        connection.close()
+
+
 def test_watches_leave_file_descriptors_for_other_requests(node):
     limits = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
     resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (200, limits[1]))

@@ -61,8 +61,8 @@ enum rpc_flags {
 
 /* One row of the table that maps Consul's RPC methods to HTTP requests. `request` and `error` are
  * templates that are filled from the RPC call's body. {A.B} expands to the string in member B of
- * member A, {#A} to the number in member A, and {,A} to the strings in the list A, separated by
- * commas. */
+ * member A, {#A} to the number in member A, {!A} to the boolean A as 0 or 1, and {,A} to the
+ * strings in the list A, separated by commas. */
 struct rpc_method {
     const char *name; /* "Service.Method", or "Service." to match all of a service's methods */
     /* An optional condition on the RPC call, without which this row does not match. "A" requires

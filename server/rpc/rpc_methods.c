@@ -20,7 +20,7 @@
 #define NOTHING(name) READ("internal/nothing", name)
 #define EXECUTE(more) READ("query/{QueryIDOrName}/execute?limit={#Limit}&agent={Agent.Node}&source-ip={Source.Ip}" more, NULL)
 #define EXECUTE_REMOTE(more) .request = "POST /v1/internal/query/remote?limit={#Limit}" more, .body = "Query"
-#define KEYRING(verb) .request = verb " /v1/operator/keyring?relay-factor={#RelayFactor}&local-only={#LocalOnly}&forwarded={#Forwarded}", .flags = RPC_LOCAL
+#define KEYRING(verb) .request = verb " /v1/operator/keyring?relay-factor={#RelayFactor}&local-only={!LocalOnly}&forwarded={!Forwarded}", .flags = RPC_LOCAL
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
 #define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
 
@@ -238,9 +238,11 @@ static bool put_template(struct buffer *out, const char *template, const struct 
             continue;
         }
         at = path_take(at + 1, '}', path);
-        struct reader it = reader_from(rpc_find(call, path + strspn(path, "#,")));
+        struct reader it = reader_from(rpc_find(call, path + strspn(path, "#,!")));
 
-        if (path[0] == '#') {
+        if (path[0] == '!') {
+            buffer_append_char(out, rpc_number(call, path + 1) != 0 ? '1' : '0');
+        } else if (path[0] == '#') {
             json_put_u64(out, pack_read_head(&it, PACK_NUMBER));
         } else {
             for (uint64_t left = path[0] == ',' ? pack_read_head(&it, PACK_LIST) : 1;

@@ -10,7 +10,8 @@ import pytest
 
 from browser import Browser
 from cluster import SERF_PORT, Cluster, wait_for
-from federation import ALIVE, FAILED, LEFT, WAN_PORT, Federation
+from federation import ALIVE, FAILED, LEFT, QUICK_GOSSIP, WAN_PORT, Federation
+from wire import Caller, Refused
 
 KEYS = [base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2, 3)]
 
@@ -77,7 +78,8 @@ def test_a_refused_or_failing_join_does_not_stop_the_server():
 
 
 def test_an_outage_is_remembered_until_the_link_returns_or_the_servers_are_removed():
-    with Federation({"dc1": 1, "dc2": 2, "dc3": 1}, extra={"encrypt": KEYS[0]}) as sites:
+    impatient = {**QUICK_GOSSIP, "probe_interval": "400ms", "probe_timeout": "300ms"}
+    with Federation({"dc1": 1, "dc2": 2, "dc3": 1}, extra={"encrypt": KEYS[0]}, each={"dc1": {"gossip_wan": impatient}}) as sites:
         near = sites["dc1"].servers[0]
         for name in ("dc2", "dc3"):
             sites[name].join_wan = []  # Only what the servers remember can bring them together again.
@@ -123,6 +125,15 @@ def test_an_outage_is_remembered_until_the_link_returns_or_the_servers_are_remov
 def three_datacenters():
     with Federation({"dc1": 1, "dc2": 1, "dc3": 1}, extra={"ui": True}) as sites:
         yield sites
+
+
+def test_a_keyring_call_that_consul_forwarded_stays_in_the_lan_pool(sites):
+    call = Caller(sites["dc1"].servers[0])
+    with pytest.raises(Refused, match="WAN error(?s:.*)dc2"):  # This federation has no keys, so every pool fails.
+        call("Internal.KeyringOperation", Operation="list", Datacenter="", Forwarded=False)
+    with pytest.raises(Refused, match="dc1") as refused:
+        call("Internal.KeyringOperation", Operation="list", Datacenter="", Forwarded=True)
+    assert "WAN" not in str(refused.value) and "dc2" not in str(refused.value)
 
 
 def test_the_web_ui_shows_the_selected_datacenter(sites):

@@ -328,6 +328,11 @@ static bool phase_owns_data(struct slice phase)
            slice_equal(phase, SLICE_LITERAL("established"));
 }
 
+bool member_owns_data(const struct member *member)
+{
+    return phase_owns_data(member_tag(member, MEMBER_TAG_TAKEOVER));
+}
+
 bool membership_expels(const struct membership *membership)
 {
     /* A server that knows the phase does not rely on the other servers' tags, which lag. */
@@ -337,8 +342,7 @@ bool membership_expels(const struct membership *membership)
     for (size_t i = 0; i < membership_server_count(membership); i++) {
         const struct member *server = membership_at(membership, i);
 
-        if (server->status == MEMBER_ALIVE &&
-            phase_owns_data(member_tag(server, MEMBER_TAG_TAKEOVER))) {
+        if (server->status == MEMBER_ALIVE && member_owns_data(server)) {
             return true;
         }
     }

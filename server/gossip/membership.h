@@ -77,6 +77,9 @@ bool member_tag_next(const struct member *member, size_t *position, struct gossi
 void member_describe(struct member *member, const struct gossip_member *said);
 /* Returns whether the member is a server that runs Consul itself. */
 bool member_is_consul_server(const struct member *member);
+/* Returns whether the member is a server that advertises that Proconsul, and not Consul, has the
+ * data of its datacenter. */
+bool member_owns_data(const struct member *member);
 
 /* Options for membership_new(). The strings are borrowed only for that call. `loop`, `context` and
  * `metrics` must outlive the membership. */

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "server/base/duration.h"
+#include "server/gossip/wan.h"
 #include "server/role/server.h"
 #include "server/state/restore.h"
 
@@ -212,14 +213,31 @@ static void takeover_begin(struct server *server)
     }
 }
 
+/* Returns whether the WAN pool has a live Consul server of this datacenter. The Consul servers of
+ * other datacenters would then send requests to both stores. */
+static bool takeover_has_wan_rival(const struct server *server)
+{
+    const struct slice datacenter = slice_from_text(server->daemon.config->datacenter);
+    struct wan_server other;
+
+    for (size_t at = 0; server->wan.pool != NULL && wan_next(server->wan.pool, &at, &other);) {
+        if (other.member.status == MEMBER_ALIVE && member_is_consul_server(&other.member) &&
+            slice_equal(member_tag(&other.member, "dc"), datacenter)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static void takeover_count_consul_servers(struct server *server)
 {
     const struct membership *membership = server->daemon.membership;
     struct server_takeover *takeover = &server->takeover;
 
     takeover->consul.counted = true;
-    takeover->consul.any = false;
-    takeover->consul.left_ms = 0;
+    takeover->consul.any =
+        takeover->record.phase == TAKEOVER_NONE && takeover_has_wan_rival(server);
+    takeover->consul.left_ms = takeover->consul.any ? UINT64_MAX : 0;
     for (size_t i = 0; i < membership_count(membership); i++) {
         const struct member *member = membership_at(membership, i);
         const uint64_t left_ms = member->status == MEMBER_LEFT || member->status == MEMBER_LEAVING
@@ -350,6 +368,7 @@ static void takeover_on_wake(struct watch *watch)
     const uint64_t serial = takeover->record.serial;
 
     takeover_read(server);
+    takeover->consul.counted = false; /* Which servers count depends on the phase. */
     if (takeover->record.serial != serial) {
         takeover->switch_end_ms = takeover->record.phase == TAKEOVER_SWITCHING
                                       ? uv_now(server->daemon.loop) + TAKEOVER_SWITCH_MS

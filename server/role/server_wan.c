@@ -56,22 +56,42 @@ static struct wan_server *wan_list_servers(const struct wan *wan, size_t *count)
     return servers;
 }
 
+/* Returns whether Consul has the data of the datacenter with these `count` servers. During its
+ * migration a datacenter has both kinds of server, and only one kind may get requests. A Consul
+ * server counts even if it has failed, because it may only be cut off from this server. */
+static bool wan_consul_has_data(const struct wan_server *servers, size_t count)
+{
+    bool consul = false;
+
+    for (size_t i = 0; i < count; i++) {
+        const struct member *member = &servers[i].member;
+
+        if (member_owns_data(member)) {
+            return false;
+        }
+        consul |= member_is_consul_server(member);
+    }
+    return consul;
+}
+
 /* Tells the router the live ones among the `count` servers of one datacenter. */
 static void wan_route(struct router *router, const struct wan_server *servers, size_t count)
 {
     struct upstream_server live[UPSTREAM_SERVERS_MAX];
+    const bool consul = wan_consul_has_data(servers, count);
     size_t live_count = 0;
 
     for (size_t i = 0; i < count && live_count < UPSTREAM_SERVERS_MAX; i++) {
         const struct member *member = &servers[i].member;
         const uint16_t port = (uint16_t)member_tag_number(member, "port", UINT16_MAX);
 
-        if (member->status != MEMBER_FAILED && port != 0) {
+        if (member->status != MEMBER_FAILED && port != 0 &&
+            member_is_consul_server(member) == consul) {
             live[live_count++] = (struct upstream_server){.id = member->id,
                                                           .name = member->name,
                                                           .address = member->address,
                                                           .port = port,
-                                                          .consul = member->server_port == 0};
+                                                          .consul = consul};
         }
     }
     /* A datacenter that the router cannot take stays unknown. */
@@ -225,6 +245,7 @@ static void wan_on_change(void *context)
     struct server *server = context;
 
     server->wan.changed = true;
+    server->takeover.consul.counted = false;
     wan_refresh(server);
 }
 

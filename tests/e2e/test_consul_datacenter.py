@@ -150,3 +150,24 @@ def test_with_a_gossip_key_only_listed_consul_servers_are_called():
             here.reload()
             wait_for("the write", lambda: here.request("PUT", "/v1/kv/a?dc=dc2", "x")[0] == 200, 15)
             assert base64.b64decode(there.get_json("/v1/kv/a")[0]["Value"]) == b"x"
+
+
+def test_a_new_cluster_gives_way_to_consuls_servers_in_the_wan_pool():
+    with Federation(links=False) as sites:
+        here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
+        assert here.request("GET", "/v1/kv/a?dc=dc2")[0] == 404
+        # Nothing listens on the server port of this Consul server.
+        with consul_member(there, sites["dc2"].network + "99", "dc2"):
+            wait_for("standby", lambda: b"standby" in there.request("GET", "/v1/kv/a")[2], 15)
+            wait_for("calls to the Consul server", lambda: b"no server currently reachable" in here.request("GET", "/v1/kv/a?dc=dc2")[2], 15)
+
+
+def test_a_cluster_in_use_keeps_its_requests_when_a_consul_server_returns():
+    with Federation(links=False) as sites:
+        here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
+        sites["dc2"].wait_members()
+        session = send(there, "PUT", "session/create")["ID"]
+        wait_for("the tag", lambda: any(one["Tags"].get("takeover") for one in here.get_json("/v1/agent/members?wan=1")), 15)
+        with consul_member(here, sites["dc2"].network + "99", "dc2"):
+            wait_for("the Consul server in dc2", lambda: "old.dc2" in there.wan_members(), 15)
+            assert send(here, "PUT", "kv/lock?dc=dc2&acquire=" + session) is True

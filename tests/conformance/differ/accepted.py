@@ -36,10 +36,6 @@ def last(found):
 
 # --- parts of the API that Proconsul omits or simplifies ---
 
-def prepared_queries(step, found, ours, theirs):
-    return step["path"].startswith("/v1/query")
-
-
 def coordinates_are_told_not_measured(step, found, ours, theirs):
     return step["path"] in ("/v1/coordinate/datacenters", "/v1/coordinate/nodes")
 
@@ -201,7 +197,7 @@ def no_gzip_of_no_bytes(step, found, ours, theirs):
     return found[0] == ".headers.Content-Encoding" and theirs["body"] == ""
 
 
-RULES = [prepared_queries, no_gzip_of_no_bytes, coordinates_are_told_not_measured,
+RULES = [no_gzip_of_no_bytes, coordinates_are_told_not_measured,
          ids_are_checked_before_the_lock_delay, events_stay_where_they_are_fired, own_description,
          own_words_of_join, own_place_is_not_measured, content_hash, default_namespace, filtered_names,
          filters_are_checked_even_when_nothing_is_there, own_words_for_bad_filters, lost_error_of_a_check,

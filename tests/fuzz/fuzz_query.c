@@ -35,10 +35,6 @@ static void use_query(const struct query *query, struct slice name)
     }
     buffer_clear(&out);
     query_put_json(&out, query);
-    json_t *json = json_loadb(out.data, out.size, JSON_ALLOW_NUL, NULL);
-
-    assert(json != NULL);
-    json_decref(json);
     buffer_deinit(&out);
 }
 

@@ -10,17 +10,19 @@
 #include "server/v1/v1.h"
 
 struct server_queries {
-    const struct v1 *v1; /* NULL until server_queries_start. */
+    struct v1 *v1; /* NULL until server_queries_start. */
     const char *node_name;
     /* The event loop holds the lock to write `site` and `names`, and the threads to copy them. */
     pthread_mutex_t lock;
     struct v1_query_site site;
     struct buffer names;
+    struct buffer unknown_token; /* The last one that a thread has missed; also under the lock. */
 };
 
 /* Returns the callback for the DNS server. `out` must be zeroed and must not move. */
-struct dns_queries server_queries_start(struct server_queries *out, const struct v1 *v1);
-/* Updates the copy. Call it periodically on the event loop. */
+struct dns_queries server_queries_start(struct server_queries *out, struct v1 *v1);
+/* Updates the copy, and looks for a token that a query lacks. Call it periodically on the event
+ * loop. */
 void server_queries_refresh(struct server_queries *queries);
 /* Frees the copy. The DNS threads must have stopped. Does nothing if it was never started. */
 void server_queries_stop(struct server_queries *queries);

@@ -194,6 +194,10 @@ static void write_definition(struct http_request *request, enum query_verb verb)
     } else if (!query_form_check(&form, &err)) {
         http_reply_failure(request, 0, err.text);
     } else {
+        struct buffer token = {0};
+
+        buffer_append_slice(&token, form.query.token);
+        v1_query_seek_token(v1_of(request), &token);
         write_start(request, verb, form.query);
     }
     query_form_deinit(&form);

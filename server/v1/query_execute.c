@@ -260,7 +260,7 @@ static void failover_advance(struct failover *failover)
                                           .token = buffer_slice(&failover->token),
                                           .body = buffer_slice(&failover->definition),
                                           .translates = http_translates(request),
-.repeatable = true};
+                                          .repeatable = true};
 
     while (failover->started < failover->count) {
         struct attempt *attempt = &failover->attempts[failover->started++];
@@ -363,6 +363,12 @@ static int execute(struct http_request *request, struct query_run *run, bool rem
     int rc = query_run_select(run, &request->caller, near.size > 0);
 
     (void)http_shows(request, !run->hidden);
+    if (rc == QUERY_ETOKEN) {
+        struct buffer token = {0};
+
+        buffer_append_slice(&token, run->query.token);
+        v1_query_seek_token(v1_of(request), &token);
+    }
     if (rc == STORE_OK && !remote && run->count == 0 && run->site->others.count > 0) {
         rc = failover_start(request, run, result);
     }

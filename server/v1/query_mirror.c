@@ -42,11 +42,12 @@ static int result_index(struct http_request *request, struct store_txn *txn, str
 static int run_name(struct http_request *request, struct store_txn *txn,
                     struct http_read_result *result)
 {
-    struct buffer names = {0};
+    struct buffer names = {0}, unknown = {0};
     const struct v1_query_site site = v1_query_site(v1_of(request), &names);
     /* The agent is a parameter, because requests with equal parameters share their response. */
     const struct v1_query_client client = {.caller = &request->caller,
-                                           .agent = http_param_value(request, "agent")};
+                                           .agent = http_param_value(request, "agent"),
+                                           .unknown_token = &unknown};
     struct query_run run = {.txn = txn, .site = &site};
     const bool found = query_run_find(&run, request->rest) == STORE_OK;
     int rc = result_index(request, txn, found ? run.query.service : SLICE_EMPTY, &result->index);
@@ -57,6 +58,7 @@ static int run_name(struct http_request *request, struct store_txn *txn,
                    : v1_query_result(txn, &site, &client, request->rest, &result->body);
     }
     query_run_deinit(&run);
+    v1_query_seek_token(v1_of(request), &unknown);
     buffer_deinit(&names);
     return rc;
 }

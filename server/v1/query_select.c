@@ -8,6 +8,7 @@
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/forward/router.h"
+#include "server/v1/acl_secondary.h"
 #include "server/v1/query.h"
 
 struct v1_query_site v1_query_site(const struct v1 *v1, struct buffer *names)
@@ -191,6 +192,15 @@ struct slice query_run_token(const struct query_run *run, struct slice secret)
                : secret;
 }
 
+void v1_query_seek_token(struct v1 *v1, struct buffer *token)
+{
+    if (token->size > 0 && !token->failed && v1->config->acl.enabled &&
+        acl_may_travel(v1->store, buffer_slice(token))) {
+        acl_secondary_look_up(v1, buffer_slice(token));
+    }
+    buffer_deinit(token);
+}
+
 /* --- results for DNS --- */
 
 static void origins_add(struct strings *origins, struct buffer *packed, struct store_txn *txn,
@@ -269,6 +279,9 @@ int query_run_put_result(struct query_run *run, const struct v1_query_client *cl
         rc = run_origins(run, &effective, client->address, &result, &origins);
     }
     result.failed = rc == QUERY_ETOKEN;
+    if (result.failed && client->unknown_token != NULL) {
+        buffer_append_slice(client->unknown_token, run->query.token);
+    }
     result.failover = query_run_failover(run, &failover);
     query_result_put_head(out, &result);
     for (size_t i = 0; i < run->count; i++) {

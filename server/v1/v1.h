@@ -186,11 +186,17 @@ struct v1_query_client {
     const struct caller *caller;
     struct slice agent;   /* The node that "_agent" stands for. */
     struct slice address; /* The client's address for "_ip". If empty, the result suits any. */
+    /* If set, receives the query's token if the store lacks it (v1_query_seek_token). */
+    struct buffer *unknown_token;
 };
 /* Appends the result of the prepared query `name` (kv/catalog/query_result.h), or nothing if there
  * is no such query. Any thread may call this function. Returns 0 or a store error. */
 int v1_query_result(struct store_txn *txn, const struct v1_query_site *site,
                     const struct v1_query_client *client, struct slice name, struct buffer *out);
+
+/* Looks up the secret in `token` in the primary datacenter, unless it is empty, and frees the
+ * buffer. A secondary datacenter without token replication learns a query's token only this way. */
+void v1_query_seek_token(struct v1 *v1, struct buffer *token);
 
 /* A request for the instances that a local query finds in one of its failover datacenters. */
 struct v1_query_want {

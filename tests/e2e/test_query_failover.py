@@ -1,6 +1,7 @@
 """Tests that prepared queries fail over to other datacenters, over HTTP and DNS, and how they behave when links fail."""
 import json
 import time
+import uuid
 
 import pytest
 
@@ -20,13 +21,15 @@ def start_sites():
     """The service "pg" has a replica in dc2 and in dc3, and none in dc1."""
     with Federation({"dc1": 1, "dc2": 1, "dc3": 1}, SETTINGS) as sites:
         wait_serving(sites["dc1"].start_agent())
+        sites.strict = sites["dc1"].start_agent({"dns_config": {"max_stale": "1s"}})
+        wait_serving(sites.strict)
         for number in (2, 3):
             register(sites["dc%d" % number].servers[0], "r%d" % number, "10.%d.0.1" % number, "pg", ["replica"])
         yield sites
 
 
 def askers(sites):
-    return sites["dc1"].servers + sites["dc1"].agents
+    return sites["dc1"].servers + sites["dc1"].agents[:1]
 
 
 def execute(agent, name, parameters=""):
@@ -104,6 +107,7 @@ def test_a_cut_datacenter_is_passed_over_or_remembered_but_never_empty(sites):
         create(server, name, "pg", Failover={"Datacenters": datacenters})
     for name in ("used", "known"):
         expect(sites, name + ".query", ["10.2.0.1"])
+    assert answers(sites.strict, "known.query.consul") == ["10.2.0.1"]
     sites.cut("dc1", "dc2")
     try:
         # It takes six seconds to find the link dead, and these requests must not wait for that.
@@ -117,6 +121,7 @@ def test_a_cut_datacenter_is_passed_over_or_remembered_but_never_empty(sites):
             assert answers(asker, "known.query.consul") == ["10.2.0.1"]
             assert answers(asker, "unknown.query.consul") == "SERVFAIL"
             assert min(timed(lambda: execute(asker, "used"))[1] for _ in range(5)) < 0.9
+        wait_for("max_stale to apply", lambda: answers(sites.strict, "known.query.consul") == "SERVFAIL", 30)
         with pytest.raises(Refused, match="failover to datacenter 'dc2' failed"):
             Caller(server)("PreparedQuery.Execute", QueryIDOrName="known")
     finally:
@@ -157,3 +162,27 @@ def test_a_failover_follows_the_lock_of_the_other_datacenter():
             expect(sites, "lock.query", ["10.0.0.%d" % member])
             assert execute(sites["dc1"].agents[0], "lock") == ("dc2", 1, ["10.0.0.%d" % member])
             put(there, "/v1/session/destroy/" + sessions[member])
+
+
+def test_a_secondary_without_token_replication_fetches_the_stored_token():
+    """The tokens are created after the queries, so each is first missed when its query is executed."""
+    each = {"dc1": {"acl": {**ACL, "tokens": {"agent": MASTER, "initial_management": MASTER}}}, "dc2": {"acl": ACL}}
+    federation = Federation({"dc1": 1, "dc2": 1}, {**PATIENT, "primary_datacenter": "dc1"}, each, links=False)
+    for site in federation.datacenters.values():
+        site.token = MASTER
+    with federation as sites:
+        primary, server = sites.servers()
+        agent = sites["dc2"].start_agent({"acl": ACL})
+        wait_serving(agent)
+        wait_for("the management token", lambda: server.request("GET", "/v1/query")[0] == 200, 60)
+        register(server, "r", "10.2.0.1", "pg")
+        policy = grant(primary, READ_CATALOG)[1]
+        ways = {"server": lambda: answers(server, "server.query.consul") == ["10.2.0.1"],
+                "agent": lambda: answers(agent, "agent.query.consul") == ["10.2.0.1"],
+                "http": lambda: execute(agent, "http") == ("dc2", 0, ["10.2.0.1"])}
+        secrets = {name: str(uuid.uuid4()) for name in ways}
+        for name, secret in secrets.items():
+            create(server, name, "pg", {"Token": secret})
+        for name, works in ways.items():
+            put(primary, "/v1/acl/token", {"SecretID": secrets[name], "Policies": [{"ID": policy}]})
+            wait_for("the query through " + name, works, 30)

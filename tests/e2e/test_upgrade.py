@@ -141,6 +141,8 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
             server.store("through", server.name)
         last = cluster.servers[2]
         wait_for("a leader of this version", lambda: cluster.wait_leader() is not last or last.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
+        status, _, text = upgraded[0].request("POST", "/v1/query", '{"Name": "q", "Service": {"Service": "pg"}}')
+        assert status == 500 and b"upgrade" in text, text
         wait_for("a restore", lambda: upgraded[0].request("PUT", "/v1/snapshot", snapshot)[0] == 200, 60)
         for server in cluster.servers:
             wait_for("the restored lock", lambda: not server.alive() or server.request("GET", "/v1/kv/service/pg/leader?stale")[0] == 200, 60)

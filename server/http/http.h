@@ -201,7 +201,7 @@ struct http_options {
     struct store *store;
     struct replica *replica;
     struct watch_table *watches;
-    /* On a server, looks elsewhere for a token that the store lacks. If it returns true, it must
+    /* On a server, looks elsewhere for a token if the store lacks it. If it returns true, it must
      * call http_acl_resume later, unless the request is cancelled. May be NULL. */
     bool (*find_token)(struct http_request *request);
     struct metrics *metrics; /* NULL disables metrics. */

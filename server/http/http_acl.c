@@ -471,12 +471,19 @@ static bool token_is_sought(struct http_request *request)
 {
     const struct http_options *options = &request->conn->http->options;
 
-    if (options->find_token == NULL || request->caller.rights != NULL ||
-        request->private->token == NULL) {
+    if (options->find_token == NULL || request->private->token == NULL) {
         return false;
     }
-    request_resolve(request, http_token_secret(request));
-    return request->caller.rights == NULL && options->find_token(request);
+    if (request->caller.rights == NULL) {
+        request_resolve(request, http_token_secret(request));
+    }
+    /* The anonymous token resolves even if it is not stored, but then has only the default policy.
+     */
+    const bool anonymous =
+        slice_equal(http_token_secret(request), SLICE_LITERAL(ACL_ANONYMOUS_SECRET));
+
+    return (anonymous ? !options->acl->allow : request->caller.rights == NULL) &&
+           options->find_token(request);
 }
 
 static void leader_resume(struct http_conn *conn)

@@ -4,8 +4,10 @@
 
 #include <inttypes.h>
 
+#include "kv/catalog/query.h"
 #include "server/base/wall.h"
 #include "server/forward/router.h"
+#include "server/v1/acl_secondary.h"
 
 #define REPLICATION_LOG "agent.server.replication.acl"
 
@@ -166,6 +168,28 @@ static void gauges_set(const struct server_replication *replication)
 
 /* --- rounds --- */
 
+/* The token of a prepared query is used without a request that carries it. It may be unknown here,
+ * for example after a snapshot of Consul has been restored. After an error, the next round tries
+ * again. */
+static void query_tokens_look_up(struct v1 *v1)
+{
+    struct store_scan scan;
+    struct store_txn txn;
+    struct slice key, value;
+    struct query query;
+
+    if (store_read_begin(v1->store, &txn) != STORE_OK) {
+        return;
+    }
+    if (store_scan_begin(&scan, &txn, STORE_QUERY, SLICE_EMPTY) == STORE_OK) {
+        while (store_scan_next(&scan, &key, &value) == STORE_OK && query_decode(value, &query)) {
+            acl_secondary_look_up(v1, query.token);
+        }
+        store_scan_end(&scan);
+    }
+    store_read_end(&txn);
+}
+
 static void round_on_done(void *context, const struct acl_fetch_result *result)
 {
     struct server_replication *replication = context;
@@ -180,6 +204,9 @@ static void round_on_done(void *context, const struct acl_fetch_result *result)
                   : took_ms < REPLICATION_PAUSE_MS_MIN                    ? REPLICATION_PAUSE_MS_MIN
                                                                           : took_ms);
     status_update(replication, result, now_ms);
+    if (result->complete) {
+        query_tokens_look_up(replication->v1);
+    }
     if (!replication->due) {
         watches_start(replication, result);
     }

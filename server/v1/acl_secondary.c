@@ -68,13 +68,26 @@ static void lookup_on_done(void *context, const struct acl_fetch_result *result)
     free(lookup);
 }
 
+static bool token_is_missing(const struct v1 *v1, struct slice secret)
+{
+    struct acl_record token;
+    struct store_txn txn;
+    int rc = store_read_begin(v1->store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = acl_find(&txn, ACL_TOKEN, secret, &token);
+        store_read_end(&txn);
+    }
+    return rc == STORE_ENOTFOUND;
+}
+
 static struct acl_lookup *lookup_start(struct v1 *v1, struct slice secret)
 {
     struct acl_lookup *lookup;
     size_t count = 0;
 
     if (v1->store == NULL || v1->acl_lookups_stopped || !acl_is_secondary(v1->config) ||
-        !acl_secret_usable(secret)) {
+        !acl_secret_usable(secret) || !token_is_missing(v1, secret)) {
         return NULL;
     }
     LIST_FOREACH(lookup, &v1->acl_lookups, entry)

@@ -14,7 +14,7 @@ enum {
 };
 
 /* Looks up an unknown token in the primary datacenter in the background, and stores it if it
- * exists. Does nothing in the primary datacenter. Copies `secret`. */
+ * exists. Does nothing in the primary datacenter, or if the token is stored. Copies `secret`. */
 void acl_secondary_look_up(struct v1 *v1, struct slice secret);
 /* The callback for http_options.find_token. */
 bool acl_secondary_find_token(struct http_request *request);

@@ -4,6 +4,7 @@
 
 #include "server/base/random.h"
 #include "server/state/authorize.h"
+#include "server/v1/acl_secondary.h"
 
 /* --- reading --- */
 
@@ -165,6 +166,7 @@ static void write_start(struct http_request *request, enum query_verb verb, stru
 {
     struct buffer *command = http_command(request);
 
+    acl_secondary_look_up(v1_of(request), query.token);
     query.id = request->id;
     command_encode_query(command, verb, &query);
     if (command->failed) {

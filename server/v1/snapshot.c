@@ -20,6 +20,7 @@
 #include "server/base/random.h"
 #include "server/config/config.h"
 #include "server/snapshot/archive.h"
+#include "server/v1/acl_fetch.h"
 #include "server/v1/consul_state.h"
 #include "server/v1/v1.h"
 
@@ -454,6 +455,9 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
     const struct acl_settings *here = &snapshot->v1->config->acl;
     const unsigned lost = acls->restrictions & ~(unsigned)acl_restrictions(here);
     const bool has_tokens = acls->records.has_tokens || snapshot->import.had_acls;
+    /* A secondary datacenter without token replication has no tokens of its own to lose. */
+    const bool refetches =
+        acl_is_secondary(snapshot->v1->config) && !acl_replicates(snapshot->v1->config, ACL_TOKENS);
     const char *loss = NULL;
 
     if (restore_keep_bootstrap(snapshot) != STORE_OK) {
@@ -467,7 +471,8 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
         loss = "the snapshot comes from a cluster with stricter ACL settings, so its data would be "
                "less protected here: set acl.default_policy and acl.enable_key_list_policy as in "
                "that cluster, or";
-    } else if (here->enabled && snapshot->keeps_bootstrap && !acls->records.has_tokens) {
+    } else if (here->enabled && snapshot->keeps_bootstrap && !acls->records.has_tokens &&
+               !refetches) {
         loss =
             "the snapshot has no ACL tokens, so the restore would delete all tokens and policies "
             "of this cluster: choose a later snapshot, or";

@@ -13,7 +13,7 @@ from cluster import PATIENT, blocks, wait_for
 from federation import Federation
 from test_acl import MASTER, grant, lookup, put, settings, status
 from test_alerts import prometheus
-from wire import Caller, Refused
+from wire import Caller, Refused, archive
 
 REPLICATION = "5f1d3c7e-0000-4000-8000-0000000000e1"
 LISTING = "5f1d3c7e-0000-4000-8000-0000000000e2"
@@ -136,6 +136,13 @@ def test_a_revocation_in_the_primary_arrives_promptly(sites):
     everywhere(sites, again["SecretID"], 200)
 
 
+def test_the_token_of_a_prepared_query_is_looked_up(sites):
+    agent = sites.agents[2]
+    token = grant(sites.primary, 'node_prefix "" { policy = "read" }  service "consul" { policy = "read" }')
+    assert status(agent, "/v1/query", MASTER, "POST", json.dumps({"Name": "servers", "Token": token, "Service": {"Service": "consul"}})) == 200
+    wait_for("the query", lambda: agent.get_json("/v1/query/servers/execute")["Nodes"], PROMPTLY)
+
+
 def test_a_bad_replication_token_does_not_stop_revocations(sites):
     server = sites["dc3"].servers[0]
     token = put(server, "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})
@@ -161,6 +168,17 @@ def test_local_tokens_stay_in_their_datacenter(sites):
     # A local management token is not sent to the primary.
     manager = put(agent, "/v1/acl/token", {"Local": True, "Policies": [{"Name": "global-management"}]})["SecretID"]
     assert agent.request("PUT", "/v1/acl/policy", '{"Name": "abroad"}', token=manager)[::2] == (403, b"Permission denied")
+
+
+def test_tokens_work_at_once_after_a_migration_without_token_replication(sites):
+    """The snapshot of such a Consul datacenter has policies, but not even the anonymous token."""
+    server = sites["dc3"].servers[0]
+    token = grant(sites.primary, PATRONI)
+    code, _, text = server.request("PUT", "/v1/snapshot", archive([(19, {"ID": str(uuid.uuid4()), "Name": "former", "Rules": ""})]))
+    assert code == 200, text
+    assert status(server, "/v1/agent/self", "") == writes(server, token) == 200
+    wait_for("the removal", lambda: status(server, "/v1/acl/policy/name/former", MASTER) == 404, PROMPTLY)
+    sites["dc3"].wait_members()
 
 
 def test_a_consul_secondary_can_replicate(sites):

@@ -5,6 +5,8 @@
  * functions for such tests. Include this file after <cmocka.h>. */
 
 /* http_fixture.h uses the C library's assert() and must be included after cmocka.h. */
+#include <malloc.h>
+
 #include "tests/unit/support/http_fixture.h"
 
 /* Marks a helper function that some test programs do not use. */

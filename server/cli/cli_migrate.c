@@ -25,6 +25,10 @@ enum {
     MIGRATE_LEAVE_MS = 60 * 1000,  /* time to wait for the Consul server to stop accepting writes */
     MIGRATE_GOSSIP_MS = 40 * 1000, /* time to wait for a change of tags; includes one push/pull */
     MIGRATE_SILENCE_S = 5,         /* time after which a Consul server counts as not responding */
+    /* A Consul agent ignores the name of an expelled server, and repeats the expulsion in each
+     * push/pull, until it forgets that member. Consul 1.8 never does. The agents count as having
+     * forgotten after this time without a repetition, plus two seconds for each member. */
+    MIGRATE_FORGET_S = 120,
     MIGRATE_POLL_US = 50 * 1000,
     /* After Consul has stopped accepting writes, its state is copied again as long as its Raft
      * log is ahead of the copy, but at most this many times in total. Any log entries that appear
@@ -510,21 +514,51 @@ static bool back_preflight(struct migration *migration)
                              migration_text(member, "Name"), migration_text(member, "Addr"));
         }
     }
+    const json_int_t age_s =
+        json_integer_value(migration_at(migration->record, "SecondsSinceExpulsion"));
+    const json_int_t forget_s =
+        MIGRATE_FORGET_S + 2 * (json_int_t)json_array_size(migration->members);
+
+    if (age_s >= 0 && age_s < forget_s) {
+        migration_object(migration, "expelled-names",
+                         "agents may ignore the name of a Consul server that was expelled; give "
+                         "the Consul servers node names that this site has not used");
+    }
     migration_check_settings(migration, true);
     return migration->obstacles == 0 ||
            errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
 }
 
-static bool back_join(struct migration *migration)
+/* Makes `side` join the given element of /v1/agent/members. */
+static bool join_member(struct migration *migration, const struct cli_call *side,
+                        const json_t *member)
 {
-    const json_t *server = migration_at(migration->consul_self, "Member");
-    const char *address = migration_text(server, "Addr");
+    const char *address = migration_text(member, "Addr");
     const bool ipv6 = strchr(address, ':') != NULL;
     char path[128];
 
     (void)snprintf(path, sizeof(path), "/v1/agent/join/%s%s%s:%d", ipv6 ? "%5B" : "", address,
-                   ipv6 ? "%5D" : "", (int)json_integer_value(migration_at(server, "Port")));
-    return ask(migration, migration->proconsul, "PUT", path, 0) == 200;
+                   ipv6 ? "%5D" : "", (int)json_integer_value(migration_at(member, "Port")));
+    return ask(migration, side, "PUT", path, 0) == 200;
+}
+
+static bool back_join(struct migration *migration)
+{
+    if (!join_member(migration, migration->proconsul,
+                     migration_at(migration->consul_self, "Member"))) {
+        return false;
+    }
+    /* The agents may remember that a server of the same name has left. The server must hear that
+     * from an agent to refute it, which otherwise takes up to 30 s. */
+    for (size_t i = 0; i < json_array_size(migration->members); i++) {
+        const json_t *member = json_array_get(migration->members, i);
+
+        if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member) &&
+            join_member(migration, &migration->consul, member)) {
+            break;
+        }
+    }
+    return true;
 }
 
 static int go_back(struct migration *migration)

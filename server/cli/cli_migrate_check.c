@@ -102,6 +102,7 @@ static const struct {
     {"agents", NULL},
     {"auto-config", NULL},
     {"certificates", NULL},
+    {"expelled-names", NULL},
     {"federation", NULL},
     {"recent-writes", NULL},
 };

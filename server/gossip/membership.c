@@ -333,20 +333,36 @@ bool member_owns_data(const struct member *member)
     return phase_owns_data(member_tag(member, MEMBER_TAG_TAKEOVER));
 }
 
-bool membership_expels(const struct membership *membership)
+/* Returns the phase in which Proconsul owns the site's data, or an empty slice if it does not. */
+static struct slice owning_phase(const struct membership *membership)
 {
     /* A server that knows the phase does not rely on the other servers' tags, which lag. */
     if (membership->takeover.phase != NULL) {
-        return phase_owns_data(slice_from_text(membership->takeover.phase));
+        const struct slice phase = slice_from_text(membership->takeover.phase);
+
+        return phase_owns_data(phase) ? phase : SLICE_EMPTY;
     }
     for (size_t i = 0; i < membership_server_count(membership); i++) {
         const struct member *server = membership_at(membership, i);
+        const struct slice phase = member_tag(server, MEMBER_TAG_TAKEOVER);
 
-        if (server->status == MEMBER_ALIVE && member_owns_data(server)) {
-            return true;
+        if (server->status == MEMBER_ALIVE && phase_owns_data(phase)) {
+            return phase;
         }
     }
-    return false;
+    return SLICE_EMPTY;
+}
+
+bool membership_expels(const struct membership *membership)
+{
+    return owning_phase(membership).size > 0;
+}
+
+int64_t membership_expelled_age_s(const struct membership *membership)
+{
+    const uint64_t at_us = gossip_expelled_us(pool_gossip(membership->pool));
+
+    return at_us == 0 ? -1 : (int64_t)((pool_now_us() - at_us) / 1000000);
 }
 
 /* Returns whether the node is a Consul server although Proconsul owns the site's data. Consul's
@@ -364,8 +380,12 @@ bool membership_nears_consul(const struct membership *membership)
 
 static void follow_takeover(struct membership *membership)
 {
-    const bool expels = membership_expels(membership);
+    const struct slice phase = owning_phase(membership);
+    const bool expels = phase.size > 0;
 
+    /* Only after a migration does an agent of this site have a reason to know a Consul server. */
+    gossip_admit_strays(pool_gossip(membership->pool),
+                        slice_equal(phase, SLICE_LITERAL("switched")));
     if (expels != membership->expels) {
         membership->expels = expels;
         pool_peek_before_join(membership->pool, expels);

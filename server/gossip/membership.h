@@ -205,6 +205,9 @@ void membership_takeover(struct membership *membership, const struct membership_
 /* Returns whether Proconsul owns the site's data, according to this server's own phase or else to
  * any live server's. This member then expels Consul servers from the pool. */
 bool membership_expels(const struct membership *membership);
+/* Returns the seconds since a Consul server was last expelled, or -1 if none is known to have been.
+ */
+int64_t membership_expelled_age_s(const struct membership *membership);
 /* Returns whether a join waits for the servers to hide (membership_takeover.wary). */
 bool membership_nears_consul(const struct membership *membership);
 /* Records that this server has Raft state, and stops advertising bootstrap_expect. */

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "kv/util/hash.h"
+#include "server/gossip/membership.h"
 #include "server/net/port.h"
 #include "server/state/takeover.h"
 #include "server/v1/v1.h"
@@ -120,10 +121,11 @@ static int takeover_read(struct http_request *request, struct store_txn *txn,
     if (rc != STORE_OK) {
         return rc;
     }
-    json_t *json = json_pack("{s:s, s:I, s:b, s:o, s:o}", "Phase",
-                             takeover_phase_name(record.phase), "Serial", (json_int_t)record.serial,
-                             "Standby", v1->standby, "Settings", takeover_settings(v1), "Digest",
-                             json_sprintf("%016llx", (unsigned long long)v1_takeover_digest(v1)));
+    json_t *json = json_pack(
+        "{s:s, s:I, s:b, s:o, s:o, s:I}", "Phase", takeover_phase_name(record.phase), "Serial",
+        (json_int_t)record.serial, "Standby", v1->standby, "Settings", takeover_settings(v1),
+        "Digest", json_sprintf("%016llx", (unsigned long long)v1_takeover_digest(v1)),
+        "SecondsSinceExpulsion", (json_int_t)membership_expelled_age_s(v1->membership));
     char *text = json_dumps(json, JSON_COMPACT);
 
     json_decref(json);

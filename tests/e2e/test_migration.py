@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import types
 
 import dns.message
 import dns.query
@@ -19,8 +20,9 @@ from cluster import BINARY, DNS_PORT, HTTP_PORT, PATIENT, SERVER_PORT, Cluster, 
 from test_auto_encrypt import call, connect
 from test_gossip import TOOL
 from test_takeover import NewServer, step
-from wire import Caller, Refused, archive, vector
+from wire import Caller, Refused, archive, load, vector
 
+gossip_tool = load("../gossip/gossip-tool")
 ALIVE, LEAVING = 1, 2
 MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
 
@@ -57,6 +59,8 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
             while chunk := self.rfile.read(int(self.rfile.readline(), 16) + 2)[:-2]:
                 fake.restored += chunk
             self.reply(500 if fake.breaks else 200, b"")
+        elif self.path.startswith("/v1/agent/join/"):
+            self.reply(200, b"")
         else:
             fake.member.terminate()
             wait_for("the server to leave", lambda: members(fake.peer)["old"]["Status"] > LEAVING, 60)
@@ -115,6 +119,22 @@ def running(member):
     finally:
         member.kill()
         member.said += member.communicate()[0]
+
+
+def join_as_pool(server):
+    """Joins on behalf of a pool of one Consul server and one agent. Returns the error, if any."""
+    pool = [gossip_tool.Member(types.SimpleNamespace(key=None, address="-", bind=server.cluster.network + str(number), port=8301, name=name, dc="dc1", server=number == 5))
+            for number, name in ((4, "stray"), (5, "its-server"))]
+    pool[0].nodes.update(pool[1].nodes)
+    try:
+        pool[0].sync((server.address, 8301), True)
+        return ""
+    except ConnectionError as error:
+        return str(error)
+    finally:
+        for one in pool:
+            one.udp.close()
+            one.tcp.close()
 
 
 def members(server):
@@ -182,14 +202,15 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         fake.start(server.address)
         assert "cannot share members with a Consul server" in fake.member.said
         assert run("switch", server)[0] == 0 and server.request("GET", "/v1/kv/a?raw")[2] == b"new"
+        assert join_as_pool(server) == "" and "stray" in members(server) and "its-server" not in members(server)
 
         fake.start()
         fake.apart, fake.breaks = True, True
-        status, said = run("back", server)
+        status, said = run("back", server, " -accept-loss=expelled-names")
         assert status == 1 and "Proconsul serves the site" in said
         server.store("a", "newest")
         fake.breaks = False
-        assert run("back", server)[0] == 0 and members(server)["old"]["Status"] == ALIVE
+        assert run("back", server, " -accept-loss=expelled-names")[0] == 0 and members(server)["old"]["Status"] == ALIVE
         everywhere(cluster, "the standby after going back", in_standby)
         pathlib.Path(cluster.dir, "back").write_bytes(fake.restored)
         assert "bmV3ZXN0" in server.cli("snapshot", "decode", "back").stdout
@@ -234,6 +255,7 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
             assert "cannot share members" in server.cli("join", fake.address).stderr
             assert run("rehearse", server)[0] == 1
         assert server.name not in theirs.said and list(members(server)) == [server.name]
+        assert "cannot share members" in join_as_pool(server)
 
         # An agent of this cluster lets a Consul server into the pool.
         with running(gossip(cluster, "ours", 3, server.address)) as ours:
@@ -241,6 +263,11 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
             assert any("left: old" in line for line in ours.stdout)
         assert "old" not in members(server) and server.put("lock", "", "?acquire=" + session)
         assert Caller(server)("KVS.Get", Key="lock")["Entries"][0]["Session"] == session
+        # The server's member list now holds the expulsion, which must not make it unreadable.
+        newcomer = cluster.start_agent({"retry_join": []})
+        wait_for("another agent to join", lambda: newcomer.cli("join", server.address).returncode == 0, 10)
+        fake.apart = True
+        assert "that was expelled" in run("back", server)[1] and fake.restored is None
 
 
 @pytest.fixture(name="site", scope="module")

@@ -221,6 +221,8 @@ struct gossip {
      * broadcast the members that it learns about then, because the rest of the pool already knows
      * them. */
     bool newcomer;
+    bool admits_strays;   /* set by gossip_admit_strays */
+    uint64_t expelled_us; /* when any member last expelled a node, or 0 if none has */
     struct outgoing out;
     struct buffer scratch; /* temporary buffer for encoding one message */
     struct buffer packet;  /* temporary buffer for assembling one datagram */

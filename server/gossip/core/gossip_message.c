@@ -200,6 +200,8 @@ static void field_read(struct reader *reader, const struct field *field, void *v
     }
 }
 
+enum { MESSAGE_STATE_LEFT = 3 }; /* memberlist's StateLeft */
+
 bool message_read(struct reader *reader, struct message *message)
 {
     *message = (struct message){0};
@@ -215,7 +217,10 @@ bool message_read(struct reader *reader, struct message *message)
         }
     }
     /* Reject a message that carries the highest possible incarnation number. A member refutes a
-     * suspect or dead message by announcing a higher number, so it could never refute this one. */
-    reader->failed |= message->incarnation == UINT32_MAX;
+     * suspect or dead message by announcing a higher number, so it could never refute this one. The
+     * exception is the record of an expelled node, which Consul's agents repeat in every push/pull.
+     * gossip_state.c does not apply it. */
+    reader->failed |= message->incarnation == UINT32_MAX && message->state != MESSAGE_STATE_LEFT &&
+                      !(message->from.size > 0 && slice_equal(message->from, message->node));
     return !reader->failed;
 }

@@ -80,7 +80,8 @@ void gossip_announce(struct gossip *gossip)
  * small steps. */
 static bool is_possible(uint32_t known, uint32_t claimed)
 {
-    return claimed <= INCARNATION_FREE || claimed <= known || claimed - known <= INCARNATION_STEP;
+    return claimed != UINT32_MAX &&
+           (claimed <= INCARNATION_FREE || claimed <= known || claimed - known <= INCARNATION_STEP);
 }
 
 /* Refutes a false claim about this member by broadcasting `alive` with a higher incarnation. */
@@ -203,9 +204,9 @@ static bool alive_read(const struct message *alive, struct gossip_member *out)
 {
     *out = (struct gossip_member){
         .name = alive->node, .meta = alive->meta, .incarnation = alive->incarnation};
-    if (alive->vsn.size != GOSSIP_VERSION_BYTES || alive->meta.size == 0 ||
-        alive->meta.size > GOSSIP_META_BYTES_MAX || !is_text(alive->node) ||
-        !gossip_address_from(alive->addr, alive->port, &out->address)) {
+    if (alive->incarnation == UINT32_MAX || alive->vsn.size != GOSSIP_VERSION_BYTES ||
+        alive->meta.size == 0 || alive->meta.size > GOSSIP_META_BYTES_MAX ||
+        !is_text(alive->node) || !gossip_address_from(alive->addr, alive->port, &out->address)) {
         return false;
     }
     memcpy(out->versions, alive->vsn.data, GOSSIP_VERSION_BYTES);
@@ -251,6 +252,7 @@ static void expel(struct gossip *gossip, const struct gossip_member *node)
     const bool shown = known && !member->expelled;
 
     member->expelled = true;
+    gossip->expelled_us = gossip->now_us;
     member->shown.incarnation = UINT32_MAX;
     gossip_member_become(gossip, member, STATE_LEFT, GOSSIP_LEFT);
     gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, &dead, &member->news);
@@ -277,6 +279,16 @@ void gossip_tell_peeked(struct gossip *gossip, const struct message *alive)
             gossip->callbacks.context,
             &(struct gossip_event){.type = GOSSIP_EVENT_PEEKED, .member = &said});
     }
+}
+
+void gossip_admit_strays(struct gossip *gossip, bool on)
+{
+    gossip->admits_strays = on;
+}
+
+uint64_t gossip_expelled_us(const struct gossip *gossip)
+{
+    return gossip->expelled_us;
 }
 
 void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us)
@@ -541,6 +553,9 @@ void gossip_hear_dead(struct gossip *gossip, const struct message *dead)
     if (member == gossip->self) {
         refute(gossip, dead->incarnation);
         return;
+    }
+    if (dead->incarnation == UINT32_MAX) {
+        gossip->expelled_us = gossip->now_us;
     }
     if (member == NULL || member->state > STATE_SUSPECT ||
         dead->incarnation < member->shown.incarnation ||

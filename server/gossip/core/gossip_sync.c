@@ -267,9 +267,9 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
     }
     gossip->newcomer = false;
     /* A pool around an outcast that shares no member with this one is another site. Merging with it
-     * would expel that site's servers and give its agents this cluster's data. A single agent that
-     * has joined the outcast on its way here is accepted, because it would otherwise stay there. */
-    if (outcasts > 0 && known == 0 && (from == NULL || unknown != 1)) {
+     * would expel that site's servers and give its agents this cluster's data. gossip_admit_strays
+     * makes an exception for a single agent, which would otherwise stay with the outcast. */
+    if (outcasts > 0 && known == 0 && (from == NULL || unknown != 1 || !gossip->admits_strays)) {
         if (from != NULL) {
             gossip_refuse(gossip, SLICE_EMPTY, from, GOSSIP_OUTCAST_REASON);
         }

@@ -524,6 +524,11 @@ static bool back_preflight(struct migration *migration)
                          "agents may ignore the name of a Consul server that was expelled; give "
                          "the Consul servers node names that this site has not used");
     }
+    if (json_is_true(migration_at(self, "DebugConfig.AutoEncryptAllowTLS"))) {
+        migration_object(migration, "certificates",
+                         "the CA of auto_encrypt is not copied to Consul, so each agent that uses "
+                         "it may fail until it is restarted");
+    }
     migration_check_settings(migration, true);
     return migration->obstacles == 0 ||
            errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");

@@ -266,8 +266,9 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
         # The server's member list now holds the expulsion, which must not make it unreadable.
         newcomer = cluster.start_agent({"retry_join": []})
         wait_for("another agent to join", lambda: newcomer.cli("join", server.address).returncode == 0, 10)
-        fake.apart = True
-        assert "that was expelled" in run("back", server)[1] and fake.restored is None
+        fake.apart = fake.config["AutoEncryptAllowTLS"] = True
+        said = run("back", server)[1]
+        assert "that was expelled" in said and "the CA of auto_encrypt" in said and fake.restored is None
 
 
 @pytest.fixture(name="site", scope="module")

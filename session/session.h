@@ -74,9 +74,9 @@ bool session_decode(struct slice bytes, struct session *out);
 struct session_stamp {
     uint64_t term;
     uint64_t now_ms; /* the leader's monotonic clock; comparable only within one term */
-    /* Optional output buffer for logging; it is not part of the replicated state. For each session
-     * that ends, a record is appended: the session's id and three strings, which are its name, its
-     * node, and a space-separated list of the first few keys that it held. */
+    /* Optional output buffer, for logging and for the checks that follow a session. For each
+     * session that ends, a record is appended: the session's id and three strings, which are its
+     * name, its node, and a space-separated list of the first few keys that it held. */
     struct buffer *end_records;
 };
 

@@ -47,6 +47,17 @@ enum {
 
 /* All slices in the following records borrow from the transaction or the command that they were
  * decoded from. */
+struct catalog_locality {
+    struct slice region;
+    struct slice zone;
+};
+
+/* Returns true if the locality has a region or a zone. */
+static inline bool catalog_locality_is_set(const struct catalog_locality *locality)
+{
+    return locality->region.size > 0 || locality->zone.size > 0;
+}
+
 struct catalog_node {
     struct slice id; /* The node's ID as UUID text, or empty if it has none. */
     struct slice name;
@@ -54,6 +65,8 @@ struct catalog_node {
     struct slice datacenter;
     struct strings tagged_addresses; /* Alternating keys and values. */
     struct strings meta;             /* Alternating keys and values. */
+    /* Encoded only if it is set, because release 0.3.0 cannot decode a record that has it. */
+    struct catalog_locality locality;
     uint64_t create_index;
     uint64_t modify_index;
 };

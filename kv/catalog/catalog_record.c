@@ -115,7 +115,25 @@ static bool bool_read(struct reader *reader)
     return value == 1;
 }
 
-void catalog_node_encode(struct buffer *out, const struct catalog_node *node)
+/* The locality is the optional last part of a node or a registration. */
+static void locality_put(struct buffer *out, const struct catalog_locality *locality)
+{
+    if (catalog_locality_is_set(locality)) {
+        buffer_put_string(out, locality->region);
+        buffer_put_string(out, locality->zone);
+    }
+}
+
+static void locality_read(struct reader *reader, struct catalog_locality *out)
+{
+    if (!reader_done(reader)) {
+        out->region = reader_string(reader);
+        out->zone = reader_string(reader);
+        reader->failed = reader->failed || !catalog_locality_is_set(out);
+    }
+}
+
+static void node_put(struct buffer *out, const struct catalog_node *node)
 {
     buffer_put_u64(out, node->create_index);
     buffer_put_u64(out, node->modify_index);
@@ -125,6 +143,12 @@ void catalog_node_encode(struct buffer *out, const struct catalog_node *node)
     buffer_put_string(out, node->datacenter);
     map_put(out, node->tagged_addresses, PAIR_WIDTH);
     map_put(out, node->meta, PAIR_WIDTH);
+}
+
+void catalog_node_encode(struct buffer *out, const struct catalog_node *node)
+{
+    node_put(out, node);
+    locality_put(out, &node->locality);
 }
 
 static void node_read(struct reader *reader, struct catalog_node *out)
@@ -145,6 +169,7 @@ bool catalog_node_decode(struct slice bytes, struct catalog_node *out)
     struct reader reader = reader_from(bytes);
 
     node_read(&reader, out);
+    locality_read(&reader, &out->locality);
     return reader_done(&reader);
 }
 
@@ -238,12 +263,13 @@ void catalog_registration_encode(struct buffer *out,
 {
     buffer_put_u8(out, registration->skip_node_update ? 1 : 0);
     buffer_put_u8(out, registration->has_service ? 1 : 0);
-    catalog_node_encode(out, &registration->node);
+    node_put(out, &registration->node);
     if (registration->has_service) {
         catalog_service_encode(out, &registration->service);
     }
     buffer_put_u32(out, registration->check_count);
     buffer_put_string(out, registration->checks);
+    locality_put(out, &registration->node.locality);
 }
 
 bool catalog_registration_decode(struct slice bytes, struct catalog_registration *out)
@@ -260,6 +286,7 @@ bool catalog_registration_decode(struct slice bytes, struct catalog_registration
     }
     out->check_count = reader_u32(&reader);
     out->checks = reader_string(&reader);
+    locality_read(&reader, &out->node.locality);
     if (!reader_done(&reader)) {
         return false;
     }

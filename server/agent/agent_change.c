@@ -44,7 +44,7 @@ void agent_check_record(const struct agent *agent, const struct agent_check *che
         .service_name = service == NULL ? SLICE_EMPTY : service->record.name,
         .service_tags = service == NULL ? STRINGS_NULL : service->record.tags,
         .type = slice_from_text(agent_check_type_text(check->type)),
-        .definition = SLICE_EMPTY,
+        .definition = slice_from_text(check->schedule),
     };
     /* An alias check can take a large output from the catalog. Its status must still be accepted.
      */

@@ -18,6 +18,7 @@
 #include "server/agent/agent_store.h"
 #include "server/check/probe.h"
 #include "server/check/script.h"
+#include "server/state/check_schedule.h"
 
 enum {
     /* Maximum number of services registered with one agent. */
@@ -159,7 +160,8 @@ struct agent_check {
     struct agent *agent;
     char *id;
     json_t *definition; /* definition with "CheckID", "Name" and "ServiceID" filled in */
-    struct agent_check_definition spec; /* points into `definition` */
+    struct agent_check_definition spec;  /* points into `definition` */
+    char schedule[CHECK_SCHEDULE_BYTES]; /* the interval and timeout as the catalog stores them */
     enum agent_check_type type;
     enum probe_status status;
     struct buffer output;

@@ -128,6 +128,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
     json_decref(check->definition);
     check->definition = definition;
     check->spec = spec;
+    (void)check_schedule_format(spec.interval_ns, spec.timeout_ns, check->schedule);
     check->type = input->type;
     check->from_config = input->from_config;
     check->stale = false;

@@ -10,6 +10,7 @@
 
 #include "server/base/json.h"
 #include "server/base/log.h"
+#include "server/state/check_schedule.h"
 #include "server/state/validate.h"
 
 /* Warns that a response omits an invalid field, which an older version has stored. Every listing
@@ -79,6 +80,16 @@ static void catalog_json_datacenter(struct buffer *out, const struct catalog_nod
                        node->datacenter.size > 0 ? node->datacenter : slice_from_text(datacenter));
 }
 
+void catalog_json_locality(struct buffer *out, const struct catalog_node *node)
+{
+    if (catalog_locality_is_set(&node->locality)) {
+        json_member_open(out, "Locality", '{');
+        json_member_string(out, "Region", node->locality.region);
+        json_member_string(out, "Zone", node->locality.zone);
+        buffer_append_char(out, '}');
+    }
+}
+
 void catalog_json_node(struct buffer *out, const struct catalog_node *node, const char *datacenter)
 {
     json_open(out, '{');
@@ -88,6 +99,7 @@ void catalog_json_node(struct buffer *out, const struct catalog_node *node, cons
     catalog_json_datacenter(out, node, datacenter);
     json_member_map(out, "TaggedAddresses", node->tagged_addresses);
     json_member_map(out, "Meta", node->meta);
+    catalog_json_locality(out, node);
     catalog_json_indexes(out, node->create_index, node->modify_index);
     buffer_append_char(out, '}');
 }
@@ -226,6 +238,8 @@ static void catalog_json_definition(struct buffer *out, const struct catalog_che
 static void catalog_json_check_with(struct buffer *out, const struct catalog_check *check,
                                     void (*put_tags)(struct buffer *out, struct strings tags))
 {
+    struct check_schedule schedule;
+
     json_open(out, '{');
     json_member_string(out, "Node", check->node);
     json_member_string(out, "CheckID", check->id);
@@ -238,8 +252,15 @@ static void catalog_json_check_with(struct buffer *out, const struct catalog_che
     json_member(out, "ServiceTags");
     put_tags(out, check->service_tags);
     json_member_string(out, "Type", check->type);
-    json_member(out, "Definition");
-    catalog_json_definition(out, check);
+    if (check_schedule_parse(check->definition, &schedule)) {
+        json_member_string(out, "Interval", schedule.interval);
+        json_member_string(out, "Timeout", schedule.timeout);
+        json_member(out, "Definition");
+        buffer_append_text(out, "{}");
+    } else {
+        json_member(out, "Definition");
+        catalog_json_definition(out, check);
+    }
     catalog_json_indexes(out, check->create_index, check->modify_index);
     buffer_append_char(out, '}');
 }

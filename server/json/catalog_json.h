@@ -33,6 +33,8 @@ void catalog_json_check_stored(struct buffer *out, const struct catalog_check *c
  * Consul agents distinguish that case when they compare services. */
 void catalog_json_service_exact(struct buffer *out, const struct catalog_service *service);
 
+/* Appends the member Locality to an open object, if the node has one. */
+void catalog_json_locality(struct buffer *out, const struct catalog_node *node);
 /* Appends a service's tagged addresses, such as {"lan":{"Address":..,"Port":..}}. An address
  * with an invalid port is omitted with a warning. */
 void catalog_json_tagged_addresses(struct buffer *out, const struct catalog_service *service);

@@ -24,11 +24,6 @@ struct service_json_named_port {
     bool is_default;
 };
 
-struct service_json_locality {
-    struct slice region;
-    struct slice zone;
-};
-
 /* --- nested values --- */
 
 static bool service_json_read_weights(const json_t *json, struct service_json_weights *out,
@@ -68,15 +63,15 @@ static bool service_json_read_port(const json_t *json, struct service_json_named
     return json_decode(json, "structs.ServicePort", fields, COUNT(fields), out, err);
 }
 
-static bool service_json_read_locality(const json_t *json, struct service_json_locality *out,
-                                       struct errmsg *err)
+bool service_json_read_locality(const json_t *json, struct catalog_locality *out,
+                                struct errmsg *err)
 {
     static const struct json_field fields[] = {
-        {"Region", JSON_FIELD_STRING, offsetof(struct service_json_locality, region)},
-        {"Zone", JSON_FIELD_STRING, offsetof(struct service_json_locality, zone)},
+        {"Region", JSON_FIELD_STRING, offsetof(struct catalog_locality, region)},
+        {"Zone", JSON_FIELD_STRING, offsetof(struct catalog_locality, zone)},
     };
 
-    *out = (struct service_json_locality){SLICE_EMPTY, SLICE_EMPTY};
+    *out = (struct catalog_locality){SLICE_EMPTY, SLICE_EMPTY};
     return json == NULL || json_decode(json, "structs.Locality", fields, COUNT(fields), out, err);
 }
 
@@ -85,7 +80,7 @@ bool service_json_check(const struct service_json *service, struct errmsg *err)
     struct service_json_weights weights;
     struct service_json_address address;
     struct service_json_named_port port;
-    struct service_json_locality locality;
+    struct catalog_locality locality;
     const json_t *item;
     size_t count = 0;
     size_t i;
@@ -285,7 +280,7 @@ static json_t *service_json_copy_ports(const json_t *ports)
 static json_t *service_json_copy_locality(const json_t *json)
 {
     json_t *copy = json_object();
-    struct service_json_locality locality;
+    struct catalog_locality locality;
     struct errmsg ignored; /* service_json_check() has already validated the value. */
 
     (void)service_json_read_locality(json, &locality, &ignored);

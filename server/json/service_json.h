@@ -9,6 +9,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
@@ -73,6 +74,11 @@ struct service_json {
  * right after json_decode(), because the functions below rely on it. Returns false with Go's error
  * message in `err` if a type is wrong. */
 bool service_json_check(const struct service_json *service, struct errmsg *err);
+
+/* Decodes the Locality of a service or node. `json` may be NULL, and `out` borrows from it. Reports
+ * errors like service_json_check(). */
+bool service_json_read_locality(const json_t *json, struct catalog_locality *out,
+                                struct errmsg *err);
 
 struct service_json_weights {
     int64_t passing;

@@ -69,6 +69,7 @@ static const struct rpc_method methods[] = {
     {"Internal.NodeDump", READ("internal/dump/nodes/", "Dump")},
     {"Internal.NodeInfo", READ("internal/dump/nodes/{Node}", "Dump")},
     {"Internal.ServiceDump", READ("internal/dump/services", "Nodes")},
+    {"Internal.CatalogOverview", READ("internal/ui/catalog-overview", NULL)},
     {"Internal.EventFire", PUT("event/fire/{Name}", "Payload"), .answer = "{\"KnownLeader\":true}", .flags = RPC_RAW},
     {"Internal.KeyringOperation", "Operation=list", KEYRING("GET"), .member = "Responses"},
     {"Internal.KeyringOperation", "Operation=install", KEYRING("POST"), .body = "", DONE},

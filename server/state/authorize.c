@@ -4,6 +4,8 @@
 
 #include "server/state/authorize.h"
 
+#include "server/state/check_schedule.h"
+
 #include <assert.h>
 #include <string.h>
 
@@ -76,10 +78,10 @@ static bool may_set_service(const struct caller *caller, struct store_txn *txn, 
 static bool check_only_reports(const struct catalog_check *check,
                                const struct catalog_check *stored)
 {
-    return stored->type.size > 0 && stored->definition.size == 0 &&
+    return stored->type.size > 0 && check_schedule_is_all(stored->definition) &&
            slice_equal(check->service_id, stored->service_id) &&
            slice_equal(check->name, stored->name) && slice_equal(check->notes, stored->notes) &&
-           slice_equal(check->type, stored->type) && check->definition.size == 0;
+           slice_equal(check->type, stored->type) && check_schedule_is_all(check->definition);
 }
 
 /* Checks that the caller may write `check`. `along` is the service that is registered together with

@@ -9,6 +9,7 @@
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
 #include "server/state/primary_write.h"
+#include "server/state/session_check.h"
 
 /* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */
 enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
@@ -570,7 +571,8 @@ static int sessions_check_get(struct store_txn *txn, struct slice node, struct s
     if (rc != 0) {
         return rc;
     }
-    *critical = catalog_check_is_critical(&check);
+    /* A check that follows a session is critical until that session has been created. */
+    *critical = catalog_check_is_critical(&check) && !session_check_is(&check);
     return 0;
 }
 

@@ -8,6 +8,7 @@
 #include "server/state/catalog_write.h"
 #include "server/state/cluster_id.h"
 #include "server/state/coordinate.h"
+#include "server/state/session_check.h"
 
 /* --- authorization --- */
 
@@ -200,6 +201,53 @@ static int apply_kv(struct apply *apply, const struct command *command)
     return STORE_ECORRUPT;
 }
 
+static void observe_ended_all(struct apply *apply, const struct buffer *ended)
+{
+    struct reader it = reader_from(buffer_slice(ended));
+    struct uuid id;
+    struct slice cause;
+
+    while (catalog_ended_next(&it, &id, &cause)) {
+        observe_ended(apply, &id, cause);
+    }
+}
+
+/* Updates the checks that follow `session`, which has been created (`valid`) or has ended. */
+static int apply_session_checks(struct apply *apply, const struct session *session, bool valid)
+{
+    struct buffer ended = {0};
+    const int rc =
+        session_check_update(apply->txn, apply->index, apply->stamp, session, valid, &ended);
+
+    if (rc == 0) {
+        observe_ended_all(apply, &ended);
+    }
+    buffer_deinit(&ended);
+    return rc;
+}
+
+/* Makes the checks critical that follow the sessions which the command has ended. That can end more
+ * sessions, whose records are appended while this function reads the earlier ones. */
+static int apply_sessions_ended(struct apply *apply)
+{
+    const struct buffer *records = apply->stamp.end_records;
+    int rc = 0;
+
+    for (size_t at = 0; rc == 0 && !records->failed && at < records->size;) {
+        struct reader it = reader_from(slice_from(records->data + at, records->size - at));
+        struct session session = {0};
+
+        memcpy(session.id.bytes, reader_bytes(&it, UUID_BYTES).data, UUID_BYTES);
+        session.name = reader_string(&it);
+        session.node = reader_string(&it);
+        (void)reader_string(&it);
+        assert(!it.failed); /* The session module has just written the record. */
+        at = (size_t)(it.at - records->data);
+        rc = apply_session_checks(apply, &session, false);
+    }
+    return rc == 0 && records->failed ? STORE_ENOMEM : rc;
+}
+
 static int apply_session_create(struct apply *apply, const struct command *command)
 {
     struct session created;
@@ -213,7 +261,7 @@ static int apply_session_create(struct apply *apply, const struct command *comma
     if (rc == SESSION_ENODE || rc == SESSION_ECHECK) {
         return apply_refused(apply);
     }
-    if (rc != 0) {
+    if (rc != 0 || (rc = apply_session_checks(apply, &command->create, true)) != 0) {
         return rc;
     }
     apply->result->ok = true;
@@ -242,17 +290,6 @@ static int apply_session_destroy(struct apply *apply, const struct command *comm
     }
     apply->result->ok = true;
     return rc == STORE_ENOTFOUND ? 0 : rc; /* Destroying a missing session succeeds. */
-}
-
-static void observe_ended_all(struct apply *apply, const struct buffer *ended)
-{
-    struct reader it = reader_from(buffer_slice(ended));
-    struct uuid id;
-    struct slice cause;
-
-    while (catalog_ended_next(&it, &id, &cause)) {
-        observe_ended(apply, &id, cause);
-    }
 }
 
 static int apply_catalog(struct apply *apply, const struct command *command)
@@ -351,6 +388,7 @@ static int apply_txn(struct apply *apply, const struct command *command)
         rc = store_savepoint_commit(apply->txn, &savepoint);
     } else {
         store_savepoint_rollback(apply->txn, &savepoint);
+        buffer_clear(apply->stamp.end_records); /* Those sessions have not ended after all. */
     }
     if (rc == 0) {
         apply->result->ok = ok;
@@ -461,12 +499,16 @@ static int apply_command(struct apply *apply, const struct command *command)
         .index = apply->index,
         .report = apply->observer == NULL ? NULL : apply->observer->primary_changed};
     const size_t mark = store_changes_mark(apply->txn);
-    const int rc = apply_type(apply, command, &primary);
+    int rc = apply_type(apply, command, &primary);
 
+    if (rc != 0 || command->type == COMMAND_RESTORE) {
+        return rc;
+    }
+    rc = apply_sessions_ended(apply);
     /* Update the links between service instances and Patroni leader keys ("ties") to match the
      * command's changes. A restore rebuilds them itself, because it may write at a higher index
      * than apply->index. */
-    return rc != 0 || command->type == COMMAND_RESTORE ? rc : primary_follow(&primary, mark);
+    return rc != 0 ? rc : primary_follow(&primary, mark);
 }
 
 static int apply_attested(struct apply *apply, const struct command *command)
@@ -521,11 +563,8 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
         return apply_unknown(bytes, &result->error);
     }
     struct buffer end_records = {0};
-    apply.stamp = (struct session_stamp){
-        .term = term,
-        .now_ms = command.now_ms,
-        .end_records =
-            observer != NULL && observer->session_end_recorded != NULL ? &end_records : NULL};
+    apply.stamp =
+        (struct session_stamp){.term = term, .now_ms = command.now_ms, .end_records = &end_records};
 
     int rc = restore_index_offset(txn, &apply.offset);
 

@@ -119,6 +119,9 @@ void command_encode_session_create(struct buffer *out, const struct session *ses
 void command_encode_session_destroy(struct buffer *out, const struct uuid *id, struct slice cause);
 /* Encodes a catalog registration. Servers apply it with catalog_register. */
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration);
+/* Encodes catalog records for a client agent, which reads them with command_registration. The
+ * result omits the node's locality and always has COMMAND_VERSION, so release 0.3.0 can read it. */
+void command_encode_listed(struct buffer *out, const struct catalog_registration *registration);
 /* Encodes the removal of a node, service or check. Servers apply it with catalog_deregister, which
  * takes the same arguments. */
 void command_encode_deregister(struct buffer *out, struct slice node, struct slice service_id,

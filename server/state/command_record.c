@@ -5,6 +5,7 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command_internal.h"
 #include "server/state/coordinate.h"
+#include "server/state/session_check.h"
 
 enum {
     COMMAND_STAMP_OFFSET = 2, /* The timestamp follows the version and type bytes. */
@@ -25,17 +26,32 @@ static void encode_header(struct buffer *out, enum command_type type)
     encode_header_as(out, type, false);
 }
 
-static bool txn_is_extended(struct slice ops)
+bool command_txn_is_extended(struct slice ops)
 {
     struct reader it = reader_from(ops);
     struct txn_op op;
 
     for (uint32_t count = 1; txn_op_next(&it, &op); count++) {
-        if (count > TXN_OPS_OLD_MAX) {
+        if (count > TXN_OPS_OLD_MAX ||
+            (op.kind == TXN_NODE && catalog_locality_is_set(&op.node.locality)) ||
+            (op.kind == TXN_CHECK && session_check_is(&op.check))) {
             return true;
         }
     }
     return false;
+}
+
+bool command_registration_is_extended(const struct catalog_registration *registration)
+{
+    struct reader it = reader_from(registration->checks);
+    struct catalog_check check;
+
+    while (catalog_check_decode(reader_string(&it), &check)) {
+        if (session_check_is(&check)) {
+            return true;
+        }
+    }
+    return catalog_locality_is_set(&registration->node.locality);
 }
 
 static void put_uuid(struct buffer *out, const struct uuid *uuid)
@@ -99,8 +115,17 @@ void command_encode_session_destroy(struct buffer *out, const struct uuid *id, s
 
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration)
 {
-    encode_header(out, COMMAND_REGISTER);
+    encode_header_as(out, COMMAND_REGISTER, command_registration_is_extended(registration));
     catalog_registration_encode(out, registration);
+}
+
+void command_encode_listed(struct buffer *out, const struct catalog_registration *registration)
+{
+    struct catalog_registration plain = *registration;
+
+    plain.node.locality = (struct catalog_locality){0};
+    encode_header(out, COMMAND_REGISTER);
+    catalog_registration_encode(out, &plain);
 }
 
 void command_encode_deregister(struct buffer *out, struct slice node, struct slice service_id,
@@ -128,7 +153,7 @@ void command_encode_reap(struct buffer *out, uint64_t tombstone_index)
 
 void command_encode_txn(struct buffer *out, struct slice ops)
 {
-    encode_header_as(out, COMMAND_TXN, txn_is_extended(ops));
+    encode_header_as(out, COMMAND_TXN, command_txn_is_extended(ops));
     buffer_append_slice(out, ops);
 }
 

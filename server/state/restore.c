@@ -13,6 +13,7 @@
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
 #include "server/state/primary_write.h"
+#include "server/state/session_check.h"
 
 enum {
     /* A write invalidates a scan of the same table, so a restore first copies records to memory, in
@@ -217,12 +218,19 @@ bool restore_records_extended(struct slice records)
         const struct slice staged = reader_string(&reader);
         const struct slice value = reader_string(&reader);
         struct acl_record record;
+        struct catalog_node node;
+        struct catalog_check check;
         enum store_table table;
         struct slice key;
 
         if (!reader.failed && staged_key_split(staged, &table, &key)) {
-            extended = table == STORE_QUERY || (table == STORE_ACL && acl_decode(value, &record) &&
-                                                record.templates.count > 0);
+            extended =
+                table == STORE_QUERY ||
+                (table == STORE_ACL && acl_decode(value, &record) && record.templates.count > 0) ||
+                (table == STORE_NODE && catalog_node_decode(value, &node) &&
+                 catalog_locality_is_set(&node.locality)) ||
+                (table == STORE_CHECK && catalog_check_decode(value, &check) &&
+                 session_check_is(&check));
         }
     }
     return extended;

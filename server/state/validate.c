@@ -10,6 +10,7 @@
 #include "server/base/duration.h"
 #include "server/base/rune.h"
 #include "server/state/catalog_internal.h"
+#include "server/state/check_schedule.h"
 #include "server/state/command_internal.h"
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
@@ -146,15 +147,19 @@ static json_t *parse_object(struct slice text, const struct member *members, siz
 json_t *validate_parse_definition(struct slice text)
 {
     static const struct member members[] = {
-        {"Interval", is_duration}, {"OutputMaxSize", is_size},
-        {"Timeout", is_duration},  {"DeregisterCriticalServiceAfter", is_duration},
-        {"HTTP", is_text},         {"TLSSkipVerify", is_flag},
-        {"Header", is_header},     {"Method", is_text},
-        {"Body", is_text},         {"TCP", is_text},
-        {"ScriptArgs", is_texts},  {"DockerContainerID", is_text},
-        {"Shell", is_text},        {"GRPC", is_text},
-        {"GRPCUseTLS", is_flag},   {"AliasNode", is_text},
-        {"AliasService", is_text}, {"TTL", is_integer},
+        {"Interval", is_duration},  {"OutputMaxSize", is_size},
+        {"Timeout", is_duration},   {"DeregisterCriticalServiceAfter", is_duration},
+        {"HTTP", is_text},          {"TLSSkipVerify", is_flag},
+        {"Header", is_header},      {"Method", is_text},
+        {"Body", is_text},          {"TCP", is_text},
+        {"ScriptArgs", is_texts},   {"DockerContainerID", is_text},
+        {"Shell", is_text},         {"GRPC", is_text},
+        {"GRPCUseTLS", is_flag},    {"AliasNode", is_text},
+        {"AliasService", is_text},  {"TTL", is_integer},
+        {"TLSServerName", is_text}, {"DisableRedirects", is_flag},
+        {"TCPUseTLS", is_flag},     {"UDP", is_text},
+        {"H2PING", is_text},        {"H2PingUseTLS", is_flag},
+        {"OSService", is_text},     {"SessionName", is_text},
     };
 
     return parse_object(text, members, COUNT(members));
@@ -282,10 +287,13 @@ static void review_node(struct review *review, struct catalog_node *node)
     review_name(review, node->name);
     review_meta(review, &node->meta, node_pair_fault);
     if (review_rejects_size(review, node->address.size + node->datacenter.size +
+                                        node->locality.region.size + node->locality.zone.size +
                                         node->tagged_addresses.packed.size +
                                         node->meta.packed.size)) {
         drop_large_text(&node->address);
         drop_large_text(&node->datacenter);
+        drop_large_text(&node->locality.region);
+        drop_large_text(&node->locality.zone);
         drop_large_list(&node->tagged_addresses);
     }
 }
@@ -348,8 +356,10 @@ size_t validate_check_bytes(const struct catalog_check *check)
 static void review_check(struct review *review, struct catalog_check *check)
 {
     review_name(review, check->id.size > 0 ? check->id : check->name);
-    review_json(review, &check->definition, validate_parse_definition,
-                "the definition is malformed");
+    if (!check_schedule_is_all(check->definition)) {
+        review_json(review, &check->definition, validate_parse_definition,
+                    "the definition is malformed");
+    }
     if (review_rejects_size(review, validate_check_bytes(check))) {
         drop_large_text(&check->name);
         drop_large_text(&check->notes);
@@ -462,6 +472,12 @@ int validate_command(struct slice command, struct errmsg *err)
 
     if ((type != COMMAND_REGISTER && type != COMMAND_TXN) || !command_decode(command, &decoded)) {
         return 0;
+    }
+    /* The leader goes by the version when it protects older servers from a command. */
+    if (!command_is_extended(command) &&
+        (type == COMMAND_TXN ? command_txn_is_extended(decoded.txn_ops)
+                             : command_registration_is_extended(&decoded.registration))) {
+        return errmsg_set(err, VALIDATE_EINVAL, "the command's version is too low for its content");
     }
     return type == COMMAND_TXN ? validate_txn(decoded.txn_ops, err)
                                : validate_registration(&decoded.registration, err);

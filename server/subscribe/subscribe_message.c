@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "server/net/protobuf.h"
+#include "server/state/check_schedule.h"
 #include "server/subscribe/subscribe_internal.h"
 
 static bool get_subject(struct slice bytes, struct message_request *out)
@@ -124,6 +125,13 @@ void message_put_node(struct buffer *out, const struct catalog_node *node, const
     put_map(out, 5, node->tagged_addresses);
     put_map(out, 6, node->meta);
     put_pair(out, 7, node->create_index, node->modify_index);
+    if (catalog_locality_is_set(&node->locality)) {
+        const size_t locality = protobuf_begin(out, 10);
+
+        protobuf_put_text(out, 1, node->locality.region);
+        protobuf_put_text(out, 2, node->locality.zone);
+        protobuf_end(out, locality);
+    }
     protobuf_end(out, start);
 }
 
@@ -150,6 +158,7 @@ void message_put_service(struct buffer *out, const struct catalog_service *servi
 
 void message_put_check(struct buffer *out, const struct catalog_check *check)
 {
+    struct check_schedule schedule;
     const size_t start = protobuf_begin(out, 3);
 
     protobuf_put_text(out, 1, check->node);
@@ -165,6 +174,10 @@ void message_put_check(struct buffer *out, const struct catalog_check *check)
     put_pair(out, 11, check->create_index, check->modify_index);
     protobuf_put_text(out, 12, check->type);
     put_empty(out, 13); /* EnterpriseMeta */
+    if (check_schedule_parse(check->definition, &schedule)) {
+        protobuf_put_text(out, 15, schedule.interval);
+        protobuf_put_text(out, 16, schedule.timeout);
+    }
     protobuf_end(out, start);
 }
 

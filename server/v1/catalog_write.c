@@ -11,6 +11,7 @@
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
 #include "server/json/service_json.h"
+#include "server/state/check_schedule.h"
 #include "server/state/command.h"
 #include "server/state/validate.h"
 #include "server/v1/v1.h"
@@ -24,6 +25,7 @@ struct register_request {
     struct slice address;
     const json_t *tagged_addresses;
     const json_t *node_meta;
+    const json_t *locality;
     const json_t *service;
     const json_t *check;
     const json_t *checks;
@@ -51,7 +53,7 @@ static const struct json_field register_fields[] = {
     REGISTER_FIELD("Checks", JSON_FIELD_ARRAY, checks),
     REGISTER_FIELD("SkipNodeUpdate", JSON_FIELD_BOOL, skip_node_update),
     {"Token", JSON_FIELD_ANY, 0},
-    {"Locality", JSON_FIELD_ANY, 0},
+    REGISTER_FIELD("Locality", JSON_FIELD_OBJECT, locality),
     CATALOG_ELSEWHERE_FIELDS,
 };
 
@@ -97,8 +99,7 @@ static const struct json_field check_fields[] = {
     CHECK_FIELD("Definition", JSON_FIELD_OBJECT, definition),
     CHECK_FIELD("ModifyIndex", JSON_FIELD_INT, modify_index),
     {"CreateIndex", JSON_FIELD_ANY, 0},
-    /* Interval, Timeout and ExposedPort are accepted but ignored, because they belong only in
-     * responses. */
+    /* catalog_read_duration() reads Interval and Timeout. ExposedPort belongs to the mesh. */
     {"Interval", JSON_FIELD_ANY, 0},
     {"Timeout", JSON_FIELD_ANY, 0},
     {"ExposedPort", JSON_FIELD_ANY, 0},
@@ -130,6 +131,15 @@ struct definition_request {
     bool grpc_use_tls;
     struct slice alias_node;
     struct slice alias_service;
+    /* Releases after Consul 1.8 added the remaining fields. */
+    struct slice tls_server_name;
+    struct slice udp;
+    struct slice h2ping;
+    struct slice os_service;
+    struct slice session_name;
+    bool disable_redirects;
+    bool tcp_use_tls;
+    bool h2ping_use_tls;
 };
 
 #define DEFINITION_NOT_GIVEN INT64_MIN
@@ -143,6 +153,11 @@ struct definition_request {
         DEFINITION_FIELD("Method", JSON_FIELD_STRING, method),                                     \
         DEFINITION_FIELD("Body", JSON_FIELD_STRING, body),                                         \
         DEFINITION_FIELD("TCP", JSON_FIELD_STRING, tcp),                                           \
+        DEFINITION_FIELD("TLSServerName", JSON_FIELD_STRING, tls_server_name),                     \
+        DEFINITION_FIELD("TCPUseTLS", JSON_FIELD_BOOL, tcp_use_tls),                               \
+        DEFINITION_FIELD("UDP", JSON_FIELD_STRING, udp),                                           \
+        DEFINITION_FIELD("OSService", JSON_FIELD_STRING, os_service),                              \
+        DEFINITION_FIELD("SessionName", JSON_FIELD_STRING, session_name),                          \
         DEFINITION_FIELD("Interval", JSON_FIELD_DURATION, interval_ns),                            \
         DEFINITION_FIELD("Timeout", JSON_FIELD_DURATION, timeout_ns),                              \
         DEFINITION_FIELD("DeregisterCriticalServiceAfter", JSON_FIELD_DURATION, deregister_ns)
@@ -156,6 +171,9 @@ static const struct json_field definition_fields[] = {
     DEFINITION_FIELD("Shell", JSON_FIELD_STRING, shell),
     DEFINITION_FIELD("GRPC", JSON_FIELD_STRING, grpc),
     DEFINITION_FIELD("GRPCUseTLS", JSON_FIELD_BOOL, grpc_use_tls),
+    DEFINITION_FIELD("H2PING", JSON_FIELD_STRING, h2ping),
+    DEFINITION_FIELD("H2PingUseTLS", JSON_FIELD_BOOL, h2ping_use_tls),
+    DEFINITION_FIELD("DisableRedirects", JSON_FIELD_BOOL, disable_redirects),
     DEFINITION_FIELD("AliasNode", JSON_FIELD_STRING, alias_node),
     DEFINITION_FIELD("AliasService", JSON_FIELD_STRING, alias_service),
     JSON_FIELD_OTHERS,
@@ -313,6 +331,14 @@ static json_t *catalog_definition_shown(const struct definition_request *definit
     catalog_put_definition_text(out, "AliasNode", definition->alias_node);
     catalog_put_definition_text(out, "AliasService", definition->alias_service);
     catalog_put_definition_int(out, "TTL", definition->ttl_ns);
+    catalog_put_definition_text(out, "TLSServerName", definition->tls_server_name);
+    catalog_put_definition_flag(out, "DisableRedirects", definition->disable_redirects);
+    catalog_put_definition_flag(out, "TCPUseTLS", definition->tcp_use_tls);
+    catalog_put_definition_text(out, "UDP", definition->udp);
+    catalog_put_definition_text(out, "H2PING", definition->h2ping);
+    catalog_put_definition_flag(out, "H2PingUseTLS", definition->h2ping_use_tls);
+    catalog_put_definition_text(out, "OSService", definition->os_service);
+    catalog_put_definition_text(out, "SessionName", definition->session_name);
     return out;
 }
 
@@ -326,10 +352,13 @@ static struct slice catalog_definition_type(const struct definition_request *def
            : definition->http.size > 0 && repeats             ? SLICE_LITERAL("http")
            : definition->ttl_ns > 0                           ? SLICE_LITERAL("ttl")
            : definition->tcp.size > 0 && repeats              ? SLICE_LITERAL("tcp")
+           : definition->udp.size > 0 && repeats              ? SLICE_LITERAL("udp")
            : definition->alias_node.size > 0                  ? SLICE_LITERAL("alias")
            : definition->alias_service.size > 0               ? SLICE_LITERAL("alias")
            : definition->docker.size > 0 && script && repeats ? SLICE_LITERAL("docker")
            : script                                           ? SLICE_LITERAL("script")
+           : definition->h2ping.size > 0 && repeats           ? SLICE_LITERAL("h2ping")
+           : definition->os_service.size > 0 && repeats       ? SLICE_LITERAL("os_service")
                                                               : SLICE_EMPTY;
 }
 
@@ -389,6 +418,17 @@ static bool catalog_read_definition(const json_t *json, bool in_txn, char **text
     return true;
 }
 
+/* Returns a check's Interval or Timeout in nanoseconds, or 0 if it is missing or is not a duration.
+ * That is no error, because Consul accepts any text here. */
+static int64_t catalog_read_duration(const json_t *check, const char *name)
+{
+    const struct slice text = json_slice(json_find(check, name));
+    struct errmsg ignored;
+    int64_t ns;
+
+    return text.size > 0 && duration_parse(text, &ns, &ignored) ? ns : 0;
+}
+
 bool v1_catalog_read_check(const json_t *json, bool in_txn, struct slice node, struct buffer *out,
                            struct errmsg *err)
 {
@@ -407,6 +447,7 @@ bool v1_catalog_read_check(const json_t *json, bool in_txn, struct slice node, s
     struct buffer tags = {0};
     struct buffer encoded = {0};
     char *definition;
+    char schedule[CHECK_SCHEDULE_BYTES];
 
     if (!json_decode(json, type_name, check_fields, COUNT(check_fields), &check, err) ||
         !catalog_read_definition(check.definition, in_txn, &definition, &check.type, err)) {
@@ -423,7 +464,10 @@ bool v1_catalog_read_check(const json_t *json, bool in_txn, struct slice node, s
         .service_name = check.service_name,
         .service_tags = catalog_json_pack_list(&tags, check.service_tags),
         .type = check.type,
-        .definition = definition == NULL ? SLICE_EMPTY : slice_from_text(definition),
+        .definition = definition != NULL
+                          ? slice_from_text(definition)
+                          : check_schedule_format(catalog_read_duration(json, "Interval"),
+                                                  catalog_read_duration(json, "Timeout"), schedule),
         .modify_index = check.modify_index < 0 ? 0 : (uint64_t)check.modify_index,
     };
     catalog_check_encode(&encoded, &record);
@@ -534,6 +578,7 @@ static void catalog_register_json(struct http_request *request, const json_t *js
     struct register_request input = {
         .datacenter = SLICE_EMPTY, .id = SLICE_EMPTY, .node = SLICE_EMPTY, .address = SLICE_EMPTY};
     struct catalog_registration registration = {0};
+    struct catalog_locality locality;
     struct errmsg err;
 
     if (!json_decode(json, "structs.RegisterRequest", register_fields, COUNT(register_fields),
@@ -541,6 +586,7 @@ static void catalog_register_json(struct http_request *request, const json_t *js
         (input.service != NULL &&
          !v1_catalog_read_service(input.service, "structs.NodeService", &buffers->service,
                                   &registration.service, &err)) ||
+        !service_json_read_locality(input.locality, &locality, &err) ||
         !catalog_read_checks(&input, buffers, &registration.check_count, &err)) {
         catalog_refuse_body(request, &err);
         return;
@@ -557,6 +603,12 @@ static void catalog_register_json(struct http_request *request, const json_t *js
         .tagged_addresses = catalog_json_pack_map(&buffers->tagged, input.tagged_addresses),
         .meta = catalog_json_pack_map(&buffers->node_meta, input.node_meta),
     };
+    /* During an upgrade, the locality makes the leader refuse the command. A Consul agent sends it
+     * with every change, and must still be able to report a failed check. */
+    if (catalog_locality_is_set(&locality) &&
+        (!http_is_call(request) || replica_all_upgraded(v1_of(request)->replica))) {
+        registration.node.locality = locality;
+    }
     registration.skip_node_update = input.skip_node_update;
     registration.has_service = input.service != NULL;
     registration.service.node = input.node;

@@ -33,7 +33,7 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
     }
     registration->checks = buffer_slice(&listing->scratch);
     buffer_put_u32(out, 0);
-    command_encode_register(out, registration);
+    command_encode_listed(out, registration);
     out->failed = out->failed || listing->scratch.failed;
     if (!out->failed) {
         const uint32_t size = (uint32_t)(out->size - start - sizeof(uint32_t));

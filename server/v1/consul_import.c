@@ -7,6 +7,7 @@
 #include "server/base/wall.h"
 #include "server/json/catalog_json.h"
 #include "server/json/record_pack.h"
+#include "server/json/service_json.h"
 #include "server/v1/acl.h"
 #include "server/v1/catalog.h"
 #include "server/v1/consul_state.h"
@@ -191,7 +192,11 @@ static bool take_registration(struct record *record)
         return true;
     }
     if (!slice_equal_nocase(node.name, record->import->node)) {
+        struct errmsg ignored;
+
         record->import->node = node.name;
+        /* A malformed locality is no reason to lose the node. */
+        (void)service_json_read_locality(json_object_get(in, "Locality"), &node.locality, &ignored);
         read_indexes(record, "", &node.create_index, &node.modify_index);
         catalog_node_encode(&record->bytes, &node);
         if (!put(record, STORE_NODE, node.name, SLICE_EMPTY)) {

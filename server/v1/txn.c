@@ -9,7 +9,9 @@
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
+#include "server/json/service_json.h"
 #include "server/state/authorize.h"
+#include "server/state/session_check.h"
 #include "server/state/txn.h"
 #include "server/v1/catalog.h"
 #include "server/v1/v1.h"
@@ -65,6 +67,7 @@ struct txn_node_json {
     struct slice datacenter;
     const json_t *tagged_addresses;
     const json_t *meta;
+    const json_t *locality;
     int64_t modify_index;
 };
 static const struct json_field txn_node_record_fields[] = {
@@ -74,6 +77,7 @@ static const struct json_field txn_node_record_fields[] = {
     {"Datacenter", JSON_FIELD_STRING, offsetof(struct txn_node_json, datacenter)},
     {"TaggedAddresses", JSON_FIELD_STRING_MAP, offsetof(struct txn_node_json, tagged_addresses)},
     {"Meta", JSON_FIELD_STRING_MAP, offsetof(struct txn_node_json, meta)},
+    {"Locality", JSON_FIELD_OBJECT, offsetof(struct txn_node_json, locality)},
     {"ModifyIndex", JSON_FIELD_INT, offsetof(struct txn_node_json, modify_index)},
     {"CreateIndex", JSON_FIELD_ANY, 0},
 };
@@ -211,12 +215,18 @@ static bool txn_read_node(struct txn_read *read, const json_t *json)
                                               COUNT(txn_node_record_fields), &node, &read->err))) {
         return false;
     }
+    struct catalog_locality locality;
+
+    if (!service_json_read_locality(node.locality, &locality, &read->err)) {
+        return false;
+    }
     struct txn_op op = {
         .kind = TXN_NODE,
         .index = node.modify_index < 0 ? 0 : (uint64_t)node.modify_index,
         .node = {.id = node.id,
                  .name = node.name,
                  .address = node.address,
+                 .locality = locality,
                  .datacenter = node.datacenter.size > 0 ? node.datacenter
                                                         : slice_from_text(read->config->datacenter),
                  .tagged_addresses = catalog_json_pack_map(&tagged, node.tagged_addresses),
@@ -281,8 +291,11 @@ static bool txn_read_check(struct txn_read *read, const json_t *json)
         if (!json_is_string(id) || json_string_length(id) == 0) {
             op.check.id = SLICE_EMPTY;
         }
-        /* Consul does not store a check's Type when the check is written by a transaction. */
-        op.check.type = SLICE_EMPTY;
+        /* Consul 1.8 does not store a check's Type when the check is written by a transaction. A
+         * check that follows a session would not work without it. */
+        if (!session_check_is(&op.check)) {
+            op.check.type = SLICE_EMPTY;
+        }
         op.index = op.check.modify_index;
         txn_put_op(read, &op, input.verb);
     }

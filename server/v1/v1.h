@@ -108,6 +108,7 @@ extern const struct http_route *const v1_client_routes[];
 extern const struct http_route v1_routes_acl[];
 extern const struct http_route v1_routes_agent[];
 extern const struct http_route v1_routes_auto_encrypt[];
+extern const struct http_route v1_routes_overview[];
 extern const struct http_route v1_routes_catalog[];
 extern const struct http_route v1_routes_coordinate[];
 extern const struct http_route v1_routes_event[];

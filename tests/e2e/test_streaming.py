@@ -5,6 +5,7 @@ import queue
 import select
 import socket
 import threading
+import time
 
 import grpc
 import h2.config
@@ -28,9 +29,10 @@ SCHEMA = {
     "Batch": "1:Events:*Event",
     "Update": "1:Op:int 2:Instance:Instance",
     "Instance": "1:Node:Node 2:Service:Service 3:Checks:*Check",
-    "Node": "1:ID 2:Node 3:Address 4:Datacenter 5:TaggedAddresses:*Pair 6:Meta:*Pair",
+    "Node": "1:ID 2:Node 3:Address 4:Datacenter 5:TaggedAddresses:*Pair 6:Meta:*Pair 10:Locality:Locality",
     "Service": "2:ID 3:Service 4:Tags:* 5:Address 6:Meta:*Pair 7:Port:int 8:Weights:Weights 15:TaggedAddresses:*Tagged",
-    "Check": "1:Node 2:CheckID 3:Name 4:Status 5:Notes 6:Output 7:ServiceID 8:ServiceName 9:ServiceTags:*",
+    "Check": "1:Node 2:CheckID 3:Name 4:Status 5:Notes 6:Output 7:ServiceID 8:ServiceName 9:ServiceTags:* 15:Interval 16:Timeout",
+    "Locality": "1:Region 2:Zone",
     "Pair": "1:key 2:value",
     "Tagged": "1:key 2:value:Address",
     "Address": "1:Address 2:Port:int",
@@ -56,9 +58,9 @@ def message_classes():
 Request, Event = message_classes()
 
 
-def connect(server, context=None):
+def connect(server, context=None, source=None):
     """Connects to the server port and selects gRPC, as a Consul agent does."""
-    link = socket.create_connection((server.address, SERVER_PORT), 60)
+    link = socket.create_connection((server.address, SERVER_PORT), 60, source and (source, 0))
     if context:
         link.sendall(b"\x03")
         link = context.wrap_socket(link)
@@ -224,6 +226,12 @@ def test_both_request_forms_get_every_field(cluster, agent):
     assert not agent.subscribe(Key="full", Topic=2).snapshot().instances
 
 
+def test_the_fields_of_later_releases_are_streamed(cluster, agent):
+    register(cluster.servers[0], "placed", "placed", Locality={"Region": "r", "Zone": "z"}, Check={"Name": "c", "Interval": "5s", "Timeout": "1s"})
+    instance = agent.subscribe(Key="placed").snapshot().instances["placed/placed"]
+    assert (instance.Node.Locality.Region, instance.Node.Locality.Zone, instance.Checks[0].Interval, instance.Checks[0].Timeout) == ("r", "z", "5s", "1s")
+
+
 def test_what_is_not_served_gets_an_error(agent):
     for request, code in (({"path": "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"}, "UNIMPLEMENTED"),
                           ({"Key": "a", "Topic": 3}, "UNIMPLEMENTED"), ({}, "INVALID_ARGUMENT"), ({"Key": "a" * 9000}, "RESOURCE_EXHAUSTED"),
@@ -341,6 +349,77 @@ def test_the_names_of_services_count_against_the_memory_limit():
                 while frame(6, 1, 0, stream.to_bytes(8, "big")) not in received:
                     received += link.recv(1 << 20) or pytest.fail("the server has closed the connection")
         wait_for("the refusal", lambda: "they hold too much memory" in cluster.servers[0].log(), 10)
+
+
+class Peer:
+    """An HTTP/2 connection that never opens the window of a stream, so each receives at most 64 KiB."""
+
+    def __init__(self, server, source=None):
+        self.link, self.session = connect(server, source=source), h2.connection.H2Connection(h2.config.H2Configuration())
+        self.bodies, self.statuses, self.resets = {}, {}, {}
+        self.session.initiate_connection()
+        self.session.increment_flow_control_window(1 << 30)
+        self.ping()
+
+    def subscribe(self, key, complete=True):
+        stream, request = self.session.get_next_available_stream_id(), Request(Topic=1, Key=key).SerializeToString()
+        self.session.send_headers(stream, [(":method", "POST"), (":scheme", "http"), (":authority", "server"), (":path", PATH)])
+        self.session.send_data(stream, len(request).to_bytes(5, "big") + request, end_stream=complete)
+        return stream
+
+    def ping(self):
+        """Sends what is queued, records what has arrived, and returns this object."""
+        self.session.ping(bytes(8))
+        events = []
+        while not any(isinstance(event, h2.events.PingAckReceived) for event in events):
+            self.link.sendall(self.session.data_to_send())
+            events = self.session.receive_data(self.link.recv(1 << 20) or pytest.fail("the server has closed the connection"))
+            for event in events:
+                if isinstance(event, h2.events.DataReceived):
+                    self.bodies[event.stream_id] = self.bodies.get(event.stream_id, b"") + event.data
+                elif isinstance(event, h2.events.StreamReset):
+                    self.resets[event.stream_id] = event.error_code
+                elif b"grpc-status" in (headers := dict(getattr(event, "headers", ()))):
+                    self.statuses[event.stream_id] = int(headers[b"grpc-status"])
+        return self
+
+    def is_served(self, key):
+        stream = self.subscribe(key)
+        wait_for("a response", lambda: stream in self.ping().bodies or stream in self.statuses, 30)
+        return stream in self.bodies
+
+
+def test_unread_output_is_charged_to_its_address_until_the_connection_closes():
+    with Cluster(1) as cluster:
+        server = cluster.wait_leader()
+        register(server, "db", "bulky", Check={"Name": "c", "Output": "a" * 500_000})
+        greedy = Peer(server, cluster.network + "101")
+        streams = [greedy.subscribe("bulky") for _ in range(600)]
+        wait_for("all responses", lambda: {*greedy.ping().bodies, *greedy.statuses} == set(streams), 60)
+        # 96 MiB hold about 200 of these responses.
+        assert set(greedy.statuses.values()) == {grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]} and 50 < len(greedy.bodies) < 250
+        same, other = Peer(server, cluster.network + "101"), Peer(server, cluster.network + "102")
+        with greedy.link, same.link, other.link:
+            assert not same.is_served("bulky") and other.is_served("bulky")
+            greedy.link.close()
+            wait_for("the memory to be released", lambda: same.is_served("bulky"), 20)
+
+
+def test_stalled_peers_time_out_and_a_quiet_subscription_does_not():
+    with Cluster(1) as cluster:
+        server = cluster.wait_leader()
+        register(server, "db", "bulky", Check={"Name": "c", "Output": "a" * 100_000})
+        peer, began = Peer(server), time.monotonic()
+        unread, incomplete, quiet = peer.subscribe("bulky"), peer.subscribe("bulky", complete=False), peer.subscribe("quiet")
+        with peer.ping().link, connect(server) as without_preface:
+            while without_preface.recv(65536):
+                pass
+            assert 9 < time.monotonic() - began < 29
+            wait_for("a reset", lambda: peer.ping().resets, 60)
+            assert time.monotonic() - began > 29
+            wait_for("both resets", lambda: set(peer.ping().resets) == {unread, incomplete}, 30)
+            register(server, "other", "quiet")
+            wait_for("the change", lambda: len(list(messages(peer.ping().bodies[quiet]))) == 2, 30)
 
 
 def greets(server, context=None):

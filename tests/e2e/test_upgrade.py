@@ -12,6 +12,7 @@ import dns.query
 import pytest
 
 from cluster import BINARY, DNS_PORT, ROOT, Cluster, wait_for
+from wire import Caller
 
 LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
 
@@ -65,16 +66,25 @@ def test_a_lock_is_held_all_the_way_up_and_back(former):
             wait_for("the new lock in the journal", lambda: '"mixed"' in journal(server), 60)
         # The old server could not apply these writes, so the new leader must refuse them.
         large = json.dumps([{"KV": {"Verb": "set", "Key": "large"}}] * 65)
+        node = {"Node": "n", "Address": "192.0.2.1"}
+        placed, follower = {**node, "Locality": {"Zone": "a"}}, {"Node": "n", "Name": "c", "Type": "session", "Definition": {"SessionName": "s"}}
+        later = [("txn", large), ("catalog/register", json.dumps(placed)), ("catalog/register", json.dumps({**node, "Check": follower})),
+                 ("txn", json.dumps([{"Node": {"Verb": "set", "Node": placed}}])), ("txn", json.dumps([{"Check": {"Verb": "set", "Check": follower}}]))]
         for server in (one, leader):
-            code, _, text = server.request("PUT", "/v1/txn", large)
-            assert code == 500 and b"upgrade and start all servers" in text
+            for path, body in later:
+                code, _, text = server.request("PUT", "/v1/" + path, body)
+                assert code == 500 and b"upgrade and start all servers" in text
+        # A Consul agent must be able to sync regardless, and the old server must be able to show the result.
+        Caller(one)("Catalog.Register", **placed, Check={"CheckID": "timed", "Name": "timed", "Interval": "10s"})
+        assert two.get_json("/v1/health/node/n")[0]["CheckID"] == "timed"
         if new_format:
             format_file.unlink()
         switch(one, former)
         for server in (one, two):
             switch(server, BINARY)
         assert '"leader"' in journal(one) and '"mixed"' in journal(one)
-        wait_for("a large transaction", lambda: one.request("PUT", "/v1/txn", large)[0] == 200, 60)
+        for path, body in later:
+            wait_for("a write of this version", lambda: one.request("PUT", "/v1/" + path, body)[0] == 200, 60)
         cluster.wait_members()
         cluster.wait_equal()
     with Cluster(1, binary=former) as cluster:

@@ -4,6 +4,8 @@
 /* An HTTP client that shares an event loop with the server under test, plus the setup and teardown
  * functions for such tests. Include this file after <cmocka.h>. */
 
+#include <malloc.h>
+
 /* http_fixture.h uses the C library's assert() and must be included after cmocka.h. */
 #include <malloc.h>
 

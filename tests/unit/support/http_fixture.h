@@ -343,6 +343,12 @@ struct store *replica_store(const struct replica *replica)
     return replica->server->store;
 }
 
+bool replica_all_upgraded(const struct replica *replica)
+{
+    (void)replica;
+    return true;
+}
+
 bool replica_is_leader(const struct replica *replica)
 {
     return replica->failure == REPLICA_OK;

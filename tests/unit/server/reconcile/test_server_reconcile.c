@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "server/gossip/membership.h"
+#include "server/gossip/wan.h"
 #include "server/reconcile/reconcile.h"
 #include "server/state/catalog_write.h"
 #include "tests/unit/support/http_fixture.h"
@@ -57,11 +58,37 @@ void membership_join(struct membership *membership, const char *address,
     done(context, "nobody is there");
 }
 
-/* The fixture's endpoints need this symbol to link, but no test here calls an endpoint that uses
+/* The fixture's endpoints need these symbols to link, but no test here calls an endpoint that uses
  * gossip. */
 struct pool *membership_pool(struct membership *membership)
 {
     (void)membership;
+    abort();
+}
+
+struct pool *wan_pool(const struct wan *wan)
+{
+    (void)wan;
+    abort();
+}
+
+bool wan_is_federated(const struct wan *wan)
+{
+    (void)wan;
+    abort();
+}
+
+bool wan_next(const struct wan *wan, size_t *position, struct wan_server *out)
+{
+    (void)wan;
+    (void)position;
+    (void)out;
+    abort();
+}
+
+void wan_lan_keys_changed(struct wan *wan)
+{
+    (void)wan;
     abort();
 }
 

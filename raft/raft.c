@@ -49,6 +49,7 @@ static void raft_options_assert(const struct raft_options *options)
     assert(options->id != 0);
     assert(options->heartbeat_ms > 0);
     assert(options->heartbeat_ms < options->election_ms);
+    assert(options->idle_heartbeat_ms < options->election_ms);
     /* A deposed leader must stop serving before voters may elect another one. */
     assert(options->lease_ms < options->election_ms);
     assert(options->lease_guard_ms == 0 || options->lease_guard_ms > options->lease_ms);
@@ -135,6 +136,9 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
     raft->options = *options;
     if (raft->options.lease_guard_ms == 0) {
         raft->options.lease_guard_ms = options->lease_ms + options->lease_ms / 10 + 2;
+    }
+    if (raft->options.idle_heartbeat_ms < options->heartbeat_ms) {
+        raft->options.idle_heartbeat_ms = options->heartbeat_ms;
     }
     if (raft->options.lost_spread_ms == 0) {
         raft->options.lost_spread_ms = options->election_ms / 20 + 1;
@@ -588,7 +592,8 @@ static uint64_t raft_deadline_ms(const struct raft *raft)
         return RAFT_NEVER_MS;
     }
     const uint64_t check_ms = raft_check_quorum_due_ms(raft);
-    uint64_t due_ms = check_ms < raft->heartbeat_due_ms ? check_ms : raft->heartbeat_due_ms;
+    const uint64_t heartbeat_ms = raft_heartbeat_due_ms(raft);
+    uint64_t due_ms = check_ms < heartbeat_ms ? check_ms : heartbeat_ms;
     if (raft->transfer_to != 0 && raft->transfer_due_ms < due_ms) {
         due_ms = raft->transfer_due_ms;
     }
@@ -784,7 +789,7 @@ bool raft_progress(const struct raft *raft, raft_id id, uint64_t now_ms, struct 
         if (peer->id == id) {
             out->match_index = peer->match_index;
             if (peer->answered_ms != RAFT_NEVER_MS && now_ms >= peer->answered_ms) {
-                out->last_contact_ms = now_ms - peer->answered_ms;
+                out->last_contact_ms = raft_peer_silent_ms(raft, peer, now_ms);
             }
         }
     }

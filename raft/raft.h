@@ -297,6 +297,10 @@ struct raft_options {
     uint64_t seed;         /* seed for the random election timeouts */
     uint32_t election_ms;  /* election timeouts are drawn from [election_ms, 2 * election_ms) */
     uint32_t heartbeat_ms; /* interval between heartbeats */
+    /* The longer interval that applies while all followers respond within heartbeat_ms. The lease
+     * then expires between heartbeats, and the next read waits for one round trip. 0 selects
+     * heartbeat_ms. */
+    uint32_t idle_heartbeat_ms;
     /* Duration of the leader's lease, during which it may serve reads without contacting the
      * followers. The lease starts when the leader sends a round of requests that a quorum then
      * acknowledges. */
@@ -428,7 +432,9 @@ uint64_t raft_last_contact_ms(const struct raft *raft, uint64_t now_ms);
 /* The leader's view of a server's replication progress. */
 struct raft_progress {
     raft_index match_index;
-    uint64_t last_contact_ms; /* time since the last response; UINT64_MAX if there was none */
+    /* Time since the last response, or UINT64_MAX if there was none. It excludes the time by which
+     * the leader postponed a heartbeat (idle_heartbeat_ms). */
+    uint64_t last_contact_ms;
 };
 /* Fills in the progress of server `id`. For other servers, the values are meaningful only on the
  * leader. Returns false if `id` is not in the configuration. */

@@ -189,7 +189,9 @@ struct raft {
     /* When this server became leader or the configuration last changed. The leader steps down if no
      * quorum responds for election_ms, but that time never counts from before this moment. */
     uint64_t quorum_since_ms;
-    uint64_t heartbeat_due_ms;
+    uint64_t heartbeat_sent_ms; /* when all peers were last sent a request that needs a response */
+    uint64_t heartbeat_round;   /* the round of those requests; 0 before the first in a term */
+    uint64_t unsteady_until_ms; /* Heartbeats are not postponed before this time. */
     uint64_t round;
     /* when each recent round number was first used; index is round % RAFT_ROUNDS_MAX */
     uint64_t round_started_ms[RAFT_ROUNDS_MAX];
@@ -290,6 +292,11 @@ void raft_append_response(struct raft *raft, const struct raft_message *message)
 void raft_acknowledge_flush(struct raft *raft);
 void raft_commit_advance(struct raft *raft);
 void raft_replication_flush(struct raft *raft);
+/* Returns when the leader must send its next heartbeat. */
+uint64_t raft_heartbeat_due_ms(const struct raft *raft);
+/* Returns raft_progress.last_contact_ms for a peer that has responded at least once. */
+uint64_t raft_peer_silent_ms(const struct raft *raft, const struct raft_peer *peer,
+                             uint64_t now_ms);
 struct raft_peer *raft_peer_find(struct raft *raft, raft_id id);
 
 /* --- raft_transfer.c: leadership transfer --- */

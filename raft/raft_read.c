@@ -140,6 +140,10 @@ void raft_read(struct raft *raft, uint64_t token, bool quorum)
         return;
     }
     assert(raft->waiting_count < RAFT_READS_MAX);
+    /* A lease that is in use is renewed before it expires, even between idle heartbeats. */
+    if (raft->now_ms >= raft->heartbeat_sent_ms + raft->options.heartbeat_ms) {
+        raft->broadcast_due = true;
+    }
     /* The read is confirmed by a quorum's acknowledgement of the next round of requests, never of
      * the current one. The current round's requests may have been sent before the read arrived,
      * even within the same millisecond, so their responses do not prove that this server is still

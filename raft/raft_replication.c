@@ -289,7 +289,7 @@ void raft_become_leader(struct raft *raft)
     raft->leader = raft->options.id;
     raft->peer_count = 0;
     raft_peers_update(raft);
-    raft->heartbeat_due_ms = raft->now_ms;
+    raft->heartbeat_round = 0;
     raft->read_round = 0;
     raft->leader_lost = false;
     raft->transfer_vote = false;
@@ -565,13 +565,74 @@ static void raft_peer_snapshot(struct raft *raft, struct raft_peer *peer)
     peer->snapshot_due_ms = raft->now_ms + raft->options.election_ms;
 }
 
+/* --- heartbeats --- */
+
+/* After a follower has been late, heartbeats keep their short interval for this many election
+ * timeouts. A lossy network therefore gets as many chances as ever, and a lease that stays valid.
+ */
+enum { RAFT_UNSTEADY_ELECTIONS = 10 };
+
+/* Returns true if every peer has responded to the last heartbeat and its log matches. */
+static bool raft_peers_settled(const struct raft *raft)
+{
+    for (size_t i = 0; i < raft->peer_count; i++) {
+        if (raft->peers[i].acked_round < raft->heartbeat_round ||
+            raft->peers[i].state != RAFT_PEER_REPLICATE) {
+            return false;
+        }
+    }
+    return true;
+}
+
+uint64_t raft_heartbeat_due_ms(const struct raft *raft)
+{
+    if (raft->heartbeat_round == 0) {
+        return raft->now_ms;
+    }
+    const bool idle =
+        raft->heartbeat_sent_ms >= raft->unsteady_until_ms && raft_peers_settled(raft);
+
+    return raft->heartbeat_sent_ms +
+           (idle ? raft->options.idle_heartbeat_ms : raft->options.heartbeat_ms);
+}
+
+uint64_t raft_peer_silent_ms(const struct raft *raft, const struct raft_peer *peer, uint64_t now_ms)
+{
+    const uint64_t silent_ms = now_ms - peer->answered_ms;
+    const uint64_t usual_ms = raft->options.heartbeat_ms;
+    const uint64_t idle_ms = raft->options.idle_heartbeat_ms;
+
+    if (peer->acked_round < raft->heartbeat_round || silent_ms <= usual_ms) {
+        return silent_ms;
+    }
+    return silent_ms > idle_ms ? silent_ms - idle_ms + usual_ms : usual_ms;
+}
+
+static void raft_heartbeat_sent(struct raft *raft)
+{
+    for (struct raft_peer *peer = raft->peers; peer < raft->peers + raft->peer_count; peer++) {
+        if (peer->answered_ms != RAFT_NEVER_MS) {
+            peer->answered_ms = raft->now_ms - raft_peer_silent_ms(raft, peer, raft->now_ms);
+        }
+    }
+    raft->heartbeat_sent_ms = raft->now_ms;
+    raft->heartbeat_round = raft_round_now(raft);
+}
+
 void raft_replication_flush(struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    if (raft->now_ms >= raft->heartbeat_due_ms) {
+    /* Entries for all peers replace a heartbeat, but not twice without a response. A follower
+     * responds to entries only once they are durable, and its disk may be slow. */
+    bool replaced = raft_peers_settled(raft);
+
+    if (raft->now_ms >= raft_heartbeat_due_ms(raft)) {
         raft->broadcast_due = true;
-        raft->heartbeat_due_ms = raft->now_ms + raft->options.heartbeat_ms;
+        if (!replaced && raft->heartbeat_round != 0) {
+            raft->unsteady_until_ms =
+                raft->now_ms + RAFT_UNSTEADY_ELECTIONS * (uint64_t)raft->options.election_ms;
+        }
     }
     for (size_t i = 0; i < raft->peer_count; i++) {
         struct raft_peer *peer = &raft->peers[i];
@@ -590,6 +651,7 @@ void raft_replication_flush(struct raft *raft)
             raft_peer_snapshot(raft, peer);
             break;
         }
+        replaced = replaced && peer->sent;
         if (!peer->sent && (raft->broadcast_due || tell_commit)) {
             raft_peer_send(raft, peer, peer->next_index - 1);
             if (!raft->broadcast_due) {
@@ -599,6 +661,9 @@ void raft_replication_flush(struct raft *raft)
             }
         }
         peer->sent = false;
+    }
+    if (raft->broadcast_due || (replaced && raft->peer_count > 0)) {
+        raft_heartbeat_sent(raft);
     }
     raft->broadcast_due = false;
 }

@@ -19,8 +19,9 @@
 enum {
     DAEMON_DRAIN_MS_MAX = 5000, /* longest wait for HTTP requests in progress during shutdown */
     DAEMON_CLOSE_MS_MAX = 5000, /* longest wait for event loop handles to close during shutdown */
-    /* how often a server checks for event loop stalls and does its periodic work */
-    DAEMON_WATCHDOG_MS = 250,
+    /* A server checks for event loop stalls and does its periodic work at least this often. It
+     * normally does so earlier, through daemon_tick, but not within half of this time. */
+    DAEMON_WATCHDOG_MS = 400,
     /* How often a client agent checks for event loop stalls and does its periodic work. The
      * interval is longer than a server's, so that an idle agent wakes up less often. */
     DAEMON_SLOW_MS = 1000,
@@ -416,7 +417,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     metrics_time_ns(daemon->metrics, METRIC_LOOP_STALL, late_ms * 1000000);
     metrics_gauge(daemon->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
     if (!daemon->stopping) {
-        daemon->role->tick(daemon->context, late_ms + life->watchdog_ms);
+        daemon->role->tick(daemon->context, now_ms + life->watchdog_ms - life->watchdog_due_ms);
         daemon_loss_tick(daemon, now_ms);
         daemon_metrics_tick(daemon, now_ms);
         daemon_coordinate_tick(daemon, now_ms);
@@ -442,6 +443,16 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     life->watchdog_due_ms = now_ms + life->watchdog_ms;
 }
 
+void daemon_tick(struct daemon *daemon)
+{
+    struct daemon_life *life = daemon->life;
+
+    if (uv_is_active((uv_handle_t *)&life->watchdog) &&
+        uv_timer_get_due_in(&life->watchdog) <= life->watchdog_ms / 2) {
+        (void)uv_timer_start(&life->watchdog, daemon_on_watchdog, 0, life->watchdog_ms);
+    }
+}
+
 static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
 {
     uv_signal_t *const signals[] = {&life->on_term, &life->on_int, &life->on_hup};
@@ -458,6 +469,7 @@ static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
     (void)uv_timer_init(&life->loop, &life->watchdog);
     life->close_guard.data = life;
     life->watchdog.data = life;
+    life->daemon->life = life;
     life->watchdog_ms = life->daemon->config->server ? DAEMON_WATCHDOG_MS : DAEMON_SLOW_MS;
     life->watchdog_due_ms = uv_hrtime() / 1000000 + life->watchdog_ms;
     (void)uv_timer_start(&life->watchdog, daemon_on_watchdog, life->watchdog_ms, life->watchdog_ms);

@@ -95,6 +95,7 @@ struct daemon_auto_encrypt {
 /* The state of a running agent. A component's pointer is NULL before the component starts and after
  * it stops. */
 struct daemon {
+    struct daemon_life *life; /* private to daemon.c */
     const struct daemon_role *role;
     void *context;
     uv_loop_t *loop;
@@ -137,6 +138,9 @@ struct daemon {
  * with the service manager's sockets. */
 int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *context,
                struct config *config);
+/* Runs the periodic work now if it is due soon. Call it when the event loop is awake anyway, to
+ * save a wake-up. */
+void daemon_tick(struct daemon *daemon);
 
 /* Arranges for the event loop to stop when the HTTP requests in progress have finished, or after
  * five seconds at the latest. Does not block. */

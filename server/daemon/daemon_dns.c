@@ -154,6 +154,13 @@ static void dns_on_timer(uv_timer_t *timer)
     }
 }
 
+void daemon_dns_tick(struct daemon_dns *dns)
+{
+    if (dns != NULL && uv_is_active((uv_handle_t *)&dns->timer)) {
+        (void)uv_timer_start(&dns->timer, dns_on_timer, 0, dns->source.tick_ms);
+    }
+}
+
 /* --- bringing the store up to date for DNS queries --- */
 
 static void dns_on_async(uv_async_t *async)

@@ -45,6 +45,8 @@ struct dns_server *daemon_dns_server(const struct daemon_dns *dns);
 /* Reports the result of the source's `confirm` callback. `good` is true if the store is now up to
  * date. Call it exactly once for each `confirm`. */
 void daemon_dns_confirmed(struct daemon_dns *dns, bool good);
+/* Brings the next call of daemon_dns_source.tick forward to now. Accepts NULL. */
+void daemon_dns_tick(struct daemon_dns *dns);
 /* Applies a new configuration. Changes to the domains and the datacenter take effect only after a
  * restart. On failure, logs an error and keeps the previous settings. Accepts NULL. */
 void daemon_dns_reload(struct daemon_dns *dns, const struct config *config);

@@ -220,6 +220,9 @@ int http_server_new(const struct http_options *options, struct http_server **out
  * address of the original client. It is handled like any other request, except that agent-local
  * endpoints return 404. `port` is borrowed until http_server_drain. Cannot fail. */
 void http_server_serve_agents(struct http_server *http, struct port *port);
+/* Makes the server report a change of its fitness to the agents in the next event loop iteration.
+ */
+void http_server_check_fitness(struct http_server *http);
 /* A protocol adapter translates another protocol on the server port, such as Consul's RPC, to HTTP
  * and back. Calls in that protocol therefore get the same validation, ACL checks, limits and
  * timeouts as HTTP requests. Each connection or channel has its own `state`, which starts zeroed.

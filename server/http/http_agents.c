@@ -26,7 +26,9 @@
 #define LOG_MODULE "agent.server"
 
 enum {
-    AGENTS_TICK_MS = 100, /* How often the server checks whether it is fit to serve agents. */
+    /* The server checks whether it is fit to serve agents at least this often, even if
+     * http_server_check_fitness is not called. */
+    AGENTS_TICK_MS = 500,
     /* A server without a leader sends client agents of version 0.3.0 away after it has been unfit
      * for this long. They do not return for 3 s, so a normal election must not trigger this. */
     AGENTS_LEADERLESS_MS = 2000,
@@ -376,7 +378,9 @@ static void agents_on_timer(uv_timer_t *timer)
     struct http_agent *agent;
 
     http->fitness = fitness;
-    http->fitness_ticks = changed ? 0 : http->fitness_ticks + 1;
+    if (changed) {
+        http->leaderless_due_ms = uv_now(http->loop) + AGENTS_LEADERLESS_MS;
+    }
     if (fitness == REPLICA_FIT && !http->unfit_reported) {
         return;
     }
@@ -392,11 +396,21 @@ static void agents_on_timer(uv_timer_t *timer)
     if (fitness == REPLICA_UNFIT_OTHERS_FIT) {
         agents_dismiss(http, true, true);
     } else if (fitness == REPLICA_UNFIT_LEADERLESS) {
-        const bool lasts = http->fitness_ticks == AGENTS_LEADERLESS_MS / AGENTS_TICK_MS;
+        const bool lasts = uv_now(http->loop) >= http->leaderless_due_ms;
 
+        if (lasts) {
+            http->leaderless_due_ms = UINT64_MAX;
+        }
         if (changed || lasts) {
             agents_dismiss(http, lasts, changed);
         }
+    }
+}
+
+void http_server_check_fitness(struct http_server *http)
+{
+    if (http->serves_agents && uv_is_active((uv_handle_t *)&http->agents_timer)) {
+        (void)uv_timer_start(&http->agents_timer, agents_on_timer, 0, AGENTS_TICK_MS);
     }
 }
 

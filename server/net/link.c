@@ -239,10 +239,15 @@ static void link_trim_buffer(struct buffer *buffer)
 
 void link_flush(struct link *link)
 {
+    link_flush_as(link, false);
+}
+
+void link_flush_as(struct link *link, bool routine)
+{
     if (link->freed || link->out.size == 0 || link->state < LINK_GREETING) {
         return;
     }
-    const int rc = repair_write(&link->repair, &link->out);
+    const int rc = repair_write(&link->repair, &link->out, routine);
 
     if (rc == 0) {
         link_trim_buffer(&link->out);

@@ -133,6 +133,8 @@ bool link_send(struct link *link, uint8_t type, struct slice payload);
 /* Starts writing the queued frames. A write error takes the link down, possibly during this
  * call. */
 void link_flush(struct link *link);
+/* Like link_flush. `routine` applies to all queued frames, and is explained at repair_write. */
+void link_flush_as(struct link *link, bool routine);
 
 /* Accepts incoming links on `port`. `port`, `self` and `handlers` must outlive the listener.
  * Returns 0 and stores the listener in `*out`, to be freed with link_listener_free. Returns

@@ -519,7 +519,7 @@ static void mux_conn_flush(struct mux_conn *conn)
         mux_conn_fail(conn, "out of memory");
         return;
     }
-    const int rc = repair_write(&conn->repair, out);
+    const int rc = repair_write(&conn->repair, out, false);
 
     mux_sent(&conn->mux);
     conn->wrote = true;

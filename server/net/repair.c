@@ -18,6 +18,7 @@ enum {
     POLL_BYTES = 64 * 1024, /* The history is trimmed whenever this much has been written. */
     KEEP_BYTES = 4096,      /* An empty history larger than this is freed. */
     IDLE_CHECK_MS = 1000,
+    QUIET_MS = 100, /* A routine write after this much silence is checked only by the next write. */
     NS_PER_MS = 1000000,
 };
 
@@ -222,24 +223,33 @@ size_t repair_held_bytes(const struct repair *repair)
            (history->capacity <= KEEP_BYTES ? 0 : max_u64(history->size, history->capacity / 2));
 }
 
-int repair_write(struct repair *repair, struct buffer *bytes)
+int repair_write(struct repair *repair, struct buffer *bytes, bool routine)
 {
     if (repair_is_full(repair)) {
         return UV_EAGAIN;
     }
     if (repair->agreed) {
-        if (repair->out.end - repair->out.polled_end >= POLL_BYTES) {
+        const bool quiet =
+            routine && repair->due_ms == 0 &&
+            duration_since_ms(repair->out.written_ms, repair_now_ms(repair)) >= QUIET_MS;
+
+        repair->out.written_ms = repair_now_ms(repair);
+        if (quiet || repair->out.end - repair->out.polled_end >= POLL_BYTES) {
             (void)repair_poll(repair);
         }
         if (buffer_reserve(&repair->out.history, bytes->size) == NULL) {
             return UV_ENOMEM;
         }
         buffer_append_slice(&repair->out.history, buffer_slice(bytes));
-        if (repair_delivered(repair) == repair->out.end) {
+        const bool delivered = repair_delivered(repair) == repair->out.end;
+
+        if (delivered) {
             repair->out.checked_delivered = repair->out.end;
             repair->out.checked_end = repair->out.end + bytes->size;
         }
-        repair_schedule(repair, repair_interval_ms(repair));
+        if (!quiet || !delivered) {
+            repair_schedule(repair, repair_interval_ms(repair));
+        }
     }
     repair->out.end += bytes->size;
     if (repair->out.path == REPAIR_PATH_SOCKET) {

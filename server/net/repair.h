@@ -127,6 +127,7 @@ struct repair {
         struct buffer history;
         uint64_t needed;
         uint64_t polled_end; /* `end` when TCP's state was last read. */
+        uint64_t written_ms; /* When the owner last wrote. */
         unsigned tries;      /* Rounds since the last reply or progress. */
         bool stalled;        /* The last check found overdue data. */
         enum {
@@ -171,8 +172,11 @@ bool repair_offer(struct repair *repair, struct repairs *repairs, unsigned timeo
 void repair_accept(struct repair *repair, struct slice offer);
 
 /* Writes all of `bytes` and leaves the buffer empty. Returns 0 or a libuv error code. UV_EAGAIN
- * means that nothing was written, and that on_writable will be called. */
-int repair_write(struct repair *repair, struct buffer *bytes);
+ * means that nothing was written, and that on_writable will be called.
+ *
+ * `routine` says that the owner will write again if the peer does not react, as
+ * with heartbeats. On a quiet connection without loss, no timer then checks the delivery. */
+int repair_write(struct repair *repair, struct buffer *bytes, bool routine);
 /* Returns true if repair_write would return UV_EAGAIN. */
 bool repair_is_full(const struct repair *repair);
 /* Returns true if data is overdue, and REPAIR_QUICK_TRIES repetitions have brought neither a reply

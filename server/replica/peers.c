@@ -26,6 +26,7 @@ struct peer {
     bool mistaken; /* a server with the wrong node ID responded at `address`, and this was logged */
 
     uint64_t due_ns; /* when the queued frames must be written; 0 if none are queued */
+    bool urgent;     /* A queued frame is not routine. */
 };
 
 struct peers {
@@ -321,6 +322,18 @@ bool peers_knows_cluster_ids(const struct peers *peers, raft_id id)
     return peers_is_up(peers, id) && link_peer(peers_find(peers, id)->link)->has_cluster_id;
 }
 
+/* Returns true for the frames that are sent again soon if they are lost. An election is too urgent
+ * to wait for that. */
+static bool peers_is_routine(uint8_t type, struct slice payload)
+{
+    if (type == MESSAGE_RAFT) {
+        return payload.size > 0 &&
+               (payload.data[0] == RAFT_APPEND_REQUEST || payload.data[0] == RAFT_APPEND_RESPONSE);
+    }
+    return type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY ||
+           type == MESSAGE_ACL || type == MESSAGE_SPACE;
+}
+
 bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,
                       uint64_t due_ns)
 {
@@ -329,7 +342,7 @@ bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slic
     if (peer == NULL || peer->link == NULL || !link_send(peer->link, type, payload)) {
         return false;
     }
-
+    peer->urgent = peer->urgent || !peers_is_routine(type, payload);
     peer->due_ns = peer->due_ns != 0 && peer->due_ns < due_ns ? peer->due_ns : due_ns;
     return true;
 }
@@ -357,8 +370,8 @@ uint64_t peers_flush(struct peers *peers, uint64_t now_ns)
         for (struct peer *peer = peers->peers; peer < peers->peers + peers->count; peer++) {
             if (peer->due_ns != 0 && peer->due_ns <= (paced ? now_ns : PEERS_AT_ONCE)) {
                 peer->due_ns = 0;
-
-                link_flush(peer->link);
+                link_flush_as(peer->link, !peer->urgent);
+                peer->urgent = false;
             } else if (paced && peer->due_ns != 0 && peer->due_ns < next_ns) {
                 next_ns = peer->due_ns;
             }

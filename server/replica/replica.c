@@ -378,31 +378,33 @@ static void replica_tick(struct replica *replica, uint64_t now_ms)
     }
 }
 
+/* Returns how long the next sweep may wait. While nothing is pending, the heartbeats wake the event
+ * loop often enough, so the result is longer than their interval. It stays well below
+ * REPLICA_PAUSE_MS. */
+static uint64_t replica_sweep_delay_ms(const struct replica *replica, uint64_t now_ms)
+{
+    const bool idle = replica->leader != 0 && !replica_write_pending(replica) &&
+                      !replica_read_pending(replica) && !replica_session_pending(replica) &&
+                      !replica->apply.stalled && replica->hand_over.done == NULL &&
+                      TAILQ_EMPTY(&replica->operators.requests) &&
+                      raft_last_contact_ms(replica->raft, now_ms) < REPLICA_IDLE_HEARTBEAT_MS;
+
+    return REPLICA_SWEEP_MS + (idle ? REPLICA_IDLE_HEARTBEAT_MS : 0);
+}
+
 static void replica_schedule(struct replica *replica)
 {
     const uint64_t now_ms = replica_now_ms(replica);
-    uint64_t due_ms = replica->raft_deadline_ms;
+    uint64_t due_ms = now_ms + replica_sweep_delay_ms(replica, now_ms);
 
+    if (replica->raft_deadline_ms < due_ms) {
+        due_ms = replica->raft_deadline_ms;
+    }
     if (replica_session_next_ms(replica) < due_ms) {
         due_ms = replica_session_next_ms(replica);
     }
-    if (replica->apply.batch.open && replica->apply.batch.due_ms < due_ms) {
-        due_ms = replica->apply.batch.due_ms;
-    }
-    if ((replica_write_pending(replica) || replica_read_pending(replica) ||
-         replica_session_pending(replica) || replica->apply.stalled ||
-         replica->hand_over.done != NULL || !TAILQ_EMPTY(&replica->operators.requests) ||
-         replica->role == RAFT_LEADER) &&
-        now_ms + REPLICA_SWEEP_MS < due_ms) {
-        due_ms = now_ms + REPLICA_SWEEP_MS;
-    }
-    if (due_ms < now_ms) {
-        due_ms = now_ms;
-    }
-    if (due_ms > now_ms + REPLICA_WAKE_MS) {
-        due_ms = now_ms + REPLICA_WAKE_MS;
-    }
-    (void)uv_timer_start(replica->loop.timer, replica_on_timer, due_ms - now_ms, 0);
+    (void)uv_timer_start(replica->loop.timer, replica_on_timer,
+                         due_ms > now_ms ? due_ms - now_ms : 0, 0);
 }
 
 /* Handles all pending work as a batch. Runs once per event loop iteration, after the I/O
@@ -445,6 +447,9 @@ static void replica_turn(struct replica *replica)
         replica_primary_turn(replica, now_ms);
         replica_autopilot_turn(replica, now_ms);
         replica_membership_turn(replica, now_ms);
+        if (replica->options.on_sweep != NULL) {
+            replica->options.on_sweep(replica->options.context);
+        }
     }
     replica_operator_turn(replica, now_ms);
     replica_session_expire(replica, now_ms);

@@ -63,6 +63,9 @@ struct replica_options {
     struct metrics *metrics; /* NULL disables metrics */
     /* Called when the leader, the term or this server's role changes. May be NULL. */
     void (*on_leader_changed)(void *context);
+    /* Called every 100 to 350 ms, when the event loop is awake anyway. Periodic work that runs here
+     * needs no timer, and so causes no wake-ups on an idle server. May be NULL. */
+    void (*on_sweep)(void *context);
     /* Called when another server reports that the set of gossip members that it cannot reach has
      * changed. May be NULL. */
     void (*on_failure_report)(void *context);

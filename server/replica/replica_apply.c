@@ -17,7 +17,8 @@ enum {
     /* If loading a snapshot or a restore into the store fails, the retry is delayed by this many
      * times the duration of the failed attempt. */
     REPLACE_REST_FACTOR = 4,
-    APPLY_OPEN_MS_MAX = 10, /* longest time that the store's write transaction stays open */
+    /* The store's write transaction is committed at the first wake-up after this long. */
+    APPLY_OPEN_MS = 100,
     /* The store's open transaction is committed once it holds this many bytes of commands. */
     APPLY_OPEN_BYTES_MAX = 64 * 1024,
     /* The store's open transaction is committed once it has changed this many KV pages. LMDB never
@@ -183,7 +184,7 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
     }
     *applying = (struct replica_applying){.index = replica->apply.index,
                                           .term = replica->apply.term,
-                                          .due_ms = now_ms + APPLY_OPEN_MS_MAX};
+                                          .due_ms = now_ms + APPLY_OPEN_MS};
     return store_write_begin(replica->store, &applying->txn);
 }
 

@@ -35,6 +35,9 @@ enum {
      * one (raft_options.lease_guard_ms). */
     REPLICA_HEARTBEAT_MS = 50,
     REPLICA_LEASE_MS = 100,
+    /* The interval between heartbeats while nothing is read or written and all followers respond
+     * promptly. It is not multiplied by raft_multiplier, because fitness depends on it. */
+    REPLICA_IDLE_HEARTBEAT_MS = 250,
     /* A follower whose connection to the leader breaks waits a random time of up to this long
      * before it starts an election, so that the followers do not split the vote. */
     REPLICA_LOST_SPREAD_MS = 25,
@@ -76,7 +79,8 @@ enum {
     REPLICA_SWEEP_MS = 100, /* how often timeouts are checked and periodic work runs */
     /* delay before retrying when a committed entry cannot be read or applied */
     REPLICA_STALL_RETRY_MS = 1000,
-    /* how often a server sends its status to the other servers */
+    /* How often a server repeats its status to the other servers. A server that has a leader and
+     * has caught up waits twice as long. */
     REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000,
     /* how long a status received from another server stays valid */
     REPLICA_PEER_STATUS_MS = 5 * 1000,
@@ -86,11 +90,6 @@ enum {
      * server that changes its mind withdraws its choice and waits this long before it announces
      * another, so that the old choice has expired everywhere. */
     REPLICA_CHOICE_MS = 10 * 1000,
-    /* how often a server tells the others whether it is short of disk space */
-    REPLICA_SPACE_ANNOUNCE_MS = 1000,
-    /* The event loop wakes up and reads the clock at least this often, so that a longer gap reveals
-     * a pause of the process. */
-    REPLICA_WAKE_MS = 500,
     /* If two successive readings of the clock are further apart than this, the process is assumed
      * to have been paused, and session TTLs are extended by the gap. */
     REPLICA_PAUSE_MS = 1000,
@@ -393,7 +392,6 @@ struct replica_space {
     bool store_full;
     bool low;       /* free space is below twice the space reserved for deletions */
     bool announced; /* this server has told the other servers that it is short of disk space */
-    uint64_t announced_ms;               /* when the space status was last sent */
     raft_id short_ids[RAFT_SERVERS_MAX]; /* connected servers that are short of space */
     size_t short_count;
     uint64_t retry_ms; /* when a leader that is out of space may try another leadership transfer */
@@ -806,6 +804,9 @@ void replica_space_check(struct replica *replica, size_t bytes);
 /* Returns whether server `id` has reported that it is short of space. */
 bool replica_space_is_short(const struct replica *replica, raft_id id);
 void replica_space_forget(struct replica *replica, raft_id id);
+/* Tells all connected servers whether this one is short of space. The report is repeated with the
+ * status, because a peer forgets it when its link to this server closes. */
+void replica_space_announce(struct replica *replica);
 void replica_space_peer_up(struct replica *replica, raft_id id);
 void replica_on_space(struct replica *replica, raft_id from, struct slice payload);
 void replica_space_turn(struct replica *replica, uint64_t now_ms);

@@ -246,6 +246,7 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
     struct raft_options options = {.id = replica->id,
                                    .election_ms = REPLICA_ELECTION_MS * multiplier,
                                    .heartbeat_ms = REPLICA_HEARTBEAT_MS * multiplier,
+                                   .idle_heartbeat_ms = REPLICA_IDLE_HEARTBEAT_MS,
                                    .lease_ms = REPLICA_LEASE_MS * multiplier,
                                    /* After bootstrapping a cluster, wait this long before the first
                                     * election. Servers that have just started refuse to vote for

@@ -3,7 +3,7 @@
  * Even a small message costs its receiver a wake-up, a sync and a transaction. The leader therefore
  * collects new writes while a batch is in flight. It sends immediately only to the followers that
  * it needs for a quorum. Reads are batched in a similar way. To Raft, all this looks like a network
- * with slightly more delay. A leader that is not busy delays nothing. */
+ * with slightly more delay. A leader that is not busy delays no write. */
 
 #include <stdlib.h>
 #include <sys/timerfd.h>
@@ -19,6 +19,9 @@ enum {
     PACE_NOTICE_US_MAX = 200,
     /* how long a busy leader delays entries for a follower that is not needed for a quorum */
     PACE_ENTRIES_US = 1000,
+    /* Otherwise such entries wait for their commit, so that the follower wakes up once for both,
+     * but no longer than this. */
+    PACE_LONE_US = 2000,
     /* A consistent read makes the leader send heartbeats to confirm its leadership. A follower that
      * is not needed for a quorum gets such heartbeats no more often than once in this time. */
     PACE_ROUNDS_US = 5000,
@@ -242,9 +245,10 @@ uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message 
     if (!commits && message->entry_count == 0) {
         return pace_after(before.sent_ns, PACE_ROUNDS_US);
     }
-    return replica->pace.busy
-               ? pace_after(follower->sent_ns, commits ? PACE_NOTICE_US_MAX : PACE_ENTRIES_US)
-               : PEERS_AT_ONCE;
+    if (!replica->pace.busy) {
+        return commits ? PEERS_AT_ONCE : pace_after(follower->sent_ns, PACE_LONE_US);
+    }
+    return pace_after(follower->sent_ns, commits ? PACE_NOTICE_US_MAX : PACE_ENTRIES_US);
 }
 
 void replica_pace_close(struct replica *replica)

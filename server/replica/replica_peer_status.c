@@ -1,6 +1,6 @@
 /* Exchanges status that gossip does not carry: whether a server is still catching up, whether it
  * has a leader, and which server it chose to bootstrap a new cluster. Each server sends its status
- * to all connected peers when the status changes. It also repeats the status every second, because
+ * to all connected peers when the status changes. It also repeats the status regularly, because
  * messages can be lost.
  *
  * A server must never be part of two different first configurations. It therefore withdraws its
@@ -31,7 +31,7 @@ static struct replica_condition peer_status_condition(const struct replica *repl
 static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_t type)
 {
     if (replica->scratch.failed) {
-        return; /* Out of memory. The status is sent again within a second. */
+        return; /* Out of memory. The status is sent again soon. */
     }
     if (to == 0) {
         peers_send_all(replica->peers, type, buffer_slice(&replica->scratch));
@@ -75,13 +75,14 @@ void replica_peer_status_turn(struct replica *replica, uint64_t now_ms)
 {
     const struct message_peer_status now = peer_status_now(replica);
     const struct message_peer_status *last = &replica->peer_statuses.announced;
+    const uint64_t interval_ms = REPLICA_PEER_STATUS_ANNOUNCE_MS * (now.led && !now.fresh ? 2 : 1);
 
     if (now.fresh != last->fresh || now.led != last->led || now.choice != last->choice ||
-        duration_since_ms(replica->peer_statuses.announced_ms, now_ms) >=
-            REPLICA_PEER_STATUS_ANNOUNCE_MS) {
+        duration_since_ms(replica->peer_statuses.announced_ms, now_ms) >= interval_ms) {
         replica->peer_statuses.announced = now;
         replica->peer_statuses.announced_ms = now_ms;
         peer_status_send(replica, 0, &now);
+        replica_space_announce(replica);
     }
 }
 

@@ -114,8 +114,12 @@ void replica_read(struct replica *replica, struct replica_read *read,
         read_finish(replica, read, replica_has_state(replica) ? REPLICA_OK : REPLICA_EFULLHERE);
         return;
     }
+    /* If the lease is about to expire, the read goes through the Raft core, which renews it. */
+    const uint64_t renewal_ms =
+        REPLICA_HEARTBEAT_MS * (uint64_t)replica->options.raft_multiplier / 2;
+
     if (consistency == REPLICA_DEFAULT && replica->role == RAFT_LEADER &&
-        raft_lease_valid(replica->raft, replica_clock_ms(replica)) &&
+        raft_lease_valid(replica->raft, replica_clock_ms(replica) + renewal_ms) &&
         raft_term_at(replica->raft, replica->apply.index) == replica->term &&
         replica->apply.index == raft_commit_index(replica->raft)) {
         /* The lease is valid, and the store has everything that this leader has committed. */

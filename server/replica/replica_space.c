@@ -117,6 +117,11 @@ static struct slice space_word(const struct replica *replica)
     return slice_from(replica->space.announced ? "\1" : "\0", 1);
 }
 
+void replica_space_announce(struct replica *replica)
+{
+    peers_send_all(replica->peers, MESSAGE_SPACE, space_word(replica));
+}
+
 /* If this server is short of space, reports that to a newly connected peer, so that the peer does
  * not transfer leadership to this server. */
 void replica_space_peer_up(struct replica *replica, raft_id id)
@@ -169,14 +174,9 @@ void replica_space_turn(struct replica *replica, uint64_t now_ms)
 
     replica_space_check(replica, 0);
     runs_short = space->low || space_is_full(replica);
-    /* Tell the other servers whether we are short of space whenever that changes. Also repeat it
-     * periodically, because a message can be lost, and a peer forgets what we reported when its
-     * link to us closes. */
-    if (runs_short != space->announced ||
-        duration_since_ms(space->announced_ms, now_ms) >= REPLICA_SPACE_ANNOUNCE_MS) {
+    if (runs_short != space->announced) {
         space->announced = runs_short;
-        space->announced_ms = now_ms;
-        peers_send_all(replica->peers, MESSAGE_SPACE, space_word(replica));
+        replica_space_announce(replica);
     }
     if (!space_is_full(replica)) {
         space->tries = 0;

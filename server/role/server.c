@@ -34,6 +34,18 @@ static void server_on_member(void *context, const struct member *member)
     }
 }
 
+/* All periodic work of a server shares the replica's wake-ups. */
+static void server_on_sweep(void *context)
+{
+    struct server *server = context;
+
+    daemon_tick(&server->daemon);
+    daemon_dns_tick(server->dns.dns);
+    if (server->daemon.http != NULL) {
+        http_server_check_fitness(server->daemon.http);
+    }
+}
+
 static void server_on_leader_changed(void *context)
 {
     struct server *server = context;
@@ -124,6 +136,7 @@ static int server_open_replica(struct server *server, struct errmsg *err)
         .watches = server->watches,
         .metrics = server->daemon.metrics,
         .on_leader_changed = server_on_leader_changed,
+        .on_sweep = server_on_sweep,
         .on_failure_report = server_on_leader_changed,
         .on_acl_changed = server_on_acl_changed,
         .context = server,

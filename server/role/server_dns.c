@@ -6,7 +6,9 @@
 
 #include "server/daemon/daemon.h"
 
-enum { FRESH_MS = 100 /* how often the DNS responder is told how out of date the store may be */ };
+/* The DNS responder is told at least this often how out of date the store may be. Each sweep of the
+ * replica tells it sooner. */
+enum { FRESH_MS = 500 };
 
 static void dns_tick(void *context, struct dns_server *responder)
 {

@@ -90,7 +90,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         case 0:
             buffer_clear(&bytes);
             buffer_append(&bytes, zeros, reader_u16(&input));
-            (void)repair_write(&repair, &bytes);
+            (void)repair_write(&repair, &bytes, false);
             break;
         case 1:
             (void)repair_read(&repair, reader_u16(&input));

@@ -333,6 +333,7 @@ struct sim_parameters {
     bool bootstrap_all;
     uint32_t election_ms;
     uint32_t heartbeat_ms;
+    uint32_t idle_heartbeat_ms;
     uint32_t lease_ms;
     uint32_t lease_guard_ms;
     uint32_t lost_spread_ms;

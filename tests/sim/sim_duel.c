@@ -19,6 +19,7 @@ void sim_parameters_duel(struct sim *sim)
     parameters->node_count = 3;
     parameters->first_count = 3;
     parameters->heartbeat_ms = parameters->election_ms / 4;
+    parameters->idle_heartbeat_ms = parameters->heartbeat_ms;
     parameters->latency_ms = sim_between(sim, 1, 2);
     parameters->disk_ms = sim_between(sim, 0, 2);
     parameters->lost_spread_ms = (uint32_t)sim_between(sim, 1, 3);

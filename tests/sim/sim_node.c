@@ -419,6 +419,7 @@ static void sim_node_new_core(struct sim *sim, size_t node, const struct raft_st
                                    .seed = sim_random(sim),
                                    .election_ms = parameters->election_ms,
                                    .heartbeat_ms = parameters->heartbeat_ms,
+                                   .idle_heartbeat_ms = parameters->idle_heartbeat_ms,
                                    .lease_ms = parameters->lease_ms,
                                    .lease_guard_ms = parameters->lease_guard_ms,
                                    .lost_spread_ms = parameters->lost_spread_ms,

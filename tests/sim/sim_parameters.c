@@ -53,6 +53,7 @@ void sim_parameters_draw(struct sim *sim)
     parameters->bootstrap_all = sim_chance(sim, 5000);
     parameters->election_ms = (uint32_t)sim_between(sim, 100, 400);
     parameters->heartbeat_ms = parameters->election_ms / (uint32_t)sim_between(sim, 4, 10);
+    parameters->idle_heartbeat_ms = parameters->election_ms / 4; /* as in the server */
     parameters->lease_ms = parameters->election_ms * (uint32_t)sim_between(sim, 50, 90) / 100;
     if (sim_chance(sim, 5000)) {
         parameters->lease_ms = (uint32_t)sim_between(sim, 10, parameters->lease_ms);

@@ -40,6 +40,7 @@ struct core_start {
     raft_term log[CORE_LOG_MAX]; /* the term of each entry, terminated by 0 */
     raft_index commit_index;
     uint64_t seed;
+    uint32_t idle_heartbeat_ms;
 };
 
 static inline struct raft_configuration core_configuration(size_t servers)
@@ -80,7 +81,7 @@ static inline struct raft_options core_options(uint64_t seed)
 
 static inline void core_init(struct core *core, const struct core_start *start)
 {
-    const struct raft_options options = core_options(start->seed);
+    struct raft_options options = core_options(start->seed);
     struct raft_configuration configuration = core_configuration(start->servers);
     struct raft_term_run runs[CORE_LOG_MAX];
     struct raft_state state = {.term = start->term,
@@ -101,6 +102,7 @@ static inline void core_init(struct core *core, const struct core_start *start)
             runs[state.run_count++] = (struct raft_term_run){state.last_index, term};
         }
     }
+    options.idle_heartbeat_ms = start->idle_heartbeat_ms;
     assert_int_equal(raft_new(&options, &state, core->now_ms, &core->raft), RAFT_OK);
 }
 

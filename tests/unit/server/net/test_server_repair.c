@@ -253,7 +253,7 @@ static void write_bytes(struct end *end, size_t size)
     for (size_t i = 0; i < size; i++) {
         buffer_append_char(&bytes, pattern(end->written + i));
     }
-    const int rc = repair_write(&end->repair, &bytes);
+    const int rc = repair_write(&end->repair, &bytes, false);
 
     assert_true(rc == 0 || rc == UV_EAGAIN);
     end->blocked = rc == UV_EAGAIN;

@@ -350,7 +350,7 @@ void bridge_respond_health(struct bridge_call *call, struct slice result, struct
     struct reader it = reader_from(result);
     bool passing = param.data != NULL;
 
-    if (param.size > 0 && !slice_parse_bool(param, &passing)) {
+    if (passing && param.size > 0 && !slice_parse_bool(param, &passing)) {
         call->status = 400;
         call->binary = true;
         buffer_append_text(out, "Invalid value for ?passing");

@@ -144,12 +144,13 @@ static void status_update(struct server_replication *replication,
     } else {
         status->error_ms = wall_now_ms();
     }
-    if (status->state == before.state && now_ms < replication->report_due_ms &&
-        memcmp(status->indexes, before.indexes, sizeof(before.indexes)) == 0) {
+    if (status->state != before.state || now_ms >= replication->report_due_ms) {
+        status_log(replication, status->state != before.state);
+        replication->report_due_ms = now_ms + REPLICATION_REPORT_MS;
+    } else if (memcmp(status->indexes, before.indexes, sizeof(before.indexes)) == 0 &&
+               strcmp(status->error.text, before.error.text) == 0) {
         return;
     }
-    status_log(replication, status->state != before.state);
-    replication->report_due_ms = now_ms + REPLICATION_REPORT_MS;
     command_encode_acl_status(&command, status);
     replica_propose(replication->v1->replica, buffer_slice(&command), status_on_stored,
                     replication);

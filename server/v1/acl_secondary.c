@@ -133,9 +133,9 @@ bool acl_secondary_find_token(struct http_request *request)
 void acl_secondary_stop(struct v1 *v1)
 {
     v1->acl_lookups_stopped = true;
-    while (!LIST_EMPTY(&v1->acl_lookups)) {
-        struct acl_lookup *lookup = LIST_FIRST(&v1->acl_lookups);
-
+    for (struct acl_lookup *lookup = LIST_FIRST(&v1->acl_lookups), *next; lookup != NULL;
+         lookup = next) {
+        next = LIST_NEXT(lookup, entry);
         acl_fetch_cancel(lookup->fetch);
         lookup_on_done(lookup, NULL);
     }

@@ -4,12 +4,14 @@ dc1 is the primary. dc2 has three servers and replicates tokens, dc3 replicates 
 replication token. The caches keep their default lifetime of 30 s, so nothing here passes because a cache has expired."""
 import json
 import shutil
+import socket
+import struct
 import time
 import uuid
 
 import pytest
 
-from cluster import PATIENT, blocks, wait_for
+from cluster import HTTP_PORT, PATIENT, blocks, wait_for
 from federation import Federation
 from test_acl import MASTER, grant, lookup, put, settings, status
 from test_alerts import prometheus
@@ -51,7 +53,7 @@ def sites():
         wait_for("a reload", lambda: federation["dc3"].servers[0].reload()[0] == 200, 60)
         federation.agents = [federation[name].start_agent(settings({"agent": MASTER})) for name in SECONDARIES]
         for agent in federation.agents:
-            wait_for("the agent's node", lambda agent=agent: agent.get_json("/v1/catalog/node/" + agent.name)["Node"]["Meta"], 60)
+            wait_for("the agent's node", lambda agent=agent: ((agent.get_json("/v1/catalog/node/" + agent.name) or {}).get("Node") or {}).get("Meta"), 60)
         federation.delay(0.1)
         yield federation
 
@@ -219,7 +221,20 @@ def test_an_outage_does_not_affect_known_tokens_even_across_restarts(sites):
         began = time.monotonic()
         patroni_round(agent, "before")
         assert time.monotonic() - began < 2.5
+    # Clients give up on requests that wait for the primary, and a server stops while others still wait.
+    stopping = sites["dc4"].servers[0]
+    clients = [socket.create_connection((stopping.address, HTTP_PORT)) for _ in range(4)]
+    for client, secret in zip(clients, ("unknown", MASTER) * 2):
+        client.sendall(b"PUT /v1/acl/token HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: %s\r\nContent-Length: 2\r\n\r\n{}" % secret.encode())
+    assert writes(stopping, token) == 200
+    for client in clients[:2]:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        client.close()
+    stopping.process.terminate()
     assert writes(sites.agents[1], unused) == 403
+    assert stopping.process.wait(60) == 1 and "shutdown complete" in stopping.log()
+    for client in clients:
+        client.close()
     members = [member for name in SECONDARIES for member in sites[name].servers + sites[name].agents]
     for member in members:
         member.kill()

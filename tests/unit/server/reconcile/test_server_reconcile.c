@@ -60,6 +60,12 @@ void membership_join(struct membership *membership, const char *address,
 
 /* The fixture's endpoints need these symbols to link, but no test here calls an endpoint that uses
  * gossip. */
+int64_t membership_expelled_age_s(const struct membership *membership)
+{
+    (void)membership;
+    return -1;
+}
+
 struct pool *membership_pool(struct membership *membership)
 {
     (void)membership;

@@ -310,7 +310,10 @@ struct sim_stats {
     uint64_t full_leaders;
     uint64_t handed_over;
     uint64_t rebuilt;
-    uint64_t snapshots_cut; /* snapshot writes that a crash interrupted */
+    uint64_t txns_continued; /* batches that were applied in a transaction that was already open */
+    uint64_t txns_lost;      /* open transactions that a crash discarded */
+    uint64_t txns_failed;    /* commits that failed for lack of space */
+    uint64_t snapshots_cut;  /* snapshot writes that a crash interrupted */
     /* Received snapshots that were rejected because a crash had corrupted the partial download. */
     uint64_t snapshots_refused;
     uint64_t operations;
@@ -362,8 +365,9 @@ struct sim_parameters {
     size_t client_count;
     uint64_t think_ms;
     uint64_t timeout_ms;
-    uint64_t ttl_ms;   /* shortest session TTL */
-    uint64_t apply_ms; /* maximum delay before committed entries are applied */
+    uint64_t ttl_ms;      /* shortest session TTL */
+    uint64_t apply_ms;    /* maximum delay before committed entries are applied */
+    uint64_t txn_open_ms; /* how long the store's write transaction may stay open */
     size_t segment_bytes;
     /* size of the log's cache; small, so that entries must often be read from disk */
     size_t cache_bytes;

@@ -439,21 +439,6 @@ void sim_client_next(struct sim *sim, size_t client)
 
 /* --- responses --- */
 
-/* Checks that a client never sees a server's state go backwards, unless that server's store was
- * wiped. */
-static void client_saw(struct sim *sim, struct sim_client *client, const struct sim_op *op)
-{
-    const struct sim_server *server = &sim->full->servers[op->node];
-
-    if (client->seen_life[op->node] == server->store_life) {
-        sim_require(sim, server->applied >= client->seen_applied[op->node],
-                    "client %zu sees server %zu go back from entry %" PRIu64 " to %" PRIu64,
-                    op->client, op->node + 1, client->seen_applied[op->node], server->applied);
-    }
-    client->seen_life[op->node] = server->store_life;
-    client->seen_applied[op->node] = server->applied;
-}
-
 static void client_done_session(struct sim *sim, struct sim_client *client, const struct sim_op *op,
                                 const struct sim_answer *answer)
 {
@@ -493,7 +478,6 @@ static void client_done_session(struct sim *sim, struct sim_client *client, cons
 static void client_done(struct sim *sim, struct sim_client *client, const struct sim_op *op,
                         const struct sim_answer *answer)
 {
-    client_saw(sim, client, op);
     if (op->kind == SIM_OP_READ) {
         client->seen_index[op->key] = answer->found ? answer->index : 0;
     } else if (op->kind == SIM_OP_WRITE || (op->kind == SIM_OP_CAS && answer->ok)) {

@@ -7,6 +7,7 @@
  * - sim_disk.c simulates files with lost and torn writes, failed syncs and flipped bits.
  * - sim_wal.c runs the real log (raft/wal.h) and compares it with the model in sim_node.c.
  * - sim_state.c runs the real state machine on a real store.
+ * - sim_txn.c keeps the store's write transaction open across batches of entries.
  * - sim_snapshot.c runs the real snapshot code on simulated files.
  * - sim_session.c implements the leader's session timers, renewals and expiry.
  * - sim_server.c routes writes to the leader and delays reads until they are safe.
@@ -34,8 +35,8 @@ enum {
     SIM_NAMES_MAX = 256,  /* unsynced changes to one directory */
     /* Size of a file name, including the NUL. */
     SIM_FILE_NAME_MAX = 40,
-    /* Every server commits its store transaction at each log index that is a multiple of this
-     * number. The servers thus all stop at the same indexes, where their states can be compared. */
+    /* Every server ends a batch of entries at each log index that is a multiple of this number. The
+     * servers thus all stop at the same indexes, where their states can be compared. */
     SIM_APPLY_STEP = 8,
     /* A very long TTL, for the session that acquires every lock at the end of a run. */
     SIM_TTL_LAST_MS = 1000000,
@@ -161,7 +162,8 @@ void sim_snapshot_open(struct sim *sim, size_t node);
 void sim_snapshot_close(struct sim *sim, size_t node);
 /* Simulates a crash, which may interrupt a snapshot write at any point. */
 void sim_snapshot_crash(struct sim *sim, size_t node, bool machine);
-/* Begins a snapshot of the applied state. Returns false if one is already being written. */
+/* Begins a snapshot of the applied state. Returns false if one is already being written, or if the
+ * store's open transaction cannot be committed. */
 bool sim_snapshot_begin(struct sim *sim, size_t node,
                         const struct raft_configuration *configuration);
 /* Writes out the snapshot that sim_snapshot_begin started. Returns false if the disk is full or a
@@ -193,6 +195,19 @@ void sim_space_demand(struct sim *sim);
 
 /* --- servers --- */
 
+/* The write transaction of a server's store. */
+struct sim_txn {
+    struct sim *sim;
+    size_t node;
+    struct store_txn write;
+    bool open;        /* `write` holds whole batches that are not committed yet */
+    raft_index index; /* the last entry that the store contains without `write` */
+    raft_term term;
+    uint64_t due_ms;   /* `write` is committed at the first wake-up from this time on */
+    bool failed;       /* the last commit failed */
+    uint64_t retry_ms; /* after a failed commit, nothing is applied before this time */
+};
+
 struct sim_server {
     struct wal *wal;
     uint64_t wal_durable; /* sequence number of the last write reported durable */
@@ -207,15 +222,21 @@ struct sim_server {
     struct snapshot_writer *snapshot_writer; /* NULL unless a snapshot is being written */
     /* Not freed with the run: the simulator process reuses the store in the next run. */
     struct store *store;
-    uint64_t store_life; /* increases whenever the store is wiped */
-    raft_index applied;
+    struct sim_txn txn;
+    raft_index applied; /* includes the entries in the open transaction */
     raft_term applied_term;
+    /* The applied index of the newest state that a client has read. A machine crash resets it. */
+    raft_index shown;
+    /* The index of the last write that the server has acknowledged. A crash or a failed commit
+     * resets it. */
+    raft_index acknowledged;
     bool apply_scheduled;
     struct session_timers *timers;
     raft_term timers_term;
     bool start_pending;
     raft_term led_term;
     uint64_t seen_ms;
+    uint64_t held_ms; /* since when session expiry is suspended, or 0 */
     bool in_turn;
 };
 
@@ -274,7 +295,8 @@ struct sim_op {
     size_t session;
     size_t linear;
     uint64_t started_ms;
-    uint64_t arrived_ms; /* when a renewal reached the leader */
+    raft_index committed; /* the cluster's commit index when the request reached its server */
+    uint64_t arrived_ms;  /* when a renewal reached the leader */
     /* If not 0, the server responds to the client once it has applied this log index. */
     raft_index wait_index;
     bool found;
@@ -300,10 +322,6 @@ struct sim_client {
      * its check before it tries again. */
     bool refused;
     uint64_t seen_index[SIM_KEYS]; /* each key's last seen ModifyIndex, for CAS */
-    raft_index seen_applied[SIM_NODES_MAX];
-    /* Each server's store_life when seen_applied was recorded. If the store has been wiped since,
-     * its applied index may legitimately be lower. */
-    uint64_t seen_life[SIM_NODES_MAX];
 };
 
 struct sim_session {
@@ -362,7 +380,25 @@ void sim_full_new(struct sim *sim);
 /* Frees sim->full and sets it to NULL. The stores stay open for the next run. */
 void sim_full_free(struct sim *sim);
 
+/* --- sim_txn.c --- */
+
+/* Makes every read of the server's store commit the open transaction first. */
+void sim_txn_init(struct sim *sim, size_t node);
+/* Returns the transaction in which to apply a batch. It is valid until sim_txn_end_batch. */
+struct store_txn *sim_txn_begin_batch(struct sim *sim, size_t node);
+/* Leaves the transaction open if it may stay open. Otherwise acts like sim_txn_flush. */
+int sim_txn_end_batch(struct sim *sim, size_t node);
+/* Commits the open transaction, if there is one. Returns STORE_EFULL if the disk is full. The
+ * server's applied index has then gone back, and a retry is scheduled. */
+int sim_txn_flush(struct sim *sim, size_t node);
+/* Commits the open transaction if it is due. Call it whenever the server wakes up. */
+void sim_txn_turn(struct sim *sim, size_t node);
+/* Discards the open transaction, as a crash does. */
+void sim_txn_abandon(struct sim *sim, size_t node);
+
 /* --- sim_state.c --- */
+
+struct sim_answer;
 
 /* Opens a new store and unlinks its files, so that nothing remains after the process exits. */
 struct store *sim_store_make(struct sim *sim);
@@ -379,10 +415,11 @@ void sim_state_apply(struct sim *sim, size_t node);
 /* Called after a snapshot was loaded into the server's store. Checks the state against that of the
  * other servers, and responds to waiting clients. */
 void sim_state_replaced(struct sim *sim, size_t node);
-/* Reads a key from the server's store. Returns false if it does not exist. */
-bool sim_state_get(struct sim *sim, size_t node, const char *key, uint64_t *value,
-                   uint64_t *modify_index);
-/* Returns true if the session exists in the server's store. */
+/* Reads a key for the client operation `op`, and checks that the state is new enough for it.
+ * Returns false if the open transaction could not be committed first. */
+bool sim_state_get(struct sim *sim, const struct sim_op *op, struct sim_answer *answer);
+/* Returns true if the session exists in the server's store. While faults are injected, call
+ * sim_txn_flush first. */
 bool sim_state_session(struct sim *sim, size_t node, size_t session);
 
 /* --- sim_session.c --- */
@@ -465,8 +502,11 @@ void sim_judge_applied(struct sim *sim, struct store_txn *txn, raft_index index,
 /* Checks that all servers get the same result for the command at `index`. */
 void sim_judge_result(struct sim *sim, size_t node, raft_index index,
                       const struct command_result *result);
-/* Checks that all servers have the same state at this server's applied index. */
-void sim_judge_state(struct sim *sim, size_t node);
+/* Checks that all servers have the same state at this server's applied index. `txn` is a
+ * transaction of this server's store. */
+void sim_judge_state(struct sim *sim, size_t node, struct store_txn *txn);
+/* Checks that the read `op` may see the state at log index `index`. */
+void sim_judge_read(struct sim *sim, const struct sim_op *op, raft_index index);
 /* Checks mutual exclusion when `client` learns that it has acquired `lock`. */
 void sim_judge_granted(struct sim *sim, size_t client, size_t lock);
 /* Runs the final checks, after the clients have been idle for longer than any TTL. All sessions

@@ -50,15 +50,12 @@ void sim_judge_result(struct sim *sim, size_t node, raft_index index,
     *known = hash;
 }
 
-void sim_judge_state(struct sim *sim, size_t node)
+void sim_judge_state(struct sim *sim, size_t node, struct store_txn *txn)
 {
     const struct sim_server *server = &sim->full->servers[node];
     uint64_t checksum = 0;
-    struct store_txn txn;
 
-    sim_require(sim, store_read_begin(server->store, &txn) == STORE_OK, "no read");
-    sim_require(sim, store_checksum(&txn, &checksum) == STORE_OK, "no checksum");
-    store_read_end(&txn);
+    sim_require(sim, store_checksum(txn, &checksum) == STORE_OK, "no checksum");
     uint64_t *known =
         judge_cell(sim, &sim->full->checksums, &sim->full->checksum_capacity, server->applied);
     checksum = checksum == 0 ? 1 : checksum;
@@ -66,6 +63,24 @@ void sim_judge_state(struct sim *sim, size_t node)
                 "state machine safety: server %zu has another state at entry %" PRIu64, node + 1,
                 server->applied);
     *known = checksum;
+}
+
+/* --- reads --- */
+
+void sim_judge_read(struct sim *sim, const struct sim_op *op, raft_index index)
+{
+    struct sim_server *server = &sim->full->servers[op->node];
+
+    sim_require(sim, op->mode == SIM_STALE || index >= op->committed,
+                "a read at server %zu misses the committed entry %" PRIu64, op->node + 1,
+                op->committed);
+    sim_require(sim, index >= server->acknowledged,
+                "a read at server %zu misses the acknowledged entry %" PRIu64, op->node + 1,
+                server->acknowledged);
+    sim_require(sim, index >= server->shown,
+                "reads at server %zu go back from entry %" PRIu64 " to %" PRIu64, op->node + 1,
+                server->shown, index);
+    server->shown = index;
 }
 
 /* --- locks and sessions in the committed log --- */

@@ -176,6 +176,8 @@ static void print_stats(const struct sim_stats *stats, bool full)
            stats->handed_over);
     printf("snapshots: cut=%" PRIu64 " refused=%" PRIu64 "\n", stats->snapshots_cut,
            stats->snapshots_refused);
+    printf("transactions: continued=%" PRIu64 " lost=%" PRIu64 " failed=%" PRIu64 "\n",
+           stats->txns_continued, stats->txns_lost, stats->txns_failed);
     printf("state: applied=%" PRIu64 " rebuilt=%" PRIu64 " operations=%" PRIu64 " unknown=%" PRIu64
            " sessions=%" PRIu64 " expired=%" PRIu64 " locks=%" PRIu64 " lock_delays=%" PRIu64
            " linear_states=%" PRIu64 " undecided=%" PRIu64 "\n",

@@ -240,6 +240,7 @@ static void sim_node_update(struct sim *sim, size_t node, const struct raft_even
     server->deadline_ms = update->deadline_ms;
     server->wake_ms = sim_clock_moment(&server->clock, server->deadline_ms);
     if (sim->full != NULL) {
+        sim_txn_turn(sim, node);
         sim_state_apply_soon(sim, node);
         sim_session_turn(sim, node); /* A session timer may move wake_ms to an earlier time. */
     }
@@ -276,6 +277,7 @@ void sim_node_deinit(struct sim *sim, size_t node)
     free(server->disk.log.entries);
     free(server->log.entries);
     if (sim->full != NULL) {
+        sim_txn_abandon(sim, node);
         sim_wal_close(sim, node);
         sim_snapshot_close(sim, node);
         sim_disk_deinit(&sim->full->files[node]);

@@ -90,13 +90,14 @@ static bool server_hears(const struct sim *sim, const struct sim_event *event)
 
 static void server_answer_read(struct sim *sim, uint64_t op_number)
 {
-    struct sim_op *op = &sim->full->ops[op_number];
-    struct sim_answer answer = {.ok = true};
-    char key[16];
+    const struct sim_op *op = &sim->full->ops[op_number];
+    struct sim_answer answer;
 
-    sim_key(op->key, key);
-    answer.found = sim_state_get(sim, op->node, key, &answer.value, &answer.index);
-    sim_client_done(sim, op_number, SIM_OUTCOME_DONE, &answer);
+    /* After a failed commit, only a stale read may use the older state that the store has. */
+    const bool done = sim_state_get(sim, op, &answer) ||
+                      (op->mode == SIM_STALE && sim_state_get(sim, op, &answer));
+    sim_client_done(sim, op_number, done ? SIM_OUTCOME_DONE : SIM_OUTCOME_FAILED,
+                    done ? &answer : NULL);
 }
 
 static void server_answer(struct sim *sim, uint64_t op_number)
@@ -106,6 +107,10 @@ static void server_answer(struct sim *sim, uint64_t op_number)
     if (op->kind == SIM_OP_READ) {
         server_answer_read(sim, op_number);
         return;
+    }
+    struct sim_server *server = &sim->full->servers[op->node];
+    if (op->wait_index > server->acknowledged) {
+        server->acknowledged = op->wait_index;
     }
     const struct sim_answer answer = {.ok = op->found, .found = op->found, .index = op->wait_index};
     sim_client_done(sim, op_number, SIM_OUTCOME_DONE, &answer);
@@ -119,7 +124,8 @@ static void server_touch(struct sim *sim, size_t node, uint64_t op_number)
         .type = SIM_REMOTE_ANSWER, .op = op_number, .index = sim->full->servers[node].applied};
 
     op->touch_node = 0;
-    if (sim->nodes[node].role != RAFT_LEADER || sim_session_is_ending(sim, node, op_number)) {
+    if (sim->nodes[node].role != RAFT_LEADER || sim_txn_flush(sim, node) != STORE_OK ||
+        sim_session_is_ending(sim, node, op_number)) {
         event.index = 0;
     } else {
         event.found = sim_session_touch(sim, node, op_number);
@@ -135,7 +141,8 @@ static void server_touch(struct sim *sim, size_t node, uint64_t op_number)
 void sim_server_applied(struct sim *sim, size_t node)
 {
     struct sim_full *full = sim->full;
-    const raft_index applied = full->servers[node].applied;
+    /* A read in this loop may fail to commit the transaction, which lowers the applied index. */
+    const struct sim_server *server = &full->servers[node];
 
     for (size_t i = 0; i < sim->parameters.client_count; i++) {
         const uint64_t number = full->clients[i].op;
@@ -143,10 +150,11 @@ void sim_server_applied(struct sim *sim, size_t node)
         if (number == 0 || !op->open) {
             continue;
         }
-        if (op->touch_node == node + 1 && op->touch_index <= applied) {
+        if (op->touch_node == node + 1 && op->touch_index <= server->applied) {
             server_touch(sim, node, number);
         }
-        if (op->open && op->node == node && op->wait_index != 0 && op->wait_index <= applied) {
+        if (op->open && op->node == node && op->wait_index != 0 &&
+            op->wait_index <= server->applied) {
             server_answer(sim, number);
         }
     }
@@ -312,10 +320,11 @@ static void server_write(struct sim *sim, size_t node, uint64_t op_number)
 
 void sim_server_request(struct sim *sim, size_t node, uint64_t op_number)
 {
-    const struct sim_op *op = &sim->full->ops[op_number];
+    struct sim_op *op = &sim->full->ops[op_number];
     const struct sim_node *server = &sim->nodes[node];
     const bool read = op->kind == SIM_OP_READ || op->kind == SIM_OP_RENEW;
 
+    op->committed = sim->committed_count;
     if (server->raft == NULL || server->life != op->life) {
         sim_client_done(sim, op_number, SIM_OUTCOME_FAILED, NULL);
     } else if (op->kind == SIM_OP_READ && op->mode == SIM_STALE) {

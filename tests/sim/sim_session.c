@@ -55,8 +55,10 @@ static void session_start_timers(struct sim *sim, size_t node)
     struct session session;
     struct store_txn txn;
 
+    if (store_read_begin(server->store, &txn) != STORE_OK) {
+        return; /* The commit before the read failed. The next turn tries again. */
+    }
     session_timers_clear(server->timers);
-    sim_require(sim, store_read_begin(server->store, &txn) == STORE_OK, "no read");
     sim_require(sim, session_scan_begin(&scan, &txn) == STORE_OK, "no scan");
     while (session_scan_next(&scan, &session) == STORE_OK) {
         if (session.ttl_ms > 0) {
@@ -66,6 +68,7 @@ static void session_start_timers(struct sim *sim, size_t node)
     session_scan_end(&scan);
     store_read_end(&txn);
     server->timers_term = sim->nodes[node].term;
+    server->held_ms = 0;
 }
 
 static bool session_propose_start(struct sim *sim, size_t node)
@@ -78,13 +81,29 @@ static bool session_propose_start(struct sim *sim, size_t node)
     return sim_server_propose(sim, node, value);
 }
 
+/* Returns true if expiry is suspended, because renewals fail while the store cannot be written.
+ * Afterwards, extends the timers by the length of the suspension. */
+static bool session_hold(struct sim_server *server, uint64_t now_ms)
+{
+    if (server->txn.failed) {
+        server->held_ms = server->held_ms == 0 ? now_ms : server->held_ms;
+        return true;
+    }
+    if (server->held_ms != 0) {
+        session_timers_extend(server->timers, now_ms - server->held_ms);
+        server->held_ms = 0;
+    }
+    return false;
+}
+
 static void session_expire(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];
     const uint64_t now_ms = session_now(sim, node);
     struct uuid id;
 
-    while (session_timers_run(sim, node) && session_timers_expire(server->timers, now_ms, &id)) {
+    while (session_timers_run(sim, node) && !session_hold(server, now_ms) &&
+           session_timers_expire(server->timers, now_ms, &id)) {
         const size_t session = sim_session_of(&id);
         struct buffer bytes = {0};
         command_encode_session_destroy(&bytes, &id, SLICE_LITERAL("ttl expired"));
@@ -152,7 +171,7 @@ void sim_session_turn(struct sim *sim, size_t node)
     uint64_t due_ms = UINT64_MAX;
     if (session_timers_run(sim, node)) {
         const uint64_t look_ms = session_now(sim, node) + sim->parameters.election_ms / 2;
-        due_ms = session_timers_next_ms(server->timers);
+        due_ms = server->txn.failed ? UINT64_MAX : session_timers_next_ms(server->timers);
         due_ms = due_ms < look_ms ? due_ms : look_ms;
     }
     struct sim_node *simulated = &sim->nodes[node];

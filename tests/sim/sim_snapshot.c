@@ -181,6 +181,9 @@ bool sim_snapshot_begin(struct sim *sim, size_t node,
     }
     const int rc = snapshot_writer_begin(server->snapshots, server->store, configuration,
                                          &server->snapshot_writer, &err);
+    if (rc != SNAPSHOT_OK && server->txn.failed) {
+        return false; /* The open transaction could not be committed. */
+    }
     sim_require(sim, rc == SNAPSHOT_OK, "server %zu: %s", node + 1, err.text);
     if (snapshot_find(sim, server->applied) == NULL) {
         full->snapshots = sim_grow(full->snapshots, &full->snapshot_capacity,
@@ -309,6 +312,7 @@ void sim_snapshot_load(struct sim *sim, size_t node, raft_index index)
     struct sim_server *server = &sim->full->servers[node];
     struct errmsg err;
 
+    (void)sim_txn_flush(sim, node); /* If that fails, the snapshot has the same writes. */
     const int rc = snapshot_load(server->snapshots, &sim_snapshot_find(sim, index)->meta,
                                  server->store, NULL, &err);
     sim_require(sim, rc == SNAPSHOT_OK, "server %zu: %s", node + 1, err.text);

@@ -50,6 +50,7 @@ static void state_require(struct sim *sim, size_t node, int rc, const char *what
     sim_require(sim, rc == STORE_OK, "server %zu: %s: %s", node + 1, what, store_strerror(rc));
 }
 
+/* Takes the applied index from the store, and checks that the store has the state of that index. */
 static void state_read_applied(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -58,6 +59,9 @@ static void state_read_applied(struct sim *sim, size_t node)
     state_require(sim, node, store_read_begin(server->store, &txn), "read");
     state_require(sim, node, store_applied_get(&txn, &server->applied_term, &server->applied),
                   "read");
+    if (server->applied > 0) {
+        sim_judge_state(sim, node, &txn);
+    }
     store_read_end(&txn);
 }
 
@@ -70,7 +74,8 @@ void sim_state_wipe(struct sim *sim, size_t node)
         stores[node] = sim_store_make(sim);
     }
     server->store = stores[node];
-    server->store_life++;
+    server->shown = 0;
+    sim_txn_init(sim, node);
     state_require(sim, node, store_load_begin(server->store, &load), "wipe");
     state_require(sim, node, store_load_commit(&load, 0, 0), "wipe");
     server->applied = 0;
@@ -80,7 +85,7 @@ void sim_state_wipe(struct sim *sim, size_t node)
 void sim_state_replaced(struct sim *sim, size_t node)
 {
     state_read_applied(sim, node);
-    sim_judge_state(sim, node);
+    sim->full->servers[node].txn.failed = false;
     sim_server_applied(sim, node);
 }
 
@@ -91,6 +96,9 @@ void sim_state_open(struct sim *sim, size_t node, const struct raft_state *state
     const raft_index newest = sim->nodes[node].disk.snapshot_index;
 
     state_read_applied(sim, node);
+    sim_require(sim, server->applied >= server->shown,
+                "server %zu restarts at entry %" PRIu64 ", but a client has read entry %" PRIu64,
+                node + 1, server->applied, server->shown);
     if (server->timers == NULL) {
         sim_require(sim, session_timers_new(&server->timers) == STORE_OK, "out of memory");
     }
@@ -99,6 +107,7 @@ void sim_state_open(struct sim *sim, size_t node, const struct raft_state *state
     server->led_term = 0;
     server->start_pending = false;
     server->seen_ms = 0;
+    server->held_ms = 0;
     server->apply_scheduled = false;
     if (newest <= server->applied ||
         (server->applied > 0 && server->applied + 1 >= state->first_index)) {
@@ -154,39 +163,36 @@ static void state_apply_command(struct sim *sim, size_t node, struct store_txn *
     struct sim_command *command = &full->commands[value];
     struct sim_op *op = command->op == 0 ? NULL : &full->ops[command->op];
     if (op != NULL && op->node == node && op->life == sim->nodes[node].life) {
-        /* The client gets its response after the transaction commits. */
+        /* The client gets its response after the batch. */
         op->wait_index = entry->index;
         op->found = result.status == COMMAND_DONE && result.ok;
     }
 }
 
-/* Applies the entries up to `last` in one transaction, and compares the state with that of other
- * servers at the same index. */
-static void state_apply_batch(struct sim *sim, size_t node, raft_index last)
+/* Applies the entries up to `last` as one batch, and compares the state with that of other
+ * servers at the same index. Returns a store error code. */
+static int state_apply_batch(struct sim *sim, size_t node, raft_index last)
 {
     struct sim_server *server = &sim->full->servers[node];
-    struct store_txn txn;
+    struct store_txn *txn = sim_txn_begin_batch(sim, node);
 
-    state_require(sim, node, store_write_begin(server->store, &txn), "apply");
     for (raft_index index = server->applied + 1; index <= last; index++) {
         sim_wal_verify(sim, node, index);
         const struct raft_entry entry = sim_wal_entry(sim, node, index);
         sim_require(sim, entry.term == sim->committed[index - 1].entry.term,
                     "server %zu applies another entry %" PRIu64, node + 1, index);
         if (entry.type == RAFT_ENTRY_COMMAND) {
-            state_apply_command(sim, node, &txn, &entry);
+            state_apply_command(sim, node, txn, &entry);
         }
         server->applied_term = entry.term;
         if (index > sim->full->judged) {
             sim->full->judged = index;
         }
     }
-    state_require(sim, node, store_applied_set(&txn, server->applied_term, last), "apply");
-    state_require(sim, node, store_write_commit(&txn), "commit");
-    store_changes_free(&txn);
     sim->stats.applied += last - server->applied;
     server->applied = last;
-    sim_judge_state(sim, node);
+    sim_judge_state(sim, node, txn);
+    return sim_txn_end_batch(sim, node);
 }
 
 void sim_state_apply(struct sim *sim, size_t node)
@@ -198,10 +204,16 @@ void sim_state_apply(struct sim *sim, size_t node)
     if (server->applied >= allowed) {
         return;
     }
+    if (sim->now_ms < server->txn.retry_ms) {
+        sim_state_apply_soon(sim, node);
+        return;
+    }
     while (server->applied < allowed) {
         raft_index last = (server->applied / SIM_APPLY_STEP + 1) * SIM_APPLY_STEP;
         last = last < allowed ? last : allowed;
-        state_apply_batch(sim, node, last);
+        if (state_apply_batch(sim, node, last) != STORE_OK) {
+            break;
+        }
     }
     sim_trace(sim, node, "applied", "up to %" PRIu64, server->applied);
     sim_server_applied(sim, node);
@@ -216,8 +228,10 @@ void sim_state_apply_soon(struct sim *sim, size_t node)
         return;
     }
     const uint64_t lag_ms = sim_between(sim, 0, sim->parameters.apply_ms);
+    const uint64_t from_ms =
+        sim->now_ms < server->txn.retry_ms ? server->txn.retry_ms : sim->now_ms;
     server->apply_scheduled = true;
-    sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + lag_ms,
+    sim_schedule(sim, &(struct sim_event){.at_ms = from_ms + lag_ms,
                                           .type = SIM_APPLY,
                                           .node = node,
                                           .life = sim->nodes[node].life});
@@ -225,26 +239,41 @@ void sim_state_apply_soon(struct sim *sim, size_t node)
 
 /* --- reading --- */
 
-bool sim_state_get(struct sim *sim, size_t node, const char *key, uint64_t *value,
-                   uint64_t *modify_index)
+/* Reads the operation's key in `txn`, which has the state of log index `index`. */
+static void state_get(struct sim *sim, const struct sim_op *op, struct store_txn *txn,
+                      raft_index index, struct sim_answer *answer)
 {
     struct kv_entry entry;
-    struct store_txn txn;
+    char key[16];
 
-    state_require(sim, node, store_read_begin(sim->full->servers[node].store, &txn), "read");
-    const int rc = kv_get(&txn, slice_from_text(key), &entry);
-    const bool found = rc == STORE_OK;
-    sim_require(sim, found || rc == STORE_ENOTFOUND, "server %zu: read: %s", node + 1,
-                store_strerror(rc));
-    *value = 0;
-    *modify_index = 0;
-    if (found) {
-        sim_require(sim, entry.value.size == sizeof(*value), "a value that nobody wrote");
-        memcpy(value, entry.value.data, sizeof(*value));
-        *modify_index = entry.modify_index;
+    sim_judge_read(sim, op, index);
+    sim_key(op->key, key);
+    const int rc = kv_get(txn, slice_from_text(key), &entry);
+    *answer = (struct sim_answer){.ok = true, .found = rc == STORE_OK};
+    if (rc != STORE_ENOTFOUND) {
+        state_require(sim, op->node, rc, "read");
+        sim_require(sim, entry.value.size == sizeof(answer->value), "a value that nobody wrote");
+        memcpy(&answer->value, entry.value.data, sizeof(answer->value));
+        answer->index = entry.modify_index;
     }
+}
+
+bool sim_state_get(struct sim *sim, const struct sim_op *op, struct sim_answer *answer)
+{
+    struct sim_server *server = &sim->full->servers[op->node];
+    struct store_txn txn;
+    raft_index index;
+    raft_term term;
+
+    const int rc = store_read_begin(server->store, &txn);
+    if (rc == STORE_EFULL) {
+        return false;
+    }
+    state_require(sim, op->node, rc, "read");
+    state_require(sim, op->node, store_applied_get(&txn, &term, &index), "read");
+    state_get(sim, op, &txn, index, answer);
     store_read_end(&txn);
-    return found;
+    return true;
 }
 
 bool sim_state_session(struct sim *sim, size_t node, size_t session)

@@ -375,6 +375,8 @@ void sim_wal_crash(struct sim *sim, size_t node, bool machine)
     server->wal = NULL;
     sim_disk_crash(sim, node, files, machine);
     sim_snapshot_crash(sim, node, machine);
+    sim->stats.txns_lost += server->txn.open ? 1 : 0;
+    sim_txn_abandon(sim, node);
     if (machine) {
         sim->stats.machine_crashes++;
         sim_state_wipe(sim, node);

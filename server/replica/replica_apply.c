@@ -66,6 +66,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         int rc;
 
         if (!replica_log_entry(replica, index, &entry)) {
+            replica_apply_postpone(replica);
             break;
         }
         assert(entry.index == index);
@@ -236,7 +237,11 @@ void replica_apply(struct replica *replica)
         return;
     }
     if (reached == before) {
-        replica_long_start(replica);
+        /* An entry that could not be read is not known to be slow. The worker must not get it,
+         * because the worker does not start the timer of a new session. */
+        if (!replica->apply.stalled) {
+            replica_long_start(replica);
+        }
         replica_session_applied(replica);
         return;
     }

@@ -172,11 +172,7 @@ void replica_long_start(struct replica *replica)
     struct raft_entry entry;
 
     assert(!replica->apply.held);
-    /* The caller gets here if the next entry is too large for the event loop, or if the event loop
-     * failed to read it. If the entry is still unreadable, or is not a command and so needs no
-     * worker, let the event loop try again later. */
-    if (!replica_log_entry(replica, replica->apply.index + 1, &entry) ||
-        entry.type != RAFT_ENTRY_COMMAND) {
+    if (!replica_log_entry(replica, replica->apply.index + 1, &entry)) {
         replica_apply_postpone(replica);
         return;
     }

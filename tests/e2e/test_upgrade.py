@@ -78,6 +78,10 @@ def test_a_lock_is_held_all_the_way_up_and_back(former):
         Caller(one)("Catalog.Register", **placed, Check={"CheckID": "timed", "Name": "timed", "Interval": "10s"})
         assert two.get_json("/v1/health/node/n")[0]["CheckID"] == "timed"
         if new_format:
+            one.stop()
+            cluster.binary = former
+            one.start()
+            assert one.process.wait(60) == 1 and "written by a later version" in one.log()
             format_file.unlink()
         switch(one, former)
         for server in (one, two):
@@ -93,7 +97,7 @@ def test_a_lock_is_held_all_the_way_up_and_back(former):
 
 
 def test_the_name_follows_the_lock_once_the_last_server_is_upgraded(former):
-    """The Patroni cluster is registered before the upgrade, and the client agent is never upgraded."""
+    """The Patroni cluster is registered before the upgrade, and the client agent is upgraded last."""
     with Cluster(3, {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}, binary=former) as cluster:
         agent, last = cluster.start_agent(), cluster.servers[2]
         for name, address in (("a", "10.0.0.1"), ("b", "10.0.0.2")):
@@ -127,6 +131,50 @@ def test_the_name_follows_the_lock_once_the_last_server_is_upgraded(former):
         upgrade(last)
         for where in cluster.servers + [agent]:
             wait_for("the holder alone", lambda: named(where) == ["10.0.0.2"], 60)
+
+        # The upgraded agent keeps what the old one saved, so the session that depends on its check survives.
+        assert agent.request("PUT", "/v1/agent/service/register", '{"Name": "web", "Check": {"TTL": "10m"}}')[0] == 200
+        assert agent.request("PUT", "/v1/agent/check/pass/service:web")[0] == 200
+        wait_for("the passing service", lambda: last.get_json("/v1/health/service/web?passing"), 60)
+        session = json.loads(agent.request("PUT", "/v1/session/create", '{"Checks": ["service:web"]}')[2])["ID"]
+        upgrade(agent)
+        assert agent.get_json("/v1/agent/checks")["service:web"]["Status"] == "passing"
+        wait_for("the holder alone", lambda: named(agent) == ["10.0.0.2"], 60)
+        assert agent.request("PUT", "/v1/session/renew/" + session)[0] == 200
+
+
+def test_each_version_installs_the_snapshots_of_the_other(former):
+    """A server that is down during its upgrade, or during that of the others, may need a snapshot to catch up."""
+    short_log = {"raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms", "raft_trailing_logs": 5}
+    with Cluster(3, {"performance": {"raft_multiplier": 3}, **short_log}, binary=former) as cluster:
+        cluster.wait_members()
+        first, second, last = cluster.servers
+        session = json.loads(first.request("PUT", "/v1/session/create", '{"Checks": []}')[2])["ID"]
+        assert first.put("leader", "me", "?acquire=" + session)
+
+        def return_late(server, binary):
+            server.stop()
+            others = [each for each in cluster.servers if each is not server]
+            taken = {each: each.log().count("snapshot taken") for each in others}
+
+            def log_is_trimmed():
+                for _ in range(20):
+                    others[0].store("filler", "x" * 1000)
+                return all(each.log().count("snapshot taken") >= taken[each] + 3 for each in others)
+
+            wait_for("snapshots on the other servers", log_is_trimmed, 60)
+            others[0].store("missed", server.name)
+            cluster.binary = binary
+            server.start()
+            wait_for("a snapshot", lambda: "snapshot installed" in server.log().rpartition("---- started")[2], 60)
+            wait_for("the missed write", lambda: server.request("GET", "/v1/kv/missed?stale&raw")[2] == server.name.encode(), 60)
+            assert server.get_json("/v1/kv/leader?stale")[0]["Session"] == session
+
+        return_late(first, BINARY)
+        second.stop()
+        second.start()
+        second.store("through", second.name)
+        return_late(last, former)
 
 
 def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):

@@ -162,20 +162,25 @@ def test_the_requests_that_wait_for_a_datacenter_are_limited(sites):
     register(there, "spared", "10.2.0.5")
 
     def hold(count, head):
-        """Keeps `count` requests open on one connection, as a client agent does."""
+        """Opens `count` requests on one connection, as a client agent does, and waits until one of them is refused."""
         request = b"\x04\x7f\0\0\1" + head + b"\r\nHost: x\r\n\r\n"
         link = socket.create_connection((here.address, SERVER_PORT), 30)
         link.sendall(b"A\x01\x03dc1\x04busy" + b"".join(struct.pack(">BBHII", 0, 0, 1, 1 + 2 * i, len(request)) + request for i in range(count)))
+        heard = b""
+        while b" 429 " not in heard:
+            more = link.recv(65536)
+            assert more
+            heard += more
         return link
 
     def write():
         return here.request("PUT", "/v1/kv/limited?dc=dc2", "x")[::2]
     refusal = (429, b"too many requests are waiting for datacenter dc2; try again later")
-    with hold(6144, b"GET /v1/kv/idle?dc=dc2&index=999999 HTTP/1.1"):
+    with hold(6144 + 1, b"GET /v1/kv/idle?dc=dc2&index=999999 HTTP/1.1"):
         wait_for("the limit on requests", lambda: write() == refusal, 30)
         assert here.put("local", "x") and lookup(here, "spared.service.dc2") == ["10.2.0.5"]
     wait_for("room for requests", lambda: write() == (200, b"true"), 30)
-    with hold(128, b"PUT /v1/kv/slow?dc=dc2 HTTP/1.1\r\nTransfer-Encoding: chunked"):
+    with hold(128 + 1, b"PUT /v1/kv/slow?dc=dc2 HTTP/1.1\r\nTransfer-Encoding: chunked"):
         wait_for("the limit on bodies", lambda: write() == refusal, 30)
         assert here.put("local", "x") and here.get_json("/v1/kv/limited?dc=dc2")
     wait_for("room for bodies", lambda: write() == (200, b"true"), 30)

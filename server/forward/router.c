@@ -7,11 +7,9 @@
 #include <string.h>
 
 struct route {
-    struct router *router;
     struct upstream *upstream;
     /* False after router_forget. The route is kept, because its requests still have to fail. */
     bool known;
-    bool consul;
     double distance_s; /* INFINITY until it has been measured. */
     char name[];
 };
@@ -23,21 +21,9 @@ struct router {
     /* A route without a name or servers, on which the calls to unknown datacenters fail. NULL until
      * the first such call. */
     struct route *nowhere;
-    struct router_watch *watches;
 };
 
-static void route_on_connected(void *context)
-{
-    const struct route *route = context;
-    struct router_watch *next;
-
-    for (struct router_watch *watch = route->router->watches; watch != NULL; watch = next) {
-        next = watch->next;
-        watch->on_connected(watch->context, route->name);
-    }
-}
-
-static struct route *route_new(struct router *router, struct slice name)
+static struct route *route_new(const struct router *router, struct slice name)
 {
     struct route *route = calloc(1, sizeof(*route) + name.size + 1);
     struct errmsg err;
@@ -53,14 +39,12 @@ static struct route *route_new(struct router *router, struct slice name)
                                              .hold_ms = ROUTER_HOLD_MS,
                                              .exchanges_max = ROUTER_REQUESTS_MAX};
 
-    route->router = router;
     route->distance_s = (double)INFINITY;
     if (!slice_copy_text(name, route->name, name.size + 1) ||
         upstream_new(&options, &route->upstream, &err) != 0) {
         free(route);
         return NULL;
     }
-    upstream_watch(route->upstream, route_on_connected, route);
     return route;
 }
 
@@ -153,10 +137,6 @@ bool router_set_servers(struct router *router, struct slice datacenter,
         return false;
     }
     route->known = true;
-    route->consul = route->consul || count > 0;
-    for (size_t i = 0; i < count; i++) {
-        route->consul = route->consul && servers[i].consul;
-    }
     upstream_set_servers(route->upstream, servers, count);
     return true;
 }
@@ -224,29 +204,6 @@ enum router_state router_state(const struct router *router, struct slice datacen
         return ROUTER_UNKNOWN;
     }
     return upstream_is_reachable(route->upstream) ? ROUTER_REACHABLE : ROUTER_UNREACHABLE;
-}
-
-bool router_runs_consul(const struct router *router, struct slice datacenter)
-{
-    const struct route *route = router_find_known(router, datacenter);
-
-    return route != NULL && route->consul;
-}
-
-void router_watch(struct router *router, struct router_watch *watch)
-{
-    watch->next = router->watches;
-    router->watches = watch;
-}
-
-void router_unwatch(struct router *router, struct router_watch *watch)
-{
-    for (struct router_watch **link = &router->watches; *link != NULL; link = &(*link)->next) {
-        if (*link == watch) {
-            *link = watch->next;
-            return;
-        }
-    }
 }
 
 struct upstream *router_upstream(const struct router *router, struct slice datacenter)

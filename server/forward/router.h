@@ -73,21 +73,6 @@ void router_set_distance(struct router *router, struct slice datacenter, double 
 size_t router_datacenters(const struct router *router,
                           const char *names[static ROUTER_DATACENTERS_MAX + 1]);
 enum router_state router_state(const struct router *router, struct slice datacenter);
-/* Returns true if the last servers that were set for `datacenter` all run Consul. */
-bool router_runs_consul(const struct router *router, struct slice datacenter);
-
-/* Notifies a module when a server of another datacenter responds after none did. As with
- * upstream_watch, that datacenter may have been rebuilt meanwhile. The callback may use router_call
- * and upstream_cancel. The caller owns the struct and sets the first two members. */
-struct router_watch {
-    void (*on_connected)(void *context, const char *datacenter);
-    void *context;
-    struct router_watch *next; /* Private. */
-};
-/* Adds `watch`, which is borrowed until router_unwatch or router_free. */
-void router_watch(struct router *router, struct router_watch *watch);
-/* Removes `watch`. Does nothing if it was not added. */
-void router_unwatch(struct router *router, struct router_watch *watch);
 
 /* Sends one request to another datacenter, with the contract of upstream_call. Cancel it with
  * upstream_cancel. The target needs no ?dc. The token is sent as it is, so the caller must not pass

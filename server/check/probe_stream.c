@@ -17,7 +17,11 @@ enum { PROBE_READ_BYTES = 16 * 1024 };
 struct probe_stream {
     uint32_t magic;
     uv_loop_t *loop;
-    uv_getaddrinfo_t lookup;
+    union {
+        uv_req_t request;
+        uv_getaddrinfo_t name;
+        uv_work_t numeric;
+    } lookup;
     struct stream tcp;
     uv_udp_t udp;
     bool udp_open;   /* `udp` has been initialized, and has not finished closing. */
@@ -104,9 +108,9 @@ void probe_stream_close(struct probe_stream *stream)
     assert(!stream->closed);
     stream->closed = true;
     if (stream->looking_up) {
-        /* probe_stream_on_lookup() runs whether or not the cancellation succeeds, so the result
+        /* probe_stream_looked_up() runs whether or not the cancellation succeeds, so the result
          * does not matter. */
-        (void)uv_cancel((uv_req_t *)&stream->lookup);
+        (void)uv_cancel(&stream->lookup.request);
     }
     probe_stream_close_socket(stream);
     probe_stream_free_when_idle(stream);
@@ -333,10 +337,9 @@ static void probe_stream_try_address(struct probe_stream *stream)
     }
 }
 
-static void probe_stream_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addrinfo *list)
+/* Continues after the lookup, and frees `list`. */
+static void probe_stream_looked_up(struct probe_stream *stream, int status, struct addrinfo *list)
 {
-    struct probe_stream *stream = lookup->data;
-
     assert(stream->magic == PROBE_STREAM_MAGIC);
     stream->looking_up = false;
     for (const struct addrinfo *it = list;
@@ -360,11 +363,45 @@ static void probe_stream_on_lookup(uv_getaddrinfo_t *lookup, int status, struct 
     }
 }
 
+static void probe_stream_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addrinfo *list)
+{
+    probe_stream_looked_up(lookup->data, status, list);
+}
+
+static void probe_stream_no_work(uv_work_t *work)
+{
+    (void)work;
+}
+
+static void probe_stream_on_numeric(uv_work_t *work, int status)
+{
+    probe_stream_looked_up(work->data, status, NULL);
+}
+
+/* Starts the lookup. A numeric address must not queue behind the lookups of host names, which block
+ * while a name server is unreachable. Empty work then defers the result. */
+static int probe_stream_look_up(struct probe_stream *stream)
+{
+    const struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM};
+    const struct probe_stream_target *target = &stream->target;
+    char *end;
+    const unsigned long port = strtoul(target->port, &end, 10);
+
+    stream->lookup.request.data = stream;
+    if (*end == '\0' && port <= UINT16_MAX &&
+        stream_address(target->host, (uint16_t)port, &stream->addresses[0]) == 0) {
+        stream->address_count = 1;
+        return uv_queue_work(stream->loop, &stream->lookup.numeric, probe_stream_no_work,
+                             probe_stream_on_numeric);
+    }
+    return uv_getaddrinfo(stream->loop, &stream->lookup.name, probe_stream_on_lookup, target->host,
+                          target->port, &hints);
+}
+
 int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
                       struct buffer *request, const struct probe_stream_events *events,
                       void *context, struct probe_stream **out)
 {
-    const struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM};
     struct probe_stream *stream = calloc(1, sizeof(*stream));
 
     if (stream == NULL) {
@@ -375,11 +412,8 @@ int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
     stream->target = *target;
     stream->events = events;
     stream->context = context;
-    stream->lookup.data = stream;
-    /* Numeric addresses need no special case, because getaddrinfo() converts them without a DNS
-     * query. */
-    const int rc = uv_getaddrinfo(loop, &stream->lookup, probe_stream_on_lookup,
-                                  stream->target.host, stream->target.port, &hints);
+    const int rc = probe_stream_look_up(stream);
+
     if (rc != 0) {
         free(stream);
         return rc;

@@ -46,6 +46,8 @@ struct join {
      * be long obsolete. */
     bool quiet;
     bool only_peeks; /* set by pool_peek */
+    /* For a configured host name, the position of the address after it. Otherwise 0. */
+    size_t next;
     bool joined;
     struct errmsg failure;
     /* Receives the result of a join requested with pool_join(). NULL for the pool's automatic
@@ -84,6 +86,7 @@ struct pool {
     size_t exchange_count;
     size_t exchange_bytes;
     struct addresses join;
+    bool resolving; /* A host name in `join` is being looked up. */
     struct addresses known;
     size_t known_next;
     uint32_t join_interval_ms;
@@ -483,10 +486,10 @@ static bool pool_has_address(const struct pool *pool, const struct gossip_addres
     return false;
 }
 
-static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addrinfo *found)
+/* Contacts the addresses in `found`. If there are none, `status` says why. */
+static void join_contact(struct join *join, int status, const struct addrinfo *found)
 {
-    struct join *join = resolve->data;
-    struct pool *pool = join->pool;
+    const struct pool *pool = join->pool;
     size_t count = 0;
 
     /* Count this function as a pending exchange, so that an exchange that fails at once cannot free
@@ -494,8 +497,8 @@ static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addri
     join->waiting = 1;
     (void)errmsg_set(&join->failure, 0, "%s",
                      status < 0 ? uv_strerror(status) : "too many connections");
-    for (struct addrinfo *at = found; at != NULL && count < POOL_ADDRESSES_MAX && !pool->closing;
-         at = at->ai_next, count++) {
+    for (const struct addrinfo *at = found;
+         at != NULL && count < POOL_ADDRESSES_MAX && !pool->closing; at = at->ai_next, count++) {
         const struct gossip_address address = address_from_socket(at->ai_addr);
 
         if (pool_has_address(pool, &address)) {
@@ -504,9 +507,24 @@ static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addri
         }
         join_ask(join, &address, pool->peeks || join->only_peeks);
     }
-    uv_freeaddrinfo(found);
     join->waiting--;
     join_finish(join);
+}
+
+static void pool_join_names(struct pool *pool, size_t first);
+
+static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addrinfo *found)
+{
+    struct join *join = resolve->data;
+    struct pool *pool = join->pool;
+    const size_t next = join->next;
+
+    join_contact(join, status, found);
+    uv_freeaddrinfo(found);
+    if (next > 0) {
+        pool->resolving = false;
+        pool_join_names(pool, next);
+    }
     pool_release(pool);
 }
 
@@ -527,21 +545,16 @@ static void join_start(struct pool *pool, const char *address, const struct join
         }
         return;
     }
-    /* An automatic retry can be skipped if its address belongs to a live member, which is the usual
-     * case. For a numeric address, check that here, so that a resolver thread is not woken on every
-     * retry. */
-    if (how->done == NULL && stream_address(host, port, &numeric) == 0) {
-        const struct gossip_address known = address_from_socket((const struct sockaddr *)&numeric);
-
-        if (pool_has_address(pool, &known)) {
-            free(join);
-            return;
-        }
-    }
     *join = *how;
     join->pool = pool;
     join->resolve.data = join;
     (void)snprintf(join->address, sizeof(join->address), "%s", address);
+    /* A numeric address must not wait for a resolver thread. A requested join takes that way
+     * nevertheless, because its caller expects the result in a later loop iteration. */
+    if (how->done == NULL && stream_address(host, port, &numeric) == 0) {
+        join_contact(join, 0, &(struct addrinfo){.ai_addr = (struct sockaddr *)&numeric});
+        return;
+    }
     (void)snprintf(port_text, sizeof(port_text), "%u", port);
     const int rc =
         uv_getaddrinfo(pool->loop, &join->resolve, join_on_resolved, host, port_text, &hints);
@@ -550,7 +563,30 @@ static void join_start(struct pool *pool, const char *address, const struct join
         join_finish(join);
         return;
     }
+    pool->resolving |= how->next > 0;
     pool->handles++;
+}
+
+static bool address_is_name(const char *address)
+{
+    struct sockaddr_storage numeric;
+    char host[256];
+    uint16_t port;
+
+    return address_parse(address, 1, host, sizeof(host), &port) &&
+           stream_address(host, port, &numeric) != 0;
+}
+
+/* Joins the configured host names from position `first` on, one lookup after the other. libuv has
+ * only two threads for the lookups of the whole process. If a name server does not respond, as in a
+ * WAN outage, parallel retries would keep health checks and the other pool waiting indefinitely. */
+static void pool_join_names(struct pool *pool, size_t first)
+{
+    for (size_t i = first; i < pool->join.count && !pool->resolving && !pool->closing; i++) {
+        if (address_is_name(pool->join.texts[i])) {
+            join_start(pool, pool->join.texts[i], &(struct join){.next = i + 1});
+        }
+    }
 }
 
 void pool_peek(struct pool *pool, const char *address,
@@ -590,8 +626,11 @@ static void pool_join_all(struct pool *pool, uint64_t now_us)
         return;
     }
     for (size_t i = 0; i < pool->join.count; i++) {
-        join_start(pool, pool->join.texts[i], &(struct join){.done = NULL});
+        if (!address_is_name(pool->join.texts[i])) {
+            join_start(pool, pool->join.texts[i], &(struct join){.done = NULL});
+        }
     }
+    pool_join_names(pool, 0);
     for (size_t i = 0; alone && i < POOL_KNOWN_ASKED && i < pool->known.count; i++) {
         join_start(pool, pool->known.texts[pool->known_next++ % pool->known.count],
                    &(struct join){.quiet = true});

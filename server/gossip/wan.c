@@ -168,9 +168,11 @@ static void wan_load(struct wan *wan)
         wan->remembered = malloc(WAN_REMEMBERED_MAX * sizeof(*wan->remembered));
     }
     if (wan->remembered != NULL) {
-        wan->remembered_count =
-            wan_parse_snapshot(buffer_slice(&text), slice_from_text(wan->datacenter),
-                               wan->options.rejoin_after_leave, wan->remembered);
+        /* A server with addresses to join returns after a leave in any case. */
+        const bool returns = wan->options.rejoin_after_leave || wan->options.join_count > 0;
+
+        wan->remembered_count = wan_parse_snapshot(
+            buffer_slice(&text), slice_from_text(wan->datacenter), returns, wan->remembered);
     }
     buffer_deinit(&text);
     wan->forget_ms = uv_now(wan->options.loop) + wan->options.forget_failed_s * UINT64_C(1000);

@@ -43,9 +43,14 @@ static bool limit_check_kind(struct http_request *request)
     return false;
 }
 
+/* A request that a server passes to another datacenter counts over there. DNS mirrors retry theirs
+ * throughout a WAN outage, which must not use up the rate that the local Patroni needs. */
 static bool limit_spares(const struct http_request *request)
 {
-    return slice_starts_with(request->path, SLICE_LITERAL("/v1/operator/"));
+    return slice_starts_with(request->path, SLICE_LITERAL("/v1/operator/")) ||
+           (request->conn->http->options.router != NULL &&
+            (request->private->route->relayed ||
+             slice_starts_with(request->path, SLICE_LITERAL("/v1/internal/query/failover/"))));
 }
 
 bool http_limit_check(struct http_request *request)

@@ -144,6 +144,9 @@ def test_addresses_are_translated_for_the_agent_that_asks_for_it(sites):
         assert (found["Node"]["Address"], found["Services"]["mapped"]["Address"]) == (node, service)
         for _ in range(3):  # The third query is answered from the cache.
             assert lookup(agent, "mapped.service.dc2", "SRV") == ["1 1 %d %s.addr.dc2.consul." % (port, socket.inet_aton(service).hex())]
+    # Patroni registers an address without tagged ones, which stays as it is.
+    register(sites["dc2"].servers[0], "untagged", "10.2.0.3", TaggedAddresses={"wan": "192.0.2.3"}, Service={"Service": "untagged", "Address": "10.2.0.31"})
+    assert lookup(translating, "untagged.service.dc2") == ["10.2.0.31"]
 
 
 def test_large_and_chunked_bodies_are_forwarded(sites):

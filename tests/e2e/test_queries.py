@@ -22,7 +22,7 @@ def start_cluster():
         wait_for("the management token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60)
         policy = grant(server, READ_CATALOG + ' service "secret" { policy = "deny" }')[1]
         put(server, "/v1/acl/token/00000000-0000-0000-0000-000000000002", {"Policies": [{"ID": policy}]})
-        wait_serving(cluster.start_agent({"acl": ACL}))
+        wait_serving(cluster.start_agent({"acl": ACL, "dns_config": {"use_cache": True}}))  # It must not freeze results.
         yield cluster
 
 

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from browser import Browser
-from cluster import SERF_PORT, Cluster, wait_for
+from cluster import HTTP_PORT, SERF_PORT, Cluster, wait_for
 from federation import ALIVE, FAILED, LEFT, QUICK_GOSSIP, WAN_PORT, Federation
 from wire import Caller, Refused
 
@@ -75,6 +75,37 @@ def test_a_refused_or_failing_join_does_not_stop_the_server():
         assert "not allowed by serf_wan_allowed_cidrs" in near.log()
         assert (datacenters(near), datacenters(far)) == (["dc1"], ["dc2"])
         far.store("still", "running")
+
+
+@pytest.mark.parametrize("keys, host", [(["retry_join_wan"], "localhost"), (["retry_join_wan", "retry_join"], "127.0.0.1")])
+def test_a_name_server_behind_a_failed_link_does_not_delay_health_checks(tmp_path, keys, host):
+    (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.53\noptions timeout:30 attempts:5\n")
+    sites = Federation({"dc1": 1}, dict.fromkeys(keys, ["server-%d.far.example" % number for number in range(3)]))
+    server = sites["dc1"].servers[0]
+    plain = server.command
+    server.command = lambda path: ["unshare", "--mount", "sh", "-ec", 'mount --bind "$0" /etc/resolv.conf; exec "$@"', tmp_path / "resolv.conf"] + plain(path)
+    with socket.socket(type=socket.SOCK_DGRAM) as silent, socket.create_server(("127.0.0.1", HTTP_PORT)):
+        silent.bind(("127.0.0.53", 53))
+        silent.settimeout(30)
+        with sites:
+            assert b"example" in silent.recv(512)
+            check = {"Name": "near", "TCP": "%s:%d" % (host, HTTP_PORT), "Interval": "1s"}
+            assert server.request("PUT", "/v1/agent/check/register", json.dumps(check))[0] == 200
+            wait_for("the check", lambda: server.get_json("/v1/agent/checks")["near"]["Status"] == "passing", 20)
+
+
+def test_an_outage_does_not_use_up_the_request_rate_and_is_remembered_after_a_leave():
+    limits = {"limits": {"request_limits": {"mode": "enforcing", "read_rate": 20}}}
+    with Federation(each={"dc2": limits}) as sites:
+        near = sites["dc2"].servers[0]
+        sites["dc1"].servers[0].kill()
+        wait_for("the outage", lambda: near.request("GET", "/v1/kv/a?dc=dc1")[0] == 500, 30)
+        assert {near.request("GET", "/v1/kv/a?dc=dc1")[0] for _ in range(500)} == {500}
+        assert near.request("GET", "/v1/kv/a")[0] == 404
+        assert near.cli("leave").returncode == 0
+        near.stop()
+        near.start()
+        assert wait_for("the list", lambda: datacenters(near), 30) == ["dc2", "dc1"]
 
 
 def test_an_outage_is_remembered_until_the_link_returns_or_the_servers_are_removed():

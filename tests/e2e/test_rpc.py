@@ -74,7 +74,7 @@ def state_for(request, reply):
         entry = request.get("DirEnt", {})
         if reply is not None and (entry.get("ModifyIndex") or entry.get("Session")):
             others.append((2, {**entry, "ModifyIndex": entry["ModifyIndex"] + (not reply)}))
-    if reply and "Failovers" in reply:
+    if isinstance(reply, dict) and "Failovers" in reply:
         others.append((7, {"ID": CLIENT["ID"], "Name": request["QueryIDOrName"], "Service": {"Service": reply["Service"]}}))
     elif request.get("Op") == "delete" and "Query" in request:
         others.append((7, {"ID": request["Query"]["ID"], "Name": "old", "Service": {"Service": "old"}}))

@@ -32,6 +32,7 @@ static inline int agent_try_open(struct fixture *fixture, struct errmsg *err)
 {
     fixture->way = (struct server_agent){.loop = &fixture->http.loop,
                                          .config = &fixture->http.config,
+                                         .v1 = &fixture->http.server.v1,
                                          .replica = &fixture->http.replica};
     const struct agent_options options = {.loop = &fixture->http.loop,
                                           .config = &fixture->http.config,

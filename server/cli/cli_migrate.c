@@ -212,9 +212,11 @@ static bool set_phase(struct migration *migration, const char *phase)
     return ok;
 }
 
-/* Waits until `side` sees that every live Proconsul server has reached the phase. */
+/* Waits until `side` sees that every live Proconsul server has reached the phase. On the way back,
+ * a failed server counts too, because it would expel Consul's servers when it recovers. */
 static bool await_phase(struct migration *migration, const struct cli_call *side, const char *phase)
 {
+    const bool all = strcmp(phase, "returning") == 0;
     const uint64_t deadline_ms = wall_now_ms() + MIGRATE_GOSSIP_MS;
     json_t *members = NULL;
     bool reached = false;
@@ -225,7 +227,9 @@ static bool await_phase(struct migration *migration, const struct cli_call *side
         for (size_t i = 0; reached && i < json_array_size(members); i++) {
             const json_t *member = json_array_get(members, i);
 
-            if (migration_is_new_server(member) && migration_status(member) == SERF_ALIVE &&
+            if (migration_is_new_server(member) &&
+                (all ? migration_status(member) != SERF_LEFT
+                     : migration_status(member) == SERF_ALIVE) &&
                 !migration_is(member, "Tags.takeover", phase)) {
                 reached = errmsg_set(&migration->err, false,
                                      "the Proconsul server %s has not reached the phase \"%s\"",
@@ -343,6 +347,32 @@ static bool dismiss(struct migration *migration)
     return status == 0 || status == 200;
 }
 
+/* Checks that the leaving server has no successor. A Consul server that has returned since the
+ * preflight may have taken over as the leader, and would accept writes after the final copy. */
+static bool source_is_last(struct migration *migration)
+{
+    const char *name;
+    json_t *status;
+
+    if (migration_is(migration->consul_self, "Stats.consul.leader", "true")) {
+        return true;
+    }
+    if (!look_at_proconsul(migration)) {
+        return false;
+    }
+    json_object_foreach(migration->consul_servers, name, status)
+    {
+        if (json_integer_value(status) != SERF_LEFT &&
+            !migration_is(migration->consul_self, "Config.NodeName", name)) {
+            return errmsg_set(&migration->err, false,
+                              "the Consul server %s has returned; run the command again with its "
+                              "address as -from",
+                              name);
+        }
+    }
+    return true;
+}
+
 /* Waits until the leaving Consul server rejects requests that need a leader. */
 static bool await_freeze(struct migration *migration)
 {
@@ -364,7 +394,8 @@ static bool await_freeze(struct migration *migration)
         status == 500 && strstr(migration->err.text, "No cluster leader") != NULL &&
         look_at_consul(migration) &&
         (source_leaves(migration) ||
-         errmsg_set(&migration->err, false, "the Consul server has no leader, but has not left"));
+         errmsg_set(&migration->err, false, "the Consul server has no leader, but has not left")) &&
+        source_is_last(migration);
     if (migration->frozen) {
         migration_say(migration, "Consul has stopped accepting writes");
     }
@@ -506,6 +537,14 @@ static bool back_preflight(struct migration *migration)
     for (size_t i = 0; i < json_array_size(migration->members); i++) {
         const json_t *member = json_array_get(migration->members, i);
 
+        if (migration_is_new_server(member) && migration_status(member) != SERF_ALIVE &&
+            migration_status(member) != SERF_LEFT) {
+            migration_object(
+                migration, NULL,
+                "the Proconsul server %s is down, and would expel the Consul servers "
+                "when it recovers; start it, or remove it for good with `proconsul force-leave`",
+                migration_text(member, "Name"));
+        }
         /* A release of Consul adds its revision to this tag. */
         if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member) &&
             migration_is(member, "Tags.build", PROCONSUL_CONSUL_VERSION ":")) {

@@ -337,7 +337,7 @@ bool member_owns_data(const struct member *member)
 static struct slice owning_phase(const struct membership *membership)
 {
     /* A server that knows the phase does not rely on the other servers' tags, which lag. */
-    if (membership->takeover.phase != NULL) {
+    if (membership->takeover.phase != NULL && !membership->takeover.defers) {
         const struct slice phase = slice_from_text(membership->takeover.phase);
 
         return phase_owns_data(phase) ? phase : SLICE_EMPTY;
@@ -565,7 +565,7 @@ void membership_takeover(struct membership *membership, const struct membership_
 
     own->wary = takeover->wary;
     if (own->phase != takeover->phase || own->hidden != takeover->hidden ||
-        own->settings != takeover->settings) {
+        own->defers != takeover->defers || own->settings != takeover->settings) {
         *own = *takeover;
         self_tell(membership);
         follow_takeover(membership);

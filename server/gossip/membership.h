@@ -196,6 +196,8 @@ struct membership_takeover {
     const char *phase;
     /* The server advertises the role of a client, so that Consul's agents do not use it. */
     bool hidden;
+    /* `phase` is only this server's setting, so the other servers' tags say who owns the data. */
+    bool defers;
     /* If membership_join() finds a Consul server, it waits until all servers are hidden. */
     bool wary;
     uint64_t settings; /* a hash of the settings that all servers must share, or 0 */

@@ -265,6 +265,8 @@ void http_server_check_follows(struct http_server *http);
 /* Applies a change of http_options.acl: forgets the cached permissions, and ends the blocking
  * queries that were admitted with the old settings. */
 void http_server_acl_changed(struct http_server *http);
+/* Makes all blocking queries time out. Their responses are sent after this function returns. */
+void http_server_end_waits(struct http_server *http);
 /* Replaces the accepted host names. The arrays are borrowed until the next call. */
 void http_server_set_hosts(struct http_server *http, const struct http_hosts *hosts);
 /* Replaces the connection and rate limits with a copy of `limits`. */

@@ -139,6 +139,11 @@ static void tokens_on_change(struct watch *watch)
 void http_server_acl_changed(struct http_server *http)
 {
     tokens_drop_all(http);
+    http_server_end_waits(http);
+}
+
+void http_server_end_waits(struct http_server *http)
+{
     for (struct http_conn *conn = http->conns; conn != NULL; conn = conn->next) {
         if (conn->private.phase == HTTP_PHASE_PARKED) {
             http_conn_set_deadline(conn, 0);

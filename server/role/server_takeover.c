@@ -141,7 +141,7 @@ static void takeover_on_proposed(void *context, enum replica_error error,
         uv_now(server->daemon.loop) + (error == REPLICA_OK ? 0 : TAKEOVER_AGENTS_MS);
 }
 
-/* Records the cluster's first phase, unless another server has done so meanwhile. */
+/* Records the phase, unless another server has changed the record meanwhile. */
 static void takeover_record(struct server *server, enum takeover_phase phase, bool hidden)
 {
     struct buffer command = {0};
@@ -150,12 +150,38 @@ static void takeover_record(struct server *server, enum takeover_phase phase, bo
         !replica_has_state(server->replica)) {
         return;
     }
-    command_encode_takeover(&command, &(struct takeover){.phase = phase, .hidden = hidden});
+    command_encode_takeover(&command, &(struct takeover){.phase = phase,
+                                                         .hidden = hidden,
+                                                         .serial = server->takeover.record.serial});
     if (!command.failed) {
         server->takeover.propose_ms = UINT64_MAX;
         replica_propose(server->replica, buffer_slice(&command), takeover_on_proposed, server);
     }
     buffer_deinit(&command);
+}
+
+/* Puts the whole cluster in standby, unless another server says that the cluster is in use. A
+ * server that has just started must first learn what the others say. */
+static void takeover_give_way(struct server *server, bool hidden)
+{
+    const struct membership *membership = server->daemon.membership;
+    struct replica_peer peers[REPLICA_HEALTH_MAX];
+    const size_t count = replica_peers(server->replica, peers, REPLICA_HEALTH_MAX);
+    bool led = false;
+
+    for (size_t i = 0; i < count; i++) {
+        const struct member *member =
+            membership_find_name(membership, slice_from_text(peers[i].name));
+
+        if ((peers[i].connected || peers[i].leader) &&
+            (member == NULL || member->status != MEMBER_ALIVE)) {
+            return;
+        }
+        led = led || peers[i].leader;
+    }
+    if (led && !membership_expels(membership)) {
+        takeover_record(server, TAKEOVER_STANDBY, hidden);
+    }
 }
 
 /* Returns how long the cluster must stay as it is now to count as established, or UINT64_MAX if it
@@ -207,9 +233,9 @@ static void takeover_begin(struct server *server)
     /* A follower proposes too, because the leader may hear of Consul's agents long before it hears
      * of their servers. */
     if (takeover->standby && takeover->consul.any) {
-        takeover_record(server, TAKEOVER_STANDBY, false);
+        takeover_give_way(server, false);
     } else if (membership_nears_consul(server->daemon.membership)) {
-        takeover_record(server, TAKEOVER_STANDBY, true);
+        takeover_give_way(server, true);
     }
 }
 
@@ -283,6 +309,7 @@ static void takeover_decide(struct server *server)
         takeover_count_consul_servers(server);
     }
     const bool standby = takeover_is_standby(server);
+    const bool served = !takeover->standby || takeover->handover;
 
     if (standby && !takeover->standby) {
         log_write(LOG_WARN, "agent.server",
@@ -301,6 +328,10 @@ static void takeover_decide(struct server *server)
     takeover->handover = now_ms < takeover->switch_end_ms && !daemon->stopping &&
                          takeover->consul.any && takeover->consul.left_ms != UINT64_MAX &&
                          duration_since_ms(takeover->consul.left_ms, now_ms) < TAKEOVER_HANDOVER_MS;
+    /* A blocking query would wait on this store for minutes, and miss the changes in Consul. */
+    if (served && standby && !takeover->handover && daemon->http != NULL) {
+        http_server_end_waits(daemon->http);
+    }
 }
 
 bool server_takeover_standby(struct server *server)
@@ -325,13 +356,16 @@ static void takeover_advertise(struct server *server)
     }
     /* A server is never hidden after it was visible, because Consul's agents would keep it in their
      * lists even after it has failed. */
-    membership_takeover(daemon->membership,
-                        &(struct membership_takeover){
-                            .phase = phase == TAKEOVER_NONE ? NULL : takeover_phase_name(phase),
-                            .hidden = (daemon->config->takeover || takeover->record.hidden) &&
-                                      phase <= TAKEOVER_STANDBY,
-                            .wary = phase == TAKEOVER_NONE && !takeover->consul.any,
-                            .settings = takeover->standby ? v1_takeover_digest(&daemon->v1) : 0});
+    membership_takeover(
+        daemon->membership,
+        &(struct membership_takeover){
+            .phase = phase == TAKEOVER_NONE ? NULL : takeover_phase_name(phase),
+            .hidden =
+                (daemon->config->takeover || takeover->record.hidden) && phase <= TAKEOVER_STANDBY,
+            .defers = takeover->record.phase == TAKEOVER_ESTABLISHED && takeover->standby,
+            .wary = phase == TAKEOVER_NONE && !takeover->consul.any &&
+                    !membership_expels(daemon->membership),
+            .settings = takeover->standby ? v1_takeover_digest(&daemon->v1) : 0});
 }
 
 void server_takeover_turn(struct server *server)
@@ -342,6 +376,10 @@ void server_takeover_turn(struct server *server)
     takeover_decide(server);
     if (server->takeover.record.phase == TAKEOVER_NONE) {
         takeover_begin(server);
+    } else if (server->takeover.record.phase == TAKEOVER_ESTABLISHED && server->takeover.standby &&
+               server->takeover.consul.any) {
+        /* Otherwise a server that starts without `takeover` would expel Consul's servers. */
+        takeover_give_way(server, false);
     }
     takeover_advertise(server);
     takeover_release(server);

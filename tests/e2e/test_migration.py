@@ -64,6 +64,8 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
         else:
             fake.member.terminate()
             wait_for("the server to leave", lambda: members(fake.peer)["old"]["Status"] > LEAVING, 60)
+            if fake.heir:
+                fake.heir = gossip(fake.peer.cluster, "heir", 2, fake.peer.address, "--server")
             fake.left = True
 
 
@@ -73,7 +75,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
     def __init__(self, peer):
         self.peer, self.address, self.member = peer, peer.cluster.network + "1", None
         super().__init__((self.address, HTTP_PORT), FakeConsulApi)
-        self.left = self.breaks = self.apart = False
+        self.left = self.breaks = self.apart = self.heir = False
         self.value, self.restored, self.records, self.agents, self.wan, self.tags = None, None, [], [], [], {}
         self.config = {**vector("debug-config")["DebugConfig"], "LeaveDrainTime": "60s"}
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -87,7 +89,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         return {"Config": {"NodeName": "old", "Datacenter": "dc1", "Version": "1.8.7"}, "DebugConfig": self.config,
                 "Member": {"Addr": self.address, "Port": 8301, "Status": 3 if self.left else ALIVE, "Tags": {"role": "consul", "port": "8300", **self.tags}},
                 "Stats": {"raft": {"last_log_index": "1000"},
-                          "consul": {"leader": "true", "leader_addr": self.address + ":8300", "known_datacenters": str(1 + len(self.wan))}}}
+                          "consul": {"leader": "false" if self.left and self.heir else "true", "leader_addr": self.address + ":8300", "known_datacenters": str(1 + len(self.wan))}}}
 
     def start(self, join="-"):
         self.kill()
@@ -210,10 +212,32 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         assert status == 1 and "Proconsul serves the site" in said
         server.store("a", "newest")
         fake.breaks = False
+
+        # A server that missed the way back would expel Consul's servers.
+        absent = cluster.servers[2]
+        absent.kill()
+        wait_for("the server to fail", lambda: members(server)[absent.name]["Status"] != ALIVE, 60)
+        assert absent.name + " is down" in run("back", server, " -accept-loss=expelled-names")[1]
+        absent.start()
+        wait_for("the server to recover", lambda: members(server)[absent.name]["Status"] == ALIVE, 60)
+
+        watching = Caller(server)
+        watching.begin("KVS.Get", Key="a", MinQueryIndex=2**40, MaxQueryTime=600 * 10**9)
         assert run("back", server, " -accept-loss=expelled-names")[0] == 0 and members(server)["old"]["Status"] == ALIVE
+        assert watching.reply()["Entries"], "A watch must end, so that it moves to Consul."
         everywhere(cluster, "the standby after going back", in_standby)
         pathlib.Path(cluster.dir, "back").write_bytes(fake.restored)
         assert "bmV3ZXN0" in server.cli("snapshot", "decode", "back").stdout
+
+
+def test_a_switch_stops_if_another_consul_server_takes_over():
+    with Cluster(1, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server, fake.heir = cluster.servers[0], True
+        fake.start()
+        assert run("join", server)[0] == 0
+        status, said = run("switch", server)
+        with running(fake.heir):
+            assert status == 1 and "heir has returned" in said and in_standby(server)
 
 
 class PlainServer(NewServer):
@@ -269,6 +293,40 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
         fake.apart = fake.config["AutoEncryptAllowTLS"] = True
         said = run("back", server)[1]
         assert "that was expelled" in said and "the CA of auto_encrypt" in said and fake.restored is None
+
+
+@pytest.mark.parametrize("recorded", (False, True))
+def test_one_server_with_takeover_cannot_give_away_a_cluster_in_use(recorded):
+    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server, odd = cluster.servers[0], NewServer(cluster, 2)
+        cluster.wait_members()
+        assert server.request("PUT", "/v1/session/create")[0] == 200
+        if recorded:
+            assert server.request("PUT", "/v1/operator/takeover?phase=established&cas=0")[0] == 200
+        wait_for("the cluster to be established", lambda: members(server)[server.name]["Tags"].get("takeover") == "established", 60)
+        cluster.size = 0  # The second server must not bootstrap.
+        cluster.servers.append(odd)
+        odd.start()
+        wait_for("the record", lambda: odd.get_json("/v1/operator/takeover")["Serial"] == recorded and odd.leader() == server.leader() and server.name in members(odd), 60)
+        fake.start()
+        assert "cannot share members" in odd.cli("join", fake.address).stderr
+        server.store("a", "")
+
+        if recorded:  # Once all servers have the setting, the cluster gives way for good.
+            server.stop()
+            cluster.servers[0] = NewServer(cluster, 1)
+            cluster.servers[0].start()
+            wait_for("the join", lambda: odd.cli("join", fake.address).returncode == 0, 60)
+            wait_for("the standby", lambda: odd.get_json("/v1/operator/takeover")["Phase"] == "standby", 60)
+        else:  # After a restart, the server finds Consul before it finds the other servers.
+            odd.kill()
+            server.pause()
+            odd.config = lambda: {**NewServer.config(odd), "retry_join": [fake.address]}
+            odd.start()
+            wait_for("the Consul server", lambda: "old" in members(odd), 60)
+            server.resume()
+            assert wait_for("the record", lambda: odd.get_json("/v1/operator/takeover"), 60)["Phase"] != "standby"
+            server.store("a", "")
 
 
 @pytest.fixture(name="site", scope="module")

@@ -74,7 +74,7 @@ static struct value value_find(const struct value *container, struct slice key)
         found.missing = found.json == NULL;
         return found;
     }
-    for (size_t i = 0; strings_next(&it, &text); i++) {
+    for (size_t i = 0; container->stride > 0 && strings_next(&it, &text); i++) {
         if (i % container->stride == 0 && slice_equal(text, key)) {
             const struct slice packed = container->list.packed;
             const char *rest = text.data + text.size;

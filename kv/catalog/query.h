@@ -77,7 +77,7 @@ int query_find(struct store_txn *txn, struct slice name, struct query *out, bool
 
 /* --- Selecting instances --- */
 
-/* Returns true if the instance has the tags and metadata that the query demands. `flags` are its
+/* Returns true if the instance has the tags and metadata that the query requires. `flags` are its
  * primary_flag bits: a query for a leader's tag follows Patroni's lock like any other lookup. */
 bool query_matches(const struct query *query, const struct catalog_node *node,
                    const struct catalog_service *service, unsigned flags);

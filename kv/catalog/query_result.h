@@ -19,7 +19,7 @@
 struct query_result {
     /* The query cannot be executed, for example because its token has been deleted. */
     bool failed;
-    bool templated; /* A template matched, so the name may have been invented by the client. */
+    bool templated; /* A template matched, so the name can be any string. */
     bool has_ttl;
     uint32_t ttl_s;
     uint64_t version; /* The query's ModifyIndex. */

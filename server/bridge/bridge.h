@@ -32,7 +32,7 @@ struct bridge_target {
     struct sockaddr_storage address;
     const struct trust *trust;
     const char *datacenter; /* The server's datacenter. */
-    const char *node_name;  /* The node that asks, unless the request names one. */
+    const char *node_name;  /* The requesting node, unless the request names one. */
 };
 
 /* Opens a bridge in `stream`, with the contract of mux_conn_open. Write the HTTP request with
@@ -40,8 +40,8 @@ struct bridge_target {
  * other way to write, and no shutdown. */
 bool bridge_open(const struct bridge_target *target, struct stream *stream,
                  const struct stream_handlers *handlers, void *context);
-/* Returns true if the server has replied that it has no leader, so that another server is the
- * better choice for the next request. `stream` must be an open bridge. */
+/* Returns true if the server has replied that it has no leader. The next request should then go to
+ * another server. `stream` must be an open bridge. */
 bool bridge_found_no_leader(const struct stream *stream);
 
 #endif

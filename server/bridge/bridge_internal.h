@@ -16,7 +16,7 @@ enum bridge_route_flags {
     BRIDGE_ACL_FOUND = 1 << 3, /* A nil result becomes the error "ACL not found". */
     BRIDGE_VALUE = 1 << 4,     /* The body is limited to BRIDGE_VALUE_BYTES_MAX. */
     BRIDGE_SNAPSHOT = 1 << 5,  /* The call needs a connection of its own. */
-    /* The response is for the DNS mirror, to which an unknown token means an empty result. */
+    /* The response is for the DNS mirror, which gets an empty result for an unknown token. */
     BRIDGE_MIRROR = 1 << 6,
     /* Consul never blocks in this method. A blocking query is delayed by BRIDGE_POLL_MS instead. */
     BRIDGE_POLLED = 1 << 7,
@@ -65,7 +65,7 @@ enum bridge_phase {
 struct bridge_call {
     const char *datacenter, *node_name;
     enum bridge_phase phase;
-    struct buffer to_server, to_client; /* Output, which the owner removes. */
+    struct buffer to_server, to_client; /* Output, which the caller consumes. */
 
     struct buffer input; /* Request bytes that have not been parsed yet. */
     struct buffer path;  /* The method, a space and the decoded path. */
@@ -81,7 +81,7 @@ struct bridge_call {
     const struct bridge_route *route;
     const char *method; /* The RPC method, which `prepare` may change. */
     uint64_t wait_ms;   /* The longest time for which the server may block. */
-    uint64_t delay_ms;  /* How long the owner must withhold the response. */
+    uint64_t delay_ms;  /* How long the caller must withhold the response. */
 
     struct buffer reply;
     size_t scanned;      /* Bytes of `reply` that are known to be complete values. */

@@ -52,8 +52,8 @@ bool migration_accepts(const struct migration *migration, const char *kind);
 /* Returns whether `kind` is a valid value for -accept-loss. */
 bool migration_kind_exists(const char *kind);
 
-/* Reports each setting of the Consul server that is unknown or differs harmfully from
- * Proconsul's. If `back` is true, Consul is to replace Proconsul. */
+/* Reports each setting of the Consul server that is unknown, or that differs from Proconsul's in a
+ * way that could affect clients. If `back` is true, Consul is to replace Proconsul. */
 void migration_check_settings(struct migration *migration, bool back);
 /* Reports each agent, server and datacenter that could not use the Proconsul servers. Returns false
  * with a message in `err` if a request fails. */

@@ -96,7 +96,8 @@ struct upstream {
     uv_timer_t timer;
     uint64_t dialled_ms;
     uint64_t rebalance_ms;
-    /* Since when no server of another datacenter has responded. UINT64_MAX while one does. */
+    /* The time since which no server of the other datacenter has responded, or UINT64_MAX while one
+     * responds. */
     uint64_t lost_ms;
     /* Called when the agent connects to a server after having had no connection. Set by
      * upstream_watch. */
@@ -117,7 +118,7 @@ static inline bool upstream_is_remote(const struct upstream *upstream)
 const char *upstream_name(const struct upstream *upstream, const struct uuid *id);
 /* Stops using the current connection for new requests. */
 void upstream_retire(struct upstream *upstream);
-/* Moves new requests to another server, if `id` is the current one and there is another. */
+/* Moves new requests to another server, if `id` is the current server and another exists. */
 void upstream_avoid(struct upstream *upstream, const struct uuid *id);
 /* Makes the timer fire within `after_ms` milliseconds. */
 void upstream_look(struct upstream *upstream, uint64_t after_ms);

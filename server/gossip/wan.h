@@ -48,8 +48,8 @@ struct wan_options {
  * stop the local datacenter. The caller frees the result with wan_free(). Returns NULL if memory
  * runs out. */
 struct wan *wan_new(const struct wan_options *options);
-/* Starts a graceful leave. done(context) is called within 13 s, at once if the pool has no other
- * live member, and never after wan_free(). */
+/* Starts a graceful leave. done(context) is called within 13 s, or immediately if the pool has no
+ * other live member. It is never called after wan_free(). */
 void wan_leave(struct wan *wan, void (*done)(void *context), void *context);
 /* Stops gossip without leaving. The event loop must run again to release all memory. Accepts
  * NULL. */

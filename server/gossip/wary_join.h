@@ -1,9 +1,10 @@
 #ifndef SERVER_GOSSIP_WARY_JOIN_H
 #define SERVER_GOSSIP_WARY_JOIN_H
 
-/* The joins of a new server, which peek at the other pool first. If that pool has a Consul server,
- * the join waits until this cluster's servers have hidden from Consul's agents
- * (docs/internals/migration.md). Only membership.c uses this file. */
+/* Joins for a server of a new cluster. Each join first reads the other pool's member list without
+ * revealing this pool's. If that pool has a Consul server, the join waits until this cluster's
+ * servers have hidden from Consul's agents (docs/internals/migration.md). Only membership.c uses
+ * this file. */
 
 #include <sys/queue.h>
 

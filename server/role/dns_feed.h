@@ -3,7 +3,7 @@
 
 /* Runs one mirror (mirror.h) on the event loop. A feed owns the mirror's store, sends its requests
  * and saves it to disk for the next start. A client agent has a feed for its own datacenter, and
- * every agent has one for each other datacenter that DNS is asked about. */
+ * every agent has one for each other datacenter whose names are queried. */
 
 #include "server/daemon/daemon.h"
 #include "server/daemon/daemon_dns.h"
@@ -18,7 +18,8 @@ struct dns_path {
 /* All pointers are borrowed until dns_feed_free. */
 struct dns_feed_options {
     struct daemon *daemon;
-    /* Where the caller keeps the responder, which starts after the feed and stops before it. */
+    /* Points to the caller's pointer to the DNS responder, which starts after the feed and stops
+     * before it. */
     struct daemon_dns *const *dns;
     struct dns_path path;
     const char *datacenter; /* NULL for this agent's own. It must pass dns_datacenter_valid. */
@@ -66,8 +67,8 @@ void dns_feed_refresh(struct dns_feed *feed);
 /* Stops all requests, and abandons a confirmation. The store keeps its entries. The functions above
  * that send requests do nothing until dns_feed_resume. */
 void dns_feed_pause(struct dns_feed *feed);
-/* Treats the entries as if they had been loaded from disk. Does nothing unless the feed is paused.
- * Returns false if memory runs out. */
+/* Resumes a paused feed, and treats its entries as if they had been loaded from disk. Does nothing
+ * unless the feed is paused. Returns false if memory runs out. */
 bool dns_feed_resume(struct dns_feed *feed);
 
 #endif

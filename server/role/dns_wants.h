@@ -12,7 +12,7 @@ struct dns_want {
     struct slice datacenter;
     enum dns_mirror_kind kind;
     struct slice name;
-    bool confirms; /* The query also needs the entry to be fetched anew (allow_stale = false). */
+    bool confirms; /* The query also needs the entry to be fetched again (allow_stale = false). */
 };
 
 /* Appends `want` to a list, unless the list is full. A DNS thread repeats a request that is lost.

@@ -2,15 +2,15 @@
 #define SERVER_ROLE_REMOTE_DNS_H
 
 /* DNS for other datacenters, on servers and client agents. The agent learns which datacenters exist
- * when a query first names another one, and keeps a mirror of each that is asked about. Until then
+ * when a query first names another one, and keeps a mirror of each one that is queried. Until then
  * it has no timer and sends nothing. */
 
 #include "server/role/dns_feed.h"
 
 struct remote_dns;
 
-/* Creates the state, before the responder starts. `daemon` and the responder's location `dns` are
- * borrowed. Returns NULL if memory or file descriptors run out. */
+/* Creates the state. Call it before the DNS responder starts. `daemon` and the responder's location
+ * `dns` are borrowed. Returns NULL if memory or file descriptors run out. */
 struct remote_dns *remote_dns_new(struct daemon *daemon, struct daemon_dns *const *dns,
                                   struct dns_path path);
 /* Returns the interface for daemon_dns_source.remotes. */

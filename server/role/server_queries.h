@@ -16,13 +16,14 @@ struct server_queries {
     pthread_mutex_t lock;
     struct v1_query_site site;
     struct buffer names;
-    struct buffer unknown_token; /* The last one that a thread has missed; also under the lock. */
+    /* The last token that a thread failed to find. Protected by `lock`. */
+    struct buffer unknown_token;
 };
 
 /* Returns the callback for the DNS server. `out` must be zeroed and must not move. */
 struct dns_queries server_queries_start(struct server_queries *out, struct v1 *v1);
-/* Updates the copy, and looks for a token that a query lacks. Call it periodically on the event
- * loop. */
+/* Updates the copy, and looks up `unknown_token` in the primary datacenter. Call it periodically on
+ * the event loop. */
 void server_queries_refresh(struct server_queries *queries);
 /* Frees the copy. The DNS threads must have stopped. Does nothing if it was never started. */
 void server_queries_stop(struct server_queries *queries);

@@ -25,7 +25,7 @@ struct server_replication {
 
 /* Does the work that is due. Call it several times a second and whenever leadership changes. */
 void server_replication_turn(struct server_replication *replication);
-/* Starts over soon. Call it when the replication token may have changed. */
+/* Schedules a restart of replication. Call it when the replication token may have changed. */
 void server_replication_restart(struct server_replication *replication);
 /* Cancels all requests to the primary datacenter. */
 void server_replication_stop(struct server_replication *replication);

@@ -2,8 +2,8 @@
 #define SERVER_ROLE_SERVER_TAKEOVER_H
 
 /* A server's part in a migration from Consul (docs/internals/migration.md). While Consul owns the
- * site's data, the server is in standby and serves none of its own. None of these functions can
- * fail. */
+ * site's data, the server is in standby and does not serve its own data. None of these functions
+ * can fail. */
 
 #include <stdbool.h>
 #include <sys/queue.h>
@@ -35,13 +35,14 @@ struct server_takeover {
     LIST_HEAD(, takeover_waiter) waiters; /* requests that wait for the handover to end */
 };
 
-/* Starts to follow the record. The replica, the membership and the HTTP server must be running. */
+/* Starts to watch the replicated migration record. The replica, the membership and the HTTP server
+ * must be running. */
 void server_takeover_start(struct server *server);
 /* Brings server->takeover up to date. Call it periodically. */
 void server_takeover_turn(struct server *server);
 /* Returns whether the server is in standby, taking the latest changes of members into account. */
 bool server_takeover_standby(struct server *server);
-/* Fails the waiting requests and stops following the record. Safe to call if never started. */
+/* Fails the waiting requests and stops watching the record. Safe to call if never started. */
 void server_takeover_stop(struct server *server);
 /* The callback for http_options.gate, with the server as its context. */
 bool server_takeover_gate(void *context, struct http_request *request);

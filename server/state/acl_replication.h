@@ -16,10 +16,10 @@ struct acl_source {
     uint64_t created_ms; /* The CreateTime of the anonymous token, in Unix time. */
 };
 
-/* Checks whether records of `source` may be stored. That is so if the stored copies came from it.
- * Before the first copy, it is so unless this datacenter has an anonymous token of another origin.
- * `*first` is set if nothing has been copied yet. Returns 0, a store error, or ACL_EINVAL with the
- * reason in `err`. */
+/* Checks whether records of `source` may be stored. They may if the stored copies came from that
+ * source. Before the first copy, they may unless this datacenter has an anonymous token from a
+ * different cluster. `*first` is set if nothing has been copied yet. Returns 0, a store error, or
+ * ACL_EINVAL with the reason in `err`. */
 int acl_source_check(struct store_txn *txn, const struct acl_source *source, bool *first,
                      struct errmsg *err);
 
@@ -56,7 +56,7 @@ enum acl_replication_state {
     ACL_REPLICATION_STARTING,
     ACL_REPLICATION_HEALTHY,
     ACL_REPLICATION_FAILING,
-    ACL_REPLICATION_STOPPED, /* The primary datacenter is another cluster than before. */
+    ACL_REPLICATION_STOPPED, /* The primary datacenter's identity has changed. */
 };
 
 /* The leader's last report on replication. It is stored so that every server can serve it. */

@@ -13,11 +13,11 @@
 enum takeover_phase {
     TAKEOVER_NONE = 0,      /* No migration has begun. */
     TAKEOVER_STANDBY = 1,   /* Consul owns the data, and the store holds at most a copy. */
-    TAKEOVER_SWITCHING = 2, /* The same, but the last Consul server may have been told to leave. */
+    TAKEOVER_SWITCHING = 2, /* Like STANDBY, but the last Consul server may be leaving. */
     TAKEOVER_SWITCHED = 3,  /* Proconsul owns the data. */
-    TAKEOVER_RETURNING = 4, /* The same, but the data is frozen and being copied to Consul. */
+    TAKEOVER_RETURNING = 4, /* Like SWITCHED, but the data is frozen for a copy to Consul. */
     TAKEOVER_RETURNED = 5,  /* The operator has given the data back to Consul. */
-    /* The cluster is in use without having been migrated to, so Proconsul owns the data. */
+    /* The cluster came into use without a migration, so Proconsul owns the data. */
     TAKEOVER_ESTABLISHED = 6,
     TAKEOVER_PHASES
 };

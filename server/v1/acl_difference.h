@@ -2,7 +2,7 @@
 #define SERVER_V1_ACL_DIFFERENCE_H
 
 /* Parses the ACL records that the primary datacenter sends, and compares them with the stored
- * copies. The functions do no I/O and trust nothing about the JSON. */
+ * copies. The functions do no I/O, and treat the JSON as untrusted. */
 
 #include <jansson.h>
 
@@ -17,7 +17,7 @@ enum {
 struct acl_fetched {
     /* For each table, an object that maps an ID to the record, or to null if it was deleted. */
     json_t *records[ACL_TABLES];
-    bool whole[ACL_TABLES]; /* The primary datacenter has no other records that are stored here. */
+    bool whole[ACL_TABLES]; /* A stored copy that is missing from `records` has been deleted. */
 };
 
 /* Returns false if memory runs out. Call acl_fetched_deinit in either case. */

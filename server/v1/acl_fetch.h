@@ -13,7 +13,7 @@
 #include "server/state/acl_replication.h"
 #include "server/v1/v1.h"
 
-/* The query parameter by which a secondary datacenter says that it takes the receiver for the
+/* The query parameter by which a secondary datacenter states that it expects the receiver to be the
  * primary datacenter. */
 #define ACL_PRIMARY_PARAM "primary"
 /* Identifies the primary datacenter when it is requested with the anonymous token. */
@@ -29,7 +29,7 @@ struct acl_fetch_result {
     /* HEALTHY if everything was fetched and stored. Otherwise `error` says what failed. */
     enum acl_replication_state state;
     struct errmsg error;
-    /* The fetch ran to its end. If it is FAILING nevertheless, it has skipped some records, and
+    /* The fetch ran to its end. If its state is still FAILING, it has skipped some records, and
      * repeating it is useless until the primary datacenter changes. */
     bool complete;
     bool outdated;                /* Another fetch is needed at once. */

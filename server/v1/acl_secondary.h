@@ -3,7 +3,7 @@
 
 /* The ACL requests for which a server of a secondary datacenter needs the primary datacenter:
  * changes of global records, reads of records that are not replicated, and tokens that are not
- * known yet. A request with a known token never waits for the primary datacenter otherwise. */
+ * known yet. No other request waits for the primary datacenter. */
 
 #include "server/v1/acl_fetch.h"
 

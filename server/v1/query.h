@@ -18,7 +18,7 @@ struct query_form {
     struct slice id, session;
     int64_t nearest_count;
     const json_t *node_meta;
-    const char *unsupported; /* A member that is set and that Proconsul cannot honour, or NULL. */
+    const char *unsupported; /* An unsupported member that is set, or NULL. */
     struct buffer lists[5];
 };
 /* Reads a definition. Returns false with Go's message if a member has the wrong type. */
@@ -26,7 +26,7 @@ bool query_form_read(struct query_form *form, const json_t *json, struct errmsg 
 /* Checks that the definition can be stored and executed, and sets its session. Returns false with
  * Consul's message otherwise. */
 bool query_form_check(struct query_form *form, struct errmsg *err);
-/* Checks only the limits and the features. It is enough for a query that is not stored. */
+/* Checks only the limits and the features. This is sufficient for a query that is not stored. */
 bool query_form_fits(const struct query_form *form, struct errmsg *err);
 void query_form_deinit(struct query_form *form);
 /* Appends the query as a JSON object. */
@@ -69,8 +69,8 @@ struct strings query_run_failover(const struct query_run *run, struct buffer *li
 /* Appends the query_result for run->query. See v1_query_result for the arguments. */
 int query_run_put_result(struct query_run *run, const struct v1_query_client *client,
                          struct buffer *out);
-/* Returns the secret to send to other datacenters: the query's token or else `secret`, or nothing
- * if that is a local token. */
+/* Returns the secret to send to other datacenters. That is the query's token, or `secret` if the
+ * query has none. Returns an empty slice if the chosen token is local. */
 struct slice query_run_token(const struct query_run *run, struct slice secret);
 void query_run_deinit(struct query_run *run);
 /* Finds the first node that has this address. Returns STORE_ENOTFOUND if there is none. */

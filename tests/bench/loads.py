@@ -22,6 +22,8 @@ sys.path.insert(0, os.path.join(os.path.dirname(HERE), "e2e"))
 from cluster import DNS_PORT, HTTP_PORT, ROOT, wait_for  # noqa: E402
 
 TOOLS = os.path.join(ROOT, "build", "release", "tests")
+# Restores the settings that the test cluster shortens.
+DEFAULT_TIMING = {"performance": {}, "retry_interval": "30s"}
 WARM_UP_S = 1
 TOOL_GRACE_S = 30  # how long wrk and dnsperf may overrun the requested duration
 VALUE_BYTES = 128
@@ -37,6 +39,20 @@ TYPE_TEXT = {TYPE_A: "A", TYPE_SRV: "SRV"}
 
 class LoadError(Exception):
     """A load failed, so its figures would be meaningless."""
+
+
+def start_agents(cluster, count, extra=None):
+    """Starts `count` agents and waits until all are in the catalog and can reach the servers."""
+    agents = [cluster.start_agent(extra) for _ in range(count)]
+
+    def all_passing():
+        checks = cluster.servers[0].get_json("/v1/health/state/passing?stale") or []
+        nodes = {check["Node"] for check in checks if check["CheckID"] == "serfHealth"}
+        return {agent.name for agent in agents} <= nodes
+    wait_for("all agents in the catalog", all_passing, 60 + count)
+    for agent in agents:
+        wait_for("an answer through " + agent.name, agent.leader, 60)
+    return agents
 
 
 # --- CPU time and memory ---

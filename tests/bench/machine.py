@@ -1,14 +1,19 @@
-"""Finds the programs to benchmark and describes the machine that they run on."""
+"""Finds the programs to benchmark, describes the machine that they run on, and publishes the
+results."""
+import json
 import os
 import platform
+import resource
 import shutil
+import signal
 import subprocess
 import sys
 
 import loads
 import report
-from cluster import BINARY  # importing loads adds tests/e2e to sys.path
+from cluster import BINARY, ROOT  # importing loads adds tests/e2e to sys.path
 
+PAGE = os.path.join(ROOT, "docs", "internals", "performance.md")
 PRODUCTS = ("proconsul", "consul")
 # Warn if unrelated processes use more than this percentage of the machine's CPU time.
 STRANGERS_PCT_MAX = 10
@@ -88,8 +93,7 @@ def facts(options, found):
         ("disk", "%s, %.0f µs to append and sync 128 bytes (median)"
          % (kind, loads.disk_sync_us(options.dir))),
         ("versions", "; ".join(versions + tools)),
-        ("load", "%d s for each row, median of %d" % (options.seconds, options.rounds)),
-    ]
+    ] + ([("load", "%d s for each row, median of %d" % (options.seconds, options.rounds))] if "seconds" in options else [])
 
 
 def note(samples, name, figures):
@@ -99,3 +103,48 @@ def note(samples, name, figures):
     if figures.get("strangers_pct", 0) > STRANGERS_PCT_MAX:
         progress("    warning: other processes took %.0f%% of the CPU time, so the rates are unreliable"
                  % figures["strangers_pct"])
+
+
+def data_directory(path):
+    os.makedirs(path, exist_ok=True)
+    return os.path.realpath(path)
+
+
+def add_output_arguments(parser):
+    parser.add_argument("--dir", type=data_directory, default=os.path.join(ROOT, "build", "bench"),
+                        help="directory for the servers' data; should be on a real disk")
+    parser.add_argument("--json", metavar="FILE", help="write the figures of every round to FILE")
+    parser.add_argument("--markdown", action="store_true", help="rewrite the table in " + PAGE)
+
+
+def publish(options, table, known, samples, mark):
+    """Prints a result of report.table() and writes the files that the options request. Returns the
+    exit status."""
+    lines, missed = table
+    print(report.as_text(lines))
+    if options.json:
+        with open(options.json, "w", encoding="utf-8") as file:
+            json.dump({"facts": dict(known), "rounds": samples}, file, indent=1)
+    if options.markdown:
+        with open(PAGE, encoding="utf-8") as file:
+            page = report.replace_table(file.read(), report.as_markdown(lines, known), mark)
+        with open(PAGE, "w", encoding="utf-8") as file:
+            file.write(page)
+    for title in missed:
+        print("target missed: " + title)
+    return 1 if missed else 0
+
+
+def run(main):
+    """Exits with the result of `main`, or with status 2 if it could not measure."""
+    # Raise an exception on SIGTERM, so that the clusters are stopped.
+    signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(2))
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(2)
+    except (CannotMeasure, loads.LoadError, AssertionError) as problem:
+        progress("%s: %s" % (sys.argv[0], problem))
+        sys.exit(2)

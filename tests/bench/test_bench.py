@@ -86,6 +86,11 @@ def test_one_product_alone_has_no_ratio_and_misses_no_bar():
     assert missed == []
 
 
+def test_extrapolation_follows_the_line_but_never_falls():
+    assert report.extrapolate((25, 10), (100, 25), 300) == pytest.approx(65)
+    assert report.extrapolate((25, 10), (100, 9), 300) == 9
+
+
 def test_the_page_keeps_what_stands_around_the_table():
     page = "before\n%s\nold\n%s\nafter\n" % (report.BEGIN, report.END)
     assert report.replace_table(page, "new") == page.replace("old", "new")
@@ -107,7 +112,9 @@ def test_a_missing_consul_is_said_before_anything_is_started(tmp_path):
     assert b"CONSUL_BINARY" in done.stderr
 
 
-@pytest.mark.parametrize("command, row", [("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),
+@pytest.mark.parametrize("command, row", [("site --product=proconsul --agents=10 --rounds=1 --seconds=2 --warm-up=0", "300 agents, extrapolated"),
+                                          ("site-workloads --product=proconsul --rounds=1", "a catalog registration"),
+                                          ("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),
                                           ("curves --most=1000 --only=keys,waiters --images=", "| memory per query, KiB |")])
 def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     script, *arguments = command.split()

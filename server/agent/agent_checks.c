@@ -180,18 +180,16 @@ static void agent_check_on_probed(void *context, enum probe_status status, struc
     agent_check_ran(check);
 }
 
-/* Returns whether the check must wait for the CA certificates to be loaded. An http:// check only
- * starts the loading. It could be redirected to TLS, but that is rare. */
-static bool agent_check_waits_for_tls(struct agent *agent, const struct probe_spec *spec)
+/* An HTTP check has reached an https:// URL, and the CA certificates are not loaded yet. They take
+ * several MiB together with OpenSSL, so an agent with plain HTTP checks never loads them. */
+static void agent_check_on_tls_needed(void *context)
 {
-    const struct slice https = SLICE_LITERAL("https:");
-    const struct slice url = spec->http;
+    struct agent_check *check = context;
 
-    if (url.size == 0) {
-        return spec->use_tls && !agent_tls_prepare(agent);
-    }
-    return !agent_tls_prepare(agent) && url.size > https.size &&
-           slice_equal_nocase(slice_from(url.data, https.size), https);
+    assert(check->magic == AGENT_CHECK_MAGIC);
+    check->probe = NULL;
+    check->needs_tls = true;
+    agent_check_schedule(check, 0);
 }
 
 static void agent_check_set_target(const struct agent_check *check, struct probe_spec *out)
@@ -238,13 +236,14 @@ static void agent_check_probe(struct agent_check *check)
         .output_bytes_max = agent_check_output_bytes_max(check),
         .disable_redirects = check->spec.disable_redirects,
         .tls = check->agent->own_tls != NULL ? *check->agent->own_tls : check->agent->tls,
+        .on_tls_needed = check->needs_tls ? NULL : agent_check_on_tls_needed,
         .tls_skip_verify = check->spec.tls_skip_verify,
         .tls_server_name = agent_check_server_name(check),
     };
 
     assert(check->probe == NULL);
     agent_check_set_target(check, &spec);
-    if (agent_check_waits_for_tls(check->agent, &spec)) {
+    if ((spec.use_tls || check->needs_tls) && !agent_tls_prepare(check->agent)) {
         agent_check_schedule(check, AGENT_TLS_MS);
         return;
     }

@@ -188,6 +188,7 @@ struct agent_check {
     uint64_t failures;
     uv_timer_t timer; /* fires when the TTL expires or the next run is due */
     struct probe *probe;
+    bool needs_tls; /* This HTTP check has requested an https:// URL. */
     struct script *script;
     bool alias_runs; /* This is a running alias check, which is counted in agent->alias_count. */
     /* an alias check's pending read of another node's checks, or NULL */

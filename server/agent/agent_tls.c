@@ -1,5 +1,5 @@
 /* Loads the system's CA certificates for HTTPS checks. Loading takes tens of milliseconds, so a
- * worker thread does it once, when the first HTTP check runs. */
+ * worker thread does it once, when the first check needs TLS. */
 
 #include <assert.h>
 #include <stdlib.h>

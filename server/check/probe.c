@@ -48,6 +48,7 @@ struct probe {
     struct probe_h2 *h2; /* has the connection of a gRPC or H2PING check once it is established */
 
     probe_done done;
+    void (*on_tls_needed)(void *context);
     void *context;
 };
 
@@ -357,6 +358,14 @@ static void probe_prepare_address(struct probe *probe, struct buffer *problem)
     }
 }
 
+static bool probe_lacks_tls(const struct probe *probe)
+{
+    const struct slice https = SLICE_LITERAL("https:");
+
+    return probe->http && probe->tls_context == NULL && probe->current.size > https.size &&
+           slice_equal_nocase(slice_from(probe->current.data, https.size), https);
+}
+
 /* Connects to `current` and sends the request. This is called at the start and after each
  * redirect. */
 static void probe_ask(struct probe *probe)
@@ -371,6 +380,11 @@ static void probe_ask(struct probe *probe)
     int rc = 0;
 
     assert(probe->stream == NULL);
+    if (probe->on_tls_needed != NULL && probe_lacks_tls(probe)) {
+        probe_end(probe);
+        probe->on_tls_needed(probe->context);
+        return;
+    }
     if (probe->http) {
         probe_prepare_http(probe, &request, &problem);
     } else {
@@ -454,6 +468,7 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
     probe->magic = PROBE_MAGIC;
     probe->loop = loop;
     probe->done = done;
+    probe->on_tls_needed = spec->on_tls_needed;
     probe->context = context;
     probe->http = spec->http.size > 0;
     probe->protocol = spec->protocol;

@@ -51,6 +51,9 @@ struct probe_spec {
     bool disable_redirects;
     /* TLS context for https:// URLs and `use_tls`. If it is NULL, such a check is critical. */
     struct tls_context *tls;
+    /* If this is set and an HTTP check needs `tls` but it is NULL, the probe ends with a call of
+     * this function instead of `done`. */
+    void (*on_tls_needed)(void *context);
     bool tls_skip_verify;
     /* name that the server's certificate must have; if empty, the host */
     struct slice tls_server_name;

@@ -55,6 +55,7 @@ static void probe_stream_free_when_idle(struct probe_stream *stream)
 }
 
 static void probe_stream_try_address(struct probe_stream *stream);
+static void probe_stream_end(struct probe_stream *stream, const char *problem);
 
 static struct probe_stream *probe_stream_of(void *data)
 {
@@ -68,8 +69,10 @@ static void probe_stream_socket_closed(struct probe_stream *stream)
 {
     if (stream->closed) {
         probe_stream_free_when_idle(stream);
-    } else {
+    } else if (stream->address_next < stream->address_count) {
         probe_stream_try_address(stream);
+    } else {
+        probe_stream_end(stream, stream->first_error.text);
     }
 }
 
@@ -243,18 +246,14 @@ static void probe_stream_explain(const struct probe_stream *stream, int uv_code,
     }
 }
 
-/* Handles a failed connection attempt by trying the next address. If none is left, reports the
- * error of the first address. */
+/* Handles a failed connection attempt. Once the socket is closed, probe_stream_socket_closed()
+ * tries the next address or reports the error of the first one. */
 static void probe_stream_address_failed(struct probe_stream *stream, int uv_code)
 {
     if (stream->first_error.text[0] == '\0') {
         probe_stream_explain(stream, uv_code, &stream->first_error);
     }
-    if (stream->address_next < stream->address_count) {
-        probe_stream_close_socket(stream); /* probe_stream_socket_closed() tries the next one. */
-    } else {
-        probe_stream_end(stream, stream->first_error.text);
-    }
+    probe_stream_close_socket(stream);
 }
 
 static void probe_stream_on_connect(struct stream *tcp, int status)
@@ -379,7 +378,8 @@ static void probe_stream_on_numeric(uv_work_t *work, int status)
 }
 
 /* Starts the lookup. A numeric address must not queue behind the lookups of host names, which block
- * while a name server is unreachable. Empty work then defers the result. */
+ * while a name server is unreachable. TCP connects at once, because switching threads would cost as
+ * much as the rest of the check. UDP would call on_connect at once, so empty work defers it. */
 static int probe_stream_look_up(struct probe_stream *stream)
 {
     const struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM};
@@ -388,9 +388,15 @@ static int probe_stream_look_up(struct probe_stream *stream)
     const unsigned long port = strtoul(target->port, &end, 10);
 
     stream->lookup.request.data = stream;
+    stream->looking_up = true;
     if (*end == '\0' && port <= UINT16_MAX &&
         stream_address(target->host, (uint16_t)port, &stream->addresses[0]) == 0) {
         stream->address_count = 1;
+        if (!target->datagram) {
+            stream->looking_up = false;
+            probe_stream_try_address(stream);
+            return 0;
+        }
         return uv_queue_work(stream->loop, &stream->lookup.numeric, probe_stream_no_work,
                              probe_stream_on_numeric);
     }
@@ -418,7 +424,6 @@ int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
         free(stream);
         return rc;
     }
-    stream->looking_up = true;
     stream->request = *request;
     *request = (struct buffer){0};
     *out = stream;

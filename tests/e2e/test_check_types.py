@@ -2,6 +2,7 @@
 agent loads from data_dir but cannot run (docs/reference/agent.md)."""
 import concurrent.futures
 import contextlib
+import http.server
 import json
 import pathlib
 import socket
@@ -164,6 +165,38 @@ def wait_check(server, name, status, output):
 def test_the_result_of_a_check(server, targets, name):
     kind, _, _, status, output = CASES[name]
     assert wait_check(server, name, status, output.format(**targets))["Type"] == kind
+
+
+class Redirector(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(302 if self.server.location else 200)
+        self.send_header("Location", self.server.location)
+        self.end_headers()
+
+
+def test_the_systems_authorities_are_loaded_only_when_a_check_needs_them(authority, tmp_path, monkeypatch):
+    """They take more memory than the rest of a client agent. The CA file appears only after the plain
+    check has run, so the redirect succeeds only if the agent reads the file then."""
+    files = authority.files("server")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(files["cert_file"], files["key_file"])
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    with contextlib.ExitStack() as stack:
+        plain, secure = [stack.enter_context(http.server.HTTPServer(("127.0.0.1", 0), Redirector)) for _ in range(2)]
+        secure.socket = tls.wrap_socket(secure.socket, server_side=True)
+        for one in (plain, secure):
+            one.location = ""
+            threading.Thread(target=one.serve_forever, args=(0.05,), daemon=True).start()
+            stack.callback(one.shutdown)
+        url = "http://127.0.0.1:%d/" % plain.server_port
+        server = stack.enter_context(Cluster(1, {"checks": [{"name": "plain", "http": url, "interval": "1s"}]})).wait_leader()
+        wait_check(server, "plain", "passing", "200 OK")
+
+        (tmp_path / "ca.pem").write_bytes(pathlib.Path(authority.ca).read_bytes())
+        plain.location = "https://127.0.0.1:%d/" % secure.server_port
+        assert server.request("PUT", "/v1/agent/check/register", json.dumps({"Name": "redirected", "HTTP": url, "Interval": "1s"}))[0] == 200
+        wait_check(server, "redirected", "passing", "200 OK")
+        assert "Check is now critical" not in server.log()
 
 
 def test_a_reload_cancels_running_checks_and_leaks_no_socket(server):

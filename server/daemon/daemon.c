@@ -22,14 +22,17 @@ enum {
     /* A server checks for event loop stalls and does its periodic work at least this often. It
      * normally does so earlier, through daemon_tick, but not within half of this time. */
     DAEMON_WATCHDOG_MS = 400,
-    /* How often a client agent checks for event loop stalls and does its periodic work. The
-     * interval is longer than a server's, so that an idle agent wakes up less often. */
-    DAEMON_SLOW_MS = 1000,
+    /* The same for a client agent. The value slightly exceeds gossip's probe interval, so that the
+     * work normally shares the probe's wake-up. */
+    DAEMON_SLOW_MS = 1100,
     /* a warning is logged if the event loop stalls for longer than this */
     DAEMON_STALL_MS_WARN = 500,
     /* This long after startup, the program pages that only startup needed are dropped from memory.
      * Free heap memory is also returned to the system at this interval. */
     DAEMON_SETTLED_MS = 5000,
+    /* How often a client agent repeats process_drop_start. Some code runs once but late: OpenSSL's
+     * initialization for the first repair datagram alone maps 2 MiB. */
+    DAEMON_DROP_MS = 60 * 1000,
 };
 
 /* State that only this file needs for startup and shutdown. It lives on the stack of daemon_run. */
@@ -45,7 +48,7 @@ struct daemon_life {
     uint64_t pulse_ms;        /* when to send the next keep-alive to the service manager */
     uint64_t trim_ms;         /* when to return free memory to the system next */
     uint64_t stall_ms_max;    /* longest stall of the event loop so far */
-    /* when to drop the program pages that only startup needed; 0 once that is done */
+    /* when to drop the program pages that only startup needed; 0 for never again */
     uint64_t settled_ms;
     int lock_fd; /* holds the lock on data_dir/.lock; -1 with -dev */
     int exit_status;
@@ -120,6 +123,11 @@ static void daemon_on_member(void *context, const struct member *member)
     daemon->role->on_member(daemon->context, member);
 }
 
+static void daemon_on_gossip_tick(void *context)
+{
+    daemon_tick(context);
+}
+
 /* Called when gossip reaches other members again after this node was cut off. The catalog's records
  * of this node's services may have become out of date meanwhile, so the agent syncs them again. */
 static void daemon_on_back(void *context)
@@ -192,6 +200,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .on_change = daemon_on_member,
         .on_event = daemon_on_gossip,
         .on_back = daemon_on_back,
+        .on_tick = daemon_on_gossip_tick,
         .on_alone = daemon_on_alone,
         .context = daemon,
         .metrics = daemon->metrics,
@@ -437,7 +446,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
         process_trim();
     }
     if (life->settled_ms != 0 && now_ms >= life->settled_ms) {
-        life->settled_ms = 0;
+        life->settled_ms = daemon->config->server ? 0 : now_ms + DAEMON_DROP_MS;
         process_drop_start();
     }
     life->watchdog_due_ms = now_ms + life->watchdog_ms;

@@ -620,6 +620,11 @@ void upstream_watch(struct upstream *upstream, void (*on_connected)(void *contex
     upstream->on_connected_context = context;
 }
 
+void upstream_tick(struct upstream *upstream)
+{
+    mux_conns_tick(&upstream->mux_conns);
+}
+
 const char *upstream_server_name(const struct upstream *upstream)
 {
     return upstream->line == NULL ? NULL : upstream_name(upstream, &upstream->line->server);

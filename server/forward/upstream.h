@@ -102,6 +102,8 @@ void upstream_reconnect(struct upstream *upstream);
  * time, and that the cluster may have been rebuilt meanwhile. The callback may use upstream_call
  * and upstream_cancel. Pass NULL to remove the callback. */
 void upstream_watch(struct upstream *upstream, void (*on_connected)(void *context), void *context);
+/* Calls mux_conns_tick for the connections to the servers. */
+void upstream_tick(struct upstream *upstream);
 /* Returns the name of the current server, or NULL if none is connected. The string is valid until
  * the next event loop iteration. */
 const char *upstream_server_name(const struct upstream *upstream);

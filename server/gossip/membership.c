@@ -45,6 +45,7 @@ struct membership {
     void (*on_event)(void *context, const struct gossip_event *event);
     void (*on_alone)(void *context);
     void (*on_back)(void *context);
+    void (*on_tick)(void *context);
     void *context;
     struct link_identity identity;
     bool acls;
@@ -535,6 +536,15 @@ static void on_back(void *context)
     }
 }
 
+static void on_tick(void *context)
+{
+    const struct membership *membership = context;
+
+    if (membership->on_tick != NULL) {
+        membership->on_tick(membership->context);
+    }
+}
+
 void membership_cluster_id(struct membership *membership, const struct uuid *id)
 {
     if (uuid_equal(&membership->identity.cluster_id, id)) {
@@ -680,6 +690,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
         .is_outcast = is_outcast,
         .on_alone = on_alone,
         .on_back = on_back,
+        .on_tick = on_tick,
         .context = membership,
     };
 
@@ -738,6 +749,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->on_event = options->on_event;
     membership->on_alone = options->on_alone;
     membership->on_back = options->on_back;
+    membership->on_tick = options->on_tick;
     membership->context = options->context;
     membership->identity = options->self;
     membership->acls = options->acls;

@@ -130,6 +130,9 @@ struct membership_options {
      * seconds, because it was cut off from the network or stalled. Other members may have declared
      * it failed in the meantime. May be NULL. */
     void (*on_back)(void *context);
+    /* Called when gossip's timer has woken the event loop, normally once per second. May be NULL.
+     */
+    void (*on_tick)(void *context);
     /* Called when join_attempts_max attempts to join have failed. May be NULL. */
     void (*on_alone)(void *context);
     void *context;

@@ -68,6 +68,7 @@ struct pool {
     void (*on_event)(void *context, const struct gossip_event *event);
     void (*on_alone)(void *context);
     void (*on_back)(void *context);
+    void (*on_tick)(void *context);
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     bool (*is_outcast)(void *context, const struct gossip_member *node);
     void *context;
@@ -706,6 +707,9 @@ static void pool_on_timer(uv_timer_t *timer)
     }
     pool_join_all(pool, now_us);
     pool_wake(pool);
+    if (pool->on_tick != NULL) {
+        pool->on_tick(pool->context);
+    }
 }
 
 void pool_wake(struct pool *pool)
@@ -818,6 +822,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->on_event = options->on_event;
     pool->on_alone = options->on_alone;
     pool->on_back = options->on_back;
+    pool->on_tick = options->on_tick;
     pool->sleeps_alone = options->sleeps_alone;
     pool->heard_us = pool_now_us();
     pool->refuse = options->refuse;

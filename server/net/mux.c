@@ -243,6 +243,15 @@ void mux_ping(struct mux *mux, uint32_t value)
     mux_put_frame(mux, FRAME_PING, FLAG_SYN, 0, value);
 }
 
+bool mux_out_is_keepalive(const struct mux *mux)
+{
+    const char *frame = mux->out.data;
+
+    /* A ping from the accepting side is not routine, because it announces a new status. */
+    return mux->out.size == MUX_HEADER_BYTES && frame[1] == FRAME_PING &&
+           (mux->opens || frame[3] == FLAG_ACK);
+}
+
 void mux_note(struct mux *mux, struct slice note)
 {
     assert(note.size <= MUX_NOTE_BYTES_MAX);

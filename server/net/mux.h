@@ -140,6 +140,8 @@ void mux_close(struct mux *mux, struct mux_channel *channel);
 /* Queues a ping that carries `value`, which yamux leaves to the sender. Any data from the peer can
  * be treated as the reply. */
 void mux_ping(struct mux *mux, uint32_t value);
+/* Returns whether the output buffer holds only a routine ping, or the reply to a ping. */
+bool mux_out_is_keepalive(const struct mux *mux);
 /* Queues a note, which is a message about the connection itself. It is a Proconsul extension, sent
  * as data for channel 0. Older versions discard it. */
 void mux_note(struct mux *mux, struct slice note);

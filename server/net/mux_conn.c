@@ -519,7 +519,7 @@ static void mux_conn_flush(struct mux_conn *conn)
         mux_conn_fail(conn, "out of memory");
         return;
     }
-    const int rc = repair_write(&conn->repair, out, false);
+    const int rc = repair_write(&conn->repair, out, mux_out_is_keepalive(&conn->mux));
 
     mux_sent(&conn->mux);
     conn->wrote = true;
@@ -1034,6 +1034,10 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
         if (conn->asked_ms != 0) {
             if (duration_since_ms(conn->asked_ms, now_ms) >= MUX_CONN_ANSWER_MS) {
                 mux_conn_fail(conn, "no response to ping");
+            } else if (duration_since_ms(conn->asked_ms, now_ms) >= MUX_CONN_TICK_MS / 2) {
+                /* Stream repair notices a lost ping or reply only at the next write. */
+                mux_ping(&conn->mux, conn->status);
+                mux_conn_set_due(conn);
             }
         } else if (conn->mux.opens && duration_since_ms(conn->heard_ms, now_ms) >= silent_ms) {
             mux_ping(&conn->mux, conn->status);
@@ -1057,6 +1061,15 @@ static void mux_conns_on_timer(uv_timer_t *timer)
     for (struct mux_conn *conn = LIST_FIRST(&conns->all); conn != NULL; conn = next) {
         next = LIST_NEXT(conn, entry);
         mux_conn_tick(conn, now_ms, late);
+    }
+}
+
+void mux_conns_tick(struct mux_conns *conns)
+{
+    if (uv_is_active((uv_handle_t *)&conns->timer)) {
+        (void)uv_timer_start(&conns->timer, mux_conns_on_timer,
+                             MUX_CONN_TICK_MS + MUX_CONN_TICK_SLACK_MS, MUX_CONN_TICK_MS);
+        mux_conns_on_timer(&conns->timer);
     }
 }
 

@@ -32,6 +32,7 @@ enum {
     /* Maximum size of the hello on a multiplexed connection. */
     MUX_CONN_HELLO_BYTES_MAX = 1024,
     MUX_CONN_TICK_MS = 1000,
+    MUX_CONN_TICK_SLACK_MS = 20, /* How late mux_conns_tick may be before the timer steps in. */
     /* While channels are open, the peer is pinged after it has been silent for this long. */
     MUX_CONN_SILENT_MS = 2000,
     /* While no channel is open, the peer is pinged after it has been silent for this long. */
@@ -91,6 +92,9 @@ struct mux_conn_handlers {
 
 /* Initializes an empty group, which must be closed with mux_conns_close. Cannot fail. */
 void mux_conns_init(struct mux_conns *conns, uv_loop_t *loop);
+/* Sends the pings and enforces the timeouts now. A caller that wakes up every MUX_CONN_TICK_MS
+ * anyway can call this to save the wake-up of the group's own timer. */
+void mux_conns_tick(struct mux_conns *conns);
 /* Closes all connections of the group. Their channels fail, but each channel must still be closed
  * by its owner. `on_closed` is called when all channels are closed. `conns` may then be freed. */
 void mux_conns_close(struct mux_conns *conns, void (*on_closed)(struct mux_conns *conns));

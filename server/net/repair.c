@@ -234,7 +234,10 @@ int repair_write(struct repair *repair, struct buffer *bytes, bool routine)
             duration_since_ms(repair->out.written_ms, repair_now_ms(repair)) >= QUIET_MS;
 
         repair->out.written_ms = repair_now_ms(repair);
-        if (quiet || repair->out.end - repair->out.polled_end >= POLL_BYTES) {
+        /* Without a scheduled check, a routine write may have been delivered unnoticed. */
+        const bool unchecked = repair->due_ms == 0 && repair_delivered(repair) < repair->out.end;
+
+        if (unchecked || repair->out.end - repair->out.polled_end >= POLL_BYTES) {
             (void)repair_poll(repair);
         }
         if (buffer_reserve(&repair->out.history, bytes->size) == NULL) {

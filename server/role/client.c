@@ -275,15 +275,20 @@ static void client_tell_coordinate(void *context)
     buffer_deinit(&body);
 }
 
-/* Runs once a second, and reports to the servers' journal (the event history) if this process was
- * paused or restarted. Only this agent can know about either. To other nodes, a paused machine
- * looks the same as a network partition, and a restart can be too quick for gossip to notice. */
+/* Runs once a second. All periodic work of the agent shares this wake-up.
+ *
+ * It also reports to the servers' journal (the event history) if this process was paused or
+ * restarted. Only this agent can know about either. To other nodes, a paused machine looks the same
+ * as a network partition, and a restart can be too quick for gossip to notice. */
 static void client_tick(void *context, uint64_t elapsed_ms)
 {
     struct client *client = context;
     const uint64_t now_ms = uv_hrtime() / 1000000;
     char target[96];
 
+    upstream_tick(client->upstream);
+    client_catalog_tick(&client->catalog);
+    client_dns_tick(client->dns);
     client_certificate_turn(&client->certificate, upstream_server_name(client->upstream) != NULL);
     if (elapsed_ms >= CLIENT_PAUSE_MS && elapsed_ms > client->paused_ms) {
         client->paused_ms = elapsed_ms;

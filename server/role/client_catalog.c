@@ -299,23 +299,19 @@ static uint64_t client_server(const struct client_catalog *catalog)
     return name == NULL ? 0 : hash_slice(HASH_INITIAL, slice_from_text(name));
 }
 
-/* Timer callback for the blocking query on this node's catalog records. If no query is pending,
- * sends one. If one is pending on a server that the agent no longer uses, cancels it and sends it
- * to the current server. The agent may have switched because the old server is cut off or stuck,
- * and such a server would never report a change. */
 static void client_on_again(uv_timer_t *timer)
 {
-    struct client_catalog *catalog = timer->data;
+    client_watch(timer->data);
+}
 
-    if (catalog->watch != NULL) {
-        if (client_server(catalog) == catalog->watched_server) {
-            return;
-        }
+void client_catalog_tick(struct client_catalog *catalog)
+{
+    if (catalog->watch != NULL && client_server(catalog) != catalog->watched_server) {
         upstream_cancel(catalog->watch);
         catalog->watch = NULL;
         client_watch_lost(catalog);
+        client_watch(catalog);
     }
-    client_watch(catalog);
 }
 
 static void client_watch(struct client_catalog *catalog)
@@ -341,10 +337,11 @@ static void client_watch(struct client_catalog *catalog)
         catalog->watch = upstream_call(catalog->upstream, &request, client_on_watched, catalog);
     }
     buffer_deinit(&target);
-    /* While the query is pending, this timer checks whether the agent has switched servers. If the
-     * query could not be sent for lack of memory, the timer sends it again. */
-    (void)uv_timer_start(&catalog->again, client_on_again, CLIENT_WATCH_AGAIN_MS,
-                         CLIENT_WATCH_AGAIN_MS);
+    if (catalog->watch == NULL) { /* out of memory */
+        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS);
+    } else {
+        (void)uv_timer_stop(&catalog->again);
+    }
 }
 
 void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node)

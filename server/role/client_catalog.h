@@ -43,10 +43,8 @@ struct client_catalog {
     uint64_t watched_server;
     /* consecutive responses that came quickly and showed no change to this node */
     unsigned unchanged;
-    bool denied; /* ACLs denied the agent's last catalog write. */
-    /* Sends the watch's next query after a pause. While a query is pending, the timer instead
-     * checks periodically that the agent has not switched to another server. */
-    uv_timer_t again;
+    bool denied;       /* ACLs denied the agent's last catalog write. */
+    uv_timer_t again;  /* sends the watch's next query after a pause */
     uint64_t begun_ms; /* when the blocking query was sent */
     /* How often the agent has had to undo someone else's changes to this node's records
      * (agent_repairs), as of the last change that the watch saw. */
@@ -68,6 +66,9 @@ struct agent_catalog client_catalog_of(struct client_catalog *catalog);
 /* Starts watching the catalog records of `node`, and calls agent_catalog_changed whenever they
  * change. The agent's own writes count as changes too. `agent` and `node` are borrowed. */
 void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node);
+/* Moves the watch to the current server if the agent has switched. The old server may be cut off or
+ * stuck, and would then never report a change. Call it about once per second. */
+void client_catalog_tick(struct client_catalog *catalog);
 /* Fails all reads and writes in progress, calling their callbacks, and closes the timers. Call it
  * after agent_free and before upstream_free. Does nothing for a zeroed struct. */
 void client_catalog_deinit(struct client_catalog *catalog);

@@ -9,7 +9,9 @@
 #include "server/role/dns_wants.h"
 #include "server/role/remote_dns.h"
 
-enum { TICK_MS = 1000 /* how often the DNS responder is told the age of the mirrored data */ };
+/* The DNS responder is told the age of the mirrored data at least this often. client_dns_tick
+ * normally comes first. */
+enum { TICK_MS = 2000 };
 
 struct client_dns {
     struct daemon_dns *dns;
@@ -124,6 +126,13 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     }
     dns_feed_turn(dns->feed);
     return 0;
+}
+
+void client_dns_tick(struct client_dns *dns)
+{
+    if (dns != NULL) {
+        daemon_dns_tick(dns->dns);
+    }
 }
 
 void client_dns_reload(struct client_dns *dns, const struct config *config)

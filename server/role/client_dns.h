@@ -18,6 +18,9 @@ struct client_dns;
  * client_dns_stop, even after a failure. */
 int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
                      struct errmsg *err);
+/* Tells the DNS responder the age of the mirrored data. Call it about once per second. Accepts
+ * NULL. */
+void client_dns_tick(struct client_dns *dns);
 /* Applies a new configuration, as daemon_dns_reload does. Accepts NULL. */
 void client_dns_reload(struct client_dns *dns, const struct config *config);
 /* Fetches all the catalog entries that are cached for DNS (the mirror) from the servers again. Call

@@ -346,6 +346,34 @@ static void test_silent_peer_is_left(void **state)
     fixture_close(fixture);
 }
 
+/* Stream repair does not schedule a check for a routine ping. It relies on the next ping to notice
+ * a loss. */
+static void test_unanswered_ping_is_repeated(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    const uint64_t asked_ms = uv_now(&fixture->loop) + 10000;
+
+    (void)state;
+    (void)open_channel(&fixture->client);
+    loop_until(&fixture->loop, fixture->server.count == 1);
+    struct mux_conn *conn = fixture->client.mux_conn;
+
+    for (uint64_t tick = 0; tick < 3; tick++) {
+        mux_conn_tick(conn, asked_ms + tick * MUX_CONN_TICK_MS, false);
+        assert_true(mux_out_is_keepalive(&conn->mux));
+        assert_int_equal(conn->asked_ms, asked_ms);
+        mux_conn_flush(conn);
+    }
+    /* A new status must not wait for the next write if it is lost. */
+    mux_conn_flush(fixture->server.mux_conn);
+    mux_conn_set_status(fixture->server.mux_conn, 1);
+    assert_int_equal(fixture->server.mux_conn->mux.out.size, MUX_HEADER_BYTES);
+    assert_false(mux_out_is_keepalive(&fixture->server.mux_conn->mux));
+    mux_conn_end(conn);
+    loop_until(&fixture->loop, fixture->server.down != NULL);
+    fixture_close(fixture);
+}
+
 static void test_connection_that_cannot_be_made(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
@@ -426,6 +454,7 @@ int main(void)
         cmocka_unit_test(test_channels_fail_with_their_connection),
         cmocka_unit_test(test_refused_hello_is_explained),
         cmocka_unit_test(test_silent_peer_is_left),
+        cmocka_unit_test(test_unanswered_ping_is_repeated),
         cmocka_unit_test(test_connection_that_cannot_be_made),
         cmocka_unit_test(test_port_closes_on_untrusted_peers_and_crowds),
     };

@@ -3,7 +3,6 @@
  * fewest transmissions are sent first. */
 
 #include <assert.h>
-#include <math.h>
 #include <stdlib.h>
 
 #include "server/gossip/core/gossip_internal.h"
@@ -29,9 +28,13 @@ enum {
 
 static uint32_t transmits_wanted(const struct gossip *gossip)
 {
-    const double nodes = (double)gossip->alive_count + 1;
     const uint32_t more = gossip->queue_count < QUEUE_SHORT ? SENT_MORE : 0;
-    const uint32_t wanted = gossip->timing.retransmit_mult * (uint32_t)ceil(log10(nodes)) + more;
+    uint32_t digits = 0; /* ceil(log10(members + 1)), without paging in the math library */
+
+    for (size_t rest = gossip->alive_count; rest > 0; rest /= 10) {
+        digits++;
+    }
+    const uint32_t wanted = gossip->timing.retransmit_mult * digits + more;
 
     return wanted < TRANSMITS_MAX ? wanted : TRANSMITS_MAX;
 }

@@ -3,7 +3,6 @@
  * authentication tag also covers this header. */
 
 #include <assert.h>
-#include <math.h>
 
 #include "server/gossip/core/gossip_internal.h"
 
@@ -424,10 +423,12 @@ void gossip_sync_missed(struct gossip *gossip)
 
 void gossip_sync_tick(struct gossip *gossip)
 {
-    const double doublings = log2((double)gossip->alive_count / SYNC_SCALE_NODES);
-    const uint64_t intervals = doublings > 0 ? 1 + (uint64_t)ceil(doublings) : 1;
+    uint64_t intervals = 1;
     struct gossip_peer *member;
 
+    for (size_t nodes = SYNC_SCALE_NODES; nodes < gossip->alive_count; nodes *= 2) {
+        intervals++;
+    }
     if (gossip_member_pick(gossip, 1, NULL, &member) == 1) {
         struct buffer request = {0};
 

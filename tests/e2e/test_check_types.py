@@ -205,8 +205,10 @@ def test_a_reload_cancels_running_checks_and_leaks_no_socket(server):
     checks = server.cluster.extra.pop("checks")
     try:
         assert server.reload()[0] == 200
-        wait_for("the sockets to be closed", lambda: sockets() < 60, 30)
-        idle = sockets()
+        # The sockets of the cancelled checks and of the request close after the response.
+        counts = []
+        wait_for("the sockets to be closed", lambda: counts.append(sockets()) or counts[-5:] == [counts[-1]] * 5, 30)
+        idle = counts[-1]
         server.cluster.extra["checks"] = [{**check, "timeout": "1h"} for check in checks if "silent" in check["name"] or "hangs" in check["name"]]
         assert server.reload()[0] == 200
         wait_for("four checks to hang", lambda: sockets() >= idle + 4, 30)

@@ -8,7 +8,7 @@
 METRIC(ACL_REPLICATION_HEALTHY, GAUGE, "acl.replication.healthy", "",
        "1 if the last round of ACL replication succeeded; reported by a secondary's leader")
 METRIC(ACL_REPLICATION_STOPPED, GAUGE, "acl.replication.stopped", "",
-       "1 if ACL replication has stopped because the primary datacenter is another cluster now")
+       "1 if ACL replication has stopped because the primary datacenter was rebuilt or migrated")
 METRIC(AGENT_CHECKS_UNREPORTED, GAUGE, "agent.checks.unreported", "",
        "Critical checks of this agent whose status has not reached the catalog")
 METRIC(AGENT_TLS_CERT_EXPIRY, GAUGE, "agent.tls.cert.expiry", "",

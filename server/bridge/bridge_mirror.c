@@ -107,9 +107,8 @@ static void read_checks(struct record *record, struct slice checks)
 /* Frees the record's memory. Sets out->failed if the record could not be read completely. */
 static void record_deinit(struct record *record, struct buffer *out)
 {
-    struct buffer *const buffers[] = {&record->node_addresses, &record->node_meta,
-                                      &record->tags,           &record->meta,
-                                      &record->addresses,      &record->checks};
+    struct buffer *const buffers[] = {&record->node_addresses, &record->node_meta, &record->tags,
+                                      &record->meta,           &record->addresses, &record->checks};
 
     for (size_t i = 0; i < sizeof(buffers) / sizeof(buffers[0]); i++) {
         out->failed |= buffers[i]->failed;

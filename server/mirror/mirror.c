@@ -150,9 +150,8 @@ static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint
     const unsigned doublings = entry->failures < 5 ? entry->failures : 5;
     const uint64_t retry_ms = (uint64_t)RETRY_MS_MIN << doublings;
 
-    if (mirror->options.silence_ms > 0 && entry->vouched && entry->failures == 0 &&
-        entry->good_ms + mirror->options.silence_ms < now_ms) {
-        entry->good_ms = now_ms - mirror->options.silence_ms;
+    if (mirror->options.silence_ms > 0 && entry->vouched && entry->failures == 0) {
+        entry->good_ms += duration_since_ms(entry->good_ms + mirror->options.silence_ms, now_ms);
     }
     entry->failures++;
     entry->due_ms = now_ms + (retry_ms < RETRY_MS_MAX ? retry_ms : RETRY_MS_MAX);

@@ -313,7 +313,8 @@ int cli_send(const struct cli_call *call, const struct cli_request *request, str
 
     assert(request->path[0] == '/');
     memset(out, 0, sizeof(*out));
-    if (client_find(call, &place, err) == 0 && client_token(call, token, err) == 0) {
+    if (client_find(call, &place, err) == 0 &&
+        (request->tokenless || client_token(call, token, err) == 0)) {
         rc = client_send(call, &place, request, token, out, err);
     }
     tls_context_free(place.tls);

@@ -39,6 +39,7 @@ struct cli_request {
     /* label for cli_progress() while a file is transferred, or NULL to show no progress */
     const char *progress;
     unsigned silence_s; /* inactivity timeout in seconds; 0 means CLI_TIMEOUT_S */
+    bool tokenless;     /* Send no ACL token, even if the command has one. */
 };
 
 struct cli_answer {

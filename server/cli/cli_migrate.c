@@ -296,7 +296,8 @@ static bool is_ready(struct migration *migration, uint64_t copy_ms)
             json_integer_value(value) != SERF_LEFT) {
             migration_say(migration,
                           json_integer_value(value) == SERF_ALIVE
-                              ? "Next: run `consul leave` on %s"
+                              ? "Next: run `consul leave` on %s. Its settings were not checked; to "
+                                "check them, first rehearse with its address as -from"
                               : "Next: run `consul force-leave %s`",
                           name);
             steps++;
@@ -494,7 +495,10 @@ static int migrate(struct migration *migration, bool switches)
     if (!migration_copy(migration, false) || !migration_compare(migration)) {
         return fail(migration);
     }
-    if (!is_ready(migration, wall_now_ms() - copy_began_ms)) {
+    const uint64_t copy_ms = wall_now_ms() - copy_began_ms;
+
+    migration_check_default_token(migration);
+    if (!is_ready(migration, copy_ms)) {
         return switches || migration->obstacles > 0 ? fail(migration) : 0;
     }
     if (!switches) {

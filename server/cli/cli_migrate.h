@@ -55,6 +55,9 @@ bool migration_kind_exists(const char *kind);
 /* Reports each setting of the Consul server that is unknown, or that differs from Proconsul's in a
  * way that could affect clients. If `back` is true, Consul is to replace Proconsul. */
 void migration_check_settings(struct migration *migration, bool back);
+/* Reports it if requests without a token would get another token than in Consul. Call it after the
+ * copy, because Proconsul must know Consul's tokens. */
+void migration_check_default_token(struct migration *migration);
 /* Reports each agent, server and datacenter that could not use the Proconsul servers. Returns false
  * with a message in `err` if a request fails. */
 bool migration_check_members(struct migration *migration);

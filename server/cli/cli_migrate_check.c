@@ -99,6 +99,7 @@ static const struct {
     {"auth-methods", "binding rules"},
     {"peering", " peer"},
     {"other-records", ""},
+    {"acl.tokens.default", NULL},
     {"agents", NULL},
     {"auto-config", NULL},
     {"certificates", NULL},
@@ -279,7 +280,7 @@ static bool list_includes(const json_t *all, const json_t *some)
     return found == json_array_size(some);
 }
 
-/* `before` is NULL if Consul's value is unknown. Some values of Probefore's fit even then. */
+/* `before` is NULL if Consul's value is unknown. Some values of Proconsul's fit even then. */
 static bool setting_fits(enum rule rule, const json_t *before, const json_t *after)
 {
     const double old = json_number_value(before), new = json_number_value(after);
@@ -332,6 +333,49 @@ void migration_check_settings(struct migration *migration, bool back)
         if (settings[i].with == NULL || !json_is_false(json_object_get(values, settings[i].with))) {
             setting_check(migration, &settings[i], json_object_get(values, settings[i].name), back);
         }
+    }
+}
+
+/* Writes the accessor ID of the token that a request without a token gets, "none" or "unknown". */
+static void default_token_of(const struct cli_call *side, char *out, size_t out_bytes)
+{
+    const struct cli_request request = {.method = "GET",
+                                        .path = "/v1/acl/token/self",
+                                        .body_fd = -1,
+                                        .answer_fd = -1,
+                                        .tokenless = true};
+    struct cli_answer answer;
+    struct errmsg err;
+    json_t *token = cli_send(side, &request, &answer, &err) == 0
+                        ? json_loadb(answer.body.data, answer.body.size, 0, NULL)
+                        : NULL;
+    const char *id = migration_text(token, "AccessorID");
+
+    /* Depending on its version, a server without a default token reports the anonymous one or 403.
+     */
+    const bool none =
+        answer.status == 403 || strcmp(id, "00000000-0000-0000-0000-000000000002") == 0;
+
+    (void)snprintf(out, out_bytes, "%s", none ? "none" : id[0] == '\0' ? "unknown" : id);
+    json_decref(token);
+    buffer_deinit(&answer.body);
+}
+
+/* DebugConfig hides the tokens, so this asks each server which token it uses. */
+void migration_check_default_token(struct migration *migration)
+{
+    char there[64], here[64];
+
+    if (json_is_false(
+            json_object_get(migration_at(migration->record, "Settings"), "acl.enabled"))) {
+        return;
+    }
+    default_token_of(&migration->consul, there, sizeof(there));
+    default_token_of(migration->proconsul, here, sizeof(here));
+    if (strcmp(there, here) != 0 || strcmp(there, "unknown") == 0) {
+        migration_object(migration, "acl.tokens.default",
+                         "the accessor of acl.tokens.default is %s in Consul, and %s in Proconsul",
+                         there, here);
     }
 }
 

@@ -54,7 +54,10 @@ struct membership {
     uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
     struct membership_takeover takeover;
     struct wary_joins wary_joins;
-    bool expels; /* the last result of membership_expels that was acted on */
+    bool expels; /* Consul servers are being expelled. */
+    struct {
+        bool consul, proconsul;
+    } peeked; /* the kinds of servers in the pool that is being peeked at */
     struct cidr allowed[NETWORKS_MAX];
     size_t allowed_count;
 
@@ -274,8 +277,9 @@ static void on_gossip(void *context, const struct gossip_event *event)
     struct membership *membership = context;
 
     if (event->type == GOSSIP_EVENT_PEEKED) {
-        membership->wary_joins.consul_ahead |=
+        membership->peeked.consul |=
             member_is_consul_server(&(struct member){.tags = event->member->meta});
+        membership->peeked.proconsul |= gossip_tag(event->member, MEMBER_TAG_CLUSTER).size > 0;
         return;
     }
     if (event->type == GOSSIP_EVENT_GONE) {
@@ -374,6 +378,16 @@ static bool is_outcast(void *context, const struct gossip_member *node)
            membership_expels(context);
 }
 
+static bool on_peeked(void *context, bool requested)
+{
+    struct membership *membership = context;
+    const bool foreign = membership->peeked.consul && !membership->peeked.proconsul;
+
+    membership->wary_joins.consul_ahead |= requested && membership->peeked.consul;
+    membership->peeked.consul = membership->peeked.proconsul = false;
+    return foreign;
+}
+
 bool membership_nears_consul(const struct membership *membership)
 {
     return !LIST_EMPTY(&membership->wary_joins.waiting);
@@ -382,14 +396,16 @@ bool membership_nears_consul(const struct membership *membership)
 static void follow_takeover(struct membership *membership)
 {
     const struct slice phase = owning_phase(membership);
-    const bool expels = phase.size > 0;
+    /* An expulsion cannot be undone, and the data may have been returned to Consul by now. */
+    const bool expels = phase.size > 0 && !slice_equal(phase, SLICE_LITERAL("returning"));
 
+    gossip_spare_outcasts(pool_gossip(membership->pool), phase.size > 0 && !expels);
+    pool_peek_before_join(membership->pool, phase.size > 0);
     /* Only after a migration does an agent of this site have a reason to know a Consul server. */
     gossip_admit_strays(pool_gossip(membership->pool),
                         slice_equal(phase, SLICE_LITERAL("switched")));
     if (expels != membership->expels) {
         membership->expels = expels;
-        pool_peek_before_join(membership->pool, expels);
         gossip_expel_outcasts(pool_gossip(membership->pool), pool_now_us());
         pool_wake(membership->pool);
     }
@@ -580,6 +596,7 @@ void membership_takeover(struct membership *membership, const struct membership_
         self_tell(membership);
         follow_takeover(membership);
     }
+    pool_screen_joins(membership->pool, takeover->screens);
     wary_joins_resume(&membership->wary_joins, NULL);
 }
 
@@ -688,6 +705,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
         .on_event = on_gossip,
         .refuse = on_newcomer,
         .is_outcast = is_outcast,
+        .on_peeked = on_peeked,
         .on_alone = on_alone,
         .on_back = on_back,
         .on_tick = on_tick,

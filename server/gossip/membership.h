@@ -203,12 +203,15 @@ struct membership_takeover {
     bool defers;
     /* If membership_join() finds a Consul server, it waits until all servers are hidden. */
     bool wary;
+    /* Automatic joins avoid a pool that has a Consul server and no Proconsul server. */
+    bool screens;
     uint64_t settings; /* a hash of the settings that all servers must share, or 0 */
 };
 /* Copies `takeover`, and advertises it if it has changed. A server calls this periodically. */
 void membership_takeover(struct membership *membership, const struct membership_takeover *takeover);
 /* Returns whether Proconsul owns the site's data, according to this server's own phase or else to
- * any live server's. This member then expels Consul servers from the pool. */
+ * any live server's. This member then refuses to merge with a pool of Consul's. It also expels
+ * Consul servers from its own pool, except in the phase "returning". */
 bool membership_expels(const struct membership *membership);
 /* Returns the seconds since a Consul server was last expelled, or -1 if none is known to have been.
  */

@@ -71,6 +71,7 @@ struct pool {
     void (*on_tick)(void *context);
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     bool (*is_outcast)(void *context, const struct gossip_member *node);
+    bool (*on_peeked)(void *context, bool requested);
     void *context;
     bool (*take)(void *context, struct slice datagram); /* see pool_share */
     void *take_context;
@@ -96,6 +97,8 @@ struct pool {
     uint32_t join_alone_ms;
     uint64_t join_us; /* time of the next attempt to join */
     bool peeks;       /* set by pool_peek_before_join */
+    bool screens;     /* set by pool_screen_joins */
+    bool postponed;   /* A join waits for `screens` to be cleared. */
     bool joined;      /* A join has succeeded, so we have received a member's full state. */
     /* when to report through on_alone that no other member has been found within retry_max, or
      * GOSSIP_NEVER */
@@ -323,9 +326,17 @@ static void exchange_turn(struct exchange *exchange)
     stream_read_stop(&exchange->stream);
     pool_note_heard(pool);
     if (exchange->peeks) {
-        const bool fits =
+        bool fits =
             gossip_peeked(pool->gossip, pool_now_us(), buffer_slice(&exchange->received), &err);
+        const bool doubtful =
+            pool->on_peeked != NULL && pool->on_peeked(pool->context, exchange->join->only_peeks);
 
+        if (fits && doubtful && pool->screens && exchange->join->done == NULL) {
+            pool->postponed = true;
+            fits = errmsg_set(&err, false,
+                              "that pool belongs to Consul, and this server must hear from its own "
+                              "cluster first");
+        }
         if (fits && !exchange->join->only_peeks) {
             join_ask(exchange->join, &exchange->peer, false);
         }
@@ -506,7 +517,8 @@ static void join_contact(struct join *join, int status, const struct addrinfo *f
             join->joined = true;
             continue;
         }
-        join_ask(join, &address, pool->peeks || join->only_peeks);
+        join_ask(join, &address,
+                 pool->peeks || join->only_peeks || (pool->screens && join->done == NULL));
     }
     join->waiting--;
     join_finish(join);
@@ -599,6 +611,21 @@ void pool_peek(struct pool *pool, const char *address,
 void pool_peek_before_join(struct pool *pool, bool on)
 {
     pool->peeks = on;
+}
+
+void pool_screen_joins(struct pool *pool, bool on)
+{
+    pool->screens = on;
+    if (!on && pool->postponed) {
+        pool->postponed = false;
+        pool->join_us = 0;
+        pool_wake(pool);
+    }
+}
+
+bool pool_has_postponed_join(const struct pool *pool)
+{
+    return pool->postponed;
 }
 
 void pool_join(struct pool *pool, const char *address,
@@ -827,6 +854,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->heard_us = pool_now_us();
     pool->refuse = options->refuse;
     pool->is_outcast = options->is_outcast;
+    pool->on_peeked = options->on_peeked;
     pool->context = options->context;
     core.callbacks = (struct gossip_callbacks){
         .context = pool,

@@ -68,6 +68,9 @@ struct pool_options {
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     /* See gossip_callbacks.is_outcast. May be NULL. */
     bool (*is_outcast)(void *context, const struct gossip_member *node);
+    /* Called after the GOSSIP_EVENT_PEEKED events of each response. `requested` is true for
+     * pool_peek(). Returns whether pool_screen_joins() applies to that pool. May be NULL. */
+    bool (*on_peeked)(void *context, bool requested);
     void *context;
 };
 
@@ -105,5 +108,10 @@ void pool_peek(struct pool *pool, const char *address,
                void (*done)(void *context, const char *failure), void *context);
 /* Sets whether each join begins with gossip_peek. Turn this on while there can be outcasts. */
 void pool_peek_before_join(struct pool *pool, bool on);
+/* While this is on, each automatic join peeks first, and is postponed if on_peeked returns true.
+ * Turning it off repeats the postponed joins at once. */
+void pool_screen_joins(struct pool *pool, bool on);
+/* Returns whether a join waits for pool_screen_joins() to be turned off. */
+bool pool_has_postponed_join(const struct pool *pool);
 
 #endif

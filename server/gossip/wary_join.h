@@ -14,7 +14,7 @@
 struct wary_joins {
     uv_loop_t *loop;
     struct membership *membership;
-    bool consul_ahead; /* Set this when GOSSIP_EVENT_PEEKED reports a Consul server. */
+    bool consul_ahead; /* Set this when pool_peek() finds a Consul server. */
     LIST_HEAD(, wary_join) waiting;
 };
 

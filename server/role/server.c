@@ -62,6 +62,7 @@ static void server_on_leader_changed(void *context)
         v1_tell_leader(&server->daemon.v1);
     }
     server->leads = leads;
+    server_takeover_turn(server);
     server_acl_turn(&server->acl);
 }
 

@@ -14,6 +14,9 @@ static enum rpc_service rpc_service(void *context)
         /* During the handover, server_takeover_gate makes all but stale reads wait. */
         return server->takeover.handover ? RPC_SERVES_ALL : RPC_SERVES_NONE;
     }
+    if (server_takeover_contested(server)) {
+        return RPC_SERVES_NONE;
+    }
     /* A Consul agent cannot be told to prefer another server, but it tries one after an error. The
      * server therefore refuses the calls that another server may handle better. */
     switch (replica_fitness(server->replica)) {

@@ -7,9 +7,14 @@
 #include <stdlib.h>
 
 #include "server/base/duration.h"
+#include "server/gossip/pool.h"
 #include "server/gossip/wan.h"
 #include "server/role/server.h"
 #include "server/state/restore.h"
+#include "session/session.h"
+
+/* The value of MEMBER_TAG_TAKEOVER for server_takeover.in_use. */
+static const char takeover_tag_in_use[] = "in-use";
 
 enum {
     /* If the switch is not complete this long after the last Consul server has left, it has failed.
@@ -160,9 +165,8 @@ static void takeover_record(struct server *server, enum takeover_phase phase, bo
     buffer_deinit(&command);
 }
 
-/* Puts the whole cluster in standby, unless another server says that the cluster is in use. A
- * server that has just started must first learn what the others say. */
-static void takeover_give_way(struct server *server, bool hidden)
+/* Returns whether gossip shows this server the tags of the leader and of all connected servers. */
+static bool takeover_is_informed(const struct server *server)
 {
     const struct membership *membership = server->daemon.membership;
     struct replica_peer peers[REPLICA_HEALTH_MAX];
@@ -175,13 +179,69 @@ static void takeover_give_way(struct server *server, bool hidden)
 
         if ((peers[i].connected || peers[i].leader) &&
             (member == NULL || member->status != MEMBER_ALIVE)) {
-            return;
+            return false;
         }
         led = led || peers[i].leader;
     }
-    if (led && !membership_expels(membership)) {
+    return led;
+}
+
+/* Puts the whole cluster in standby, unless a server says that the cluster is in use. */
+static void takeover_give_way(struct server *server, bool hidden)
+{
+    const struct membership *membership = server->daemon.membership;
+    bool used = server->takeover.in_use || membership_expels(membership);
+
+    for (size_t i = 1; i < membership_server_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        used = used || (member->status == MEMBER_ALIVE &&
+                        slice_equal(member_tag(member, MEMBER_TAG_TAKEOVER),
+                                    slice_from_text(takeover_tag_in_use)));
+    }
+    if (!used && takeover_is_informed(server)) {
         takeover_record(server, TAKEOVER_STANDBY, hidden);
     }
+}
+
+/* Returns whether the automatic joins must keep out of a Consul site. The other servers would expel
+ * that site's servers if the cluster is in use, which this server may not know yet. */
+static bool takeover_screens(const struct server *server)
+{
+    struct replica_peer peer;
+
+    /* New servers may depend on Consul's pool to find each other. */
+    if (replica_peers(server->replica, &peer, 1) == 0) {
+        return duration_since_ms(server->takeover.started_ms, uv_now(server->daemon.loop)) <
+               TAKEOVER_AGENTS_MS;
+    }
+    return !takeover_is_informed(server);
+}
+
+static bool takeover_has_ttl_session(const struct server *server)
+{
+    struct session_scan scan;
+    struct session session;
+    struct store_txn txn;
+    bool found = false;
+
+    if (store_read_begin(server->store, &txn) != STORE_OK) {
+        return server->takeover.in_use;
+    }
+    if (session_scan_begin(&scan, &txn) == STORE_OK) {
+        while (!found && session_scan_next(&scan, &session) == STORE_OK) {
+            found = session.ttl_ms > 0;
+        }
+        session_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    return found;
+}
+
+bool server_takeover_contested(const struct server *server)
+{
+    return server->takeover.in_use && server->takeover.consul.left_ms == UINT64_MAX &&
+           !membership_expels(server->daemon.membership);
 }
 
 /* Returns how long the cluster must stay as it is now to count as established, or UINT64_MAX if it
@@ -223,7 +283,10 @@ static void takeover_begin(struct server *server)
         }
         return;
     }
-    const uint64_t probation_ms = takeover->standby ? UINT64_MAX : takeover_probation_ms(server);
+    const bool sees_consul =
+        server_takeover_contested(server) || now_ms < takeover->postponed_end_ms;
+    const uint64_t probation_ms =
+        takeover->standby || sees_consul ? UINT64_MAX : takeover_probation_ms(server);
 
     if (probation_ms != takeover->probation_ms) {
         takeover->probation_ms = probation_ms;
@@ -261,6 +324,7 @@ static void takeover_count_consul_servers(struct server *server)
     struct server_takeover *takeover = &server->takeover;
 
     takeover->consul.counted = true;
+    takeover->consul.alive = false;
     takeover->consul.any =
         takeover->record.phase == TAKEOVER_NONE && takeover_has_wan_rival(server);
     takeover->consul.left_ms = takeover->consul.any ? UINT64_MAX : 0;
@@ -270,6 +334,7 @@ static void takeover_count_consul_servers(struct server *server)
                                      ? member->changed_ms
                                      : UINT64_MAX;
 
+        takeover->consul.alive |= member->status == MEMBER_ALIVE && member_is_consul_server(member);
         if (member_is_consul_server(member) && left_ms >= takeover->consul.left_ms) {
             takeover->consul.any = true;
             takeover->consul.left_ms = left_ms;
@@ -283,8 +348,11 @@ static bool takeover_is_standby(const struct server *server)
 
     switch (takeover->record.phase) {
     case TAKEOVER_NONE:
-        return server->daemon.config->takeover || (takeover->consul.any && !takeover->established &&
-                                                   !membership_expels(server->daemon.membership));
+        return server->daemon.config->takeover ||
+               ((takeover->consul.any ||
+                 uv_now(server->daemon.loop) < takeover->postponed_end_ms) &&
+                !takeover->established && !takeover->in_use &&
+                !membership_expels(server->daemon.membership));
     case TAKEOVER_ESTABLISHED:
         return server->daemon.config->takeover;
     case TAKEOVER_SWITCHED:
@@ -308,6 +376,20 @@ static void takeover_decide(struct server *server)
     if (!takeover->consul.counted) {
         takeover_count_consul_servers(server);
     }
+    if (pool_has_postponed_join(membership_pool(daemon->membership))) {
+        takeover->postponed_end_ms = now_ms + TAKEOVER_AGENTS_MS; /* The join takes a moment. */
+    }
+    takeover->in_use = takeover->record.phase == TAKEOVER_NONE && !takeover->established &&
+                       !daemon->config->takeover && takeover_has_ttl_session(server);
+    const bool contested = server_takeover_contested(server);
+
+    if (contested && !takeover->warned) {
+        log_write(
+            LOG_WARN, "agent.server",
+            "not serving Consul's agents because a Consul server is a member, but this cluster has "
+            "sessions of its own; stop that server and force-leave it: see=docs/how-to/upgrade.md");
+    }
+    takeover->warned = contested;
     const bool standby = takeover_is_standby(server);
     const bool served = !takeover->standby || takeover->handover;
 
@@ -354,18 +436,23 @@ static void takeover_advertise(struct server *server)
     } else if (phase == TAKEOVER_ESTABLISHED && takeover->standby) {
         phase = TAKEOVER_STANDBY;
     }
+    const bool defers = phase == TAKEOVER_NONE ||
+                        (takeover->record.phase == TAKEOVER_ESTABLISHED && takeover->standby);
+
     /* A server is never hidden after it was visible, because Consul's agents would keep it in their
      * lists even after it has failed. */
-    membership_takeover(
-        daemon->membership,
-        &(struct membership_takeover){
-            .phase = phase == TAKEOVER_NONE ? NULL : takeover_phase_name(phase),
-            .hidden =
-                (daemon->config->takeover || takeover->record.hidden) && phase <= TAKEOVER_STANDBY,
-            .defers = takeover->record.phase == TAKEOVER_ESTABLISHED && takeover->standby,
-            .wary = phase == TAKEOVER_NONE && !takeover->consul.any &&
-                    !membership_expels(daemon->membership),
-            .settings = takeover->standby ? v1_takeover_digest(&daemon->v1) : 0});
+    membership_takeover(daemon->membership,
+                        &(struct membership_takeover){
+                            .phase = phase != TAKEOVER_NONE ? takeover_phase_name(phase)
+                                     : takeover->in_use     ? takeover_tag_in_use
+                                                            : NULL,
+                            .hidden = (daemon->config->takeover || takeover->record.hidden) &&
+                                      phase <= TAKEOVER_STANDBY,
+                            .defers = defers,
+                            .screens = defers && takeover_screens(server),
+                            .wary = phase == TAKEOVER_NONE && !takeover->consul.any &&
+                                    !membership_expels(daemon->membership),
+                            .settings = takeover->standby ? v1_takeover_digest(&daemon->v1) : 0});
 }
 
 void server_takeover_turn(struct server *server)
@@ -380,6 +467,11 @@ void server_takeover_turn(struct server *server)
                server->takeover.consul.any) {
         /* Otherwise a server that starts without `takeover` would expel Consul's servers. */
         takeover_give_way(server, false);
+    } else if (server->takeover.record.phase == TAKEOVER_RETURNING &&
+               server->takeover.consul.alive) {
+        /* A Consul server that joins before the copy is complete must be expelled. The write fails
+         * if the copy is complete and this server has only missed that. */
+        takeover_record(server, TAKEOVER_SWITCHED, false);
     }
     takeover_advertise(server);
     takeover_release(server);
@@ -418,6 +510,7 @@ static void takeover_on_wake(struct watch *watch)
 void server_takeover_start(struct server *server)
 {
     server->takeover.watch.on_wake = takeover_on_wake;
+    server->takeover.started_ms = uv_now(server->daemon.loop);
     takeover_read(server);
     server_takeover_turn(server);
 }

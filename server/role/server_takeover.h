@@ -19,7 +19,7 @@ struct server_takeover {
     struct watch watch;     /* keeps `record` current */
     struct {
         bool counted; /* the other fields reflect the current gossip member list */
-        bool any;
+        bool any, alive;
         uint64_t left_ms; /* when the last of them left, or UINT64_MAX if one has not left */
     } consul;             /* the members that are Consul servers */
     bool standby;
@@ -31,6 +31,13 @@ struct server_takeover {
      * `probation_ms` has passed since `used_ms`. */
     bool established;
     uint64_t used_ms, probation_ms;
+    /* The cluster is not established yet, but has sessions with a TTL. They are being renewed or
+     * will soon expire. */
+    bool in_use;
+    bool warned; /* The log says that server_takeover_contested is true. */
+    uint64_t started_ms;
+    /* Until then, a Consul server that a postponed join has found counts like a member. */
+    uint64_t postponed_end_ms;
     uint64_t propose_ms; /* earliest time of the next proposal; UINT64_MAX while one is in flight */
     LIST_HEAD(, takeover_waiter) waiters; /* requests that wait for the handover to end */
 };
@@ -42,6 +49,9 @@ void server_takeover_start(struct server *server);
 void server_takeover_turn(struct server *server);
 /* Returns whether the server is in standby, taking the latest changes of members into account. */
 bool server_takeover_standby(struct server *server);
+/* Returns whether the server serves its own clients although Consul's agents belong to a Consul
+ * server. Call server_takeover_standby first. */
+bool server_takeover_contested(const struct server *server);
 /* Fails the waiting requests and stops watching the record. Safe to call if never started. */
 void server_takeover_stop(struct server *server);
 /* The callback for http_options.gate, with the server as its context. */

@@ -194,6 +194,21 @@ static json_t *debug_security(const struct config *config)
                      rpc->verify_server_hostname);
 }
 
+/* Consul 1.12 and later report these settings only here. */
+static json_t *debug_acl_resolver(const struct config *config)
+{
+    static const char *const down_policies[] = {[ACL_DOWN_EXTEND_CACHE] = "extend-cache",
+                                                [ACL_DOWN_DENY] = "deny",
+                                                [ACL_DOWN_ALLOW] = "allow"};
+    const struct acl_settings *acl = &config->acl;
+
+    return json_pack("{s:{s:b, s:s, s:s, s:o, s:s, s:s}}", "ACLResolverSettings", "ACLsEnabled",
+                     acl->enabled, "ACLDefaultPolicy", acl->allow ? "allow" : "deny",
+                     "ACLDownPolicy", down_policies[acl->down_policy], "ACLTokenTTL",
+                     debug_duration(acl->ttl_ms * MS_NS), "Datacenter", config->datacenter,
+                     "NodeName", config->node_name);
+}
+
 /* Reports which of Consul's optional features are enabled, because clients look for these fields.
  * Of these features, Proconsul has only the web UI. */
 static json_t *debug_features(const struct config *config)
@@ -206,10 +221,10 @@ static json_t *debug_features(const struct config *config)
 void v1_agent_put_config(struct buffer *out, const struct v1 *v1)
 {
     json_t *debug = json_object();
-    json_t *const parts[] = {debug_identity(v1),         debug_network(v1->config),
-                             debug_wan(v1->config),      debug_dns(v1->config),
-                             debug_limits(v1->config),   debug_telemetry(v1->config),
-                             debug_security(v1->config), debug_features(v1->config)};
+    json_t *const parts[] = {
+        debug_identity(v1),         debug_network(v1->config),  debug_wan(v1->config),
+        debug_dns(v1->config),      debug_limits(v1->config),   debug_telemetry(v1->config),
+        debug_security(v1->config), debug_features(v1->config), debug_acl_resolver(v1->config)};
 
     for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++) {
         out->failed = out->failed || json_object_update_new(debug, parts[i]) != 0;

@@ -45,6 +45,8 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
             self.reply(200, fake.describe())
         elif path == "/v1/snapshot":
             self.reply(*((500, b"broken") if fake.left and fake.breaks else (200, archive([(2, key), *fake.records]))))
+        elif path == "/v1/acl/token/self":
+            self.reply(*((200, {"AccessorID": "sent"}) if "X-Consul-Token" in self.headers else fake.default_token))
         elif fake.left:
             self.reply(500, b"No cluster leader")
         elif path == "/v1/agent/members":
@@ -77,6 +79,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         super().__init__((self.address, HTTP_PORT), FakeConsulApi)
         self.left = self.breaks = self.apart = self.heir = False
         self.value, self.restored, self.records, self.agents, self.wan, self.tags = None, None, [], [], [], {}
+        self.default_token = (403, b"ACL not found")
         self.config = {**vector("debug-config")["DebugConfig"], "LeaveDrainTime": "60s"}
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
@@ -323,10 +326,58 @@ def test_one_server_with_takeover_cannot_give_away_a_cluster_in_use(recorded):
             server.pause()
             odd.config = lambda: {**NewServer.config(odd), "retry_join": [fake.address]}
             odd.start()
-            wait_for("the Consul server", lambda: "old" in members(odd), 60)
+            wait_for("the join to be postponed", lambda: "that pool belongs to Consul" in odd.log(), 60)
             server.resume()
+            wait_for("the join to be refused", lambda: "cannot share members" in odd.log().rpartition("---- started")[2], 60)
+            assert "old" not in members(odd)
             assert wait_for("the record", lambda: odd.get_json("/v1/operator/takeover"), 60)["Phase"] != "standby"
             server.store("a", "")
+
+
+def test_new_servers_that_list_consul_in_retry_join_never_serve():
+    cluster = Cluster(2, {"retry_interval": "1h"}, server_class=PlainServer)
+    with FakeConsul(cluster.servers[0]) as fake:
+        fake.start()
+        for one in cluster.servers:
+            one.config = lambda one=one: {**NewServer.config(one), "retry_join": [fake.address]}
+        with cluster:
+            assert all(in_standby(one) and "old" in members(one) for one in cluster.servers)
+
+
+def test_imported_sessions_keep_a_cluster_out_of_standby_for_as_long_as_they_live():
+    """Version 0.3.0 recorded no phase, so only the sessions distinguish its migrations from its rehearsals."""
+    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        assert server.request("PUT", "/v1/snapshot", archive([(2, {"Key": "a", "ModifyIndex": 7})]))[0] == 200
+        cluster.wait_members()
+        session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
+        fake.start()
+        server.kill()
+        server.config = lambda: {**NewServer.config(server), "retry_join": [fake.address], "retry_interval": "1h"}
+        server.start()
+        wait_for("the Consul server", lambda: "old" in members(server), 60)
+        assert server.request("PUT", "/v1/session/renew/" + session)[0] == 200 and server.put("lock", "", "?acquire=" + session)
+        with pytest.raises(Refused, match="No cluster leader"):
+            Caller(server)("KVS.Get", Key="lock")
+        assert members(server)["old"]["Status"] == ALIVE and server.get_json("/v1/operator/takeover")["Phase"] == "none"
+        assert server.request("PUT", "/v1/session/destroy/" + session)[0] == 200
+        everywhere(cluster, "the standby", in_standby)
+
+
+def test_on_the_way_back_only_a_quorum_expels_a_consul_server():
+    """A server that is cut off cannot know whether the data has been returned to Consul."""
+    with Cluster(2, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server, other = cluster.servers
+        wait_for("the phase", lambda: server.request("PUT", "/v1/operator/takeover?phase=returning&cas=0")[0] == 200, 60)
+        everywhere(cluster, "the tag", lambda one: members(one)[one.name]["Tags"].get("takeover") == "returning")
+        assert "cannot share members" in join_as_pool(server)
+        other.kill()
+        with running(gossip(cluster, "ours", 3, server.address)):
+            fake.start(cluster.network + "3")
+            wait_for("the Consul server", lambda: members(server).get("old", {}).get("Status") == ALIVE, 60)
+            other.start()
+            wait_for("the expulsion", lambda: members(server).get("old", {}).get("Status") != ALIVE, 60)
+        assert server.get_json("/v1/operator/takeover")["Phase"] == "switched"
 
 
 @pytest.fixture(name="site", scope="module")
@@ -376,6 +427,8 @@ LATER = {"ACLDefaultPolicy": None, "VerifyIncoming": None, "VerifyIncomingRPC": 
     ({}, {"agents": [agent("unseen", "127.0.0.9", ALIVE)]}, "agent unseen (127.0.0.9) would be cut off", "agents"),
     ({}, {"agents": [agent("ancient", "127.0.0.9", build="1.4.0:")]}, "older than Consul 1.8", "agents"),
     ({}, {"wan": [agent("x.dc2", "127.0.0.9", ALIVE, dc="dc2")]}, "do not know its datacenter", "federation"),
+    ({}, {"default_token": (200, {"AccessorID": "theirs"})}, "acl.tokens.default is theirs in Consul, and none", "acl.tokens.default"),
+    ({}, {"default_token": (500, b"")}, "acl.tokens.default is unknown", "acl.tokens.default"),
     ({}, {"tags": {"use_tls": "1"}}, "its certificate could not be read", "certificates"),
 ])
 def test_the_preflight_names_each_obstacle(site, monkeypatch, config, changes, expected, kind):
@@ -404,6 +457,11 @@ def test_the_preflight_compares_the_issuers_of_the_certificates(site, monkeypatc
     with socket.create_server((fake.address, SERVER_PORT)) as listener:
         threading.Thread(target=serve, daemon=True).start()
         assert ("another issuer" if authority else "Ready") in run("rehearse", server)[1]
+
+
+def test_the_acl_settings_are_reported_where_later_versions_have_them(site):
+    settings = site[0].get_json("/v1/agent/self")["DebugConfig"]["ACLResolverSettings"]
+    assert (settings["ACLsEnabled"], settings["ACLDefaultPolicy"], settings["ACLDownPolicy"]) == (True, "deny", "extend-cache")
 
 
 def test_an_agent_with_an_unknown_certificate_is_sent_on_instead_of_being_disconnected(site):

@@ -250,6 +250,8 @@ void gossip_leave(struct gossip *gossip, uint64_t now_us);
 bool gossip_force_leave(struct gossip *gossip, uint64_t now_us, struct slice name, bool prune);
 /* Expels the live members for which gossip_callbacks.is_outcast has become true. */
 void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us);
+/* Sets whether outcasts are tolerated as members. A pool around one is refused nevertheless. */
+void gossip_spare_outcasts(struct gossip *gossip, bool on);
 /* Sets whether a single unknown node may join although it has met an outcast on its way. */
 void gossip_admit_strays(struct gossip *gossip, bool on);
 /* Returns when this node last expelled a node or heard of an expulsion, or 0 if it never has. */

@@ -222,6 +222,7 @@ struct gossip {
      * them. */
     bool newcomer;
     bool admits_strays;   /* set by gossip_admit_strays */
+    bool spares_outcasts; /* set by gossip_spare_outcasts */
     uint64_t expelled_us; /* when any member last expelled a node, or 0 if none has */
     struct outgoing out;
     struct buffer scratch; /* temporary buffer for encoding one message */

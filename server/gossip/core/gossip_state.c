@@ -281,6 +281,11 @@ void gossip_tell_peeked(struct gossip *gossip, const struct message *alive)
     }
 }
 
+void gossip_spare_outcasts(struct gossip *gossip, bool on)
+{
+    gossip->spares_outcasts = on;
+}
+
 void gossip_admit_strays(struct gossip *gossip, bool on)
 {
     gossip->admits_strays = on;
@@ -294,7 +299,7 @@ uint64_t gossip_expelled_us(const struct gossip *gossip)
 void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us)
 {
     gossip->now_us = now_us;
-    for (size_t i = 0; i < gossip->member_count; i++) {
+    for (size_t i = 0; i < gossip->member_count && !gossip->spares_outcasts; i++) {
         const struct gossip_peer *member = gossip->members[i];
 
         if (member->state <= STATE_SUSPECT && is_outcast(gossip, &member->shown)) {
@@ -360,7 +365,7 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         hear_alive_self(gossip, &said);
         return;
     }
-    if (is_outcast(gossip, &said)) {
+    if (!gossip->spares_outcasts && is_outcast(gossip, &said)) {
         expel(gossip, &said);
         return;
     }

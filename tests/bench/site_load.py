@@ -15,6 +15,8 @@ from cluster import HTTP_PORT, wait_for  # importing loads adds tests/e2e to sys
 SCOPES = ("main", "ci", "registry")
 MEMBERS = 3
 PATRONI_HOSTS = len(SCOPES) * MEMBERS
+# Dozens of Consul agents that start together can overload a small machine beyond recovery.
+START_BATCH = 4
 LOOP_WAIT_S = 10
 CHECK_INTERVAL = "2s"
 LOOKUP_INTERVAL_S = 2  # PgBouncer's dns_max_ttl
@@ -122,7 +124,9 @@ class Site:
     def grow(self, count):
         """Starts agents until there are `count`. The first PATRONI_HOSTS of them serve Patroni."""
         first = len(self.cluster.agents)
-        agents = list(enumerate(loads.start_agents(self.cluster, count - first), first))
+        while len(self.cluster.agents) < count:
+            loads.start_agents(self.cluster, min(START_BATCH, count - len(self.cluster.agents)))
+        agents = list(enumerate(self.cluster.agents))[first:]
         for number, agent in agents:
             if number < PATRONI_HOSTS:
                 scope, leader = SCOPES[number // MEMBERS], number % MEMBERS == 0

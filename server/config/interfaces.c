@@ -204,7 +204,7 @@ static uint8_t mask_byte(unsigned bits, size_t index)
 {
     const size_t ones = bits > index * 8 ? bits - index * 8 : 0;
 
-    return ones >= 8 ? 0xff : (uint8_t)(0xff00 >> ones);
+    return (uint8_t)(ones >= 8 ? 0xffU : 0xff00U >> ones);
 }
 
 /* Adds `amount` to the bits behind the first `kept_bits`. The sum wraps around within them. */
@@ -218,7 +218,8 @@ static void address_add(struct cidr *address, unsigned kept_bits, int64_t amount
         const uint8_t extension = amount < 0 ? 0xff : 0;
 
         carry += address->ip[i];
-        carry += place < 8 ? (uint8_t)((uint64_t)amount >> (8 * place)) : extension;
+        carry +=
+            place < 8 ? (unsigned)((uint64_t)amount >> (8 * place) & 0xff) : (unsigned)extension;
         address->ip[i] = (uint8_t)((address->ip[i] & mask) | (carry & (uint8_t)~mask));
         carry >>= 8;
     }

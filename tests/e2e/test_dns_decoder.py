@@ -127,16 +127,14 @@ def test_every_answer_can_be_read_and_fits(server):
         for message in messages():
             if message[:2] == SENTINEL[:2]:
                 continue
-            # One thread responds in order. If the sentinel's response arrives first, the message
-            # got no response.
+            # One thread responds in order, unless a query waits for the list of datacenters. A
+            # message that is not a query must get no response before the sentinel's.
             udp.send(message)
             udp.send(SENTINEL)
-            answer = udp.recv(65535)
-            if answer[:2] == SENTINEL[:2]:
-                assert len(message) < 12 or message[2] & 0x80, message
+            if len(message) < 12 or message[2] & 0x80:
+                assert udp.recv(65535)[:2] == SENTINEL[:2], message
                 continue
-            assert len(message) >= 12 and not message[2] & 0x80, message
-            assert udp.recv(65535)[:2] == SENTINEL[:2]
+            answer, = [response for response in (udp.recv(65535), udp.recv(65535)) if response[:2] != SENTINEL[:2]]
             answered.append((message, check(message, answer, largest(message))))
     assert len(answered) > MUTANTS
     rcodes = {decoded.rcode() for _, decoded in answered}
@@ -145,16 +143,17 @@ def test_every_answer_can_be_read_and_fits(server):
 
 
 def over_tcp(server, answered):
-    """Pipelines the same queries over TCP. The responses must be in order, have the same codes, and
-    not be truncated."""
+    """Pipelines the same queries over TCP. The responses must have the same codes, and must not be
+    truncated. They may come in any order (RFC 7766, section 7)."""
     with socket.create_connection((server.address, DNS_PORT), 30) as tcp:
         stream = tcp.makefile("rb")
         for at in range(0, len(answered), 50):
-            some = answered[at:at + 50]
+            some = [(struct.pack("!H", number) + message[2:], other)
+                    for number, (message, other) in enumerate(answered[at:at + 50])]
             tcp.sendall(b"".join(struct.pack("!H", len(message)) + message for message, _ in some))
-            for message, other in some:
-                size, = struct.unpack("!H", stream.read(2))
-                decoded = check(message, stream.read(size), 65535)
+            responses = sorted(stream.read(*struct.unpack("!H", stream.read(2))) for _ in some)
+            for (message, other), response in zip(some, responses):
+                decoded = check(message, response, 65535)
                 assert decoded.rcode() == other.rcode()
                 assert not decoded.flags & dns.flags.TC
                 assert len(decoded.answer) >= len(other.answer)

@@ -179,6 +179,7 @@ struct sim_node {
 };
 
 struct sim_message {
+    bool past_cut; /* The message has already passed the point at which its link may be cut. */
     struct raft_message message;
     struct sim_entry *entries;
 };
@@ -384,6 +385,7 @@ struct sim_options {
     bool verbose;
     bool full;
     bool fleet; /* test the catalog instead of Raft (sim_fleet.c) */
+    bool split; /* split four voters at most elections in every run (see sim_elected) */
     bool duel;  /* depose the leader repeatedly in every run (see sim_parameters_duel) */
     bool tcp;   /* model TCP in every run (see sim_tcp.c) */
     /* Plants an artificial failure, to test how the simulator itself reports and minimizes

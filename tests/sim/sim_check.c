@@ -12,7 +12,10 @@
 const char *sim_modes(const struct sim_options *options, char *out)
 {
     (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s", options->full ? "" : " --core",
-                   options->fleet ? " --fleet" : "", options->duel ? " --duel" : "",
+                   options->fleet ? " --fleet" : "",
+                   options->duel    ? " --duel"
+                   : options->split ? " --split"
+                                    : "",
                    options->tcp ? " --tcp" : "", options->planted ? " --planted" : "");
     return out;
 }

@@ -53,6 +53,7 @@ static void sim_stretch(struct sim *sim, size_t node)
     for (size_t i = 0; i < count; i++) {
         if (events[i].type == SIM_MESSAGE && events[i].node == node) {
             events[i].at_ms += sim_between(sim, 1, longest_ms);
+            events[i].message->past_cut = true;
         }
         sim_schedule(sim, &events[i]);
     }
@@ -117,7 +118,7 @@ static void sim_depose_cut(struct sim *sim, size_t node)
      * delayed. */
     const bool heard = sim_chance(sim, 3000);
     const bool stretched = sim_chance(sim, 4000);
-    unsigned unheard = sim_chance(sim, 5000) ? 10000 : 7000;
+    const unsigned unheard = sim_chance(sim, 5000) ? 10000 : 7000;
 
     sim_network_heal(sim);
     if (sim_chance(sim, heard ? 6000 : 1000)) {
@@ -125,7 +126,6 @@ static void sim_depose_cut(struct sim *sim, size_t node)
     }
     if (stretched) {
         sim_stretch(sim, node);
-        unheard = sim_chance(sim, 7000) ? 0 : unheard;
     }
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         if (i != node) {

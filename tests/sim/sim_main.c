@@ -93,6 +93,7 @@ static int usage(void)
           "modes:\n"
           "  --core       simulate only the Raft core, without log, store and clients (fast)\n"
           "  --duel       depose leaders repeatedly in every run\n"
+          "  --split      partition four voters during configuration changes in every run\n"
           "  --tcp        model the links as TCP connections in every run\n"
           "  --fleet      test the catalog while machines join, leave and are replaced\n"
           "options:\n"
@@ -116,6 +117,8 @@ static bool arguments_parse(int argc, char **argv, struct arguments *out)
             out->options.fleet = true;
         } else if (strcmp(argv[i], "--planted") == 0) {
             out->options.planted = true;
+        } else if (strcmp(argv[i], "--split") == 0) {
+            out->options.split = true;
         } else if (strcmp(argv[i], "--duel") == 0) {
             out->options.duel = true;
         } else if (strcmp(argv[i], "--tcp") == 0) {

@@ -89,8 +89,8 @@ void sim_deliver(struct sim *sim, struct sim_event *event)
     struct sim_message *carried = event->message;
     struct raft_message *message = &carried->message;
 
-    if (sim->nodes[event->node].raft == NULL ||
-        (!sim->parameters.tcp && sim->blocked[message->from - 1][event->node])) {
+    if (sim->nodes[event->node].raft == NULL || (!sim->parameters.tcp && !carried->past_cut &&
+                                                 sim->blocked[message->from - 1][event->node])) {
         sim->stats.drops++;
         sim_message_free(carried);
         return;

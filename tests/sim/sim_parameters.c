@@ -50,6 +50,10 @@ void sim_parameters_draw(struct sim *sim)
         /* Configuration changes are most dangerous when the voters can split into equal halves. */
         parameters->voter_count = sim_chance(sim, 7000) ? 4 : parameters->voter_count;
     }
+    if (sim->options.split) {
+        parameters->split = 8000;
+        parameters->voter_count = 4;
+    }
     parameters->node_count = parameters->voter_count + (sim_chance(sim, 2500) ? 1 : 0);
     parameters->first_count = parameters->node_count;
     parameters->bootstrap_all = sim_chance(sim, 5000);

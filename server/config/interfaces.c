@@ -517,8 +517,9 @@ int interfaces_unique(struct interfaces *list, const char *selector, struct errm
         const struct interface item = list->items[i];
         const struct interface *last = &list->items[kept > 0 ? kept - 1 : 0];
 
-        if (kept == 0 || (by_name ? strcmp(last->name, item.name)
-                                  : memcmp(&last->address, &item.address, sizeof(item.address)))) {
+        if (kept == 0 ||
+            (by_name ? strcmp(last->name, item.name) != 0
+                     : memcmp(&last->address, &item.address, sizeof(item.address)) != 0)) {
             list->items[kept++] = item;
         }
     }

@@ -546,7 +546,7 @@ static bool back_preflight(struct migration *migration)
             migration_object(
                 migration, NULL,
                 "the Proconsul server %s is down, and would expel the Consul servers "
-                "when it recovers; start it, or remove it for good with `proconsul force-leave`",
+                "when it recovers; start it, or remove it permanently with `proconsul force-leave`",
                 migration_text(member, "Name"));
         }
         /* A release of Consul adds its revision to this tag. */

@@ -243,7 +243,7 @@ static int change_remember(struct catalog_change *change, struct slice node)
     const struct reader older = catalog_recent_changes_at(change->txn, before);
 
     buffer_put_u64(&record, change->index);
-    if (!change->other_node) { /* Otherwise the list starts anew, and caches reread everything. */
+    if (!change->other_node) { /* Otherwise the list is emptied, and caches reread everything. */
         buffer_put_u64(&record, before);
         buffer_put_string(&record, node);
         buffer_append(&record, older.at, (size_t)(older.end - older.at));

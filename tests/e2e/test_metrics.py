@@ -102,7 +102,7 @@ def test_what_only_a_leader_knows_ends_with_its_leadership():
         # The former leader must have the same gauges as a server that has never led.
         wait_for("equal gauges", lambda: set(gauges(leader)) == set(gauges(down)), 60)
         # The Patroni gauges appear only after the new leader's first scan.
-        wait_for("the gauge of DNS", lambda: "consul.dns.staleness" in gauges(leader))
+        wait_for("the gauge of DNS", lambda: "consul.dns.staleness" in gauges(leader), 60)
         assert {name for name in set(gauges(heir)) - set(gauges(leader)) if ".patroni." not in name} == {
             "consul.autopilot.failure_tolerance", "consul.autopilot.healthy",
             "consul.raft.commitNumLogs", "consul.raft.leader.dispatchNumLogs"}

@@ -8,9 +8,16 @@
 #include <stddef.h>
 #include <stdint.h>
 
+/* The CRC instruction can start every cycle but takes three. Long inputs are therefore processed as
+ * three independent stripes of this size at a time. */
+enum { CRC32C_STRIPE_BYTES = 1024 };
+
 struct crc32c {
     bool hardware;
     uint32_t table[8][256]; /* lookup tables for processors without a CRC instruction */
+    /* advances a checksum over CRC32C_STRIPE_BYTES zero bytes, with one lookup for each of its
+     * bytes */
+    uint32_t skip[4][256];
 };
 
 /* Builds the tables and detects hardware support. Cannot fail and allocates nothing. */

@@ -531,7 +531,7 @@ static void test_crc32c_is_castagnolis_by_both_ways(void **state)
     (void)state;
     static struct crc32c fast;
     static struct crc32c slow;
-    uint8_t bytes[600];
+    uint8_t bytes[6 * CRC32C_STRIPE_BYTES + 100];
     crc32c_init(&fast);
     crc32c_init(&slow);
     slow.hardware = false;
@@ -542,9 +542,9 @@ static void test_crc32c_is_castagnolis_by_both_ways(void **state)
     assert_int_equal(crc32c_update(&slow, 0, bytes, 32), 0x62a8ab43);
     assert_int_equal(crc32c_update(&slow, 0, "123456789", 9), 0xe3069283);
     for (size_t i = 0; i < sizeof(bytes); i++) {
-        bytes[i] = (uint8_t)(i * 131 + 7);
+        bytes[i] = (uint8_t)(i * 131 + i / 251);
     }
-    for (size_t from = 0; from < 16; from++) {
+    for (size_t from = 0; from < 8; from++) {
         for (size_t size = 0; size + from < sizeof(bytes); size++) {
             assert_int_equal(crc32c_update(&fast, 99, bytes + from, size),
                              crc32c_update(&slow, 99, bytes + from, size));

@@ -16,9 +16,8 @@ enum {
      * acknowledgement may therefore still need repair. */
     RECORD_BYTES = 17 * 1024,
     POLL_BYTES = 64 * 1024, /* The history is trimmed whenever this much has been written. */
-    KEEP_BYTES = 4096,      /* An empty history larger than this is freed. */
+    UNCOUNTED_BYTES = 4096, /* repair_held_bytes ignores a history of at most this size. */
     IDLE_CHECK_MS = 1000,
-    QUIET_MS = 100, /* A routine write after this much silence is checked only by the next write. */
     NS_PER_MS = 1000000,
 };
 
@@ -103,35 +102,14 @@ static uint64_t repair_delivered(const struct repair *repair)
     return max_u64(repair->out.acked, repair->out.socket_acked);
 }
 
-static struct slice history_between(const struct repair *repair, uint64_t from, uint64_t to)
-{
-    const struct buffer *history = &repair->out.history;
-
-    assert(from <= to);
-    assert(to <= repair->out.end);
-    assert(repair->out.end - from <= history->size);
-    return from == to
-               ? SLICE_EMPTY
-               : slice_from(history->data + (history->size - (repair->out.end - from)), to - from);
-}
-
 /* Discards the history before `offset`, which the peer has received. */
 static void history_trim(struct repair *repair, uint64_t offset)
 {
-    struct buffer *history = &repair->out.history;
-
     if (repair->out.path == REPAIR_PATH_RETURNING) {
         offset = min_u64(offset, repair->out.socket_end); /* TCP will resume there. */
     }
     repair->out.needed = max_u64(repair->out.needed, offset);
-    const struct slice rest = history_between(repair, repair->out.needed, repair->out.end);
-
-    if (rest.size == 0 && history->capacity > KEEP_BYTES) {
-        buffer_deinit(history);
-    } else if (rest.size < history->size / 2) {
-        memmove(history->data, rest.data, rest.size);
-        history->size = rest.size;
-    }
+    repair_history_trim(&repair->out.history, repair->out.needed);
 }
 
 /* Reads what TCP has delivered, and trims the history accordingly. */
@@ -159,8 +137,8 @@ static void repair_on_written(struct stream_write *write, int status)
 {
     struct repair *repair = write->context;
 
-    repair->out.writing = false;
-    buffer_deinit(&repair->out.flying);
+    repair_chunk_release(repair->out.flying);
+    repair->out.flying = NULL;
     if (repair->stream != NULL && status < 0) {
         repair->handlers->on_error(repair, status);
     } else if (repair->stream != NULL) {
@@ -168,21 +146,21 @@ static void repair_on_written(struct stream_write *write, int status)
     }
 }
 
-/* Passes `bytes` to the socket and leaves the buffer empty. Returns 0 or a libuv error code. */
-static int repair_write_socket(struct repair *repair, struct buffer *bytes)
+/* Passes `chunk` to the socket, and keeps a reference if the write does not complete at once.
+ * Returns 0 or a libuv error code. */
+static int repair_write_socket(struct repair *repair, struct repair_chunk *chunk)
 {
-    uv_buf_t rest = stream_part(buffer_slice(bytes));
-    int rc = bytes->size == 0 ? 0 : stream_try_write(repair->stream, &rest, 1);
+    uv_buf_t rest = stream_part(slice_from(chunk->data, chunk->size));
+    int rc = chunk->size == 0 ? 0 : stream_try_write(repair->stream, &rest, 1);
 
-    assert(!repair->out.writing);
+    assert(repair->out.flying == NULL);
     if (rc < 0 && rc != UV_EAGAIN) {
         return rc;
     }
     const size_t written = rc > 0 ? (size_t)rc : 0;
 
-    repair->out.socket_end += bytes->size;
-    if (written == bytes->size) {
-        buffer_clear(bytes);
+    repair->out.socket_end += chunk->size;
+    if (written == chunk->size) {
         return 0;
     }
     rest.base += written;
@@ -190,9 +168,8 @@ static int repair_write_socket(struct repair *repair, struct buffer *bytes)
     repair->out.write = (struct stream_write){.on_written = repair_on_written, .context = repair};
     rc = stream_write(repair->stream, &repair->out.write, &rest, 1);
     if (rc == 0) {
-        repair->out.writing = true;
-        repair->out.flying = *bytes;
-        *bytes = (struct buffer){0};
+        repair->out.flying = chunk;
+        chunk->references++;
     }
     return rc;
 }
@@ -200,7 +177,7 @@ static int repair_write_socket(struct repair *repair, struct buffer *bytes)
 bool repair_is_full(const struct repair *repair)
 {
     return repair->out.path == REPAIR_PATH_SOCKET
-               ? repair->out.writing
+               ? repair->out.flying != NULL
                : repair->out.end - repair->out.needed >= REPAIR_BYPASS_BYTES_MAX;
 }
 
@@ -211,16 +188,39 @@ bool repair_is_unanswered(const struct repair *repair)
 
 size_t repair_queue_bytes(const struct repair *repair)
 {
-    return repair->out.flying.size;
+    return repair->out.flying == NULL ? 0 : repair->out.flying->size;
 }
 
 size_t repair_held_bytes(const struct repair *repair)
 {
-    const struct buffer *history = &repair->out.history;
+    const struct repair_chunk *flying = repair->out.flying;
+    const size_t history_bytes = repair->out.history.held_bytes;
+    const bool outside_history = flying != NULL && flying->references == 1;
 
-    /* The history grows by doubling, so at least half of it has been used. */
-    return repair->out.flying.size +
-           (history->capacity <= KEEP_BYTES ? 0 : max_u64(history->size, history->capacity / 2));
+    return (outside_history ? flying->size : 0) +
+           (history_bytes <= UNCOUNTED_BYTES ? 0 : history_bytes);
+}
+
+/* Adds the next write to the history, and arranges for its delivery to be checked. */
+static void repair_track(struct repair *repair, struct repair_chunk *chunk, bool routine)
+{
+    const bool quiet = routine && repair->due_ms == 0;
+    /* Without a scheduled check, a routine write may have been delivered unnoticed. */
+    const bool unchecked = repair->due_ms == 0 && repair_delivered(repair) < repair->out.end;
+
+    if (unchecked || repair->out.end - repair->out.polled_end >= POLL_BYTES) {
+        (void)repair_poll(repair);
+    }
+    repair_history_append(&repair->out.history, repair->out.end, chunk);
+    const bool delivered = repair_delivered(repair) == repair->out.end;
+
+    if (delivered) {
+        repair->out.checked_delivered = repair->out.end;
+        repair->out.checked_end = repair->out.end + chunk->size;
+    }
+    if (!quiet || !delivered) {
+        repair_schedule(repair, repair_interval_ms(repair));
+    }
 }
 
 int repair_write(struct repair *repair, struct buffer *bytes, bool routine)
@@ -228,38 +228,19 @@ int repair_write(struct repair *repair, struct buffer *bytes, bool routine)
     if (repair_is_full(repair)) {
         return UV_EAGAIN;
     }
+    struct repair_chunk *chunk = repair_chunk_new(bytes);
+
+    if (chunk == NULL) {
+        return UV_ENOMEM;
+    }
     if (repair->agreed) {
-        const bool quiet =
-            routine && repair->due_ms == 0 &&
-            duration_since_ms(repair->out.written_ms, repair_now_ms(repair)) >= QUIET_MS;
-
-        repair->out.written_ms = repair_now_ms(repair);
-        /* Without a scheduled check, a routine write may have been delivered unnoticed. */
-        const bool unchecked = repair->due_ms == 0 && repair_delivered(repair) < repair->out.end;
-
-        if (unchecked || repair->out.end - repair->out.polled_end >= POLL_BYTES) {
-            (void)repair_poll(repair);
-        }
-        if (buffer_reserve(&repair->out.history, bytes->size) == NULL) {
-            return UV_ENOMEM;
-        }
-        buffer_append_slice(&repair->out.history, buffer_slice(bytes));
-        const bool delivered = repair_delivered(repair) == repair->out.end;
-
-        if (delivered) {
-            repair->out.checked_delivered = repair->out.end;
-            repair->out.checked_end = repair->out.end + bytes->size;
-        }
-        if (!quiet || !delivered) {
-            repair_schedule(repair, repair_interval_ms(repair));
-        }
+        repair_track(repair, chunk, routine);
     }
-    repair->out.end += bytes->size;
-    if (repair->out.path == REPAIR_PATH_SOCKET) {
-        return repair_write_socket(repair, bytes);
-    }
-    buffer_clear(bytes);
-    return 0;
+    repair->out.end += chunk->size;
+    const int rc = repair->out.path == REPAIR_PATH_SOCKET ? repair_write_socket(repair, chunk) : 0;
+
+    repair_chunk_release(chunk);
+    return rc;
 }
 
 /* --- sending datagrams --- */
@@ -313,9 +294,12 @@ static bool repair_send_block(struct repair *repair, uint64_t offset)
         (!rate_take(&repair->repairs->budget, &total, now_ms * NS_PER_MS) && !exempt)) {
         return false;
     }
+    char block[REPAIR_BLOCK_BYTES];
+
+    repair_history_read(&repair->out.history, offset, end - offset, block);
     repair_send(repair, (struct repair_packet){.time_ms = (uint32_t)now_ms,
                                                .offset = offset,
-                                               .data = history_between(repair, offset, end)});
+                                               .data = slice_from(block, end - offset)});
     return true;
 }
 
@@ -434,8 +418,30 @@ static void repairs_on_timer(uv_timer_t *timer)
 
 /* --- receiving --- */
 
+/* Cancels the scheduled check if TCP has delivered everything. A response usually shows that, and
+ * asking TCP now is much cheaper than waking up for the check. */
+static void repair_settle(struct repair *repair)
+{
+    struct repairs *repairs = repair->repairs;
+
+    /* Only the check can handle loss, or tell the owner that a large history has been freed. */
+    if (repair->due_ms == 0 || repair->lost_ms != 0 || repair->out.stalled ||
+        repair->out.path != REPAIR_PATH_SOCKET || repair_held_bytes(repair) > 0 ||
+        repair_poll(repair).queued_bytes > 0) {
+        return;
+    }
+    repair->due_ms = 0;
+    repair->out.tries = 0;
+    TAILQ_REMOVE(&repairs->scheduled, repair, schedule);
+    if (TAILQ_EMPTY(&repairs->scheduled)) {
+        repairs->due_ms = 0;
+        (void)uv_timer_stop(&repairs->timer);
+    }
+}
+
 size_t repair_read(struct repair *repair, size_t count)
 {
+    repair_settle(repair);
     const size_t known = min_u64(repair->in.received - repair->in.socket_at, count);
 
     repair->in.socket_at += count;
@@ -501,12 +507,32 @@ static void repair_take_data(struct repair *repair, const struct repair_packet *
     }
 }
 
+/* Passes the data that has bypassed the socket and is still unacknowledged to the socket. Returns 0
+ * or a libuv error code. */
+static int repair_resume_socket(struct repair *repair)
+{
+    const size_t size = repair->out.end - repair->out.socket_end;
+    struct buffer rest = {0};
+    struct repair_chunk *chunk = NULL;
+
+    if (buffer_reserve(&rest, size) != NULL) {
+        repair_history_read(&repair->out.history, repair->out.socket_end, size, rest.data);
+        rest.size = size;
+        chunk = repair_chunk_new(&rest);
+    }
+    const int rc = chunk == NULL ? UV_ENOMEM : repair_write_socket(repair, chunk);
+
+    repair_chunk_release(chunk);
+    buffer_deinit(&rest);
+    return rc;
+}
+
 /* Returns from the bypass to TCP, in two steps. When the peer has read all that TCP carries, this
  * end announces how many bytes TCP will skip. When the peer has confirmed that, TCP resumes.
  * Returns 0 or a libuv error code. */
 static int repair_return(struct repair *repair, const struct repair_packet *packet)
 {
-    if (repair->out.path == REPAIR_PATH_BYPASS && !repair->out.writing &&
+    if (repair->out.path == REPAIR_PATH_BYPASS && repair->out.flying == NULL &&
         packet->socket_at == repair->out.socket_end) {
         repair->out.skip += repair->out.acked - repair->out.socket_end;
         repair->out.socket_end = repair->out.acked;
@@ -516,14 +542,8 @@ static int repair_return(struct repair *repair, const struct repair_packet *pack
     if (repair->out.path != REPAIR_PATH_RETURNING || packet->skip_seen != repair->out.skip) {
         return 0;
     }
-    struct buffer rest = {0};
-
-    buffer_append_slice(&rest, history_between(repair, repair->out.socket_end, repair->out.end));
     repair->out.path = REPAIR_PATH_SOCKET;
-    const int rc = rest.failed ? UV_ENOMEM : repair_write_socket(repair, &rest);
-
-    buffer_deinit(&rest);
-    return rc;
+    return repair_resume_socket(repair);
 }
 
 static void repair_take_ack(struct repair *repair, const struct repair_packet *packet)
@@ -630,7 +650,7 @@ void repair_start(struct repair *repair, struct stream *stream, size_t consumed,
                   const struct repair_handlers *handlers, void *context)
 {
     assert(repair->stream == NULL);
-    assert(!repair->out.writing);
+    assert(repair->out.flying == NULL);
     *repair = (struct repair){.handlers = handlers,
                               .context = context,
                               .stream = stream,
@@ -645,7 +665,7 @@ void repair_stop(struct repair *repair)
             TAILQ_REMOVE(&repair->repairs->scheduled, repair, schedule);
         }
     }
-    buffer_deinit(&repair->out.history);
+    repair_history_trim(&repair->out.history, UINT64_MAX);
     free(repair->in.blocks);
     repair->in.blocks = NULL;
     repair->repairs = NULL;

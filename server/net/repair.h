@@ -22,6 +22,7 @@
 
 #include "kv/util/buffer.h"
 #include "server/base/rate.h"
+#include "server/net/repair_history.h"
 #include "server/net/repair_packet.h"
 #include "server/net/stream.h"
 
@@ -123,11 +124,9 @@ struct repair {
         uint64_t repeated;     /* End of the data that the current round has repeated. */
         uint64_t checked_end, checked_delivered; /* The state at the last check. */
         uint64_t skip;                           /* See repair_packet.skip. */
-        /* A copy of the stream up to `end`. The bytes before `needed` await removal. */
-        struct buffer history;
+        struct repair_history history;           /* The stream from `needed` to `end`, or more. */
         uint64_t needed;
         uint64_t polled_end; /* `end` when TCP's state was last read. */
-        uint64_t written_ms; /* When the owner last wrote. */
         unsigned tries;      /* Rounds since the last reply or progress. */
         bool stalled;        /* The last check found overdue data. */
         enum {
@@ -135,9 +134,8 @@ struct repair {
             REPAIR_PATH_BYPASS,    /* New data travels only in datagrams. */
             REPAIR_PATH_RETURNING, /* The same, until the peer has confirmed `skip`. */
         } path;
-        struct buffer flying; /* Data that the socket did not accept at once. */
+        struct repair_chunk *flying; /* The write that the socket has not completed, or NULL. */
         struct stream_write write;
-        bool writing;
     } out;
 
     struct {
@@ -175,7 +173,8 @@ void repair_accept(struct repair *repair, struct slice offer);
  * means that nothing was written, and that on_writable will be called.
  *
  * `routine` says that the owner will write again if the peer does not react, as
- * with heartbeats. On a quiet connection without loss, no timer then checks the delivery. */
+ * with heartbeats. If all earlier data has been delivered without loss, no timer then checks the
+ * delivery. */
 int repair_write(struct repair *repair, struct buffer *bytes, bool routine);
 /* Returns true if repair_write would return UV_EAGAIN. */
 bool repair_is_full(const struct repair *repair);
@@ -184,7 +183,7 @@ bool repair_is_full(const struct repair *repair);
 bool repair_is_unanswered(const struct repair *repair);
 /* Returns the size of the write that the socket has not completed yet, or 0. */
 size_t repair_queue_bytes(const struct repair *repair);
-/* Returns the memory that the output holds: the incomplete write, and the copy of the data that
+/* Returns the memory that the output holds: the incomplete write, and the data that
  * the peer may not have yet. on_writable is called when it has shrunk. */
 size_t repair_held_bytes(const struct repair *repair);
 /* Reports that `count` bytes were read from the socket. Returns how many of them, from the start,

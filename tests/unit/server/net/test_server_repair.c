@@ -342,7 +342,7 @@ static void a_clean_connection_sends_no_datagrams(void **state)
     assert_all_delivered();
     assert_int_equal(ends[0].sent + ends[1].sent, 0);
     assert_int_equal(ends[0].timer_ms, 0);
-    assert_true(ends[0].repair.out.history.capacity <= 4096);
+    assert_true(ends[0].repair.out.history.held_bytes <= 4096);
     close_ends();
 }
 

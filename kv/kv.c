@@ -3,6 +3,7 @@
 #include "kv/kv.h"
 
 #include <assert.h>
+#include <endian.h>
 
 #include "kv/journal_hook.h"
 
@@ -38,30 +39,32 @@ int kv_entry_decode(struct slice key, struct slice record, struct kv_entry *out)
     return STORE_OK;
 }
 
-void kv_entry_encode(struct buffer *out, const struct kv_entry *entry)
+static void kv_entry_encode_head(const struct kv_entry *entry, char head[KV_RECORD_HEAD_BYTES])
 {
+    const uint64_t numbers[] = {htole64(entry->flags), htole64(entry->lock_index),
+                                htole64(entry->create_index), htole64(entry->modify_index)};
+
     assert(entry->create_index > 0);
     assert(entry->create_index <= entry->modify_index);
-    (void)buffer_reserve(out, KV_RECORD_HEAD_BYTES + entry->value.size);
-    buffer_put_u64(out, entry->flags);
-    buffer_put_u64(out, entry->lock_index);
-    buffer_put_u64(out, entry->create_index);
-    buffer_put_u64(out, entry->modify_index);
-    buffer_append(out, entry->session.bytes, UUID_BYTES);
+    memcpy(head, numbers, sizeof(numbers));
+    memcpy(head + sizeof(numbers), entry->session.bytes, UUID_BYTES);
+}
+
+void kv_entry_encode(struct buffer *out, const struct kv_entry *entry)
+{
+    char head[KV_RECORD_HEAD_BYTES];
+
+    kv_entry_encode_head(entry, head);
+    buffer_append(out, head, sizeof(head));
     buffer_append_slice(out, entry->value);
 }
 
 static int kv_entry_put(struct store_txn *txn, const struct kv_entry *entry)
 {
-    struct buffer record = {0};
-    int rc = STORE_ENOMEM;
+    char head[KV_RECORD_HEAD_BYTES];
 
-    kv_entry_encode(&record, entry);
-    if (!record.failed) {
-        rc = store_put(txn, STORE_KV, entry->key, buffer_slice(&record));
-    }
-    buffer_deinit(&record);
-    return rc;
+    kv_entry_encode_head(entry, head);
+    return store_put_parts(txn, STORE_KV, entry->key, slice_from(head, sizeof(head)), entry->value);
 }
 
 /* --- reading --- */

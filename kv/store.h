@@ -251,6 +251,10 @@ int store_get(struct store_txn *txn, enum store_table table, struct slice key, s
  * read from this transaction. Returns STORE_EFULL if the size limit is reached. After a failure,
  * the caller must abort the transaction. */
 int store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value);
+/* Like store_put, for the value that consists of `head` followed by `tail`. It saves the caller
+ * from copying a large value in order to join the two. */
+int store_put_parts(struct store_txn *txn, enum store_table table, struct slice key,
+                    struct slice head, struct slice tail);
 /* Deletes a record. Returns STORE_ENOTFOUND if the key does not exist. */
 int store_delete(struct store_txn *txn, enum store_table table, struct slice key);
 /* Gets the number of records in a table without scanning it. Returns 0 or a store error. */

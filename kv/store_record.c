@@ -138,16 +138,24 @@ static int store_level_get(struct store_txn *txn, const struct store_level *leve
     return STORE_OK;
 }
 
-static int store_level_put_flags(struct store_txn *txn, const struct store_level *level,
-                                 struct slice piece, struct slice value, unsigned flags)
+/* Stores a record whose value is `head` followed by `tail`. */
+static int store_level_put_parts(struct store_txn *txn, const struct store_level *level,
+                                 struct slice piece, struct slice head, struct slice tail,
+                                 unsigned flags)
 {
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, level, piece);
-    MDB_val mdb_value = {value.size, (void *)(uintptr_t)value.data};
+    MDB_val mdb_value = {head.size + tail.size, NULL};
     MDB_cursor *cursor;
     int rc = store_place(txn, level, &cursor);
 
-    rc = rc != 0 ? rc : mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags);
+    rc = rc != 0 ? rc : mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags | MDB_RESERVE);
+    if (rc == 0 && head.size > 0) {
+        memcpy(mdb_value.mv_data, head.data, head.size);
+    }
+    if (rc == 0 && tail.size > 0) {
+        memcpy((char *)mdb_value.mv_data + head.size, tail.data, tail.size);
+    }
     if (rc == 0 && level->table == STORE_KV) {
         store_count_page(txn, cursor);
     }
@@ -157,7 +165,7 @@ static int store_level_put_flags(struct store_txn *txn, const struct store_level
 static int store_level_put(struct store_txn *txn, const struct store_level *level,
                            struct slice piece, struct slice value)
 {
-    return store_level_put_flags(txn, level, piece, value, 0);
+    return store_level_put_parts(txn, level, piece, value, SLICE_EMPTY, 0);
 }
 
 static int store_level_delete(struct store_txn *txn, const struct store_level *level,
@@ -279,7 +287,7 @@ static int store_folder_make(struct store_txn *txn, const struct store_level *le
 }
 
 static int store_put_long(struct store_txn *txn, enum store_table table, struct slice key,
-                          struct slice value)
+                          struct slice head, struct slice tail)
 {
     struct store_level level = store_level_table(txn->store, table);
     struct slice rest = key;
@@ -306,7 +314,7 @@ static int store_put_long(struct store_txn *txn, enum store_table table, struct 
     } else if (rc != 0) {
         return rc;
     }
-    rc = store_level_put(txn, &level, rest, value);
+    rc = store_level_put_parts(txn, &level, rest, head, tail, 0);
     return rc != 0 ? rc : store_surplus_add(txn, table, surplus);
 }
 
@@ -396,9 +404,9 @@ static bool store_table_is_bookkeeping(enum store_table table)
 }
 
 /* Returns an upper estimate of the space that a new record takes. */
-static uint64_t store_record_bytes(const struct store *store, struct slice key, struct slice value)
+static uint64_t store_record_bytes(const struct store *store, struct slice key, size_t value_bytes)
 {
-    uint64_t bytes = (uint64_t)key.size + value.size + STORE_LMDB_RECORD_BYTES;
+    uint64_t bytes = (uint64_t)key.size + value_bytes + STORE_LMDB_RECORD_BYTES;
 
     if (bytes > store->page_bytes / 4) {
         bytes += store->page_bytes; /* A large record needs overflow pages. */
@@ -410,10 +418,10 @@ static uint64_t store_record_bytes(const struct store *store, struct slice key, 
  * Above the limit, only two kinds of put are allowed: replacing a value with one that is no larger,
  * and writing to a table that deletions need. */
 static int store_put_fits(struct store_txn *txn, enum store_table table, struct slice key,
-                          struct slice value)
+                          size_t value_bytes)
 {
     const struct store *store = txn->store;
-    const uint64_t record_bytes = store_record_bytes(store, key, value);
+    const uint64_t record_bytes = store_record_bytes(store, key, value_bytes);
     struct slice previous;
 
     if (txn->used_bytes + record_bytes > store->limit_bytes) {
@@ -423,7 +431,7 @@ static int store_put_fits(struct store_txn *txn, enum store_table table, struct 
     }
     if (txn->used_bytes + record_bytes > store->limit_bytes && !store_table_is_bookkeeping(table)) {
         const int rc = store_get(txn, table, key, &previous);
-        if (rc != 0 || previous.size < value.size) {
+        if (rc != 0 || previous.size < value_bytes) {
             return rc == 0 || rc == STORE_ENOTFOUND ? STORE_EFULL : rc;
         }
     }
@@ -433,11 +441,17 @@ static int store_put_fits(struct store_txn *txn, enum store_table table, struct 
 
 int store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value)
 {
+    return store_put_parts(txn, table, key, value, SLICE_EMPTY);
+}
+
+int store_put_parts(struct store_txn *txn, enum store_table table, struct slice key,
+                    struct slice head, struct slice tail)
+{
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
     txn->tables_written |= UINT64_C(1) << table;
 
-    const int rc = store_put_fits(txn, table, key, value);
+    const int rc = store_put_fits(txn, table, key, head.size + tail.size);
     if (rc != 0) {
         if (txn->failure == 0) {
             txn->failure = rc;
@@ -445,10 +459,10 @@ int store_put(struct store_txn *txn, enum store_table table, struct slice key, s
         return rc;
     }
     if (key.size >= STORE_KEY_INLINE_BYTES) {
-        return store_put_long(txn, table, key, value);
+        return store_put_long(txn, table, key, head, tail);
     }
     const struct store_level level = store_level_table(txn->store, table);
-    return store_level_put(txn, &level, key, value);
+    return store_level_put_parts(txn, &level, key, head, tail, 0);
 }
 
 int store_append(struct store_txn *txn, enum store_table table, struct slice key,
@@ -457,13 +471,13 @@ int store_append(struct store_txn *txn, enum store_table table, struct slice key
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
     if (key.size >= STORE_KEY_INLINE_BYTES) {
-        return store_put_long(txn, table, key, value);
+        return store_put_long(txn, table, key, value, SLICE_EMPTY);
     }
     /* MDB_APPEND requires that this key sorts after all records in the table. That holds even if
      * long keys were added before, because each is represented in the table by its first chunk,
      * which sorts no later than the long key itself. */
     const struct store_level level = store_level_table(txn->store, table);
-    return store_level_put_flags(txn, &level, key, value, MDB_APPEND);
+    return store_level_put_parts(txn, &level, key, value, SLICE_EMPTY, MDB_APPEND);
 }
 
 int store_delete(struct store_txn *txn, enum store_table table, struct slice key)

@@ -39,9 +39,16 @@ static void json_put_escape(struct buffer *out, unsigned char c)
     }
 }
 
+/* Returns true if Go's encoder copies the byte unchanged. One bit test replaces seven comparisons.
+ */
 static bool json_is_plain(unsigned char c)
 {
-    return c >= 0x20 && c < 0x80 && c != '"' && c != '\\' && c != '<' && c != '>' && c != '&';
+    static const uint64_t plain[4] = {
+        UINT64_MAX << 0x20 & ~(1ULL << '"' | 1ULL << '&' | 1ULL << '<' | 1ULL << '>'),
+        ~(1ULL << ('\\' - 64)),
+    };
+
+    return (plain[c / 64] >> c % 64 & 1) != 0;
 }
 
 void json_put_string(struct buffer *out, struct slice text)

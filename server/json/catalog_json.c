@@ -140,7 +140,10 @@ static void catalog_json_extra(struct buffer *out, const struct catalog_service 
         if (text == NULL && members[i].fallback == NULL) {
             continue;
         }
-        buffer_printf(out, ",\"%s%s\":", prefix, members[i].name);
+        buffer_append_text(out, ",\"");
+        buffer_append_text(out, prefix);
+        buffer_append_text(out, members[i].name);
+        buffer_append_text(out, "\":");
         buffer_append_text(out, text == NULL ? members[i].fallback : text);
         free(text);
     }

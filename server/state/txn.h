@@ -67,7 +67,7 @@ struct txn_op {
     struct slice session;       /* The session ID as the client sent it. */
     struct slice session_fault; /* For lock: why the session ID is malformed, or empty. */
     /* The record for a node, service or check operation. A service or check record includes its
-     * node's name. */
+     * node's name. txn_op_next leaves these members unset for TXN_KV. */
     struct catalog_node node;
     struct catalog_service service;
     struct catalog_check check;

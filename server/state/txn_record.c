@@ -3,6 +3,8 @@
 #include "server/state/txn_internal.h"
 
 #include <assert.h>
+#include <stddef.h>
+#include <string.h>
 
 /* --- verbs --- */
 
@@ -137,8 +139,10 @@ bool txn_op_next(struct reader *it, struct txn_op *op)
     if (it->failed || it->at == it->end) {
         return false;
     }
-    *op = (struct txn_op){0};
     const uint8_t kind = reader_u8(it);
+
+    /* Clearing the large catalog records would cost more than decoding a KV operation. */
+    memset(op, 0, kind == TXN_KV ? offsetof(struct txn_op, node) : sizeof(*op));
     const uint8_t verb = reader_u8(it);
     op->verb_text = reader_string(it);
     op->index = reader_u64(it);

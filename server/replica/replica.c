@@ -426,17 +426,22 @@ static void replica_turn(struct replica *replica)
     replica_write_turn(replica);
     replica_read_turn(replica);
     replica_session_turn(replica);
+    const bool sweeps = duration_since_ms(replica->loop.last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS;
+
+    if (sweeps) {
+        /* These announcements share a packet with the heartbeat or its response. */
+        replica_disk_turn(replica, now_ms);
+        replica_space_turn(replica, now_ms);
+        replica_failure_report_turn(replica, now_ms);
+        replica_peer_status_turn(replica, now_ms);
+    }
     /* Send the queued messages and start the log write before applying entries, so that replication
      * does not wait for the local apply. */
     replica_pace_send(replica);
     wal_uncork(replica->wal);
     replica_apply(replica);
-    if (duration_since_ms(replica->loop.last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS) {
+    if (sweeps) {
         replica->loop.last_sweep_ms = now_ms;
-        replica_disk_turn(replica, now_ms);
-        replica_space_turn(replica, now_ms);
-        replica_failure_report_turn(replica, now_ms);
-        replica_peer_status_turn(replica, now_ms);
         replica_write_sweep(replica, now_ms);
         replica_read_sweep(replica, now_ms);
         replica_session_sweep(replica, now_ms);

@@ -15,17 +15,16 @@ enum {
     PACE_BATCH_US_MAX = 3000, /* longest time that a busy leader delays a write to batch it */
     PACE_BATCH_WRITES = 256,  /* a batch with this many writes is proposed immediately */
     PACE_LULL_US = 200,       /* stop waiting for more writes if none arrives for this long */
-    /* Longest time that a busy leader delays telling a follower about a new commit index. */
-    PACE_NOTICE_US_MAX = 200,
-    /* how long a busy leader delays entries for a follower that is not needed for a quorum */
-    PACE_ENTRIES_US = 1000,
-    /* Otherwise such entries wait for their commit, so that the follower wakes up once for both,
-     * but no longer than this. */
+    /* While batches follow each other within this time, a follower's entries and commit index wait
+     * this long for the next batch, unless a quorum or a client needs them. Together with the
+     * follower's sync, it stays below the 5 ms by which stale reads may lag. */
+    PACE_STEADY_US = 4000,
+    /* Otherwise, entries that are not needed for a quorum wait for their commit, so that the
+       follower wakes up once for both, but no longer than this. */
     PACE_LONE_US = 2000,
     /* A consistent read makes the leader send heartbeats to confirm its leadership. A follower that
      * is not needed for a quorum gets such heartbeats no more often than once in this time. */
     PACE_ROUNDS_US = 5000,
-    PACE_ENTRIES_MANY = 32, /* a message with this many entries is never delayed */
     PACE_BUSY_US = 400,  /* the leader is busy if a write follows the last batch within this time */
     PACE_ANSWER_US = 12, /* estimated time to apply a write and respond to its client */
     /* A server counts as busy with reads if one request for the leader's commit index covers at
@@ -99,9 +98,10 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
     const uint64_t now_ns = uv_hrtime();
 
     if (waiting > 0 && pace->waiting == 0) {
+        const bool busy = pace->flying > 0 || now_ns < pace_after(pace->stirred_ns, PACE_BUSY_US);
+
         pace->since_ns = now_ns;
-        pace->busy = pace->flying > 0 || now_ns < pace_after(pace->stirred_ns, PACE_BUSY_US);
-        pace->expected = pace->busy ? pace->expected : 0;
+        pace->expected = busy ? pace->expected : 0;
     }
     pace->stirred_ns = waiting > pace->waiting ? now_ns : pace->stirred_ns;
     pace->waiting = waiting;
@@ -112,6 +112,8 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
         (raft_configuration(replica->raft)->count > 1 && now_ns < pace_batch_due_ns(pace))) {
         return true;
     }
+    pace->steady = now_ns < pace_after(pace->proposed_ns, PACE_STEADY_US);
+    pace->proposed_ns = now_ns;
     pace->flying += waiting;
     pace->waiting = 0;
     return false;
@@ -199,12 +201,21 @@ void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index la
     }
 }
 
+static bool pace_is_awaiting(const struct replica_paced *follower)
+{
+    return follower->told_index < follower->awaited_index;
+}
+
 static bool pace_is_ahead(const struct replica_paced *a, const struct replica_paced *b)
 {
     if (a->match_index != b->match_index) {
         return a->match_index > b->match_index;
     }
-    return a->round != b->round ? a->round > b->round : a->order < b->order;
+    if (a->round != b->round) {
+        return a->round > b->round;
+    }
+    /* A follower whose client is waiting gets its entries immediately in any case. */
+    return pace_is_awaiting(a) != pace_is_awaiting(b) ? pace_is_awaiting(a) : a->order < b->order;
 }
 
 /* Returns whether this follower is among the fastest voters, which together with the leader form a
@@ -238,17 +249,16 @@ uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message 
 
     follower->told_index = message->commit_index;
     follower->sent_ns = uv_hrtime();
-    if (before.told_index < before.awaited_index || message->entry_count >= PACE_ENTRIES_MANY ||
-        (message->round != 0 && pace_is_needed(replica, follower))) {
+    if (pace_is_awaiting(&before) || (message->round != 0 && pace_is_needed(replica, follower))) {
         return PEERS_AT_ONCE;
     }
     if (!commits && message->entry_count == 0) {
         return pace_after(before.sent_ns, PACE_ROUNDS_US);
     }
-    if (!replica->pace.busy) {
+    if (!replica->pace.steady) {
         return commits ? PEERS_AT_ONCE : pace_after(follower->sent_ns, PACE_LONE_US);
     }
-    return pace_after(follower->sent_ns, commits ? PACE_NOTICE_US_MAX : PACE_ENTRIES_US);
+    return pace_after(follower->sent_ns, PACE_STEADY_US);
 }
 
 void replica_pace_close(struct replica *replica)

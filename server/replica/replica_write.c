@@ -193,6 +193,9 @@ void replica_on_propose(struct replica *replica, raft_id from, struct slice payl
         replica_fatal("out of memory");
     }
     replica->writes.remote[replica->writes.remote_count++] = batch;
+    /* The exact index is not known yet, but the follower must count as waiting when the entries are
+     * sent. */
+    replica_pace_forwarded(replica, from, raft_last_index(replica->raft) + 1);
 }
 
 /* Stamps a command with the leader's clock and adds it to the batch. */

@@ -34,11 +34,25 @@ static void server_on_member(void *context, const struct member *member)
     }
 }
 
+/* Triggers two comparisons that otherwise run only periodically: of the catalog with the gossip
+ * members, and of the catalog with this agent's local services and checks. The first one reads
+ * every node, so a burst of registrations triggers them only once per sweep. */
+static void server_compare_nodes(struct server *server)
+{
+    server->nodes_compared = server->nodes_changed;
+    if (server->nodes_changed) {
+        server->nodes_changed = false;
+        reconcile_soon(&server->reconcile);
+        agent_catalog_changed(server->daemon.agent);
+    }
+}
+
 /* All periodic work of a server shares the replica's wake-ups. */
 static void server_on_sweep(void *context)
 {
     struct server *server = context;
 
+    server_compare_nodes(server);
     daemon_tick(&server->daemon);
     daemon_dns_tick(server->dns.dns);
     if (server->daemon.http != NULL) {
@@ -73,15 +87,15 @@ static void server_watch_nodes(struct server *server)
     (void)watch_add_prefix(server->watches, &server->nodes_watch, STORE_TOPIC_NODE, SLICE_EMPTY);
 }
 
-/* Called when a node in the catalog has changed or a snapshot restore has replaced the state.
- * Triggers two comparisons that otherwise run only periodically: of the catalog with the gossip
- * members, and of the catalog with this agent's local services and checks. */
+/* Called when a node in the catalog has changed or a snapshot restore has replaced the state. */
 static void server_on_nodes_changed(struct watch *watch)
 {
     struct server *server = (struct server *)((char *)watch - offsetof(struct server, nodes_watch));
 
-    reconcile_soon(&server->reconcile);
-    agent_catalog_changed(server->daemon.agent);
+    server->nodes_changed = true;
+    if (!server->nodes_compared) {
+        server_compare_nodes(server);
+    }
     server_watch_nodes(server);
 }
 

@@ -38,8 +38,11 @@ struct probe_stream {
     size_t address_next;
     /* Go's error message for the first address that failed, or "" if none has failed. */
     struct errmsg first_error;
-    char read_buffer[PROBE_READ_BYTES];
 };
+
+/* All checks share this read buffer. That is safe because each read is processed before the next
+ * one, on the same thread. */
+static char probe_input[PROBE_READ_BYTES];
 
 /* --- closing --- */
 
@@ -149,9 +152,8 @@ static const char *probe_stream_errno_text(int uv_code)
 
 static uv_buf_t probe_stream_on_alloc(struct stream *tcp)
 {
-    struct probe_stream *stream = probe_stream_of(tcp->context);
-
-    return uv_buf_init(stream->read_buffer, sizeof(stream->read_buffer));
+    (void)tcp;
+    return uv_buf_init(probe_input, sizeof(probe_input));
 }
 
 static void probe_stream_on_read(struct stream *tcp, ssize_t count)
@@ -159,7 +161,7 @@ static void probe_stream_on_read(struct stream *tcp, ssize_t count)
     struct probe_stream *stream = probe_stream_of(tcp->context);
 
     if (count > 0) {
-        stream->events->on_receive(stream->context, slice_from(stream->read_buffer, (size_t)count));
+        stream->events->on_receive(stream->context, slice_from(probe_input, (size_t)count));
     } else if (count == UV_EOF) {
         probe_stream_end(stream, "EOF");
     } else if (count == UV_EPROTO) {
@@ -269,10 +271,9 @@ static void probe_stream_on_connect(struct stream *tcp, int status)
 
 static void probe_stream_on_udp_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
 {
-    struct probe_stream *stream = probe_stream_of(handle->data);
-
+    (void)handle;
     (void)suggested;
-    *buffer = uv_buf_init(stream->read_buffer, sizeof(stream->read_buffer));
+    *buffer = uv_buf_init(probe_input, sizeof(probe_input));
 }
 
 static void probe_stream_on_datagram(uv_udp_t *udp, ssize_t count, const uv_buf_t *buffer,
@@ -291,7 +292,7 @@ static void probe_stream_on_datagram(uv_udp_t *udp, ssize_t count, const uv_buf_
 /* The socket is connected, because only then does the kernel report ICMP errors to it. */
 static void probe_stream_send_datagram(struct probe_stream *stream, const struct sockaddr *address)
 {
-    const uv_buf_t empty = uv_buf_init(stream->read_buffer, 0);
+    const uv_buf_t empty = uv_buf_init(probe_input, 0);
 
     (void)uv_udp_init(stream->loop, &stream->udp); /* Cannot fail: it opens no socket yet. */
     stream->udp.data = stream;

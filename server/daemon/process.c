@@ -43,6 +43,8 @@ enum {
      * their pages. Faulting them in again would cost more than the requests themselves. */
     PROCESS_TRIMMED_BYTES_MIN = 16 << 20,
     PROCESS_PAD_BYTES = 1 << 17, /* The heap grows by at least this much at a time. */
+    /* process_trim leaves this much at the top of the heap, which is enough for a health check. */
+    PROCESS_SPARE_BYTES = 1 << 15,
     /* Number of malloc arenas. malloc_trim shrinks only the first one. */
     PROCESS_ARENAS_MAX = 1,
     /* An open file limit below this value causes a warning. It is too low for the permitted number
@@ -73,7 +75,7 @@ void process_tame_allocator(bool started)
 void process_trim(void)
 {
 #ifdef __GLIBC__
-    (void)malloc_trim(0);
+    (void)malloc_trim(PROCESS_SPARE_BYTES);
 #endif
 }
 

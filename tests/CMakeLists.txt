@@ -94,6 +94,8 @@ add_test(NAME gossip_halves COMMAND gossip_sim cut 50 25 60 1)
 add_executable(bench_wal bench/bench_wal.c)
 target_link_libraries(bench_wal PRIVATE raft)
 add_executable(bench_echo bench/bench_echo.c)
+add_executable(bench_floor bench/bench_floor.c)
+target_link_libraries(bench_floor PRIVATE Threads::Threads)
 add_executable(bench_clients bench/bench_clients.c)
 
 if(PROCONSUL_FUZZ)

@@ -22,6 +22,8 @@ enum frame_flags {
 
 enum {
     BUCKETS_MIN = 16,
+    /* Consul's agents open no more channels while 256 are unacknowledged. */
+    DEFERRED_FRAMES_MAX = 16,
     /* Upper limit of channel IDs. IDs are not reused, so a connection that reaches it cannot open
      * more channels. */
     ID_LAST = INT32_MAX,
@@ -168,6 +170,7 @@ void mux_deinit(struct mux *mux)
 void mux_sent(struct mux *mux)
 {
     mux->last_id = 0;
+    mux->deferrable_bytes = 0;
 }
 
 bool mux_open(struct mux *mux, struct mux_channel *channel)
@@ -225,6 +228,7 @@ void mux_finish(struct mux *mux, struct mux_channel *channel)
     channel->finished = true;
     if (last != NULL) {
         last[3] |= FLAG_FIN;
+        mux->deferrable_bytes = 0; /* The frame may have been a deferrable ACK. */
     } else {
         mux_put_frame(mux, FRAME_WINDOW, FLAG_FIN, channel->id, 0);
     }
@@ -234,6 +238,8 @@ void mux_close(struct mux *mux, struct mux_channel *channel)
 {
     if (!channel->finished) {
         mux_put_frame(mux, FRAME_WINDOW, FLAG_RST, channel->id, 0);
+        /* If the peer has finished, it has no work left that the reset would cancel. */
+        mux->deferrable_bytes += channel->ended && mux->opens ? MUX_HEADER_BYTES : 0;
     }
     mux_forget(mux, channel);
 }
@@ -243,13 +249,21 @@ void mux_ping(struct mux *mux, uint32_t value)
     mux_put_frame(mux, FRAME_PING, FLAG_SYN, 0, value);
 }
 
-bool mux_out_is_keepalive(const struct mux *mux)
+bool mux_out_can_wait(const struct mux *mux)
 {
-    const char *frame = mux->out.data;
+    return mux->out.size == mux->deferrable_bytes &&
+           mux->out.size <= (size_t)DEFERRED_FRAMES_MAX * MUX_HEADER_BYTES;
+}
+
+bool mux_out_is_routine(const struct mux *mux)
+{
+    if (mux->out.size != mux->deferrable_bytes + MUX_HEADER_BYTES) {
+        return mux_out_can_wait(mux);
+    }
+    const char *last = mux->out.data + mux->last_at;
 
     /* A ping from the accepting side is not routine, because it announces a new status. */
-    return mux->out.size == MUX_HEADER_BYTES && frame[1] == FRAME_PING &&
-           (mux->opens || frame[3] == FLAG_ACK);
+    return last[1] == FRAME_PING && (mux->opens || last[3] == FLAG_ACK);
 }
 
 void mux_note(struct mux *mux, struct slice note)
@@ -321,6 +335,7 @@ static bool mux_accept(struct mux *mux, uint32_t id)
     mux_add(mux, channel, id);
     channel->accepted = true;
     mux_put_frame(mux, FRAME_WINDOW, FLAG_ACK, id, 0);
+    mux->deferrable_bytes += MUX_HEADER_BYTES; /* The peer sends without waiting for it. */
     return true;
 }
 

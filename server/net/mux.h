@@ -83,6 +83,7 @@ struct mux {
     /* Channel ID of the last frame in `out`. While that frame is unsent, data or a FIN for the same
      * channel can be merged into it. 0 if it can no longer be modified. */
     uint32_t last_id;
+    size_t deferrable_bytes; /* How much of `out` can wait; see mux_out_can_wait. */
 
     struct mux_channel **buckets; /* Hash table of channels by ID. */
     size_t bucket_count;          /* A power of two, or 0. */
@@ -140,8 +141,13 @@ void mux_close(struct mux *mux, struct mux_channel *channel);
 /* Queues a ping that carries `value`, which yamux leaves to the sender. Any data from the peer can
  * be treated as the reply. */
 void mux_ping(struct mux *mux, uint32_t value);
-/* Returns whether the output buffer holds only a routine ping, or the reply to a ping. */
-bool mux_out_is_keepalive(const struct mux *mux);
+/* Returns whether the output buffer holds only a few frames for which the peer is not waiting: the
+ * acknowledgement of a new channel, or the reset of a channel that the peer has finished. Sending
+ * them with the next data saves two packets per request. */
+bool mux_out_can_wait(const struct mux *mux);
+/* Returns whether the output buffer holds only such frames and at most one routine ping, or the
+ * reply to a ping. */
+bool mux_out_is_routine(const struct mux *mux);
 /* Queues a note, which is a message about the connection itself. It is a Proconsul extension, sent
  * as data for channel 0. Older versions discard it. */
 void mux_note(struct mux *mux, struct slice note);

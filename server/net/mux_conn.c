@@ -51,6 +51,7 @@ struct mux_conn {
     /* Something was written since the last timer tick. If not, the tick may free the output
      * buffer. */
     bool wrote;
+    bool ticked; /* A timer tick has found unsent output, which must not wait any longer. */
     struct mux mux;
     struct stream_list turns;   /* Channels with pending callbacks. */
     struct stream_list blocked; /* Channels that wait for space in the output buffer. */
@@ -519,7 +520,7 @@ static void mux_conn_flush(struct mux_conn *conn)
         mux_conn_fail(conn, "out of memory");
         return;
     }
-    const int rc = repair_write(&conn->repair, out, mux_out_is_keepalive(&conn->mux));
+    const int rc = repair_write(&conn->repair, out, mux_out_is_routine(&conn->mux));
 
     mux_sent(&conn->mux);
     conn->wrote = true;
@@ -551,9 +552,12 @@ static void mux_conn_take_turn(struct mux_conn *conn)
             channel_leave_list(stream);
             channel_pump(stream);
         }
-        mux_conn_flush(conn);
+        if (conn->ticked || conn->mux.out.size == 0 || !mux_out_can_wait(&conn->mux)) {
+            mux_conn_flush(conn);
+        }
     } while (!TAILQ_EMPTY(&conn->turns) ||
              (!repair_is_full(&conn->repair) && !TAILQ_EMPTY(&conn->blocked)));
+    conn->ticked = false;
 }
 
 /* --- multiplexer callbacks --- */
@@ -1018,6 +1022,10 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
         buffer_deinit(&conn->mux.out);
     }
     conn->wrote = false;
+    if (conn->mux.out.size > 0) {
+        conn->ticked = true;
+        mux_conn_set_due(conn);
+    }
     if (late) {
         conn->asked_ms = conn->asked_ms == 0 ? 0 : now_ms;
         return;

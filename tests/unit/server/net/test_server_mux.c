@@ -335,6 +335,43 @@ static void test_exchange_is_two_frames(void **state)
     side_deinit(&server);
 }
 
+static void test_only_frames_that_nobody_awaits_can_wait(void **state)
+{
+    static struct side agent, server;
+
+    (void)state;
+    side_init(&agent, true);
+    side_init(&server, false);
+    assert_true(mux_open(&agent.mux, &agent.channels[0]));
+    assert_true(mux_open(&agent.mux, &agent.channels[1]));
+    assert_false(mux_out_can_wait(&agent.mux));
+    carry(&agent, &server, SIZE_MAX);
+    assert_true(mux_out_can_wait(&server.mux));
+    mux_finish(&server.mux, &server.channels[1]); /* This only sets a flag in the ACK frame. */
+    assert_false(mux_out_can_wait(&server.mux));
+    assert_false(mux_out_is_routine(&server.mux));
+    carry(&server, &agent, SIZE_MAX);
+
+    mux_close(&agent.mux, &agent.channels[1]);
+    assert_true(mux_out_can_wait(&agent.mux));
+    mux_ping(&agent.mux, 0);
+    assert_false(mux_out_can_wait(&agent.mux));
+    assert_true(mux_out_is_routine(&agent.mux));
+    carry(&agent, &server, SIZE_MAX);
+    carry(&server, &agent, SIZE_MAX);
+    mux_close(&agent.mux, &agent.channels[0]); /* The server is still working on this request. */
+    assert_false(mux_out_can_wait(&agent.mux));
+    assert_false(mux_out_is_routine(&agent.mux));
+
+    for (size_t i = 2; i < CHANNELS; i++) {
+        assert_true(mux_open(&agent.mux, &agent.channels[i]));
+    }
+    carry(&agent, &server, SIZE_MAX);
+    assert_false(mux_out_can_wait(&server.mux));
+    side_deinit(&agent);
+    side_deinit(&server);
+}
+
 /* The side that opens a channel must be able to tell whether the peer refused it or accepted and
  * later reset it. A write request is safe to resend only after a refusal, because only then has the
  * peer certainly not processed it. */
@@ -457,6 +494,7 @@ int main(void)
         cmocka_unit_test(test_window_updates_as_recorded),
         cmocka_unit_test(test_everything_arrives_in_order),
         cmocka_unit_test(test_exchange_is_two_frames),
+        cmocka_unit_test(test_only_frames_that_nobody_awaits_can_wait),
         cmocka_unit_test(test_refused_is_not_reset),
         cmocka_unit_test(test_breaches_end_the_connection),
         cmocka_unit_test(test_closed_channel_is_skipped),

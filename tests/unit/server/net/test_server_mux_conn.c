@@ -360,7 +360,7 @@ static void test_unanswered_ping_is_repeated(void **state)
 
     for (uint64_t tick = 0; tick < 3; tick++) {
         mux_conn_tick(conn, asked_ms + tick * MUX_CONN_TICK_MS, false);
-        assert_true(mux_out_is_keepalive(&conn->mux));
+        assert_true(mux_out_is_routine(&conn->mux));
         assert_int_equal(conn->asked_ms, asked_ms);
         mux_conn_flush(conn);
     }
@@ -368,9 +368,25 @@ static void test_unanswered_ping_is_repeated(void **state)
     mux_conn_flush(fixture->server.mux_conn);
     mux_conn_set_status(fixture->server.mux_conn, 1);
     assert_int_equal(fixture->server.mux_conn->mux.out.size, MUX_HEADER_BYTES);
-    assert_false(mux_out_is_keepalive(&fixture->server.mux_conn->mux));
+    assert_false(mux_out_is_routine(&fixture->server.mux_conn->mux));
     mux_conn_end(conn);
     loop_until(&fixture->loop, fixture->server.down != NULL);
+    fixture_close(fixture);
+}
+
+/* The acknowledgement of a channel waits for the response, but only until the next tick. */
+static void test_deferred_frames_are_sent_at_the_next_tick(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+
+    (void)state;
+    (void)uv_timer_stop(&fixture->server.mux_conns.timer);
+    const struct end *end = open_channel(&fixture->client);
+
+    loop_until(&fixture->loop, fixture->server.count == 1 && !fixture->server.mux_conn->due);
+    assert_int_equal(fixture->server.mux_conn->mux.out.size, MUX_HEADER_BYTES);
+    mux_conn_tick(fixture->server.mux_conn, uv_now(&fixture->loop), false);
+    loop_until(&fixture->loop, end->stream.uv.channel.mux.accepted);
     fixture_close(fixture);
 }
 
@@ -455,6 +471,7 @@ int main(void)
         cmocka_unit_test(test_refused_hello_is_explained),
         cmocka_unit_test(test_silent_peer_is_left),
         cmocka_unit_test(test_unanswered_ping_is_repeated),
+        cmocka_unit_test(test_deferred_frames_are_sent_at_the_next_tick),
         cmocka_unit_test(test_connection_that_cannot_be_made),
         cmocka_unit_test(test_port_closes_on_untrusted_peers_and_crowds),
     };

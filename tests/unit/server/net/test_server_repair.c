@@ -85,6 +85,12 @@ int uv_timer_start(uv_timer_t *timer, uv_timer_cb callback, uint64_t timeout, ui
     return 0;
 }
 
+int uv_timer_stop(uv_timer_t *timer)
+{
+    ends[timer == &ends[1].repairs.timer].timer_ms = 0;
+    return 0;
+}
+
 int stream_descriptor(const struct stream *stream)
 {
     return stream == &ends[1].stream;
@@ -346,6 +352,26 @@ static void a_clean_connection_sends_no_datagrams(void **state)
     close_ends();
 }
 
+static void a_response_cancels_the_check_only_if_everything_has_arrived(void **state)
+{
+    (void)state;
+    connect_ends(1, true);
+    for (int lost = 0; lost < 2; lost++) {
+        write_bytes(&ends[0], 100);
+        if (!lost) {
+            tcp_step(&ends[0]);
+        }
+        assert_int_not_equal(ends[0].timer_ms, 0);
+        write_bytes(&ends[1], 100);
+        tcp_step(&ends[1]);
+        assert_int_equal(ends[0].timer_ms != 0, lost);
+    }
+    network.tcp_loss = 100;
+    run(2 * REPAIR_STALL_MS, 0);
+    assert_all_delivered();
+    close_ends();
+}
+
 static void loss_silences_plain_tcp_but_not_a_repaired_connection(void **state)
 {
     (void)state;
@@ -471,6 +497,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_clean_connection_sends_no_datagrams),
+        cmocka_unit_test(a_response_cancels_the_check_only_if_everything_has_arrived),
         cmocka_unit_test(loss_silences_plain_tcp_but_not_a_repaired_connection),
         cmocka_unit_test(every_byte_arrives_once_and_in_order),
         cmocka_unit_test(an_outage_costs_few_datagrams_and_ends_promptly),

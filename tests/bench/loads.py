@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import re
+import random
 import resource
 import selectors
 import shutil
@@ -30,6 +31,7 @@ VALUE_BYTES = 128
 DNS_SOCKETS = 8
 DNS_OUTSTANDING = 64
 DNS_QUERY_ID = 4711
+IDLE_AFTER_S = 11  # After a failure, a leader sends frequent heartbeats for ten seconds.
 FAILOVER_S_MAX = 60
 WAITERS_BATCH = 500  # number of connections opened per batch
 TYPE_A, TYPE_SRV = 1, 33
@@ -306,13 +308,19 @@ def write_until_acknowledged(server, key, deadline, finished):
         time.sleep(0.01)
 
 
-def failover(cluster):
-    """Measures the seconds from kill -9 of the leader until another server acknowledges a write."""
+def failover(cluster, silent=False):
+    """Measures the seconds from the leader's failure until another server acknowledges a write. The
+    leader gets SIGKILL. If `silent` is set, it gets SIGSTOP, which leaves its connections open."""
     leader = cluster.wait_leader(60)
+    if silent:
+        time.sleep(IDLE_AFTER_S + random.random())
     others = [server for server in cluster.servers if server is not leader]
     finished = []
     start = time.monotonic()
-    leader.kill()
+    if silent:
+        leader.pause()
+    else:
+        leader.kill()
     writers = [threading.Thread(target=write_until_acknowledged, daemon=True,
                                 args=(server, "bench/failover/%d" % server.number,
                                       start + FAILOVER_S_MAX, finished)) for server in others]
@@ -321,7 +329,8 @@ def failover(cluster):
     for writer in writers:
         writer.join(FAILOVER_S_MAX + 15)
     if not finished:
-        raise LoadError("no write was acknowledged %d s after the leader was killed" % FAILOVER_S_MAX)
+        raise LoadError("no write was acknowledged %d s after the leader failed" % FAILOVER_S_MAX)
+    leader.kill()
     leader.start()
     cluster.wait_leader(60)
     cluster.wait_members(60)

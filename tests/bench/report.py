@@ -31,6 +31,7 @@ ROWS = (
         (AT_MOST, 0.2)),
     Row("memory-loaded", "anonymous_mib", "of which not backed by files", "MiB", None),
     Row("failover", "failover_s", "time from killing the leader to the next acknowledged write", "s", None),
+    Row("failover-silent", "failover_s", "the same if the idle leader stops responding", "s", None),
 )
 
 BEGIN, END = "<!-- table: benchmarks -->", "<!-- end of table -->"

@@ -11,6 +11,7 @@ sys.path.insert(0, HERE)
 import loads  # noqa: E402
 import naming  # noqa: E402
 import report  # noqa: E402
+from cluster import BINARY  # noqa: E402  (loads extends sys.path)
 
 DNSPERF = """
   Queries sent:         1000
@@ -114,11 +115,14 @@ def test_a_missing_consul_is_said_before_anything_is_started(tmp_path):
 
 @pytest.mark.parametrize("command, row", [("site --product=proconsul --agents=10 --rounds=1 --seconds=2 --warm-up=0", "300 agents, extrapolated"),
                                           ("site-workloads --product=proconsul --rounds=1", "a catalog registration"),
+                                          ("site-workloads --rounds=1 --only=put,get-large --before=" + BINARY, "floor"),
                                           ("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),
                                           ("curves --most=1000 --only=keys,waiters --images=", "| memory per query, KiB |")])
 def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     script, *arguments = command.split()
-    assert row in subprocess.check_output([sys.executable, os.path.join(HERE, script), *arguments, "--dir", str(tmp_path)], text=True, timeout=300)
+    done = subprocess.run([sys.executable, os.path.join(HERE, script), *arguments, "--dir", str(tmp_path)],
+                          stdout=subprocess.PIPE, text=True, timeout=300, check=False)
+    assert done.returncode == ("target missed" in done.stdout) and row in done.stdout
 
 
 @pytest.mark.parametrize("holder, named, writable, expected", [

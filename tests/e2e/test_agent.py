@@ -4,6 +4,7 @@ import os
 import re
 import signal
 import socket
+import time
 import urllib.parse
 
 import pytest
@@ -105,6 +106,26 @@ def test_names_that_consul_redirects_can_be_asked_for(cluster, name):
     assert server.get_json("/v1/kv/" + name)[0]["Key"] == name
     assert server.request("DELETE", "/v1/kv/" + name)[0] == 200
     assert server.request("GET", "/v1/kv/" + name)[0] == 301
+
+
+def test_a_burst_of_registrations_does_not_scan_the_nodes_each_time():
+    """Every change of a node used to make each server read all nodes. The last change of a burst
+    must still be noticed without waiting for the periodic comparisons."""
+    with Cluster(size=1, extra={"telemetry": {"prometheus_retention_time": "1m"}}) as single:
+        server = single.wait_leader()
+        single.wait_members()
+
+        def scans():
+            page = server.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
+            return int(re.search(r"^consul_leader_reconcile_count (\d+)", page, re.M)[1])
+        put(server, "/v1/agent/service/register", {"Name": "local"})
+        wait_for("the service", lambda: server.get_json("/v1/catalog/service/local"), 30)
+        before, began = scans(), time.monotonic()
+        for number in range(300):
+            put(server, "/v1/catalog/register", {"Node": "burst-%d" % number, "Address": "10.0.0.9"})
+        assert scans() - before <= 5 + 20 * (time.monotonic() - began)
+        put(server, "/v1/catalog/deregister", {"Node": server.name})
+        wait_for("the service's return", lambda: server.get_json("/v1/catalog/service/local"), 30)
 
 
 def test_a_server_that_was_away_hears_of_recent_events(cluster):

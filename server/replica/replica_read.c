@@ -37,6 +37,12 @@ bool replica_has_state(const struct replica *replica)
     return replica->apply.index > 0 || !replica->apply.failed;
 }
 
+bool replica_is_caught_up(const struct replica *replica)
+{
+    return replica->leader != 0 && replica->apply.term == replica->term &&
+           replica->apply.index >= raft_commit_index(replica->raft);
+}
+
 /* Calls the read's callback. The read must not be in the waiting list. */
 static void read_finish(struct replica *replica, struct replica_read *read,
                         enum replica_error error)

@@ -199,7 +199,8 @@ static void takeover_give_way(struct server *server, bool hidden)
                         slice_equal(member_tag(member, MEMBER_TAG_TAKEOVER),
                                     slice_from_text(takeover_tag_in_use)));
     }
-    if (!used && takeover_is_informed(server)) {
+    /* A store that is still being rebuilt from the log may lack the sessions that show the use. */
+    if (!used && takeover_is_informed(server) && replica_is_caught_up(server->replica)) {
         takeover_record(server, TAKEOVER_STANDBY, hidden);
     }
 }

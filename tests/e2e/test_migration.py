@@ -4,6 +4,7 @@ import contextlib
 import http.server
 import json
 import pathlib
+import shutil
 import socket
 import ssl
 import subprocess
@@ -344,8 +345,12 @@ def test_new_servers_that_list_consul_in_retry_join_never_serve():
             assert all(in_standby(one) and "old" in members(one) for one in cluster.servers)
 
 
-def test_imported_sessions_keep_a_cluster_out_of_standby_for_as_long_as_they_live():
-    """Version 0.3.0 recorded no phase, so only the sessions distinguish its migrations from its rehearsals."""
+@pytest.mark.parametrize("rebuilds", (False, True))
+def test_imported_sessions_keep_a_cluster_out_of_standby_for_as_long_as_they_live(rebuilds):
+    """Version 0.3.0 recorded no phase, so only the sessions distinguish its migrations from its rehearsals.
+
+    Regression test: a server that was still applying its log, as after a power failure, found no
+    session and put the whole cluster in standby."""
     with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
         server = cluster.servers[0]
         assert server.request("PUT", "/v1/snapshot", archive([(2, {"Key": "a", "ModifyIndex": 7})]))[0] == 200
@@ -353,10 +358,13 @@ def test_imported_sessions_keep_a_cluster_out_of_standby_for_as_long_as_they_liv
         session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
         fake.start()
         server.kill()
+        if rebuilds:
+            shutil.rmtree(pathlib.Path(server.data_dir, "state"))
         server.config = lambda: {**NewServer.config(server), "retry_join": [fake.address], "retry_interval": "1h"}
         server.start()
         wait_for("the Consul server", lambda: "old" in members(server), 60)
-        assert server.request("PUT", "/v1/session/renew/" + session)[0] == 200 and server.put("lock", "", "?acquire=" + session)
+        wait_for("a renewal", lambda: server.request("PUT", "/v1/session/renew/" + session)[0] == 200, 30)
+        assert server.put("lock", "", "?acquire=" + session)
         with pytest.raises(Refused, match="No cluster leader"):
             Caller(server)("KVS.Get", Key="lock")
         assert members(server)["old"]["Status"] == ALIVE and server.get_json("/v1/operator/takeover")["Phase"] == "none"

@@ -1,5 +1,5 @@
 /* Implements streams and listeners on libuv sockets, with optional TLS. Calls for channels are
- * passed to mux_conn.c. */
+ * passed to mux_channel.c. */
 
 #include "server/net/stream.h"
 

@@ -62,7 +62,7 @@ struct stream_write {
 };
 
 /* The state of a stream that is a channel of a multiplexed connection instead of a socket. Private
- * to mux_conn.c. */
+ * to mux_channel.c. */
 struct stream_channel {
     struct mux_channel mux;
     /* Entry in one of the multiplexed connection's lists of channels: `turns` if `due` is set, or

@@ -1,443 +1,28 @@
-/* Writes and reads snapshot archives, the gzipped tar files that operators save and restore. */
+/* Unpacks and verifies a snapshot archive, and reads its records. */
 
-#include "server/snapshot/archive.h"
+#include "server/snapshot/archive_internal.h"
 
 #include <assert.h>
-#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
-#include <time.h>
 #include <unistd.h>
 #include <zlib.h>
 
 #include <jansson.h>
 #include <sys/mman.h>
 
-#include "server/base/json.h"
-#include "server/base/wall.h"
 #include "server/snapshot/sha256.h"
-#include "server/snapshot/snapshot_internal.h"
 #include "server/state/journal.h"
 #include "server/state/validate.h"
-
-enum {
-    TAR_BLOCK_BYTES = 512,
-    TAR_NAME_BYTES = 100,
-    TAR_SIZE_OFFSET = 124,
-    TAR_SIZE_BYTES = 12,
-    TAR_CHECKSUM_OFFSET = 148,
-    TAR_CHECKSUM_BYTES = 8,
-    TAR_TYPE_OFFSET = 156,
-    ARCHIVE_PIECE_BYTES = 64 * 1024,
-    ARCHIVE_TAIL_BYTES_MAX = 1024 * 1024, /* unpacked bytes allowed after the tar end marker */
-    ARCHIVE_PATH_BYTES_MAX = 4096,        /* buffer size for the path of a temporary file */
-    GZIP_WINDOW_BITS = 15 + 16, /* Adding 16 selects the gzip wrapper instead of zlib's. */
-};
-
-/* --- Temporary files --- */
-
-static int archive_code(int error)
-{
-    return error == ENOSPC || error == EDQUOT || error == EFBIG ? SNAPSHOT_EFULL : SNAPSHOT_EIO;
-}
-
-/* If `rc` is SNAPSHOT_EFULL, adds advice for the operator to the message in `err`. Returns `rc`. */
-static int archive_say_full(int rc, const char *folder, struct errmsg *err)
-{
-    const struct errmsg cause = *err;
-
-    return rc != SNAPSHOT_EFULL
-               ? rc
-               : errmsg_set(err, rc, "no space left for the snapshot: free disk space in %s (%s)",
-                            folder, cause.text);
-}
-
-int archive_file_open(const char *folder, int *fd, struct errmsg *err)
-{
-    char path[ARCHIVE_PATH_BYTES_MAX];
-    const int size = snprintf(path, sizeof(path), "%s/archive-XXXXXX", folder);
-
-    errno = ENAMETOOLONG;
-    *fd = size < 0 || (size_t)size >= sizeof(path) ? -1 : mkostemp(path, O_CLOEXEC);
-    if (*fd < 0) {
-        const int rc =
-            errmsg_set_errno(err, archive_code(errno), "cannot create a file in %s", folder);
-
-        return archive_say_full(rc, folder, err);
-    }
-    (void)unlink(path); /* If this fails, archive_clean removes the file at the next start. */
-    return SNAPSHOT_OK;
-}
-
-int archive_file_write(const char *folder, int fd, struct slice bytes, uint64_t offset,
-                       struct errmsg *err)
-{
-    const int error = snapshot_write_all(&snapshot_ops_default, fd, bytes.data, bytes.size, offset);
-
-    if (error == 0) {
-        return SNAPSHOT_OK;
-    }
-    errno = -error;
-    const int rc =
-        errmsg_set_errno(err, archive_code(-error), "cannot write a snapshot in %s", folder);
-
-    return archive_say_full(rc, folder, err);
-}
-
-struct scratch {
-    char path[ARCHIVE_PATH_BYTES_MAX];
-    struct snapshot_dir *dir;
-};
-
-static int scratch_open(struct scratch *scratch, const char *folder, struct errmsg *err)
-{
-    const int size = snprintf(scratch->path, sizeof(scratch->path), "%s/archive-XXXXXX", folder);
-
-    scratch->dir = NULL;
-    if (size < 0 || (size_t)size >= sizeof(scratch->path) || mkdtemp(scratch->path) == NULL) {
-        scratch->path[0] = '\0';
-        return errmsg_set_errno(err, archive_code(errno), "cannot create a directory in %s",
-                                folder);
-    }
-    return snapshot_dir_open(scratch->path, &scratch->dir, err);
-}
-
-static int scratch_remove_file(void *context, const char *name, struct errmsg *err)
-{
-    const bool self = strcmp(name, ".") == 0 || strcmp(name, "..") == 0;
-
-    return self ? SNAPSHOT_OK : snapshot_dir_remove(context, name, err);
-}
-
-/* Unlinks the scratch files and removes their directory. Open files stay readable. */
-static void scratch_remove_names(struct scratch *scratch)
-{
-    /* Errors are ignored, because a leftover file only uses disk space until archive_clean removes
-     * it. */
-    struct errmsg ignored;
-
-    if (scratch->dir != NULL) {
-        (void)snapshot_dir_visit(scratch->dir, scratch_remove_file, scratch->dir, &ignored);
-    }
-    if (scratch->path[0] != '\0') {
-        (void)rmdir(scratch->path);
-        scratch->path[0] = '\0';
-    }
-}
-
-static void scratch_close(struct scratch *scratch)
-{
-    scratch_remove_names(scratch);
-    snapshot_dir_close(scratch->dir);
-    scratch->dir = NULL;
-}
-
-void archive_clean(const char *folder)
-{
-    static const char prefix[] = "archive-";
-    struct scratch scratch;
-    struct errmsg ignored;
-    struct dirent *entry;
-    DIR *dir = opendir(folder);
-
-    while (dir != NULL && (entry = readdir(dir)) != NULL) {
-        const int size =
-            snprintf(scratch.path, sizeof(scratch.path), "%s/%s", folder, entry->d_name);
-
-        /* A temporary name is the prefix plus six random characters. */
-        if (strlen(entry->d_name) != sizeof(prefix) - 1 + 6 ||
-            strncmp(entry->d_name, prefix, sizeof(prefix) - 1) != 0 ||
-            (size_t)size >= sizeof(scratch.path)) {
-            continue;
-        }
-        /* If unlink fails, the entry is probably a temporary directory, so remove it with its
-         * files. */
-        if (unlink(scratch.path) != 0 &&
-            snapshot_dir_open_existing(scratch.path, &scratch.dir, &ignored) == SNAPSHOT_OK) {
-            scratch_close(&scratch);
-        }
-    }
-    if (dir != NULL) {
-        (void)closedir(dir); /* Errors are ignored, because the directory was only read. */
-    }
-}
-
-/* --- Saving an archive --- */
-
-struct archive_writer {
-    int fd;
-    uint64_t offset;
-    struct snapshot_file state;
-    unsigned version;
-    z_stream stream;
-    struct errmsg *err;
-    uint8_t out[ARCHIVE_PIECE_BYTES];
-};
-
-static int writer_deflate(struct archive_writer *writer, const void *data, size_t size, int flush)
-{
-    writer->stream.next_in = (Bytef *)(uintptr_t)data; /* zlib does not modify the input. */
-    writer->stream.avail_in = (uInt)size;
-    assert(size <= UINT32_MAX);
-    do {
-        writer->stream.next_out = writer->out;
-        writer->stream.avail_out = sizeof(writer->out);
-        if (deflate(&writer->stream, flush) == Z_STREAM_ERROR) {
-            return errmsg_set(writer->err, SNAPSHOT_EIO, "cannot compress the snapshot");
-        }
-        const size_t made = sizeof(writer->out) - writer->stream.avail_out;
-        const int error = snapshot_write_all(&snapshot_ops_default, writer->fd, writer->out, made,
-                                             writer->offset);
-
-        if (error != 0) {
-            errno = -error;
-            return errmsg_set_errno(writer->err, archive_code(-error), "cannot write the snapshot");
-        }
-        writer->offset += made;
-    } while (writer->stream.avail_out == 0);
-    return SNAPSHOT_OK;
-}
-
-/* Builds the tar header of a regular file with mode 0600 and owner 0. Source: POSIX.1-1988
- * ustar. */
-static void tar_header(uint8_t out[TAR_BLOCK_BYTES], const char *name, uint64_t size,
-                       int64_t now_ms)
-{
-    unsigned sum = 0;
-    char *text = (char *)out;
-
-    memset(out, 0, TAR_BLOCK_BYTES);
-    (void)snprintf(text, TAR_NAME_BYTES, "%s", name);
-    memcpy(text + 100, "0000600", 8);
-    memcpy(text + 108, "0000000", 8);
-    memcpy(text + 116, "0000000", 8);
-    if (size < (uint64_t)1 << 33) {
-        (void)snprintf(text + TAR_SIZE_OFFSET, TAR_SIZE_BYTES, "%011" PRIo64, size);
-    } else { /* Sizes of 8 GiB and more use GNU tar's binary encoding, which Go also reads. */
-        out[TAR_SIZE_OFFSET] = 0x80;
-        for (size_t i = 0; i < 8; i++) {
-            out[TAR_SIZE_OFFSET + 4 + i] = (uint8_t)(size >> (8 * (7 - i)));
-        }
-    }
-    (void)snprintf(text + 136, 12, "%011" PRIo64,
-                   (uint64_t)(now_ms / 1000) & UINT64_C(0x1ffffffff));
-    memset(text + TAR_CHECKSUM_OFFSET, ' ', TAR_CHECKSUM_BYTES);
-    text[TAR_TYPE_OFFSET] = '0';
-    memcpy(text + 257, "ustar", 6); /* the ustar magic, including its terminating NUL */
-    text[263] = '0';
-    text[264] = '0';
-    for (size_t i = 0; i < TAR_BLOCK_BYTES; i++) {
-        sum += out[i];
-    }
-    (void)snprintf(text + TAR_CHECKSUM_OFFSET, TAR_CHECKSUM_BYTES - 1, "%06o", sum);
-}
-
-static int writer_pad(struct archive_writer *writer, uint64_t size)
-{
-    static const uint8_t zeros[TAR_BLOCK_BYTES];
-    const size_t over = (size_t)(size % TAR_BLOCK_BYTES);
-
-    return over == 0 ? SNAPSHOT_OK
-                     : writer_deflate(writer, zeros, TAR_BLOCK_BYTES - over, Z_NO_FLUSH);
-}
-
-static int writer_file(struct archive_writer *writer, const char *name, struct slice bytes,
-                       int64_t now_ms)
-{
-    uint8_t header[TAR_BLOCK_BYTES];
-
-    tar_header(header, name, bytes.size, now_ms);
-    int rc = writer_deflate(writer, header, sizeof(header), Z_NO_FLUSH);
-
-    if (rc == SNAPSHOT_OK) {
-        rc = writer_deflate(writer, bytes.data, bytes.size, Z_NO_FLUSH);
-    }
-    return rc == SNAPSHOT_OK ? writer_pad(writer, bytes.size) : rc;
-}
-
-static int writer_state(struct archive_writer *writer, int64_t now_ms,
-                        char sum[SHA256_TEXT_BYTES + 1])
-{
-    uint8_t header[TAR_BLOCK_BYTES];
-    char piece[ARCHIVE_PIECE_BYTES];
-    const struct snapshot_file file = writer->state;
-    struct sha256 sha256;
-    uint64_t offset = 0;
-    size_t got = 0;
-    int rc;
-
-    sha256_begin(&sha256);
-    tar_header(header, "state.bin", file.bytes, now_ms);
-    rc = writer_deflate(writer, header, sizeof(header), Z_NO_FLUSH);
-    while (rc == SNAPSHOT_OK && offset < file.bytes) {
-        rc = snapshot_file_read(&file, offset, piece, sizeof(piece), &got, writer->err);
-        if (rc == SNAPSHOT_OK && got == 0) {
-            rc = errmsg_set(writer->err, SNAPSHOT_EIO, "the snapshot file is truncated");
-        }
-        if (rc == SNAPSHOT_OK) {
-            sha256_add(&sha256, piece, got);
-            rc = writer_deflate(writer, piece, got, Z_NO_FLUSH);
-            offset += got;
-        }
-    }
-    if (sha256_end(&sha256, sum) != 0 && rc == SNAPSHOT_OK) {
-        rc = errmsg_set(writer->err, SNAPSHOT_ENOMEM, "cannot compute SHA-256");
-    }
-    return rc == SNAPSHOT_OK ? writer_pad(writer, offset) : rc;
-}
-
-/* Writes meta.json in the form of hashicorp/raft's SnapshotMeta. "Peers" is left empty, because it
- * would only repeat the list of servers in another encoding. "Version" identifies the format of
- * state.bin (see ARCHIVE_VERSION). */
-static void put_meta(struct buffer *out, unsigned version, const struct snapshot_meta *meta,
-                     const struct archive_cluster *cluster, int64_t now_ms)
-{
-    buffer_append_char(out, '{');
-    json_member_u64(out, "Version", version);
-    json_member(out, "ID");
-    buffer_printf(out, "\"%" PRIu64 "-%" PRIu64 "-%" PRId64 "\"", meta->term, meta->index, now_ms);
-    json_member_u64(out, "Index", meta->index);
-    json_member_u64(out, "Term", meta->term);
-    json_member_text(out, "Peers", "");
-    json_member_open(out, "Configuration", '{');
-    json_member(out, "Servers");
-    buffer_append_slice(out, cluster->servers);
-    buffer_append_char(out, '}');
-    json_member_u64(out, "ConfigurationIndex", meta->configuration.index);
-    json_member_u64(out, "Size", meta->bytes);
-    if (version == ARCHIVE_VERSION && cluster->acl_restrictions != 0) {
-        json_member_u64(out, "ACLRestrictions", cluster->acl_restrictions);
-    }
-    buffer_append_text(out, "}\n");
-}
-
-/* Computes the SHA-256 checksum of meta.json. */
-static int sum_meta(const struct buffer *meta, char sum[SHA256_TEXT_BYTES + 1], struct errmsg *err)
-{
-    struct sha256 sha256;
-
-    sha256_begin(&sha256);
-    sha256_add(&sha256, meta->data, meta->size);
-    return sha256_end(&sha256, sum) == 0
-               ? SNAPSHOT_OK
-               : errmsg_set(err, SNAPSHOT_ENOMEM, "cannot compute SHA-256");
-}
-
-static int writer_content(struct archive_writer *writer, const struct snapshot_meta *meta,
-                          const struct archive_cluster *cluster)
-{
-    static const uint8_t end[2 * TAR_BLOCK_BYTES];
-    const int64_t now_ms = (int64_t)wall_now_ms();
-    char sum[SHA256_TEXT_BYTES + 1];
-    struct buffer text = {0};
-    struct buffer sums = {0};
-    int rc;
-
-    put_meta(&text, writer->version, meta, cluster, now_ms);
-    if (text.failed) {
-        return errmsg_set(writer->err, SNAPSHOT_ENOMEM, "out of memory");
-    }
-    rc = sum_meta(&text, sum, writer->err);
-    buffer_printf(&sums, "%s  meta.json\n", sum);
-    if (rc == SNAPSHOT_OK) {
-        rc = writer_file(writer, "meta.json", buffer_slice(&text), now_ms);
-    }
-    if (rc == SNAPSHOT_OK) {
-        rc = writer_state(writer, now_ms, sum);
-    }
-    buffer_printf(&sums, "%s  state.bin\n", sum);
-    if (rc == SNAPSHOT_OK && sums.failed) {
-        rc = errmsg_set(writer->err, SNAPSHOT_ENOMEM, "out of memory");
-    }
-    if (rc == SNAPSHOT_OK) {
-        rc = writer_file(writer, "SHA256SUMS", buffer_slice(&sums), now_ms);
-    }
-    if (rc == SNAPSHOT_OK) {
-        rc = writer_deflate(writer, end, sizeof(end), Z_FINISH);
-    }
-    buffer_deinit(&text);
-    buffer_deinit(&sums);
-    return rc;
-}
-
-static int archive_write(struct snapshot_file state, unsigned version,
-                         const struct snapshot_meta *meta, const struct archive_cluster *cluster,
-                         int fd, uint64_t *bytes, struct errmsg *err)
-{
-    struct archive_writer *writer = calloc(1, sizeof(*writer));
-    int rc = SNAPSHOT_ENOMEM;
-
-    if (writer != NULL && deflateInit2(&writer->stream, Z_BEST_SPEED, Z_DEFLATED, GZIP_WINDOW_BITS,
-                                       8, Z_DEFAULT_STRATEGY) == Z_OK) {
-        writer->fd = fd;
-        writer->err = err;
-        writer->state = state;
-        writer->version = version;
-        rc = writer_content(writer, meta, cluster);
-        *bytes = writer->offset;
-        /* The result is ignored: deflateEnd fails only if output is still pending, after an earlier
-         * error. */
-        (void)deflateEnd(&writer->stream);
-    } else {
-        (void)errmsg_set(err, rc, "out of memory");
-    }
-    free(writer);
-    return rc;
-}
-
-int archive_save(struct store *store, const struct raft_configuration *configuration,
-                 const struct archive_cluster *cluster, archive_export exporter, const char *folder,
-                 struct snapshot_meta *meta, int *fd, uint64_t *bytes, struct errmsg *err)
-{
-    struct scratch scratch;
-    int opened = -1;
-    int rc = scratch_open(&scratch, folder, err);
-    struct snapshot_file state = {.dir = scratch.dir, .fd = -1};
-
-    if (rc == SNAPSHOT_OK && exporter == NULL) {
-        rc = snapshot_write(scratch.dir, store, configuration, NULL, meta, err);
-        rc = rc != SNAPSHOT_OK ? rc : snapshot_file_open(scratch.dir, meta, &state, err);
-    } else if (rc == SNAPSHOT_OK &&
-               (rc = archive_file_open(folder, &state.fd, err)) == SNAPSHOT_OK) {
-        *meta = (struct snapshot_meta){.configuration = *configuration};
-        rc = exporter(store, folder, state.fd, meta, err);
-        state.bytes = meta->bytes;
-    }
-    if (rc == SNAPSHOT_OK) {
-        assert(scratch.dir != NULL);
-        opened = openat(scratch.dir->fd, "archive", O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-        if (opened < 0) {
-            rc = errmsg_set_errno(err, archive_code(errno), "cannot create a file in %s",
-                                  scratch.path);
-        }
-    }
-    if (rc == SNAPSHOT_OK) {
-        rc = archive_write(state, exporter == NULL ? ARCHIVE_VERSION : 1, meta, cluster, opened,
-                           bytes, err);
-    }
-    if (state.fd >= 0) {
-        snapshot_file_close(&state);
-    }
-    scratch_close(&scratch);
-    if (rc != SNAPSHOT_OK && opened >= 0) {
-        (void)close(opened); /* The file has no name, so closing deletes it. */
-        opened = -1;
-    }
-    *fd = opened;
-    return archive_say_full(rc, folder, err);
-}
-
-/* --- Opening an archive --- */
 
 enum archive_member { MEMBER_NONE, MEMBER_META, MEMBER_STATE, MEMBER_SUMS };
 
 struct archive {
-    struct scratch scratch;
+    struct archive_scratch scratch;
     struct snapshot_reader reader;
     bool reader_open;
     struct restore_sum sum;
@@ -746,7 +331,7 @@ static int archive_check_sums(struct archive *archive)
                               m == MEMBER_META ? "meta.json" : "state.bin");
         }
     }
-    rc = sum_meta(&archive->meta, sum, archive->err);
+    rc = archive_sum_meta(&archive->meta, sum, archive->err);
     if (rc == SNAPSHOT_OK) {
         rc = archive_check_sum(archive, "meta.json", sum);
     }
@@ -903,7 +488,7 @@ int archive_open(int from, const char *folder, uint64_t state_bytes_max,
     archive->import = import;
     archive->state_bytes_max = state_bytes_max;
     sha256_begin(&archive->state_sha256);
-    rc = scratch_open(&archive->scratch, folder, err);
+    rc = archive_scratch_open(&archive->scratch, folder, err);
     if (rc == SNAPSHOT_OK) {
         assert(archive->scratch.dir != NULL);
         archive->fd = openat(archive->scratch.dir->fd, "state.bin",
@@ -913,7 +498,7 @@ int archive_open(int from, const char *folder, uint64_t state_bytes_max,
                  : errmsg_set_errno(err, archive_code(errno), "cannot create a file in %s",
                                     archive->scratch.path);
     }
-    scratch_remove_names(&archive->scratch);
+    archive_scratch_remove_names(&archive->scratch);
     archive->err = NULL;
     archive->reader.err = NULL;
     if (rc != SNAPSHOT_OK) {
@@ -1048,7 +633,7 @@ void archive_free(struct archive *archive)
     buffer_deinit(&archive->repaired);
     buffer_deinit(&archive->report);
     buffer_deinit(&archive->agent_cas);
-    scratch_close(&archive->scratch);
+    archive_scratch_close(&archive->scratch);
     sha256_free(&archive->state_sha256);
     buffer_deinit(&archive->meta);
     buffer_deinit(&archive->sums);

@@ -22,7 +22,8 @@ enum frame_flags {
 
 enum {
     BUCKETS_MIN = 16,
-    /* Consul's agents open no more channels while 256 are unacknowledged. */
+    /* This must stay well below 256, the number of unacknowledged channels at which Consul's agents
+     * stop opening more. */
     DEFERRED_FRAMES_MAX = 16,
     /* Upper limit of channel IDs. IDs are not reused, so a connection that reaches it cannot open
      * more channels. */

@@ -125,10 +125,10 @@ struct repair {
         uint64_t checked_end, checked_delivered; /* The state at the last check. */
         uint64_t skip;                           /* See repair_packet.skip. */
         struct repair_history history;           /* The stream from `needed` to `end`, or more. */
-        uint64_t needed;
-        uint64_t polled_end; /* `end` when TCP's state was last read. */
-        unsigned tries;      /* Rounds since the last reply or progress. */
-        bool stalled;        /* The last check found overdue data. */
+        uint64_t needed;                         /* The peer has everything before this offset. */
+        uint64_t polled_end;                     /* `end` when TCP's state was last read. */
+        unsigned tries;                          /* Rounds since the last reply or progress. */
+        bool stalled;                            /* The last check found overdue data. */
         enum {
             REPAIR_PATH_SOCKET,    /* New data is written to the socket. */
             REPAIR_PATH_BYPASS,    /* New data travels only in datagrams. */

@@ -322,34 +322,26 @@ bool peers_knows_cluster_ids(const struct peers *peers, raft_id id)
     return peers_is_up(peers, id) && link_peer(peers_find(peers, id)->link)->has_cluster_id;
 }
 
-/* Returns true for the frames that are sent again soon if they are lost. An election is too urgent
- * to wait for that. */
-static bool peers_is_routine(uint8_t type, struct slice payload)
-{
-    if (type == MESSAGE_RAFT) {
-        return payload.size > 0 &&
-               (payload.data[0] == RAFT_APPEND_REQUEST || payload.data[0] == RAFT_APPEND_RESPONSE);
-    }
-    return type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY ||
-           type == MESSAGE_ACL || type == MESSAGE_SPACE;
-}
-
 bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,
-                      uint64_t due_ns)
+                      uint64_t due_ns, bool routine)
 {
     struct peer *peer = peers_find(peers, to);
 
     if (peer == NULL || peer->link == NULL || !link_send(peer->link, type, payload)) {
         return false;
     }
-    peer->urgent = peer->urgent || !peers_is_routine(type, payload);
+    peer->urgent = peer->urgent || !routine;
     peer->due_ns = peer->due_ns != 0 && peer->due_ns < due_ns ? peer->due_ns : due_ns;
     return true;
 }
 
 bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payload)
 {
-    return peers_send_paced(peers, to, type, payload, PEERS_AT_ONCE);
+    /* These announcements are repeated regularly. */
+    const bool routine = type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS ||
+                         type == MESSAGE_PRIMARY || type == MESSAGE_ACL || type == MESSAGE_SPACE;
+
+    return peers_send_paced(peers, to, type, payload, PEERS_AT_ONCE, routine);
 }
 
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload)

@@ -73,9 +73,10 @@ void peers_send_all(struct peers *peers, uint8_t type, struct slice payload);
 /* Pass this as `due_ns` to peers_send_paced to send a frame without delay. */
 enum { PEERS_AT_ONCE = 1 };
 /* Like peers_send, but the frame may be delayed until `due_ns` (uv_hrtime), so that it can be
- * written together with later frames. Frames are never reordered. */
+ * written together with later frames. Frames are never reordered. `routine` says that another frame
+ * will follow soon if this one is lost; see repair_write. */
 bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,
-                      uint64_t due_ns);
+                      uint64_t due_ns, bool routine);
 /* Writes the queued frames that are due at `now_ns` (uv_hrtime). Returns the time at which the next
  * frame is due, or UINT64_MAX if none is queued. */
 uint64_t peers_flush(struct peers *peers, uint64_t now_ns);

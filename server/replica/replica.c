@@ -210,9 +210,15 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
         message_put_entry(out, &entry);
     }
     if (!out->failed) {
+        /* The leader repeats an unanswered heartbeat. Entries and votes are too urgent to wait for
+         * that, and the announcement of a commit (round 0) is not answered. */
+        const bool routine =
+            sent.type == RAFT_APPEND_RESPONSE ||
+            (sent.type == RAFT_APPEND_REQUEST && sent.entry_count == 0 && sent.round != 0);
+
         replica_metrics_sent(replica, &sent);
         (void)peers_send_paced(replica->peers, sent.to, MESSAGE_RAFT, buffer_slice(out),
-                               replica_pace_due_ns(replica, &sent));
+                               replica_pace_due_ns(replica, &sent), routine);
     }
 }
 

@@ -222,8 +222,9 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
  * this server has no disk space to rebuild it from a snapshot or the log. In that case, a record
  * that is missing from the store may still exist in the cluster. */
 bool replica_has_state(const struct replica *replica);
-/* Returns whether this server has applied everything that it knows to be committed, including an
- * entry of the current leader. Until then, a restarted server's store may lack acknowledged writes.
+/* Returns whether this server has applied everything that the leader has reported as committed,
+ * including an entry of the current leader. Until then, a restarted server's store may lack
+ * acknowledged writes.
  */
 bool replica_is_caught_up(const struct replica *replica);
 

@@ -447,10 +447,10 @@ struct replica_pace {
     /* Predicted size of the next batch of writes, assuming that every client of the completed batch
      * writes again. */
     size_t expected;
-    uint64_t since_ns;    /* when the oldest waiting write arrived */
-    uint64_t stirred_ns;  /* when a write last arrived or a batch last completed */
-    uint64_t proposed_ns; /* when the latest batch was proposed */
-    bool steady;          /* The latest batch followed the previous one within PACE_STEADY_US. */
+    uint64_t since_ns;        /* when the oldest waiting write arrived */
+    uint64_t stirred_ns;      /* when a write last arrived or a batch last completed */
+    uint64_t proposed_ns;     /* when the latest batch was proposed */
+    uint64_t steady_until_ns; /* Until then, another batch is expected soon; see PACE_STEADY_US. */
     uint64_t answers;
     /* one element per server, in the order of the Raft configuration */
     struct replica_paced servers[RAFT_SERVERS_MAX];

@@ -16,9 +16,9 @@ enum {
     PACE_BATCH_WRITES = 256,  /* a batch with this many writes is proposed immediately */
     PACE_LULL_US = 200,       /* stop waiting for more writes if none arrives for this long */
     /* While batches follow each other within this time, a follower's entries and commit index wait
-     * this long for the next batch, unless a quorum or a client needs them. Together with the
-     * follower's sync, it stays below the 5 ms by which stale reads may lag. */
-    PACE_STEADY_US = 4000,
+     * this long for the next batch, unless a quorum or a client needs them. Stale reads should lag
+     * by at most 5 ms, which leaves 1.5 ms for the network and the follower's sync. */
+    PACE_STEADY_US = 3500,
     /* Otherwise, entries that are not needed for a quorum wait for their commit, so that the
        follower wakes up once for both, but no longer than this. */
     PACE_LONE_US = 2000,
@@ -112,7 +112,10 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
         (raft_configuration(replica->raft)->count > 1 && now_ns < pace_batch_due_ns(pace))) {
         return true;
     }
-    pace->steady = now_ns < pace_after(pace->proposed_ns, PACE_STEADY_US);
+    if (now_ns < pace_after(pace->proposed_ns, PACE_STEADY_US)) {
+        /* The batch's own commit must fall into this period, so it is longer than one interval. */
+        pace->steady_until_ns = pace_after(now_ns, 2 * (uint64_t)PACE_STEADY_US);
+    }
     pace->proposed_ns = now_ns;
     pace->flying += waiting;
     pace->waiting = 0;
@@ -246,16 +249,19 @@ uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message 
     }
     const struct replica_paced before = *follower;
     const bool commits = before.told_index < message->commit_index;
+    const bool catches_up = message->entry_count > 0 &&
+                            message->prev_index + message->entry_count < message->commit_index;
 
     follower->told_index = message->commit_index;
     follower->sent_ns = uv_hrtime();
-    if (pace_is_awaiting(&before) || (message->round != 0 && pace_is_needed(replica, follower))) {
+    if (pace_is_awaiting(&before) || catches_up ||
+        (message->round != 0 && pace_is_needed(replica, follower))) {
         return PEERS_AT_ONCE;
     }
     if (!commits && message->entry_count == 0) {
         return pace_after(before.sent_ns, PACE_ROUNDS_US);
     }
-    if (!replica->pace.steady) {
+    if (follower->sent_ns >= replica->pace.steady_until_ns) {
         return commits ? PEERS_AT_ONCE : pace_after(follower->sent_ns, PACE_LONE_US);
     }
     return pace_after(follower->sent_ns, PACE_STEADY_US);

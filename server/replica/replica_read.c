@@ -39,8 +39,12 @@ bool replica_has_state(const struct replica *replica)
 
 bool replica_is_caught_up(const struct replica *replica)
 {
+    /* A follower's own commit index ends with its log, so it does not show how much is missing. */
+    const raft_index commit_index = replica->role == RAFT_LEADER ? raft_commit_index(replica->raft)
+                                                                 : replica->fitness.leader_index;
+
     return replica->leader != 0 && replica->apply.term == replica->term &&
-           replica->apply.index >= raft_commit_index(replica->raft);
+           replica->apply.index >= commit_index;
 }
 
 /* Calls the read's callback. The read must not be in the waiting list. */

@@ -39,7 +39,7 @@ static void server_on_member(void *context, const struct member *member)
  * every node, so a burst of registrations triggers them only once per sweep. */
 static void server_compare_nodes(struct server *server)
 {
-    server->nodes_compared = server->nodes_changed;
+    server->nodes_throttled = server->nodes_changed;
     if (server->nodes_changed) {
         server->nodes_changed = false;
         reconcile_soon(&server->reconcile);
@@ -93,7 +93,7 @@ static void server_on_nodes_changed(struct watch *watch)
     struct server *server = (struct server *)((char *)watch - offsetof(struct server, nodes_watch));
 
     server->nodes_changed = true;
-    if (!server->nodes_compared) {
+    if (!server->nodes_throttled) {
         server_compare_nodes(server);
     }
     server_watch_nodes(server);

@@ -32,7 +32,7 @@ struct server {
     struct reconcile reconcile;
     struct watch nodes_watch; /* watches the nodes in the catalog */
     bool nodes_changed;       /* A node has changed since the last comparison with the catalog. */
-    bool nodes_compared;      /* The next such comparison must wait for a sweep. */
+    bool nodes_throttled;     /* The next such comparison must wait for a sweep. */
     struct {
         struct wan *pool;
         bool changed;              /* The router has not been told the current members. */

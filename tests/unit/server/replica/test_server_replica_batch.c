@@ -219,6 +219,39 @@ static void a_batch_of_writes_is_one_message(void **state)
     cluster_free(cluster);
 }
 
+/* Returns when the leader would announce the next commit to its only follower. */
+static uint64_t commit_due_ns(struct replica *leader, raft_id follower, raft_index *commit_index)
+{
+    return replica_pace_due_ns(leader, &(struct raft_message){.type = RAFT_APPEND_REQUEST,
+                                                              .to = follower,
+                                                              .commit_index = ++*commit_index});
+}
+
+static void a_commit_waits_only_for_an_expected_batch_and_less_than_5_ms(void **state)
+{
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 2, .raft_multiplier = 3});
+    const int which = cluster_leader(cluster);
+    struct replica *leader = cluster->servers[which].replica;
+    const raft_id follower = cluster->servers[1 - which].replica->id;
+    raft_index index = raft_last_index(leader->raft) + MANY;
+
+    (void)state;
+    leader->pace.steady_until_ns = uv_hrtime();
+    assert_int_equal(commit_due_ns(leader, follower, &index), PEERS_AT_ONCE);
+
+    leader->pace.steady_until_ns = UINT64_MAX;
+    const uint64_t before_ns = uv_hrtime();
+    const uint64_t due_ns = commit_due_ns(leader, follower, &index);
+
+    assert_in_range(due_ns, before_ns + 1000000, uv_hrtime() + 4000000);
+
+    replica_pace_forwarded(leader, follower, index + 1); /* A client of the follower is waiting. */
+    assert_int_equal(commit_due_ns(leader, follower, &index), PEERS_AT_ONCE);
+    assert_int_not_equal(commit_due_ns(leader, follower, &index), PEERS_AT_ONCE);
+    cluster_free(cluster);
+}
+
 static bool has_snapshot(struct cluster *cluster)
 {
     return cluster->servers[0].replica->snapshots.newest.index > 0;
@@ -304,6 +337,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_batch_of_writes_is_one_message),
+        cmocka_unit_test(a_commit_waits_only_for_an_expected_batch_and_less_than_5_ms),
         cmocka_unit_test(a_write_is_committed_before_a_read_or_soon_or_at_the_stop),
         cmocka_unit_test(what_dns_reads_is_committed_before_it_is_acknowledged),
         cmocka_unit_test(an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it),

@@ -185,6 +185,7 @@ struct replica_proposal {
     bool batched; /* the command was forwarded to the leader in one message with other commands */
     bool alone; /* the leader refused a message with several commands; resend this one on its own */
     raft_id sent_to;   /* PROPOSAL_SENT: the server that received the command */
+    uint64_t sent_ms;  /* PROPOSAL_SENT: when the command was forwarded */
     uint64_t request;  /* PROPOSAL_SENT: the request number of the message */
     uint32_t position; /* PROPOSAL_SENT: the command's position in the message */
     uint64_t term;     /* PROPOSAL_LOGGED: the term and index of the command's log entry */

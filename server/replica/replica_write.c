@@ -424,6 +424,7 @@ static bool write_forward(struct replica *replica, uint32_t count)
         write_unqueue(replica, proposal);
         proposal->state = PROPOSAL_SENT;
         proposal->sent_to = replica->leader;
+        proposal->sent_ms = replica_now_ms(replica);
         proposal->request = request;
         proposal->position = i;
         proposal->batched = count > 1;
@@ -670,6 +671,17 @@ void replica_write_peer_lost(struct replica *replica, raft_id id)
     }
 }
 
+/* Returns whether to stop waiting for a former leader's response to a forwarded command. If that
+ * leader has already been silent for long, as before an election, a short further wait is enough.
+ */
+static bool write_is_abandoned(const struct replica *replica,
+                               const struct replica_proposal *proposal, uint64_t now_ms)
+{
+    return proposal->sent_to != replica->leader &&
+           duration_since_ms(proposal->sent_ms, now_ms) >= REPLICA_RESEND_MS &&
+           duration_since_ms(replica->writes.leader_changed_ms, now_ms) >= REPLICA_LINGER_MS;
+}
+
 void replica_write_sweep(struct replica *replica, uint64_t now_ms)
 {
     const uint64_t hold_ms = replica->options.rpc_hold_timeout_ms;
@@ -690,9 +702,7 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
         if (duration_since_ms(proposal->start_ms, now_ms) >= REPLICA_COMMIT_MS) {
             TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
             write_fail(proposal, REPLICA_EUNANSWERED);
-        } else if (proposal->sent_to != replica->leader &&
-                   duration_since_ms(replica->writes.leader_changed_ms, now_ms) >=
-                       REPLICA_RESEND_MS) {
+        } else if (write_is_abandoned(replica, proposal, now_ms)) {
             TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
             write_fail(proposal, REPLICA_ELOST);
         }

@@ -61,9 +61,10 @@ def test_who_reads_a_few_bytes_a_second_is_closed_and_its_memory_given_back():
     with Cluster(size=1) as cluster:
         cluster.wait_members(60)
         server = cluster.servers[0]
+        idle = sockets(server)
         fill(server)
         before = server.memory_mib()
-        idle = sockets(server)
+        idle = min(idle, sockets(server))  # Either count may include a request that is still closing.
         clients = [Trickler(server, "/v1/snapshot") for _ in range(SAVES_MAX)]
         # Once these archives occupy all slots, another request must be told to retry.
         wait_for("the archives", lambda: all(

@@ -223,9 +223,8 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
  * that is missing from the store may still exist in the cluster. */
 bool replica_has_state(const struct replica *replica);
 /* Returns whether this server has applied everything that the leader has reported as committed,
- * including an entry of the current leader. Until then, a restarted server's store may lack
- * acknowledged writes.
- */
+ * including an entry of the leader's own term. Until then, the store may lack acknowledged writes,
+ * for example after a restart. */
 bool replica_is_caught_up(const struct replica *replica);
 
 /* Whether this server can serve client agents and, if not, what it knows about the others. */

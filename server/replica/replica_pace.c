@@ -20,7 +20,7 @@ enum {
      * by at most 5 ms, which leaves 1.5 ms for the network and the follower's sync. */
     PACE_STEADY_US = 3500,
     /* Otherwise, entries that are not needed for a quorum wait for their commit, so that the
-       follower wakes up once for both, but no longer than this. */
+     * follower wakes up once for both, but no longer than this. */
     PACE_LONE_US = 2000,
     /* A consistent read makes the leader send heartbeats to confirm its leadership. A follower that
      * is not needed for a quorum gets such heartbeats no more often than once in this time. */

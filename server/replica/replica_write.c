@@ -672,8 +672,7 @@ void replica_write_peer_lost(struct replica *replica, raft_id id)
 }
 
 /* Returns whether to stop waiting for a former leader's response to a forwarded command. If that
- * leader has already been silent for long, as before an election, a short further wait is enough.
- */
+ * leader has already been silent for long, as before an election, a short further wait will do. */
 static bool write_is_abandoned(const struct replica *replica,
                                const struct replica_proposal *proposal, uint64_t now_ms)
 {

@@ -60,6 +60,28 @@ static void a_read_renews_the_lease_that_it_uses(void **state)
     core_deinit(&core);
 }
 
+static void the_first_read_after_a_quiet_period_takes_one_round_trip(void **state)
+{
+    struct core core;
+
+    (void)state;
+    /* The lease must expire before the next heartbeat is due, as it does in a server. */
+    core_init_leader(
+        &core, &(struct core_start){
+                   .servers = 3, .term = 1, .log = {1}, .idle_heartbeat_ms = CORE_LEASE_MS + 1});
+    core_deadline(&core);
+    respond(&core, 3);
+    core.now_ms += CORE_LEASE_MS;
+    assert_true(core.now_ms < core.update.deadline_ms);
+    assert_false(raft_lease_valid(core.raft, core.now_ms));
+    core_read(&core, 1, false);
+    assert_int_equal(core.update.read_count, 0);
+    assert_int_equal(core.update.message_count, 2);
+    respond(&core, 2);
+    assert_int_equal(core.update.read_count, 1);
+    core_deinit(&core);
+}
+
 /* Followers with slow disks do not respond to entries. Without heartbeats, the leader would step
  * down although they are alive. */
 static void entries_replace_only_one_unanswered_heartbeat(void **state)
@@ -100,6 +122,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_late_follower_brings_back_the_short_interval_for_a_while),
         cmocka_unit_test(a_read_renews_the_lease_that_it_uses),
+        cmocka_unit_test(the_first_read_after_a_quiet_period_takes_one_round_trip),
         cmocka_unit_test(entries_replace_only_one_unanswered_heartbeat),
         cmocka_unit_test(a_postponed_heartbeat_does_not_count_as_silence),
     };

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "server/base/duration.h"
-#include "server/bridge/bridge.h"
+#include "server/consul/bridge/bridge.h"
 #include "server/forward/upstream_internal.h"
 
 #define NS_PER_MS 1000000

@@ -8,6 +8,8 @@
 #include "kv/store.h"
 #include "kv/watch.h"
 #include "server/base/version.h"
+#include "server/consul/rpc/rpc.h"
+#include "server/consul/subscribe/subscribe.h"
 #include "server/daemon/daemon.h"
 #include "server/explain/survey.h"
 #include "server/forward/router.h"
@@ -20,8 +22,6 @@
 #include "server/role/server_dns.h"
 #include "server/role/server_takeover.h"
 #include "server/role/server_ties.h"
-#include "server/rpc/rpc.h"
-#include "server/subscribe/subscribe.h"
 
 struct server {
     struct daemon daemon;

@@ -4,7 +4,7 @@
 
 #include <assert.h>
 
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 #include "server/net/http_response.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

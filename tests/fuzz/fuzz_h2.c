@@ -4,8 +4,8 @@
  * answered. */
 
 #include "server/check/probe_h2.h"
+#include "server/consul/subscribe/subscribe_internal.h"
 #include "server/net/h2.c" /* for its static input functions */
-#include "server/subscribe/subscribe_internal.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -1,5 +1,5 @@
-#ifndef SERVER_RPC_RPC_H
-#define SERVER_RPC_RPC_H
+#ifndef SERVER_CONSUL_RPC_RPC_H
+#define SERVER_CONSUL_RPC_RPC_H
 
 /* Serves the RPC protocol of Consul's client agents through protocol adapters for the HTTP server.
  * Each call is translated into the equivalent HTTP request, and the response is translated into the

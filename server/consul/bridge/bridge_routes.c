@@ -1,6 +1,6 @@
 /* Defines the table that maps HTTP requests to Consul's RPC methods. */
 
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 
 /* clang-format off */
 #define KV(op, more) "KVS.Apply", "Op='" op " DirEnt{ Key=* " more " }"

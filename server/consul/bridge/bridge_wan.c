@@ -3,7 +3,7 @@
 
 #include <stdlib.h>
 
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 
 /* Sets the member `address` of `record` from the tagged addresses in its member `tagged`. If these
  * are a service's, also sets the member `port`. */

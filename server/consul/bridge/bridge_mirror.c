@@ -5,7 +5,7 @@
 
 #include "kv/catalog/query_result.h"
 #include "server/base/duration.h"
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 #include "server/state/command.h"
 
 #define NS_PER_S 1000000000LL

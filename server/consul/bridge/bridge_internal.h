@@ -1,11 +1,11 @@
-#ifndef SERVER_BRIDGE_BRIDGE_INTERNAL_H
-#define SERVER_BRIDGE_BRIDGE_INTERNAL_H
+#ifndef SERVER_CONSUL_BRIDGE_BRIDGE_INTERNAL_H
+#define SERVER_CONSUL_BRIDGE_BRIDGE_INTERNAL_H
 
 /* The translation between one HTTP request and one RPC call. It does no I/O. */
 
 #include "server/base/json.h"
 #include "server/base/pack.h"
-#include "server/bridge/bridge.h"
+#include "server/consul/bridge/bridge.h"
 
 struct bridge_call;
 
@@ -106,7 +106,8 @@ struct slice bridge_header(const struct bridge_call *call, const char *name);
 struct slice bridge_token(const struct bridge_call *call);
 /* Returns the name of the node on which the request was made. */
 struct slice bridge_node(const struct bridge_call *call);
-/* Returns true if the request was translated from the call of a Consul agent (server/rpc). */
+/* Returns true if the request was translated from the call of a Consul agent (server/consul/rpc).
+ */
 bool bridge_is_from_consul(const struct bridge_call *call);
 
 /* --- bridge_routes.c --- */

@@ -6,9 +6,9 @@
 
 #include <stdlib.h>
 
+#include "server/consul/subscribe/subscribe_internal.h"
 #include "server/net/protobuf.h"
 #include "server/state/check_schedule.h"
-#include "server/subscribe/subscribe_internal.h"
 
 static bool get_subject(struct slice bytes, struct message_request *out)
 {

@@ -4,7 +4,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 #include "server/gossip/events.h"
 #include "server/json/record_pack.h"
 

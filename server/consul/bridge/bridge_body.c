@@ -5,7 +5,7 @@
 
 #include "server/base/duration.h"
 #include "server/base/random.h"
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 #include "server/gossip/events.h"
 #include "server/json/record_pack.h"
 

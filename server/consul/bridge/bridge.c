@@ -6,7 +6,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 #include "server/net/port.h"
 
 enum { BRIDGE_READ_BYTES = 64 * 1024 };

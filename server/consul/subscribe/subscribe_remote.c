@@ -3,7 +3,7 @@
 
 #include <stdlib.h>
 
-#include "server/subscribe/subscribe_internal.h"
+#include "server/consul/subscribe/subscribe_internal.h"
 
 enum {
     REMOTE_WAIT_S = 60,

@@ -4,14 +4,14 @@
  * client sends its next call only after it has received the reply. A snapshot request and its reply
  * are different: each is a single value, which may be followed by the snapshot archive. */
 
-#include "server/rpc/rpc.h"
+#include "server/consul/rpc/rpc.h"
 
 #include <stdlib.h>
 
 #include "server/base/pack.h"
+#include "server/consul/rpc/rpc_internal.h"
 #include "server/json/record_pack.h"
 #include "server/net/http_response.h"
-#include "server/rpc/rpc_internal.h"
 
 /* The start of a harmless HTTP request that is issued in place of a rejected RPC call. The adapter
  * sends replies only when it gets an HTTP response, so this request triggers the error reply. */

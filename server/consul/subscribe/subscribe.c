@@ -9,7 +9,7 @@
 
 #include "kv/util/hash.h"
 #include "server/base/log.h"
-#include "server/subscribe/subscribe_internal.h"
+#include "server/consul/subscribe/subscribe_internal.h"
 
 enum {
     /* Maximum number of subscriptions on one connection. An agent has one for each distinct query.

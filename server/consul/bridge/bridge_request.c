@@ -5,7 +5,7 @@
 
 #include <inttypes.h>
 
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 
 enum { HEAD_BYTES_MAX = 160 * 1024, CHUNK_LINE_BYTES_MAX = 32 };
 

@@ -1,5 +1,5 @@
-#ifndef SERVER_RPC_RPC_INTERNAL_H
-#define SERVER_RPC_RPC_INTERNAL_H
+#ifndef SERVER_CONSUL_RPC_RPC_INTERNAL_H
+#define SERVER_CONSUL_RPC_RPC_INTERNAL_H
 
 /* Describes how each RPC method maps to an HTTP request. */
 

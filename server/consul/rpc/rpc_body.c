@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "server/base/pack.h"
-#include "server/rpc/rpc_internal.h"
+#include "server/consul/rpc/rpc_internal.h"
 
 bool rpc_body_index(struct rpc_body *body, struct slice bytes, uint64_t bytes_max,
                     struct buffer *error)

@@ -1,5 +1,5 @@
-#ifndef SERVER_SUBSCRIBE_SUBSCRIBE_H
-#define SERVER_SUBSCRIBE_SUBSCRIBE_H
+#ifndef SERVER_CONSUL_SUBSCRIBE_SUBSCRIBE_H
+#define SERVER_CONSUL_SUBSCRIBE_SUBSCRIBE_H
 
 /* Streams the health of services to the agents of Consul 1.10 and later, which subscribe over gRPC
  * on the server port (docs/reference/streaming.md). A subscriber receives all instances of a

@@ -1,12 +1,12 @@
-#ifndef SERVER_BRIDGE_BRIDGE_H
-#define SERVER_BRIDGE_BRIDGE_H
+#ifndef SERVER_CONSUL_BRIDGE_BRIDGE_H
+#define SERVER_CONSUL_BRIDGE_BRIDGE_H
 
 /* Sends /v1 requests to a datacenter that runs Consul.
  *
  * Consul's servers speak only RPC on the server port. A bridge is a stream that takes one HTTP
  * request, makes the equivalent RPC call, and delivers the reply as the HTTP response that a Consul
- * agent would give. It is the inverse of server/rpc. A request without an equivalent gets a 501.
- * All code runs on the event loop thread. Source: tests/wire, recorded from Consul 1.8.7. */
+ * agent would give. It is the inverse of server/consul/rpc. A request without an equivalent gets a
+ * 501. All code runs on the event loop thread. Source: tests/wire, recorded from Consul 1.8.7. */
 
 #include "server/net/mux_conn.h"
 

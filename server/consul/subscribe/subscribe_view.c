@@ -7,9 +7,9 @@
 
 #include "kv/catalog/catalog_health.h"
 #include "kv/catalog/primary.h"
+#include "server/consul/subscribe/subscribe_internal.h"
 #include "server/net/protobuf.h"
 #include "server/state/command.h"
-#include "server/subscribe/subscribe_internal.h"
 
 static const size_t POINTER_BYTES = sizeof(struct view_instance *);
 

@@ -12,7 +12,7 @@
 
 #include "kv/util/hash.h"
 #include "server/base/wall.h"
-#include "server/subscribe/subscribe_internal.h"
+#include "server/consul/subscribe/subscribe_internal.h"
 
 #define CALL_PATH "/subscribe.StateChangeSubscription/Subscribe"
 /* Consul's text for the status Aborted, after which an agent discards its data. */

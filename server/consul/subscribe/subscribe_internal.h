@@ -1,12 +1,12 @@
-#ifndef SERVER_SUBSCRIBE_SUBSCRIBE_INTERNAL_H
-#define SERVER_SUBSCRIBE_SUBSCRIBE_INTERNAL_H
+#ifndef SERVER_CONSUL_SUBSCRIBE_SUBSCRIBE_INTERNAL_H
+#define SERVER_CONSUL_SUBSCRIBE_SUBSCRIBE_INTERNAL_H
 
 /* Declarations shared by the files of the subscription service. */
 
 #include "kv/acl/caller.h"
+#include "server/consul/subscribe/subscribe.h"
 #include "server/net/budget.h"
 #include "server/net/grpc.h"
-#include "server/subscribe/subscribe.h"
 
 /* --- subscribe_view.c --- */
 

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "server/base/duration.h"
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 #include "server/json/record_pack.h"
 
 enum {

@@ -10,7 +10,7 @@
 
 #include <cmocka.h>
 
-#include "server/bridge/bridge_internal.h"
+#include "server/consul/bridge/bridge_internal.h"
 #include "server/json/record_pack.h"
 #include "server/net/http_response.h"
 #include "server/state/command.h"

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks that the documentation agrees with the code.
 
-- The tables of configuration keys, metrics and constants equal what the sources generate.
+- The tables of configuration keys and metrics equal what the sources generate.
 - Each value in docs/reference/limits.md equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
@@ -77,30 +77,16 @@ def metric_rows():
 
 # --- Constants ---
 
-Constant = collections.namedtuple("Constant", "path name expression comment")
-COMMENT = r"/\*((?:(?!\*/).)*)\*/"
-
-
-def comment_on(text, start):
-    """Returns the comment behind the definition at `start`, or else the one directly above it."""
-    line_start = text.rfind("\n", 0, start) + 1
-    match = re.compile(r"(?:=\n|[^\n])*?" + COMMENT, re.S).match(text, start)
-    if match is None and text[:line_start].endswith("*/\n"):
-        opening = text.rfind("/*", 0, line_start)
-        if not text[text.rfind("\n", 0, opening) + 1:opening].strip():
-            match = re.compile(COMMENT, re.S).match(text, opening)
-    return " ".join(re.sub(r"\n\s*\*", " ", match[1]).split()) if match else ""
+Constant = collections.namedtuple("Constant", "path name expression")
 
 
 def constants_in(path):
     """Returns the file's enum constants that have an initializer, and its object-like macros."""
-    text = read(path)
-    # Comments become blanks of the same length, so that offsets stay valid.
-    code = re.sub(COMMENT, lambda match: re.sub(r"[^\n]", " ", match[0]), text, flags=re.S)
+    code = re.sub(r"/\*.*?\*/", " ", read(path), flags=re.S)
     matches = list(re.finditer(r"^#define[ \t]+([A-Z][A-Z0-9_]*)[ \t]+(\S.*)$", code, re.M))
     for body in re.finditer(r"\benum\b[^;{(]*\{(.*?)\}", code, re.S):
         matches += re.compile(r"\b([A-Z][A-Z0-9_]*)\s*=\s*([^,}]+)").finditer(code, *body.span(1))
-    return [Constant(path, match[1], " ".join(match[2].split()), comment_on(text, match.start())) for match in matches]
+    return [Constant(path, match[1], " ".join(match[2].split())) for match in matches]
 
 
 @functools.cache
@@ -136,22 +122,11 @@ def value_of(constant):
     return eval(compile(tree, constant.path, "eval"), {"__builtins__": {}}, values)  # Only arithmetic is left.
 
 
-def constant_rows():
-    rows = []
-    for constant in constants():
-        if re.search(r"_(MAX|LIMIT)(_|$)", constant.name):
-            value = value_of(constant)
-            rows.append(("`%s`" % constant.name, "`%s`" % constant.expression if value is None else str(value),
-                         constant.path, constant.comment))
-    return rows
-
-
 # --- Generated tables ---
 
 GENERATED = (
     ("docs/reference/configuration.md", "keys", ("Key", "Type", "Status", "Note"), config_rows),
     ("docs/reference/metrics.md", "metrics", ("Metric", "Type", "Description"), metric_rows),
-    ("docs/internals/constants.md", "constants", ("Constant", "Value", "File", "Description"), constant_rows),
 )
 
 

@@ -150,6 +150,17 @@ def check_placement():
             yield "%s: a unit test belongs in the directory that is named like its module" % path
 
 
+def check_unit_tests():
+    """Each case must be able to run by its name, and to say why it did not run. See tests/unit/support/unit.h."""
+    for path in fnmatch.filter(files("tests/unit"), "*/test_*.c"):
+        with open(os.path.join(ROOT, path), encoding="utf-8") as source:
+            text = source.read()
+        if "RUN_TESTS(argc, argv, " not in text or "cmocka_run_group_tests" in text:
+            yield "%s: main() must use RUN_TESTS(argc, argv, tests, setup, teardown) of tests/unit/support/unit.h" % path
+        if re.search(r"\bskip\(\)", text):
+            yield "%s: use SKIP_BECAUSE instead of skip()" % path
+
+
 def check_replica_state():
     """struct replica names a file beside each part of its state. No other file may assign to that part."""
     def read(path):
@@ -166,7 +177,7 @@ def check_replica_state():
 
 
 def main():
-    checks = [check_order(), check_placement(), check_replica_state()]
+    checks = [check_order(), check_placement(), check_unit_tests(), check_replica_state()]
     checks += [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]
     results = [list(check) for check in checks]
     for violation in sum(results, []):

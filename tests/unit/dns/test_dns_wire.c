@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "dns/dns_wire.h"
+#include "tests/unit/support/unit.h"
 
 enum { TEST_BYTES_MAX = 1024 };
 
@@ -350,7 +351,7 @@ static void metadata_become_txt_strings(void **state)
     assert_int_equal(out[head + 256], 47);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(queries_get_the_recorded_verdict),
@@ -363,5 +364,5 @@ int main(void)
         cmocka_unit_test(metadata_become_txt_strings),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -14,6 +14,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/kv_fixture.h"
+#include "tests/unit/support/unit.h"
 
 #define OTHER_BOOT "99999999-2222-3333-4444-555555555555"
 
@@ -370,7 +371,7 @@ static void a_bad_mark_is_not_trusted(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_killed_process_loses_no_commit),
@@ -382,5 +383,5 @@ int main(void)
         cmocka_unit_test(a_bad_mark_is_not_trusted),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

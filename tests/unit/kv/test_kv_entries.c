@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/kv_story.h"
+#include "tests/unit/support/unit.h"
 
 #define STORY(lines) run_story(lines, sizeof(lines) / sizeof((lines)[0]))
 
@@ -418,7 +419,7 @@ static void a_full_store_releases_and_deletes(void **state)
     story_end(&story);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_write_keeps_create_and_moves_modify),
@@ -439,5 +440,5 @@ int main(void)
         cmocka_unit_test(a_full_store_releases_and_deletes),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

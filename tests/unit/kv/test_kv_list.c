@@ -11,6 +11,7 @@
 
 #include "kv/list.h"
 #include "tests/unit/support/kv_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { ENTRIES = KV_LIST_COUNT_MAX + 10, KEY_BYTES = 600 };
 
@@ -116,11 +117,11 @@ static void steps_miss_and_repeat_nothing(void **state)
     fixture_deinit(&fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(steps_miss_and_repeat_nothing),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

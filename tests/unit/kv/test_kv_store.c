@@ -12,6 +12,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/kv_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* --- the reference model: a sorted array --- */
 
@@ -918,7 +919,7 @@ static void a_file_that_is_mostly_free_shrinks_at_the_next_open(void **state)
     fixture_deinit(&fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(tables_are_sorted_arrays),
@@ -945,5 +946,5 @@ int main(void)
         cmocka_unit_test(every_error_has_its_text),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

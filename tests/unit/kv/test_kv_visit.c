@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/kv_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* store_visit copies records in batches. RECORD_COUNT is large enough to need more than two
  * batches. Some of the keys exceed LMDB's key size limit. */
@@ -99,12 +100,12 @@ static void a_visit_ends_with_the_first_failure(void **state)
     fixture_deinit(&fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_record_of_the_prefix_comes_once_though_the_visitor_writes),
         cmocka_unit_test(a_visit_ends_with_the_first_failure),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

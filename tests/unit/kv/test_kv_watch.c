@@ -11,6 +11,7 @@
 
 #include "kv/watch.h"
 #include "tests/unit/support/kv_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* A watch, together with the key that it waits for and the actions to take when it is woken. */
 struct waiter {
@@ -334,7 +335,7 @@ static void ten_thousand_wait_cheaply(void **state)
     free(waiters);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_change_wakes_its_key_and_prefixes),
@@ -346,5 +347,5 @@ int main(void)
         cmocka_unit_test(ten_thousand_wait_cheaply),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -11,6 +11,7 @@
 #include <cmocka.h>
 
 #include "raft/raft.h"
+#include "tests/unit/support/unit.h"
 
 static struct raft_configuration sample(size_t count, uint8_t info_size)
 {
@@ -132,7 +133,7 @@ static void test_impossible_sets_are_refused(void **state)
     assert_int_equal(decode_copy(bytes, size, &decoded), RAFT_EINVAL);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_what_is_written_is_read),
@@ -141,5 +142,5 @@ int main(void)
         cmocka_unit_test(test_impossible_sets_are_refused),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -3,6 +3,7 @@
 #include "tests/unit/support/raft_fixture.h"
 
 #include "raft/raft_internal.h"
+#include "tests/unit/support/unit.h"
 
 static uint64_t test_random(uint64_t *random)
 {
@@ -280,7 +281,7 @@ static void test_a_term_that_no_cluster_reaches_is_not_believed(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_every_error_has_its_text),
@@ -294,5 +295,5 @@ int main(void)
         cmocka_unit_test(test_a_term_that_no_cluster_reaches_is_not_believed),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

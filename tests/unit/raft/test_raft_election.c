@@ -2,6 +2,7 @@
  * 3.6.1, 4.2.3, 6.2 and 9.6), and for bugs that other implementations have had. */
 
 #include "tests/unit/support/raft_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static const struct core_start three = {.servers = 3, .term = 1, .log = {1}};
 
@@ -456,7 +457,7 @@ static void test_last_voter_of_two_honours_the_others_lease_after_its_start(void
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_campaign_starts_exactly_at_the_deadline),
@@ -480,5 +481,5 @@ int main(void)
         cmocka_unit_test(test_last_voter_of_two_honours_the_others_lease_after_its_start),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

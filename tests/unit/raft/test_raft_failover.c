@@ -4,6 +4,7 @@
  * an election timeout. */
 
 #include "tests/unit/support/raft_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { GUARD_MS = CORE_LEASE_MS + CORE_LEASE_MS / 10 + 2 };
 
@@ -449,7 +450,7 @@ static void test_voters_do_not_protect_a_leader_from_its_own_wish(void **state)
     core_deinit(&core);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_lost_leader_is_replaced_as_soon_as_its_lease_is_over),
@@ -472,5 +473,5 @@ int main(void)
         cmocka_unit_test(test_a_server_without_a_vote_does_not_take_over),
         cmocka_unit_test(test_voters_do_not_protect_a_leader_from_its_own_wish),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -1,6 +1,7 @@
 /* Tests when the leader postpones its heartbeats, and what makes it stop postponing them. */
 
 #include "tests/unit/support/raft_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { IDLE_MS = 2 * CORE_HEARTBEAT_MS };
 
@@ -117,7 +118,7 @@ static void a_postponed_heartbeat_does_not_count_as_silence(void **state)
     core_deinit(&core);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_late_follower_brings_back_the_short_interval_for_a_while),
@@ -127,5 +128,5 @@ int main(void)
         cmocka_unit_test(a_postponed_heartbeat_does_not_count_as_silence),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -8,6 +8,7 @@
 #include <cmocka.h>
 
 #include "raft/raft_internal.h"
+#include "tests/unit/support/unit.h"
 
 enum { ENTRIES_MAX = 200 };
 
@@ -92,11 +93,11 @@ static void test_runs_say_the_same_as_an_array(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_runs_say_the_same_as_an_array),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

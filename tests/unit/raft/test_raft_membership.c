@@ -1,6 +1,7 @@
 /* Tests single-server membership changes (Raft dissertation, chapter 4 and its erratum). */
 
 #include "tests/unit/support/raft_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static const struct core_start three = {.servers = 3, .term = 1, .log = {1}};
 
@@ -336,7 +337,7 @@ static void test_progress_of_the_others_survives_a_change(void **state)
     core_deinit(&core);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_server_joins_without_a_vote_and_is_given_one),
@@ -352,5 +353,5 @@ int main(void)
         cmocka_unit_test(test_a_removed_server_disturbs_nobody),
         cmocka_unit_test(test_progress_of_the_others_survives_a_change),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -2,6 +2,7 @@
  * write that was acknowledged before the read arrived. */
 
 #include "tests/unit/support/raft_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static const struct core_start three = {.servers = 3, .term = 1, .log = {1}};
 
@@ -209,7 +210,7 @@ static void test_cluster_of_one_reads_at_once(void **state)
     core_deinit(&core);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_reads_wait_for_the_terms_first_commit),
@@ -224,5 +225,5 @@ int main(void)
         cmocka_unit_test(test_cluster_of_one_reads_at_once),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -2,6 +2,7 @@
  * (sections 3.5, 3.6.2, 3.8, 4.1 and 10.2), and for bugs that other implementations have had. */
 
 #include "tests/unit/support/raft_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static const struct core_start three = {.servers = 3, .term = 1, .log = {1}};
 
@@ -512,7 +513,7 @@ static void test_malformed_configuration_is_refused(void **state)
     core_deinit(&core);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_earlier_terms_entries_are_not_committed_by_counting),
@@ -538,5 +539,5 @@ int main(void)
         cmocka_unit_test(test_malformed_configuration_is_refused),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -1,6 +1,7 @@
 /* Tests log compaction and snapshots in the Raft core (Raft dissertation, sections 5.1 to 5.3). */
 
 #include "tests/unit/support/raft_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static struct raft_configuration configuration_at(size_t servers, raft_index index)
 {
@@ -567,7 +568,7 @@ static void test_a_log_behind_a_snapshot_is_recovered(void **state)
     raft_free(raft);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_compaction_keeps_the_term_before_the_log),
@@ -592,5 +593,5 @@ int main(void)
         cmocka_unit_test(test_a_leader_installs_nothing),
         cmocka_unit_test(test_a_log_behind_a_snapshot_is_recovered),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

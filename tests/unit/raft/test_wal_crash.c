@@ -5,6 +5,7 @@
 #include <sys/wait.h>
 #include <time.h>
 
+#include "tests/unit/support/unit.h"
 #include "tests/unit/support/wal_fixture.h"
 
 enum { ROUNDS = 50 };
@@ -103,10 +104,10 @@ static void test_everything_told_durable_survives_being_killed(void **state)
     assert_true(total > 0);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         wal_unit_test(test_everything_told_durable_survives_being_killed, test_setup),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

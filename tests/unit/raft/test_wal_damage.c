@@ -2,6 +2,7 @@
  * end of the log and keep all earlier, acknowledged writes. Damage anywhere else must never be
  * dropped silently: opening the log must fail with the file name and offset. */
 
+#include "tests/unit/support/unit.h"
 #include "tests/unit/support/wal_fixture.h"
 
 /* Skips the sync, because these tests open damaged logs thousands of times. */
@@ -532,7 +533,7 @@ static void test_an_entry_damaged_behind_our_back_is_not_returned(void **state)
     test_image_free(&image);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
 #define TEST(name) wal_unit_test(name, setup)
@@ -557,5 +558,5 @@ int main(void)
         TEST(test_an_entry_damaged_behind_our_back_is_not_returned),
 #undef TEST
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -4,6 +4,7 @@
 
 #include <stdatomic.h>
 
+#include "tests/unit/support/unit.h"
 #include "tests/unit/support/wal_fixture.h"
 
 enum call {
@@ -534,7 +535,7 @@ static void test_calls_are_made_in_the_order_that_survives_a_power_cut(void **st
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
 #define TEST(name) wal_unit_test(name, setup)
@@ -556,5 +557,5 @@ int main(void)
         TEST(test_calls_are_made_in_the_order_that_survives_a_power_cut),
 #undef TEST
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

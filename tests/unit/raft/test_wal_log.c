@@ -1,6 +1,7 @@
 /* Tests the write-ahead log through its public interface. Whatever is written must be readable,
  * both immediately and after a restart. */
 
+#include "tests/unit/support/unit.h"
 #include "tests/unit/support/wal_fixture.h"
 
 static void test_a_new_log_is_empty(void **state)
@@ -552,7 +553,7 @@ static void test_crc32c_is_castagnolis_by_both_ways(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         wal_unit_test(test_a_new_log_is_empty, test_setup),
@@ -575,5 +576,5 @@ int main(void)
         cmocka_unit_test(test_every_error_has_a_text),
         cmocka_unit_test(test_crc32c_is_castagnolis_by_both_ways),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

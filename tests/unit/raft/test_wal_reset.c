@@ -8,6 +8,7 @@
 #include <sys/wait.h>
 
 #include "raft/wal_inspect.h"
+#include "tests/unit/support/unit.h"
 
 static void reset(struct test_log *log, raft_index index, raft_term term)
 {
@@ -418,7 +419,7 @@ static void test_inspecting_shows_every_record_and_changes_nothing(void **state)
     assert_int_equal(rmdir(test_dir), 0);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         wal_unit_test(test_a_reset_log_goes_on_behind_the_snapshot, test_setup),
@@ -431,5 +432,5 @@ int main(void)
         wal_unit_test(test_a_closed_log_is_reset_for_a_start, test_setup),
         wal_unit_test(test_inspecting_shows_every_record_and_changes_nothing, test_setup),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -2,6 +2,7 @@
  * wal_step, and supplies the clock and the random numbers. The same calls therefore always produce
  * the same bytes. */
 
+#include "tests/unit/support/unit.h"
 #include "tests/unit/support/wal_fixture.h"
 
 /* The fake clock, random number source and disk that these tests use. */
@@ -439,7 +440,7 @@ static void test_a_log_in_memory_can_be_stepped_too(void **state)
     test_log_close(&log);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
 #define TEST(name) wal_unit_test(name, setup)
@@ -458,5 +459,5 @@ int main(void)
         TEST(test_a_log_in_memory_can_be_stepped_too),
 #undef TEST
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -12,6 +12,7 @@
 
 #include "session/session.h"
 #include "tests/unit/support/kv_story.h"
+#include "tests/unit/support/unit.h"
 
 #define STORY(lines) run_story(lines, sizeof(lines) / sizeof((lines)[0]))
 
@@ -724,7 +725,7 @@ static void test_session_ids_are_judged_as_the_index_judges_them(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_session_ids_are_judged_as_the_index_judges_them),
@@ -741,5 +742,5 @@ int main(void)
         cmocka_unit_test(locks_and_holdings_always_agree),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

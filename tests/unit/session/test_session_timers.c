@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "session/timers.h"
+#include "tests/unit/support/unit.h"
 
 static struct uuid number_uuid(uint64_t number)
 {
@@ -181,7 +182,7 @@ static void timers_behave_as_a_plain_list(void **state)
     session_timers_free(timers);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_session_is_due_at_twice_its_ttl),
@@ -191,5 +192,5 @@ int main(void)
         cmocka_unit_test(timers_behave_as_a_plain_list),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

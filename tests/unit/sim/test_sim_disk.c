@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "tests/sim/sim_full.h"
+#include "tests/unit/support/unit.h"
 
 enum { SEEDS = 300, BYTES = 64 };
 
@@ -304,7 +305,7 @@ static void test_a_full_disk_takes_nothing_that_needs_room(void **state)
     end();
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_what_is_synced_survives_and_the_rest_may_not),
@@ -316,5 +317,5 @@ int main(void)
         cmocka_unit_test(test_bits_flip_in_what_is_older_than_the_last_sync),
         cmocka_unit_test(test_a_full_disk_takes_nothing_that_needs_room),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

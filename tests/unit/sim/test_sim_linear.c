@@ -11,6 +11,7 @@
 #include <cmocka.h>
 
 #include "tests/sim/sim_linear.h"
+#include "tests/unit/support/unit.h"
 
 enum { STATES_MAX = 100000 };
 
@@ -549,7 +550,7 @@ static void verdicts_are_those_of_trying_every_order(void **state)
     assert_true(rejected > 1000);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(histories_are_judged_right),
@@ -560,5 +561,5 @@ int main(void)
         cmocka_unit_test(verdicts_are_those_of_trying_every_order),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -10,6 +10,7 @@
 
 #include "kv/acl/caller.h"
 #include "tests/unit/support/dns_fixture.h"
+#include "tests/unit/support/unit.h"
 
 #define SOA "|ns consul 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"
 #define UNKNOWN "NXDOMAIN aa rd" SOA
@@ -646,7 +647,7 @@ static int teardown(void **state)
     return 0;
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(questions_are_answered_as_recorded),
@@ -662,5 +663,5 @@ int main(void)
         cmocka_unit_test(without_a_store_questions_fail),
     };
 
-    return cmocka_run_group_tests(tests, setup, teardown);
+    return RUN_TESTS(argc, argv, tests, setup, teardown);
 }

@@ -11,6 +11,7 @@
 #include "dns/resolver/dns_resolver.h"
 #include "server/state/catalog_write.h"
 #include "tests/unit/support/dns_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static struct dns_fixture fixture;
 static struct dns_resolver *kept, *plain;
@@ -489,7 +490,7 @@ static int teardown(void **state)
     return 0;
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(answers_are_the_same_with_and_without),
@@ -502,5 +503,5 @@ int main(void)
         cmocka_unit_test(what_has_no_room_is_read_from_the_store),
     };
 
-    return cmocka_run_group_tests(tests, setup, teardown);
+    return RUN_TESTS(argc, argv, tests, setup, teardown);
 }

@@ -11,6 +11,7 @@
 
 #include "dns/resolver/dns_resolver.h"
 #include "tests/unit/support/dns_fixture.h"
+#include "tests/unit/support/unit.h"
 
 #define BYTES(text) {(text), sizeof(text) - 1}
 #define SIXTY_THREE "aaaaaaaaaabbbbbbbbbbccccccccccddddddddddeeeeeeeeeeffffffffffggg"
@@ -791,7 +792,7 @@ static int teardown(void **state)
     return 0;
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(chains_of_pointers_end),
@@ -812,5 +813,5 @@ int main(void)
         cmocka_unit_test(the_order_is_uniform),
     };
 
-    return cmocka_run_group_tests(tests, setup, teardown);
+    return RUN_TESTS(argc, argv, tests, setup, teardown);
 }

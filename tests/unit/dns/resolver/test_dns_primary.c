@@ -28,6 +28,7 @@
 #include "server/state/command.h"
 #include "server/state/patroni.h"
 #include "tests/unit/support/dns_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* Script steps that add the Patroni member `name` of the scope "pg" on the node n<host>, with its
  * keys under `prefix`. Like Patroni, they register the service before they write the member key. */
@@ -626,7 +627,7 @@ static void conn_url_is_read_as_patroni_reads_it(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     enum { COUNT = sizeof(scripts) / sizeof(scripts[0]) };
     struct CMUnitTest tests[COUNT + 1] = {cmocka_unit_test(conn_url_is_read_as_patroni_reads_it)};
@@ -635,5 +636,5 @@ int main(void)
         tests[i + 1] = (struct CMUnitTest){
             .name = scripts[i].name, .test_func = run_script, .initial_state = &scripts[i]};
     }
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/dns_recursors.h"
+#include "tests/unit/support/unit.h"
 
 static void an_answer_is_passed_on_whole(void **state)
 {
@@ -410,7 +411,7 @@ static void a_recursor_behind_the_wildcard_of_ipv6_is_left_out(void **state)
 
     (void)state;
     if (!start_on("::", 0, TIMEOUT_LONG_MS)) {
-        skip(); /* This machine has no IPv6. */
+        SKIP_BECAUSE("this machine has no IPv6");
     }
     config.recursor_timeout_ms = TIMEOUT_LONG_MS;
     (void)snprintf(own, sizeof(own), "127.0.0.1:%u", dns_server_port(server));
@@ -610,7 +611,7 @@ static void the_server_stops_while_questions_wait(void **state)
     (void)close(second);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(an_answer_is_passed_on_whole),
@@ -637,5 +638,5 @@ int main(void)
         TEST(the_server_stops_while_questions_wait),
     };
 
-    return cmocka_run_group_tests(tests, setup, teardown);
+    return RUN_TESTS(argc, argv, tests, setup, teardown);
 }

@@ -16,6 +16,7 @@
 
 #include "dns/transport/dns_server_internal.h"
 #include "tests/unit/support/dns_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { WAIT_MS = 60000, SILENCE_MS = 60, START_TRIES = 20 };
 
@@ -423,7 +424,7 @@ static int teardown(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_first_question_waits_for_its_service),
@@ -438,5 +439,5 @@ int main(void)
         TEST(each_question_counts_as_asking),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -17,6 +17,7 @@
 
 #include "dns/transport/dns_server_internal.h"
 #include "tests/unit/support/dns_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { ANSWER_WAIT_MS = 60000, IDLE_MS = 3600 * 1000 /* idle timeout; never reached in a test */ };
 
@@ -349,7 +350,7 @@ static void the_longest_idle_connection_makes_room(void **state)
     limit.rlim_cur = limit.rlim_max;
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
     if (limit.rlim_cur < 3 * DNS_TCP_CONNS_MAX) {
-        skip(); /* This process needs descriptors for both ends of each connection. */
+        SKIP_BECAUSE("the limit on open files is too low for both ends of each connection");
     }
     for (size_t i = 0; i < DNS_TCP_CONNS_MAX; i++) {
         fds[i] = client_open_from((unsigned)(2 + i / DNS_TCP_CONNS_PER_CLIENT));
@@ -560,7 +561,7 @@ static void the_wildcard_of_ipv6_takes_ipv4_too(void **state)
         options.addresses[1] = count == 2 ? "127.0.0.1" : NULL;
         options.address_count = count;
         if (dns_server_start(&options, &server, &err) != 0) {
-            skip(); /* This machine has no IPv6. */
+            SKIP_BECAUSE("this machine has no IPv6");
         }
         const int fd = client_open(SOCK_STREAM);
 
@@ -650,7 +651,7 @@ static int teardown(void **state)
     return 0;
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(both_transports_answer_on_one_port, start, stop),
@@ -672,5 +673,5 @@ int main(void)
                                         stop),
     };
 
-    return cmocka_run_group_tests(tests, setup, teardown);
+    return RUN_TESTS(argc, argv, tests, setup, teardown);
 }

@@ -17,6 +17,7 @@
 
 #include "dns/transport/dns_server_internal.h"
 #include "tests/unit/support/dns_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { WAIT_MS = 60000, SILENCE_MS = 60, IDLE_MS = 250, START_TRIES = 20 };
 
@@ -479,7 +480,7 @@ static void both_families_answer_on_one_port(void **state)
 {
     (void)state;
     if (!machine_has_ipv6()) {
-        skip();
+        SKIP_BECAUSE("this machine has no IPv6");
     }
     start(&fixture.config, false, 0, "127.0.0.1", "::1");
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
@@ -503,9 +504,10 @@ static void answers_leave_from_the_address_that_was_asked(void **state)
         exchange(address, SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
         exchange(address, SOCK_STREAM, N1_QUESTION, N1_ANSWER);
     }
-    if (ipv6) {
-        exchange("::1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
+    if (!ipv6) {
+        SKIP_BECAUSE("this machine has no IPv6");
     }
+    exchange("::1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
 }
 
 static int setup(void **state)
@@ -525,7 +527,7 @@ static int teardown(void **state)
 
 #define TEST(name) cmocka_unit_test_teardown(name, stop)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(questions_wait_for_their_own_confirmation),
@@ -541,5 +543,5 @@ int main(void)
         TEST(answers_leave_from_the_address_that_was_asked),
     };
 
-    return cmocka_run_group_tests(tests, setup, teardown);
+    return RUN_TESTS(argc, argv, tests, setup, teardown);
 }

@@ -14,6 +14,7 @@
 #include <time.h>
 
 #include "tests/unit/support/dns_recursors.h"
+#include "tests/unit/support/unit.h"
 
 static const struct slice a_record = {A_RECORD, sizeof(A_RECORD) - 1};
 
@@ -752,7 +753,7 @@ static void want_of_memory_is_a_failure_for_now(void **state)
     ares_library_cleanup();
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(datagrams_of_any_size_are_passed_on_whole),
@@ -778,5 +779,5 @@ int main(void)
         TEST(want_of_memory_is_a_failure_for_now),
     };
 
-    return cmocka_run_group_tests(tests, setup, teardown);
+    return RUN_TESTS(argc, argv, tests, setup, teardown);
 }

@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "kv/acl/caller.h"
+#include "tests/unit/support/unit.h"
 
 enum { RULES = 12, NAME_BYTES = 5 };
 
@@ -114,12 +115,12 @@ static void a_caller_of_zeros_may_only_what_is_public(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_sorted_rules_judge_as_a_plain_search_would),
         cmocka_unit_test(a_caller_of_zeros_may_only_what_is_public),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -14,6 +14,7 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/uuid.h"
+#include "tests/unit/support/unit.h"
 
 static void numbers_and_strings_come_back(void **state)
 {
@@ -211,7 +212,7 @@ static void error_texts_are_cut_and_carry_errno(void **state)
     assert_int_equal(strlen(err.text), ERRMSG_BYTES_MAX - 1);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(numbers_and_strings_come_back),
@@ -225,5 +226,5 @@ int main(void)
         cmocka_unit_test(error_texts_are_cut_and_carry_errno),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

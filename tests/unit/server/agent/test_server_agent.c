@@ -11,6 +11,7 @@
 
 #include "server/state/restore.h"
 #include "tests/unit/support/agent_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static int setup(void **state)
 {
@@ -1174,7 +1175,7 @@ static void who_was_cut_off_is_settled_when_the_catalog_has_what_is_true(void **
     assert_memory_equal(catalog_check_says(fixture, "node1", "service:db"), "critical", 8);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -1214,5 +1215,5 @@ int main(void)
         TEST(who_was_cut_off_is_settled_when_the_catalog_has_what_is_true),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "server/agent/agent_definition.h"
+#include "tests/unit/support/unit.h"
 
 static bool malloc_fails;
 
@@ -47,9 +48,9 @@ static void an_object_is_never_silently_emptied(void **state)
     json_decref(meta);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(an_object_is_never_silently_emptied)};
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

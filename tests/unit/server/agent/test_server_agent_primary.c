@@ -15,6 +15,7 @@
 
 #include "kv/catalog/primary.h"
 #include "tests/unit/support/agent_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { WAIT_MS = 60 * 1000 };
 
@@ -216,7 +217,7 @@ static void a_running_member_stays_registered(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_new_role_is_checked_until_it_passes),
@@ -227,5 +228,5 @@ int main(void)
         TEST(a_running_member_stays_registered),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

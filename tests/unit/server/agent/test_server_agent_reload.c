@@ -8,6 +8,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/agent_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static int setup(void **state)
 {
@@ -84,12 +85,12 @@ static void files_may_say_what_consul_takes_there_only(void **state)
     json_decref(config.checks);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(a_failed_reload_leaves_all_as_it_was, setup, teardown),
         cmocka_unit_test_setup_teardown(files_may_say_what_consul_takes_there_only, setup,
                                         teardown),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

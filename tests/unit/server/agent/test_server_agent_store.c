@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "server/agent/agent_store.h"
+#include "tests/unit/support/unit.h"
 
 enum { MIB = 1024 * 1024 };
 
@@ -183,7 +184,7 @@ static void what_a_request_can_bring_is_read_again(void **state)
     assert_string_equal(fixture->text, "large");
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -192,5 +193,5 @@ int main(void)
         TEST(what_a_request_can_bring_is_read_again),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

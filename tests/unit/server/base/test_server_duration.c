@@ -11,6 +11,7 @@
 
 #include "kv/util/slice.h"
 #include "server/base/duration.h"
+#include "tests/unit/support/unit.h"
 
 #define SECOND_NS INT64_C(1000000000)
 
@@ -139,7 +140,7 @@ static void test_duration_format_and_parse_are_inverse(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_duration_parse_gives_go_values_and_errors),
@@ -147,5 +148,5 @@ int main(void)
         cmocka_unit_test(test_duration_format_prints_as_go),
         cmocka_unit_test(test_duration_format_and_parse_are_inverse),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "server/base/log.h"
+#include "tests/unit/support/unit.h"
 
 /* The state of a temporary redirection of standard error into a pipe, from which a test reads the
  * log output. */
@@ -166,7 +167,7 @@ static void test_levels_are_named_as_consul_names_them(void **state)
     assert_int_equal(level, LOG_DEBUG); /* The failed parses have left `level` unchanged. */
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_line_has_time_level_module_and_text),
@@ -176,5 +177,5 @@ int main(void)
         cmocka_unit_test(test_levels_below_the_set_one_are_silent),
         cmocka_unit_test(test_levels_are_named_as_consul_names_them),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "server/base/metrics.h"
+#include "tests/unit/support/unit.h"
 
 static struct metrics *new_metrics(const char *hostname, const char *const *filters, size_t count)
 {
@@ -375,7 +376,7 @@ static void threads_that_count_at_once_lose_nothing_across_intervals(void **stat
     metrics_free(metrics);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_first_interval_shows_what_is_there_and_later_ones_what_was),
@@ -392,5 +393,5 @@ int main(void)
         cmocka_unit_test(threads_that_count_at_once_lose_nothing_across_intervals),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

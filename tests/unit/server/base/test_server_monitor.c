@@ -14,6 +14,7 @@
 #include <string.h>
 
 #include "server/base/monitor.h"
+#include "tests/unit/support/unit.h"
 
 struct follower {
     /* must be the first member, because follower_of() casts its address to the enclosing struct */
@@ -238,7 +239,7 @@ static void what_the_loop_cannot_pass_on_in_time_is_counted(void **state)
     assert_int_equal(uv_loop_close(&loop), 0);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_gets_what_its_level_asks_for_whatever_the_servers_is),
@@ -248,5 +249,5 @@ int main(void)
         cmocka_unit_test(what_the_loop_cannot_pass_on_in_time_is_counted),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

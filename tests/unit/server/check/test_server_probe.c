@@ -14,6 +14,7 @@
 #include <signal.h>
 
 #include "server/check/probe.h"
+#include "tests/unit/support/unit.h"
 
 enum { TIMEOUT_MS = 60000 }; /* probe timeout for the cases that expect a response */
 
@@ -562,7 +563,7 @@ static void probe_can_be_cancelled_at_any_turn(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(probe_tells_what_the_server_answered),
@@ -579,5 +580,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

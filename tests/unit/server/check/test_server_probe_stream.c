@@ -14,6 +14,7 @@
 
 #include "server/check/probe.h"
 #include "tests/unit/support/tls_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* A server that accepts one connection, sends one response and then breaks the TLS stream. */
 struct server {
@@ -185,12 +186,12 @@ static void a_broken_connection_counts_until_the_head_is_there(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_broken_connection_counts_until_the_head_is_there),
     };
 
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -8,6 +8,7 @@
 #include <cmocka.h>
 
 #include "server/check/probe_url.h"
+#include "tests/unit/support/unit.h"
 
 static void assert_slice(struct slice got, const char *expected)
 {
@@ -127,7 +128,7 @@ static void only_a_hosts_own_subdomains_are_below_it(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_url_has_parts),
@@ -136,5 +137,5 @@ int main(void)
         cmocka_unit_test(only_decimal_numbers_of_16_bits_are_ports),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "server/check/script.h"
+#include "tests/unit/support/unit.h"
 
 struct outcome {
     unsigned reports, ends;
@@ -280,7 +281,7 @@ static void a_command_beyond_the_bound_is_not_started(void **state)
     assert_int_equal(uv_loop_close(&loop), 0);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_exit_status_is_the_checks),
@@ -293,5 +294,5 @@ int main(void)
         cmocka_unit_test(a_command_beyond_the_bound_is_not_started),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -23,6 +23,7 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 #include "tests/unit/support/tls_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* Fills `call` with the connection options in `pairs` (name, value). A pair whose value is NULL is
  * skipped. */
@@ -364,7 +365,7 @@ static void long_bodies_go_from_and_to_files(void **state)
     https_shut(&https);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_socket_that_cannot_be_made_is_told_with_the_reason),
@@ -375,5 +376,5 @@ int main(void)
         cmocka_unit_test(long_bodies_go_from_and_to_files),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -17,6 +17,7 @@
 
 #include "kv/util/slice.h"
 #include "server/config/config_internal.h"
+#include "tests/unit/support/unit.h"
 
 /* Maximum number of command-line arguments in a test case. */
 enum { ARGUMENTS_MAX = 32 };
@@ -728,7 +729,7 @@ static void test_every_flag_names_a_key_and_its_help_says_what_becomes_of_it(voi
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_config_files_are_taken_or_refused_with_the_reason),
@@ -744,5 +745,5 @@ int main(void)
         cmocka_unit_test(test_tables_have_no_key_twice_and_a_reason_for_what_is_not_honoured),
         cmocka_unit_test(test_every_flag_names_a_key_and_its_help_says_what_becomes_of_it),
     };
-    return cmocka_run_group_tests(tests, make_folder, remove_folder);
+    return RUN_TESTS(argc, argv, tests, make_folder, remove_folder);
 }

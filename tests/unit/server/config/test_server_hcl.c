@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "server/config/hcl.h"
+#include "tests/unit/support/unit.h"
 
 static const struct {
     /* `expected` is the JSON equivalent of `text`, or the start of the error message if `text` is
@@ -88,12 +89,12 @@ static void what_is_nested_without_end_is_refused(void **state)
     assert_non_null(strstr(err.text, "nested too deeply"));
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(hcl_becomes_the_json_that_means_the_same),
         cmocka_unit_test(what_is_nested_without_end_is_refused),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -13,6 +13,7 @@
 
 #include "kv/acl/caller.h"
 #include "server/config/policy.h"
+#include "tests/unit/support/unit.h"
 
 #define READ "{'policy': 'read'}"
 #define WRITE "{'policy': 'write'}"
@@ -95,9 +96,9 @@ static void repeated_names_are_merged_or_rejected(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(repeated_names_are_merged_or_rejected)};
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "tests/unit/support/interfaces_fixture.h"
+#include "tests/unit/support/unit.h"
 
 #define ALL "{{ GetAllInterfaces | "
 #define JOIN " | join `address` ` ` }}"
@@ -134,7 +135,7 @@ static void test_errors_say_what_is_wrong(void **state)
     check(cases, sizeof(cases) / sizeof(cases[0]), false, -1);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_results_are_those_of_consul),
@@ -142,5 +143,5 @@ int main(void)
         cmocka_unit_test(test_errors_say_what_is_wrong),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

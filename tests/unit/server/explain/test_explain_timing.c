@@ -4,6 +4,7 @@
 
 #include "server/base/json.h"
 #include "server/explain/explain.h"
+#include "tests/unit/support/unit.h"
 
 #define START_MS UINT64_C(1800000000000)
 
@@ -194,12 +195,12 @@ static void the_evidence_is_listed_in_the_order_of_time(void **state)
     fixture_close(&fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_an_outage_that_prevented_the_renewal_is_blamed),
         cmocka_unit_test(the_evidence_is_listed_in_the_order_of_time),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

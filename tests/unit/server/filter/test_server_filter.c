@@ -11,6 +11,7 @@
 
 #include "server/filter/filter.h"
 #include "server/regex/regex.h"
+#include "tests/unit/support/unit.h"
 
 #define TEXT(text) {.data = (text), .size = sizeof(text) - 1}
 /* `bytes` holds `n` strings, each preceded by its size as a little-endian u32. */
@@ -386,7 +387,7 @@ static void expressions_match_as_in_go(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(nodes_are_filtered_as_by_consul),
@@ -397,5 +398,5 @@ int main(void)
         cmocka_unit_test(expressions_match_as_in_go),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

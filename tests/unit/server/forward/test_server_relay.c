@@ -13,6 +13,7 @@
 
 #include "server/forward/upstream.c" /* The tests drive its timers directly. */
 #include "tests/unit/support/relay_fixture.h"
+#include "tests/unit/support/unit.h"
 
 #define HEAD_END " HTTP/1.1\r\nHost: x\r\n"
 #define GET(path) "GET " path HEAD_END "\r\n"
@@ -672,7 +673,7 @@ static void test_calls_of_the_agent_itself(void **state)
 
 #define RELAY_TEST(name) cmocka_unit_test_setup_teardown(name, relay_setup, relay_teardown)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         RELAY_TEST(test_answers_are_the_servers_bytes),
@@ -696,5 +697,5 @@ int main(void)
         RELAY_TEST(test_calls_of_the_agent_itself),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

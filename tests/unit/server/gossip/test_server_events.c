@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "server/gossip/events.h"
+#include "tests/unit/support/unit.h"
 
 /* An event recorded from a Consul agent (tests/gossip/vectors/07-user-event.json). */
 static const unsigned char recorded[] = "\x87\xa2ID\xd9\x24"
@@ -146,7 +147,7 @@ static void what_is_no_event_of_a_user_is_passed_over(void **state)
     events_free(a.events);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_event_has_the_bytes_of_a_real_agent),
@@ -155,5 +156,5 @@ int main(void)
         cmocka_unit_test(what_is_no_event_of_a_user_is_passed_over),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -19,6 +19,7 @@
 #include "server/base/log.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
+#include "tests/unit/support/unit.h"
 
 /* WAIT_MS_MAX is the longest that a test waits for a condition. */
 enum { MEMBERS = 4, PORT = 8301, WAIT_MS_MAX = 60 * 1000 };
@@ -407,7 +408,7 @@ static void keys_are_kept_and_better_than_the_configurations(void **state)
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -421,5 +422,5 @@ int main(void)
         TEST(keys_are_kept_and_better_than_the_configurations),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -10,6 +10,7 @@
 
 #include "server/gossip/pool.h"
 #include "server/gossip/wan.h"
+#include "tests/unit/support/unit.h"
 
 static void only_servers_of_other_datacenters_are_remembered(void **state)
 {
@@ -83,12 +84,12 @@ static void a_pool_that_sleeps_alone_has_no_timer(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_servers_of_other_datacenters_are_remembered),
         cmocka_unit_test(a_pool_that_sleeps_alone_has_no_timer),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -12,6 +12,7 @@
 #include <sys/resource.h>
 
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 /* --- request smuggling --- */
 
@@ -646,7 +647,7 @@ static void test_a_parked_connection_is_small(void **state)
     client_close(&client);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -674,5 +675,5 @@ int main(void)
         TEST(test_a_parked_connection_is_small),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

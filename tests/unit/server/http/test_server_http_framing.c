@@ -10,6 +10,7 @@
 #include <llhttp.h>
 
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 #define HOST "Host: x\r\n"
 #define FOLLOW "GET /v1/status/leader HTTP/1.1\r\n" HOST "\r\n"
@@ -522,7 +523,7 @@ static void who_does_not_read_its_answer_is_closed(void **state)
     client_close(&client);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -541,5 +542,5 @@ int main(void)
         TEST(who_does_not_read_its_answer_is_closed),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

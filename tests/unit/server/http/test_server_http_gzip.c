@@ -11,6 +11,7 @@
 #include <zlib.h>
 
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 enum {
     /* number of keys in a long listing: more than the server reads from the store in one step */
@@ -779,7 +780,7 @@ static void a_server_may_stop_amid_gzip(void **state)
     /* teardown() asserts that nothing has leaked. */
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -800,5 +801,5 @@ int main(void)
         TEST(a_server_may_stop_amid_gzip),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

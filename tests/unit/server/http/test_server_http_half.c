@@ -11,6 +11,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 #define HEAD_END " HTTP/1.1\r\nHost: x\r\n"
 #define GET(path) "GET " path HEAD_END "\r\n"
@@ -219,11 +220,11 @@ static void each_half_closed_connection_has_one_outcome(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(each_half_closed_connection_has_one_outcome),
     };
 
-    return cmocka_run_group_tests_name("server http half-closed", tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

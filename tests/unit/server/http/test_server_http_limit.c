@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 #define GET_KEY "GET /v1/kv/a"
 #define PUT_KEY "PUT /v1/kv/a"
@@ -140,7 +141,7 @@ static void who_has_no_token_uses_up_nobodys_share(void **state)
     fixture->config.acl.enabled = false;
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -152,5 +153,5 @@ int main(void)
         TEST(who_has_no_token_uses_up_nobodys_share),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -11,6 +11,7 @@
 #include <openssl/evp.h>
 
 #include "tests/unit/support/http_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static void assert_text(const char *name, struct buffer *out, const char *expected)
 {
@@ -403,7 +404,7 @@ static void base64_is_read_as_by_go(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(base64_is_read_as_by_go),
@@ -423,5 +424,5 @@ int main(void)
 
     (void)http_fixture_open;
     (void)http_fixture_close;
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 static void on_drained(void *context)
 {
@@ -50,12 +51,12 @@ static void test_what_is_incomplete_at_the_end_is_closed(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_what_is_incomplete_at_the_end_is_closed, setup,
                                         teardown),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 enum {
     /* number of keys in a long listing: more than the server reads from the store in one step */
@@ -854,7 +855,7 @@ static void who_sends_a_snapshot_too_slowly_makes_room_when_others_want_it(void 
     client_close(&late);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, small_setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -882,5 +883,5 @@ int main(void)
         TEST(who_sends_a_snapshot_too_slowly_makes_room_when_others_want_it),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -17,6 +17,7 @@
 #include "server/mirror/mirror.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 /* WORDS_MAX is the maximum number of words in a script line. */
 enum { WORDS_MAX = 16, KINDS = DNS_MIRROR_KINDS };
@@ -1203,7 +1204,7 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(what_is_wanted_is_followed),
@@ -1228,5 +1229,5 @@ int main(void)
         TEST(in_the_end_the_mirror_is_as_the_catalog),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

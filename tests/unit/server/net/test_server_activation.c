@@ -19,6 +19,7 @@
 #include <unistd.h>
 
 #include "server/net/activation.h"
+#include "tests/unit/support/unit.h"
 
 enum { FIRST_FD = 3 };
 
@@ -116,11 +117,11 @@ static void listeners_get_their_sockets(void **state)
     activation_end();
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(listeners_get_their_sockets),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -13,6 +13,7 @@
 #include <jansson.h>
 
 #include "server/net/mux.h"
+#include "tests/unit/support/unit.h"
 
 enum { CHANNELS = 40, STEPS = 200000 };
 
@@ -487,7 +488,7 @@ static void test_who_does_not_read_gets_a_window(void **state)
     side_deinit(&server);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_both_sides_of_a_recorded_start),
@@ -501,5 +502,5 @@ int main(void)
         cmocka_unit_test(test_who_does_not_read_gets_a_window),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

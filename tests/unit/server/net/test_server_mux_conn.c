@@ -12,6 +12,7 @@
 #include "server/net/mux_conn.c" /* The tests drive its timers directly. */
 #include "server/net/port.h"
 #include "tests/unit/support/stream_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { CHANNELS = 20, LONG_BYTES = 1500 * 1000 };
 
@@ -461,7 +462,7 @@ static void test_port_closes_on_untrusted_peers_and_crowds(void **state)
     fixture_close(fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_all_channels_carry_long_texts),
@@ -476,5 +477,5 @@ int main(void)
         cmocka_unit_test(test_port_closes_on_untrusted_peers_and_crowds),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

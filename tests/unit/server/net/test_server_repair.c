@@ -12,6 +12,7 @@
 
 #include "server/net/repair.h"
 #include "server/net/tcp.h"
+#include "tests/unit/support/unit.h"
 
 enum { SOCKET_BYTES = 32 * 1024, DATAGRAMS_MAX = 256, TIMEOUT_MS = 10000, SEGMENT_BYTES = 1400 };
 
@@ -493,7 +494,7 @@ static void forged_replayed_and_unauthorized_datagrams_get_no_reply(void **state
     close_ends();
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_clean_connection_sends_no_datagrams),
@@ -505,5 +506,5 @@ int main(void)
         cmocka_unit_test(forged_replayed_and_unauthorized_datagrams_get_no_reply),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

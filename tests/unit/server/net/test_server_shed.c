@@ -13,6 +13,7 @@
 #include "server/net/link.h"
 #include "server/net/port.h"
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 /* The number of upcoming calloc() calls that the test makes fail. Sanitizer builds cannot inject
  * these failures, because they use their own allocator. */
@@ -30,14 +31,9 @@ void *calloc(size_t count, size_t size)
     return __libc_calloc(count, size);
 }
 
-static void skip_without_faults(void)
-{
-}
+#define SKIP_WITHOUT_FAULTS() (void)0
 #else
-static void skip_without_faults(void)
-{
-    skip();
-}
+#define SKIP_WITHOUT_FAULTS() SKIP_BECAUSE("a sanitizer build cannot make calloc() fail")
 #endif
 
 static void http_goes_on_after_a_failed_allocation(void **state)
@@ -45,7 +41,7 @@ static void http_goes_on_after_a_failed_allocation(void **state)
     struct http_fixture *fixture = *state;
     struct client clients[3];
 
-    skip_without_faults();
+    SKIP_WITHOUT_FAULTS();
     for (int i = 0; i < 3; i++) {
         client_open(fixture, &clients[i]);
     }
@@ -103,7 +99,7 @@ static void links_go_on_after_a_failed_allocation(void **state)
     struct sockaddr_in address = {.sin_family = AF_INET};
     socklen_t size = sizeof(address);
 
-    skip_without_faults();
+    SKIP_WITHOUT_FAULTS();
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     /* Reserve a free port by binding it without listening. */
     const int holder = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -139,7 +135,7 @@ static void links_go_on_after_a_failed_allocation(void **state)
     fixture->port = http_port;
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -147,5 +143,5 @@ int main(void)
         TEST(links_go_on_after_a_failed_allocation),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -13,6 +13,7 @@
 #include <sys/un.h>
 
 #include "tests/unit/support/stream_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { MUCH_BYTES = 8 * 1024 * 1024 }; /* more than the socket buffers hold */
 
@@ -460,7 +461,7 @@ static void a_stream_of_zeros_takes_all_and_says_nothing(void **state)
     stream_close(&stream);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(many_small_writes_of_all_kinds_arrive_in_order),
@@ -478,5 +479,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -10,6 +10,7 @@
 #include <signal.h>
 
 #include "tests/unit/support/stream_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static void a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks(void **state)
 {
@@ -150,7 +151,7 @@ static void files_that_are_no_certificates_are_named(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks),
@@ -160,5 +161,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -13,6 +13,7 @@
 #include "server/reconcile/reconcile.h"
 #include "server/state/catalog_write.h"
 #include "tests/unit/support/http_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* --- fake membership --- */
 
@@ -531,7 +532,7 @@ static void answers_may_come_after_it_was_stopped(void **state)
     assert_string_equal(service_says(fixture, "node2"), "consul consul  8300");
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -546,5 +547,5 @@ int main(void)
         TEST(answers_may_come_after_it_was_stopped),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

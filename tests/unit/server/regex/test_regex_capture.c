@@ -9,6 +9,7 @@
 
 #include "kv/util/buffer.h"
 #include "server/regex/regex.h"
+#include "tests/unit/support/unit.h"
 
 enum { GROUPS = 4 };
 
@@ -72,12 +73,12 @@ static void nested_repetition_takes_linear_time(void **state)
     expect_groups("((a*)*(a+)+)+b", slice_from(text, sizeof(text)), "|||");
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(groups_capture_as_in_go),
         cmocka_unit_test(nested_repetition_takes_linear_time),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

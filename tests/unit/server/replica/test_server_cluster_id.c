@@ -11,6 +11,7 @@
 
 #include "server/net/hello.h"
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* --- the hello message --- */
 
@@ -271,7 +272,7 @@ static void servers_that_learn_their_id_part(void **state)
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_hello_carries_the_id_and_may_end_before_it),
@@ -283,5 +284,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

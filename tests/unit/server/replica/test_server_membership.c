@@ -11,6 +11,7 @@
 #include <signal.h>
 
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* --- discovery and bootstrapping --- */
 
@@ -592,7 +593,7 @@ static void a_server_with_the_longest_address_has_its_health_told(void **state)
     buffer_deinit(&bytes);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_server_that_returns_elsewhere_is_found),
@@ -610,5 +611,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

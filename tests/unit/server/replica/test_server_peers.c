@@ -18,6 +18,7 @@
 
 #include "server/net/link.h"
 #include "server/replica/peers.h"
+#include "tests/unit/support/unit.h"
 
 /* TURNS_MAX is the number of loop iterations after which a wait fails. */
 enum { TURNS_MAX = 60000, PING = LINK_TYPE_FIRST };
@@ -225,7 +226,7 @@ static void only_servers_of_the_cluster_are_heard(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -234,5 +235,5 @@ int main(void)
     };
 #undef TEST
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

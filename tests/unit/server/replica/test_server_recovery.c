@@ -11,6 +11,7 @@
 #include <signal.h>
 
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* --- wiped servers --- */
 
@@ -366,7 +367,7 @@ static void whom_peers_json_names_votes_though_it_has_not_caught_up(void **state
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_wiped_server_does_not_make_a_cluster_of_its_own),
@@ -380,5 +381,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

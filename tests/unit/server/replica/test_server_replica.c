@@ -12,6 +12,7 @@
 #include <signal.h>
 
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { SERVERS = 5 };
 
@@ -378,7 +379,7 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_write_through_any_server_is_read_through_every_other),
@@ -394,5 +395,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

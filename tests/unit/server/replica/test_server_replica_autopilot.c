@@ -10,6 +10,7 @@
 #include <signal.h>
 
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static bool leader_has_watched_all_four(struct cluster *cluster)
 {
@@ -92,12 +93,12 @@ static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_server_that_joins_may_take_its_time_to_catch_up),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

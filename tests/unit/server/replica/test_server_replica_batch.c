@@ -14,6 +14,7 @@
 
 #include "kv/kv.h"
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { MANY = 100, TRIES = 50 };
 
@@ -333,7 +334,7 @@ static void a_request_that_is_younger_than_its_turn_has_not_timed_out(void **sta
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_batch_of_writes_is_one_message),
@@ -347,5 +348,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "server/replica/replica_internal.h"
+#include "tests/unit/support/unit.h"
 
 static void each_error_is_known_by_its_text(void **state)
 {
@@ -29,12 +30,12 @@ static void a_text_of_another_version_is_a_refusal(void **state)
     assert_int_equal(replica_error_from(SLICE_EMPTY), REPLICA_EREFUSED);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_error_is_known_by_its_text),
         cmocka_unit_test(a_text_of_another_version_is_a_refusal),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

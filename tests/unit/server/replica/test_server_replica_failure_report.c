@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static const struct uuid members[] = {{{1}}, {{2}}, {{3}}, {{9}}};
 
@@ -102,7 +103,7 @@ static void the_word_of_a_silent_server_does_not_count(void **state)
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(servers_tell_each_other_whom_they_hold_for_failed),
@@ -110,5 +111,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

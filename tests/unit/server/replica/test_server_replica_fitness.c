@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static bool target_is_fit(struct cluster *cluster)
 {
@@ -38,12 +39,12 @@ static void a_follower_that_hears_but_cannot_reach_the_leader_is_unfit(void **st
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_follower_that_hears_but_cannot_reach_the_leader_is_unfit),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

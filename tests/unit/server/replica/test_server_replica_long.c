@@ -15,6 +15,7 @@
 #include <signal.h>
 
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 enum { KEYS = REPLICA_TURN_RECORDS_MAX + 100 };
 
@@ -209,7 +210,7 @@ static void a_session_with_many_locks_ends_beside_the_loop(void **state)
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_large_tree_is_deleted_beside_the_loop),
@@ -218,5 +219,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -14,6 +14,7 @@
 
 #include "kv/kv.h"
 #include "tests/unit/support/replica_fixture.h"
+#include "tests/unit/support/unit.h"
 
 /* Simulates that the disk of server `which` is full, or no longer full, by setting the flag with
  * which the Raft log reports that it cannot grow. */
@@ -343,7 +344,7 @@ static void a_snapshot_that_cannot_be_received_is_told_of_once(void **state)
     cluster_free(cluster);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_leader_without_space_hands_over_to_a_server_that_has_it),
@@ -355,5 +356,5 @@ int main(void)
     };
 
     (void)signal(SIGPIPE, SIG_IGN);
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -18,6 +18,7 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
+#include "tests/unit/support/unit.h"
 
 /* WAIT_MS_MAX is the longest that a test waits for the server. TEXT_BYTES_MAX is the size of the
  * buffer for the server's stderr output. */
@@ -345,12 +346,12 @@ static void what_is_no_command_does_not_get_into_the_log(void **state)
     alone_remove(&alone);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_knows_it),
         cmocka_unit_test(what_is_no_command_does_not_get_into_the_log),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

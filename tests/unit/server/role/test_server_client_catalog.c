@@ -12,6 +12,7 @@
 
 #include "server/net/port.h"
 #include "server/role/client_catalog.h"
+#include "tests/unit/support/unit.h"
 
 struct fixture {
     struct http_fixture http;
@@ -354,7 +355,7 @@ static void the_watch_starts_again_on_a_new_connection(void **state)
     turn_until(&fixture->http, is_repaired(fixture));
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(what_is_written_is_read_again, fixture_setup,
@@ -368,5 +369,5 @@ int main(void)
                                         fixture_teardown),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -17,6 +17,7 @@
 #include "server/snapshot/sha256.h"
 #include "server/state/command.h"
 #include "tests/unit/support/state_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static const struct raft_configuration configuration = {
     .index = 1, .count = 1, .servers = {{.id = 3, .voter = true}}};
@@ -259,7 +260,7 @@ static void sha256_is_that_of_the_standard(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(saved_archives_can_be_read_back),
@@ -269,5 +270,5 @@ int main(void)
         cmocka_unit_test(sha256_is_that_of_the_standard),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

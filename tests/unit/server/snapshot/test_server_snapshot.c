@@ -10,6 +10,7 @@
 
 #include "server/base/log.h"
 #include "tests/unit/support/snapshot_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static struct snapshot_fixture fixture;
 
@@ -506,7 +507,7 @@ static void test_every_error_has_a_text(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(test_what_is_loaded_is_what_was_written),
@@ -524,5 +525,5 @@ int main(void)
         TEST(test_a_snapshot_of_nothing_is_refused),
         TEST(test_every_error_has_a_text),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -10,6 +10,7 @@
 
 #include "server/snapshot/inspect.h"
 #include "tests/unit/support/snapshot_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static struct snapshot_fixture fixture;
 
@@ -500,7 +501,7 @@ static void test_inspecting_tells_sound_from_damaged(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(test_a_crash_at_any_step_leaves_a_sound_snapshot),
@@ -515,5 +516,5 @@ int main(void)
         TEST(test_an_open_snapshot_outlives_its_file),
         TEST(test_inspecting_tells_sound_from_damaged),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

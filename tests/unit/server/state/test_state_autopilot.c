@@ -4,6 +4,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 static const struct {
     const char *name;
@@ -103,7 +104,7 @@ static void a_command_cut_short_or_with_another_mode_is_none(void **state)
     buffer_deinit(&command);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_mode_sets_it_under_its_condition),
@@ -111,5 +112,5 @@ int main(void)
         cmocka_unit_test(a_command_cut_short_or_with_another_mode_is_none),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -5,6 +5,7 @@
 
 #include "kv/catalog/catalog.h"
 #include "server/state/catalog_write.h"
+#include "tests/unit/support/unit.h"
 
 #define ID1 "deadbeef-0000-4000-8000-00000000abc1"
 #define ID1_UPPER "DEADBEEF-0000-4000-8000-00000000ABC1"
@@ -902,7 +903,7 @@ static void test_cut_records_do_not_decode(void **state)
     buffer_deinit(&triples);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_indexes_move_as_recorded),
@@ -921,5 +922,5 @@ int main(void)
         cmocka_unit_test(test_cut_records_do_not_decode),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -3,6 +3,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/check_schedule.h"
+#include "tests/unit/support/unit.h"
 
 static void a_schedule_is_read_back_and_no_damaged_one_is(void **state)
 {
@@ -26,11 +27,11 @@ static void a_schedule_is_read_back_and_no_damaged_one_is(void **state)
     assert_int_equal(check_schedule_format(0, 1, text).size, 0);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_schedule_is_read_back_and_no_damaged_one_is),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -5,6 +5,7 @@
 
 #include "server/state/cluster_id.h"
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 static const struct uuid first = {{1, 2, 3}}, second = {{4, 5, 6}};
 
@@ -101,7 +102,7 @@ static void what_is_no_id_is_no_command(void **state)
     buffer_deinit(&command);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(who_is_first_sets_it),
@@ -109,5 +110,5 @@ int main(void)
         cmocka_unit_test(what_is_no_id_is_no_command),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -4,6 +4,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 static const struct uuid sid1 = {{1, 2, 3, 4}}, sid2 = {{5, 6, 7, 8}};
 #define SID2_TEXT "05060708-0000-0000-0000-000000000000"
@@ -499,7 +500,7 @@ static void test_flipped_commands_are_applied_or_unknown_as_announced(void **sta
     fixture_close(&fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_each_command_does_its_work),
@@ -510,5 +511,5 @@ int main(void)
         cmocka_unit_test(test_flipped_commands_are_applied_or_unknown_as_announced),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

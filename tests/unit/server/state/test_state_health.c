@@ -4,6 +4,7 @@
 
 #include "kv/catalog/catalog_health.h"
 #include "server/state/catalog_write.h"
+#include "tests/unit/support/unit.h"
 
 static void register_check(struct store_txn *txn, const char *node, const char *service_id,
                            const char *check_id)
@@ -71,11 +72,11 @@ static void the_nodes_own_checks_come_first_then_the_services(void **state)
     fixture_close(&fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_nodes_own_checks_come_first_then_the_services),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

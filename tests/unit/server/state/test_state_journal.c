@@ -4,6 +4,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 #define NOW_MS UINT64_C(1800000000000)
 #define DAY_MS (UINT64_C(24) * 3600 * 1000)
@@ -93,7 +94,7 @@ static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
     buffer_deinit(&twice);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_pages_stay_within_the_bound_whatever_the_sizes),
@@ -101,5 +102,5 @@ int main(void)
         cmocka_unit_test(evidence_is_not_nested_and_gets_the_leaders_time),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -5,6 +5,7 @@
 
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 #define A "11111111-1111-1111-1111-111111111111"
 #define B "22222222-2222-2222-2222-222222222222"
@@ -278,12 +279,12 @@ static void test_what_was_said_once_is_settled(void **state)
     fixture_close(&fixture);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_members_are_judged_by_their_id),
         cmocka_unit_test(test_what_was_said_once_is_settled),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -5,6 +5,7 @@
 
 #include "server/state/command.h"
 #include "server/state/coordinate.h"
+#include "tests/unit/support/unit.h"
 
 static const struct uuid session_id = {{1, 2, 3, 4}};
 static const struct uuid restore_id = {{7, 7}}, other_id = {{8, 8}};
@@ -459,7 +460,7 @@ static void distances_are_those_of_serf(void **state)
     assert_true(coordinate_distance(&a, &c) == 7);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(restored_state_is_the_saved_one_and_indexes_rise),
@@ -473,5 +474,5 @@ int main(void)
         cmocka_unit_test(distances_are_those_of_serf),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

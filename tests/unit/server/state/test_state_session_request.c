@@ -4,6 +4,7 @@
 
 #include "server/state/command.h"
 #include "server/state/session_request.h"
+#include "tests/unit/support/unit.h"
 
 #define TTL_NS_MIN 10000000000LL
 
@@ -112,12 +113,12 @@ static void one_list_of_checks_counts(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_request_becomes_a_command_or_a_fault),
         cmocka_unit_test(one_list_of_checks_counts),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -3,6 +3,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 static const struct {
     const char *name;
@@ -63,12 +64,12 @@ static void malformed_commands_are_invalid(void **state)
     buffer_deinit(&command);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_change_needs_the_current_serial_number),
         cmocka_unit_test(malformed_commands_are_invalid),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -4,6 +4,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 static const struct uuid sid = {{1, 2, 3, 4}};
 #define SID_TEXT "01020304-0000-0000-0000-000000000000"
@@ -264,7 +265,7 @@ static void what_is_no_list_of_operations_is_refused(void **state)
     buffer_deinit(&ops);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(keys_change_together_or_not_at_all),
@@ -272,5 +273,5 @@ int main(void)
         cmocka_unit_test(what_is_no_list_of_operations_is_refused),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

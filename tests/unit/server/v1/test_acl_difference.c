@@ -6,6 +6,7 @@
 
 #include "server/state/command.h"
 #include "server/v1/acl_difference.h"
+#include "tests/unit/support/unit.h"
 
 #define ID(digit) "11111111-0000-4000-8000-00000000000" #digit
 #define POLICY(digit, name, access)                                                                \
@@ -227,7 +228,7 @@ static void own_records_are_not_replaced_unasked(void **state)
     assert_int_equal(writes(site, "master", false), -1);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, site_open, site_close)
     const struct CMUnitTest tests[] = {
@@ -242,5 +243,5 @@ int main(void)
         TEST(own_records_are_not_replaced_unasked),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -11,6 +11,7 @@
 
 #include "server/gossip/membership.h"
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 struct answer_case {
     const char *method, *target, *body;
@@ -204,7 +205,7 @@ static void the_servers_health_is_shown_as_the_leader_sees_it(void **state)
     CHECK(fixture, well);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(what_is_left_out_says_so, setup, teardown),
@@ -215,5 +216,5 @@ int main(void)
                                         teardown),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -12,6 +12,7 @@
 #include "tests/unit/support/http_client.h"
 
 #include "server/v1/listing.h"
+#include "tests/unit/support/unit.h"
 
 /* A copy of the internal routes without `agents_only`, so that the test client can call them. */
 static struct http_route agents_routes[16];
@@ -289,7 +290,7 @@ static void others_find_nothing_there(void **state)
     buffer_deinit(&out);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(registrations_rebuild_what_they_tell, agents_setup,
@@ -301,5 +302,5 @@ int main(void)
         cmocka_unit_test_setup_teardown(others_find_nothing_there, agents_setup, teardown),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -10,6 +10,7 @@
 
 #include "server/base/json_decode.h"
 #include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
 
 struct body_case {
     const char *name;
@@ -210,7 +211,7 @@ static void null_decodes_to_zero_values(void **state)
     assert_true(slice_equal(name, SLICE_LITERAL("before")));
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -221,5 +222,5 @@ int main(void)
         cmocka_unit_test(null_decodes_to_zero_values),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

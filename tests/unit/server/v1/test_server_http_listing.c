@@ -13,6 +13,7 @@
 
 #include "server/state/coordinate.h"
 #include "server/v1/listing.h"
+#include "tests/unit/support/unit.h"
 
 enum { NODES = LISTING_PIECE_COUNT_MAX + 100, OUTPUT_BYTES = 700, INSTANCES = 600 };
 
@@ -650,7 +651,7 @@ static void a_waiter_is_woken_by_what_it_asked_for(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(listings_of_many_pieces_are_whole_and_in_order),
@@ -668,5 +669,5 @@ int main(void)
         TEST(a_waiter_is_woken_by_what_it_asked_for),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -8,6 +8,8 @@
 
 #include <cmocka.h>
 
+#include "tests/unit/support/unit.h"
+
 #define HTTP_FIXTURE_AGENT
 #include "server/base/log.h"
 #include "server/base/monitor.h"
@@ -431,7 +433,7 @@ static int monitor_teardown(void **state)
     return teardown(state);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, monitor_setup, monitor_teardown)
     const struct CMUnitTest tests[] = {
@@ -448,5 +450,5 @@ int main(void)
         TEST(metrics_end_in_order_when_the_server_stops),
     };
 #undef TEST
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

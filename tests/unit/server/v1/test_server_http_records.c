@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "tests/unit/support/records_fixture.h"
+#include "tests/unit/support/unit.h"
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 #define DEEP "[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]"
@@ -115,7 +116,7 @@ static void readers_survive_a_stored_record_and_a_restore_repairs_it(void **stat
     buffer_deinit(&report);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, records_setup, teardown)
     const struct CMUnitTest tests[] = {
@@ -123,5 +124,5 @@ int main(void)
         TEST(node_metadata_has_the_same_bounds_on_every_way_in),
         TEST(readers_survive_a_stored_record_and_a_restore_repairs_it),
     };
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -14,6 +14,7 @@
 #include "server/json/record_pack.h"
 #include "server/net/http_response.h"
 #include "server/state/command.h"
+#include "tests/unit/support/unit.h"
 
 static json_t *recording;
 
@@ -334,7 +335,7 @@ static void test_an_unknown_token_empties_the_mirror_without_a_busy_loop(void **
     assert_int_equal(answer_body(answer).size, 0);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_calls_and_responses_equal_those_of_a_consul_agent),
@@ -348,7 +349,7 @@ int main(void)
 
     /* The decoded bodies in the file have a number that Jansson cannot hold as an integer. */
     recording = json_load_file(NET_VECTORS "/http.json", JSON_DECODE_INT_AS_REAL, NULL);
-    const int failures = cmocka_run_group_tests(tests, NULL, NULL);
+    const int failures = RUN_TESTS(argc, argv, tests, NULL, NULL);
 
     json_decref(recording);
     return failures;

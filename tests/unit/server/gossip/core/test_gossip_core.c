@@ -11,6 +11,7 @@
 #include <cmocka.h>
 
 #include "server/gossip/core/gossip_internal.h"
+#include "tests/unit/support/unit.h"
 
 #define START_US ((uint64_t)1000 * SECOND)
 
@@ -895,7 +896,7 @@ static void test_coordinates_learn_the_distance(void **state)
     story_deinit(&story);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_incarnations_decide_whom_to_believe),
@@ -924,5 +925,5 @@ int main(void)
         cmocka_unit_test(test_coordinates_learn_the_distance),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

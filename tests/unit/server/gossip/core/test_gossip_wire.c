@@ -12,6 +12,7 @@
 #include <cmocka.h>
 
 #include "server/gossip/core/gossip_internal.h"
+#include "tests/unit/support/unit.h"
 
 /* VECTORS is the number of recorded Consul packets. INFLATED_MAX is the maximum size of a
  * decompressed packet in bytes. */
@@ -312,7 +313,7 @@ static void test_keys_are_installed_used_and_removed(void **state)
     assert_string_equal(keyring_use(&keyring, first), "Requested key is not in the keyring");
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_real_packets_are_read_and_written_again),
@@ -322,5 +323,5 @@ int main(void)
         cmocka_unit_test(test_keys_are_installed_used_and_removed),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

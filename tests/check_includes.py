@@ -113,6 +113,11 @@ def files(*tops):
     return sorted(path for top in tops for path in glob.glob(top + "/**/*.[ch]", root_dir=ROOT, recursive=True))
 
 
+def read(path):
+    with open(os.path.join(ROOT, path), encoding="utf-8") as source:
+        return source.read()
+
+
 def check_includes(top):
     if not files(top):
         yield "%s: no source files found" % top
@@ -163,10 +168,6 @@ def check_unit_tests():
 
 def check_replica_state():
     """struct replica names a file beside each part of its state. No other file may assign to that part."""
-    def read(path):
-        with open(os.path.join(ROOT, path), encoding="utf-8") as source:
-            return source.read()
-
     owners = dict(re.findall(r"(\w+); +/\* (replica_\w+\.c) \*/", read("server/replica/replica_internal.h")))
     if not owners:
         yield "server/replica/replica_internal.h: found no owners in struct replica"
@@ -176,8 +177,23 @@ def check_replica_state():
                 yield "%s: only %s may change replica->%s" % (path, owners[part], part)
 
 
+def check_replica_calls():
+    """A file that calls another part of the replica must include that part's header itself.
+
+    The compiler cannot check this, because replica_internal.h includes most of those headers for the structs that it embeds.
+    """
+    for header in files("server/replica"):
+        if not fnmatch.fnmatch(header, "*/replica_*.h"):
+            continue
+        functions = set(re.findall(r"\b(replica_\w+)\(", read(header)))
+        for path in files("server/replica"):
+            called = functions & set(re.findall(r"\b(replica_\w+)\(", read(path)))
+            if called and path != header and '#include "%s"' % header not in read(path):
+                yield "%s: calls %s, so it must include %s" % (path, min(called), header)
+
+
 def main():
-    checks = [check_order(), check_placement(), check_unit_tests(), check_replica_state()]
+    checks = [check_order(), check_placement(), check_unit_tests(), check_replica_state(), check_replica_calls()]
     checks += [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]
     results = [list(check) for check in checks]
     for violation in sum(results, []):

@@ -206,11 +206,11 @@ bool message_get_operated(struct slice payload, uint64_t *request, enum message_
     return true;
 }
 
-enum { PEER_STATUS_FRESH = 1, PEER_STATUS_LED = 2 };
+enum { PEER_STATUS_CATCHING_UP = 1, PEER_STATUS_LED = 2 };
 
 void message_put_peer_status(struct buffer *out, const struct message_peer_status *peer_status)
 {
-    buffer_put_u8(out, (uint8_t)((peer_status->fresh ? PEER_STATUS_FRESH : 0) |
+    buffer_put_u8(out, (uint8_t)((peer_status->catching_up ? PEER_STATUS_CATCHING_UP : 0) |
                                  (peer_status->led ? PEER_STATUS_LED : 0)));
     buffer_put_u64(out, peer_status->choice);
 }
@@ -220,10 +220,10 @@ bool message_get_peer_status(struct slice payload, struct message_peer_status *p
     struct reader reader = reader_from(payload);
     const uint8_t flags = reader_u8(&reader);
 
-    peer_status->fresh = (flags & PEER_STATUS_FRESH) != 0;
+    peer_status->catching_up = (flags & PEER_STATUS_CATCHING_UP) != 0;
     peer_status->led = (flags & PEER_STATUS_LED) != 0;
     peer_status->choice = reader_u64(&reader);
-    return reader_done(&reader) && (flags & ~(PEER_STATUS_FRESH | PEER_STATUS_LED)) == 0;
+    return reader_done(&reader) && (flags & ~(PEER_STATUS_CATCHING_UP | PEER_STATUS_LED)) == 0;
 }
 
 void message_put_vitals(struct buffer *out, const struct replica_condition *condition)

@@ -138,9 +138,10 @@ bool message_get_operated(struct slice payload, uint64_t *request, enum message_
                           struct slice *text);
 
 struct message_peer_status {
-    bool fresh;     /* the sender began with an empty log and may not vote until it has caught up */
-    bool led;       /* the sender is the leader or knows one */
-    raft_id choice; /* the server that the sender chose to bootstrap the cluster, or 0 */
+    bool catching_up; /* the sender began with an empty log and may not vote until it has caught up
+                       */
+    bool led;         /* the sender is the leader or knows one */
+    raft_id choice;   /* the server that the sender chose to bootstrap the cluster, or 0 */
 };
 /* Appends the payload of a MESSAGE_PEER_STATUS. */
 void message_put_peer_status(struct buffer *out, const struct message_peer_status *peer_status);

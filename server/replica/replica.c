@@ -12,7 +12,30 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
+#include "server/replica/replica_acl.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_autopilot.h"
+#include "server/replica/replica_bootstrap.h"
+#include "server/replica/replica_catch_up.h"
+#include "server/replica/replica_cluster.h"
+#include "server/replica/replica_disk.h"
+#include "server/replica/replica_failure_report.h"
+#include "server/replica/replica_fitness.h"
+#include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_journal.h"
+#include "server/replica/replica_membership.h"
+#include "server/replica/replica_metrics.h"
+#include "server/replica/replica_open.h"
+#include "server/replica/replica_operator.h"
+#include "server/replica/replica_pace.h"
+#include "server/replica/replica_peer_status.h"
+#include "server/replica/replica_primary.h"
+#include "server/replica/replica_read.h"
+#include "server/replica/replica_session.h"
+#include "server/replica/replica_snapshot.h"
+#include "server/replica/replica_space.h"
+#include "server/replica/replica_write.h"
 
 static void replica_turn(struct replica *replica);
 
@@ -188,7 +211,7 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
     struct buffer *out = &replica->scratch;
     struct raft_message sent = *message;
 
-    if (!peers_is_up(replica->peers, sent.to) || !replica_fresh_sends(replica, message)) {
+    if (!peers_is_up(replica->peers, sent.to) || !replica_catch_up_sends(replica, message)) {
         return; /* The message would be dropped, so do not read its entries. */
     }
     buffer_clear(out);
@@ -492,7 +515,7 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed Raft message");
         return;
     }
-    if (!replica_fresh_takes(replica, &message)) {
+    if (!replica_catch_up_accepts(replica, &message)) {
         return;
     }
     if (message.type == RAFT_TIMEOUT_NOW) {
@@ -511,7 +534,7 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
         log_write(LOG_WARN, REPLICA_LOG, "rejected an invalid Raft message: type=%d term=%llu",
                   (int)message.type, (unsigned long long)message.term);
     } else if (rc == RAFT_OK) {
-        replica_fresh_heard(replica, &message);
+        replica_catch_up_heard(replica, &message);
         replica_fitness_heard(replica, &message);
     }
     if (raft_last_index(replica->raft) > 0) {

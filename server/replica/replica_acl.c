@@ -11,6 +11,8 @@
  * is not used for this: servers of version 0.3.0 could not apply the command, and a server that
  * replays the log would serve the data that precedes it. */
 
+#include "server/replica/replica_acl.h"
+
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
@@ -19,6 +21,10 @@
 #include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_operator.h"
+#include "server/replica/replica_peer_status.h"
+#include "server/replica/replica_read.h"
+#include "server/replica/replica_write.h"
 #include "server/state/acl.h"
 
 #define ACL_FILE "acl-policy"

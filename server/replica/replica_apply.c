@@ -6,12 +6,21 @@
  * transaction before it reads. A transaction that changes tables that the DNS threads read is
  * committed immediately. */
 
+#include "server/replica/replica_apply.h"
+
 #include <assert.h>
 #include <string.h>
 
+#include "kv/watch.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_metrics.h"
+#include "server/replica/replica_read.h"
+#include "server/replica/replica_session.h"
+#include "server/replica/replica_space.h"
+#include "server/replica/replica_worker.h"
+#include "server/replica/replica_write.h"
 
 enum {
     /* If loading a snapshot or a restore into the store fails, the retry is delayed by this many
@@ -240,7 +249,7 @@ void replica_apply(struct replica *replica)
         /* An entry that could not be read is not known to be slow. The worker must not get it,
          * because the worker does not start the timer of a new session. */
         if (!replica->apply.stalled) {
-            replica_long_start(replica);
+            replica_worker_start(replica);
         }
         replica_session_applied(replica);
         return;

@@ -4,13 +4,19 @@
  * The rules are those of Consul 1.8. A server is removed as dead only after both gossip and Raft
  * have had no contact with it for server_stabilization_time. */
 
+#include "server/replica/replica_autopilot.h"
+
 #include <assert.h>
 #include <string.h>
 #include <time.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_membership.h"
+#include "server/replica/replica_peer_status.h"
+#include "server/replica/replica_session.h"
 
 enum { AUTOPILOT_NS_PER_MS = 1000000 };
 
@@ -77,7 +83,7 @@ static bool autopilot_is_healthy(const struct replica *replica, const struct mem
             progress->match_index >= last - config->max_trailing_logs);
 }
 
-static void autopilot_watch(struct replica *replica, struct replica_watched *watched, bool fresh,
+static void autopilot_watch(struct replica *replica, struct replica_watched *watched, bool first,
                             uint64_t now_ms)
 {
     const struct member *member = replica_member(replica, watched->id);
@@ -88,7 +94,7 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
 
     autopilot_progress(replica, watched->id, now_ms, &progress);
     healthy = autopilot_is_healthy(replica, member, &progress);
-    if (fresh || healthy != watched->healthy) {
+    if (first || healthy != watched->healthy) {
         watched->healthy = healthy;
         watched->stable_ms = now_ms;
         watched->stable_s = (int64_t)time(NULL);
@@ -100,13 +106,13 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
     } else if (watched->dead_ms == 0) {
         watched->dead_ms = now_ms;
     }
-    if (peer_status == NULL || !peer_status->said.fresh) {
+    if (peer_status == NULL || !peer_status->said.catching_up) {
         /* The server is not known to be catching up from an empty log. It counts as `settled` only
          * if it has reported so itself, not if it has sent no status yet. */
         watched->settled = watched->settled || peer_status != NULL;
-        watched->fresh_ms = 0;
-    } else if (watched->fresh_ms == 0) {
-        watched->fresh_ms = now_ms;
+        watched->catching_up_ms = 0;
+    } else if (watched->catching_up_ms == 0) {
+        watched->catching_up_ms = now_ms;
     }
 }
 
@@ -176,7 +182,7 @@ raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_
         const struct replica_watched *watched = &replica->autopilot.servers[i];
         const struct raft_server *server = autopilot_server(replica, watched->id);
 
-        if (server != NULL && !server->voter && watched->healthy && watched->fresh_ms == 0 &&
+        if (server != NULL && !server->voter && watched->healthy && watched->catching_up_ms == 0 &&
             autopilot_stable(replica, watched->stable_ms, now_ms)) {
             return watched->id;
         }
@@ -193,8 +199,8 @@ static bool autopilot_is_wiped(const struct replica *replica, const struct repli
     size_t others = 0;
     size_t healthy = 0;
 
-    if ((!voter && !watched->settled) || watched->fresh_ms == 0 ||
-        duration_since_ms(watched->fresh_ms, now_ms) < REPLICA_WIPED_MS ||
+    if ((!voter && !watched->settled) || watched->catching_up_ms == 0 ||
+        duration_since_ms(watched->catching_up_ms, now_ms) < REPLICA_WIPED_MS ||
         watched->id == replica->id) {
         return false;
     }

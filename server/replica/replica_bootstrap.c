@@ -8,12 +8,17 @@
  * This guarantees a single first configuration, even if more than N servers start or some discover
  * each other late. A server that has Raft state never bootstraps again. */
 
+#include "server/replica/replica_bootstrap.h"
+
 #include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "server/base/log.h"
+#include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_membership.h"
+#include "server/replica/replica_peer_status.h"
 
 /* Decodes a server's info field, and returns false if it is malformed. The field consists of the
  * node ID (16 bytes), the length of the name (1 byte), the name and the address. */
@@ -94,7 +99,7 @@ static void bootstrap_write(struct replica *replica, const struct raft_configura
               configuration->count);
     /* A server that started with an empty log normally may not vote, in case it has forgotten
      * earlier votes. In a new cluster there are no earlier votes, so lift that restriction. */
-    replica_fresh_end(replica);
+    replica_catch_up_end(replica);
     replica_take(replica, &update);
     membership_bootstrapped(replica->membership);
 }
@@ -179,7 +184,7 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
 
     /* Choose the server with the lowest node ID to bootstrap the cluster. Save the choice to disk
      * before announcing it, because that server will count on our vote even if we restart. */
-    replica_fresh_chose(replica, first);
+    replica_catch_up_chose(replica, first);
     replica_choose(replica, first);
     if (!candidates[0]->self || expect > RAFT_SERVERS_MAX) {
         return;

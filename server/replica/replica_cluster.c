@@ -8,6 +8,8 @@
  * a machine crash can wipe the store, and without a leader the server cannot tell which log entries
  * are committed. The ID never changes once it is applied, so the file is never out of date. */
 
+#include "server/replica/replica_cluster.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -18,6 +20,7 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_session.h"
 #include "server/state/cluster_id.h"
 
 /* Longest path of the cluster-id file. */

@@ -2,9 +2,9 @@
  * clients compare error texts. A follower also identifies the leader's errors by their text
  * (replica_error_from), so those texts must stay the same across versions. */
 
-#include <string.h>
+#include "server/replica/replica_error.h"
 
-#include "server/replica/replica_internal.h"
+#include <string.h>
 
 static const struct {
     enum replica_error error;

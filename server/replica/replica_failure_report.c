@@ -6,11 +6,14 @@
  * report every REPLICA_FAILURE_REPORT_MS, because messages can be lost. A report from a server that
  * has gone silent does not count. */
 
+#include "server/replica/replica_failure_report.h"
+
 #include <string.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_peer_status.h"
 
 static bool failure_report_has(const struct buffer *ids, const struct uuid *id)
 {

@@ -5,8 +5,11 @@
  * a hung disk and a long catch-up all show in the same way: that time stops advancing. A server is
  * fit if it is current and can write its log and its state. */
 
+#include "server/replica/replica_fitness.h"
+
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 
 enum {

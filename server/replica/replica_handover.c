@@ -1,9 +1,13 @@
 /* Chooses the server that takes over in a leadership transfer, and transfers leadership before a
  * graceful stop. */
 
+#include "server/replica/replica_handover.h"
+
 #include <assert.h>
 
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_peer_status.h"
+#include "server/replica/replica_space.h"
 
 static int handover_step(struct replica *replica, const raft_id *avoid, size_t avoid_count)
 {
@@ -21,7 +25,7 @@ int replica_transfer(struct replica *replica, bool short_too)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
     raft_id avoid[2 * RAFT_SERVERS_MAX];
-    size_t fresh_count = 0;
+    size_t catching_up_count = 0;
     size_t count;
     int rc;
 
@@ -29,19 +33,19 @@ int replica_transfer(struct replica *replica, bool short_too)
         const struct replica_peer_status *peer_status =
             replica_peer_status_of(replica, configuration->servers[i].id);
 
-        if (peer_status != NULL && peer_status->said.fresh) {
-            avoid[fresh_count++] = configuration->servers[i].id;
+        if (peer_status != NULL && peer_status->said.catching_up) {
+            avoid[catching_up_count++] = configuration->servers[i].id;
         }
     }
-    count = fresh_count;
+    count = catching_up_count;
     for (size_t i = 0; i < configuration->count; i++) {
         if (replica_space_is_short(replica, configuration->servers[i].id)) {
             avoid[count++] = configuration->servers[i].id;
         }
     }
     rc = handover_step(replica, avoid, count);
-    if (rc == RAFT_EINVAL && short_too && count > fresh_count) {
-        rc = handover_step(replica, avoid, fresh_count);
+    if (rc == RAFT_EINVAL && short_too && count > catching_up_count) {
+        rc = handover_step(replica, avoid, catching_up_count);
     }
     return rc;
 }

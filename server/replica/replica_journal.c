@@ -2,12 +2,15 @@
  * the commands that it proposes, such as who sent them. It also writes "notes", which are journal
  * entries about events that it observes. Notes are queued here until there is a leader. */
 
+#include "server/replica/replica_journal.h"
+
 #include <inttypes.h>
 #include <stdio.h>
 
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_peer_status.h"
 
 /* --- deciding what to record --- */
 

@@ -2,13 +2,19 @@
  * as non-voters, removes servers that left, and carries out autopilot's promotions and removals.
  * Removals that operators request also go through this file. */
 
+#include "server/replica/replica_membership.h"
+
 #include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_autopilot.h"
+#include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_peer_status.h"
+#include "server/replica/replica_session.h"
 
 #define MEMBERSHIP_LOG "agent.leader"
 
@@ -249,7 +255,7 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
         return true;
     }
     if (!peer_status->said.led) {
-        return !peer_status->said.fresh &&
+        return !peer_status->said.catching_up &&
                (duration_since_ms(member->changed_ms, now_ms) < elections_ms ||
                 duration_since_ms(peer_status->led_changed_ms, now_ms) < elections_ms);
     }

@@ -1,7 +1,17 @@
 /* The replica's metrics. Most gauges are updated when a client requests metrics, and at the end of
  * each metrics interval. Other metrics are recorded as events happen. */
 
+#include "server/replica/replica_metrics.h"
+
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_autopilot.h"
+#include "server/replica/replica_bootstrap.h"
+#include "server/replica/replica_fitness.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_primary.h"
+#include "server/replica/replica_session.h"
+#include "server/replica/replica_snapshot.h"
+#include "server/replica/replica_write.h"
 
 static void replica_metrics_wal(struct replica *replica, struct metrics *metrics)
 {

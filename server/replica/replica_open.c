@@ -1,6 +1,8 @@
 /* Opens the Raft log, the snapshots and the store at startup, and repairs or reports any
  * inconsistency between them. */
 
+#include "server/replica/replica_open.h"
+
 #include <assert.h>
 #include <errno.h>
 #include <stdio.h>
@@ -11,7 +13,15 @@
 
 #include "server/base/log.h"
 #include "server/base/random.h"
+#include "server/replica/replica_acl.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_catch_up.h"
+#include "server/replica/replica_cluster.h"
+#include "server/replica/replica_disk.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_metrics.h"
+#include "server/replica/replica_recover.h"
+#include "server/replica/replica_snapshot.h"
 
 static int open_make_dir(const char *path, struct errmsg *err)
 {
@@ -313,7 +323,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         rc = open_check_log(replica, &state, err);
     }
     if (rc == 0) {
-        rc = replica_fresh_open(replica, &state, err);
+        rc = replica_catch_up_open(replica, &state, err);
     }
     if (rc == 0) {
         open_complete_state(replica, &state);

@@ -1,5 +1,7 @@
 /* Forwards operator requests to the leader and executes them there. */
 
+#include "server/replica/replica_operator.h"
+
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,7 +9,11 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_autopilot.h"
+#include "server/replica/replica_bootstrap.h"
+#include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_membership.h"
 
 #define OPERATOR_LOG "agent.server.operator"
 #define OPERATOR_MANY "too many requests at once, try again"

@@ -5,11 +5,15 @@
  * it needs for a quorum. Reads are batched in a similar way. To Raft, all this looks like a network
  * with slightly more delay. A leader that is not busy delays no write. */
 
+#include "server/replica/replica_pace.h"
+
 #include <stdlib.h>
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_read.h"
 
 enum {
     PACE_BATCH_US_MAX = 3000, /* longest time that a busy leader delays a write to batch it */

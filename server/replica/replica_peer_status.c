@@ -7,10 +7,19 @@
  * choice for REPLICA_CHOICE_MS before it makes a new one, and the chosen server relies only on
  * statuses received within the last REPLICA_PEER_STATUS_MS. */
 
+#include "server/replica/replica_peer_status.h"
+
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
+#include "server/replica/replica_acl.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_bootstrap.h"
+#include "server/replica/replica_catch_up.h"
+#include "server/replica/replica_disk.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_primary.h"
+#include "server/replica/replica_space.h"
 
 static_assert(2 * REPLICA_PEER_STATUS_MS <= REPLICA_CHOICE_MS,
               "nobody counts on a choice any more when the next one is made");
@@ -59,7 +68,7 @@ static void peer_status_send(struct replica *replica, raft_id to,
 
 static struct message_peer_status peer_status_now(const struct replica *replica)
 {
-    return (struct message_peer_status){.fresh = replica->fresh.active,
+    return (struct message_peer_status){.catching_up = replica->catch_up.active,
                                         .led = replica->leader != 0,
                                         .choice = replica->peer_statuses.choice};
 }
@@ -75,9 +84,11 @@ void replica_peer_status_turn(struct replica *replica, uint64_t now_ms)
 {
     const struct message_peer_status now = peer_status_now(replica);
     const struct message_peer_status *last = &replica->peer_statuses.announced;
-    const uint64_t interval_ms = REPLICA_PEER_STATUS_ANNOUNCE_MS * (now.led && !now.fresh ? 2 : 1);
+    const uint64_t interval_ms =
+        REPLICA_PEER_STATUS_ANNOUNCE_MS * (now.led && !now.catching_up ? 2 : 1);
 
-    if (now.fresh != last->fresh || now.led != last->led || now.choice != last->choice ||
+    if (now.catching_up != last->catching_up || now.led != last->led ||
+        now.choice != last->choice ||
         duration_since_ms(replica->peer_statuses.announced_ms, now_ms) >= interval_ms) {
         replica->peer_statuses.announced = now;
         replica->peer_statuses.announced_ms = now_ms;

@@ -5,11 +5,15 @@
  * DNS, which it does while it still renews its session. Every server logs the outcomes and exports
  * them as metrics. */
 
+#include "server/replica/replica_primary.h"
+
 #include <stdio.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_peer_status.h"
+#include "server/replica/replica_session.h"
 
 #define PRIMARY_LOG "agent.server.primary"
 

@@ -3,12 +3,18 @@
  * A follower requests the leader's commit index, using one message for all waiting reads of the
  * same consistency mode. */
 
+#include "server/replica/replica_read.h"
+
 #include <assert.h>
 #include <string.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_fitness.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_journal.h"
+#include "server/replica/replica_pace.h"
 
 bool replica_read_pending(const struct replica *replica)
 {

@@ -12,6 +12,8 @@
  * entry would make this log look more up to date than longer logs. Entries that only those logs
  * hold would then be lost. */
 
+#include "server/replica/replica_recover.h"
+
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -23,7 +25,11 @@
 
 #include "server/base/file.h"
 #include "server/base/log.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_bootstrap.h"
+#include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_snapshot.h"
 
 enum {
     RECOVER_PATH_BYTES_MAX = 4096,     /* longest path of peers.json */
@@ -265,7 +271,7 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
      * the operator has chosen the voters in peers.json, and there may be no leader left to catch up
      * with. If this server has forgotten any votes, they belong to earlier terms and no longer
      * matter. */
-    rc = replica_fresh_forget(replica, err);
+    rc = replica_catch_up_forget(replica, err);
     if (rc != 0) {
         return rc;
     }

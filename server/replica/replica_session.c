@@ -1,13 +1,19 @@
 /* Handles everything about sessions that depends on time: the leader's TTL timers, renewals on any
  * server, and the removal of old tombstones and lock-delays. */
 
+#include "server/replica/replica_session.h"
+
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_journal.h"
+#include "server/replica/replica_primary.h"
+#include "server/replica/replica_read.h"
 
 #define SESSION_LOG "agent.server.session"
 

@@ -2,13 +2,20 @@
  * and installs snapshots from the leader. server/snapshot manages the files. Slow steps run in
  * libuv's thread pool. */
 
+#include "server/replica/replica_snapshot.h"
+
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/watch.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_read.h"
+#include "server/replica/replica_write.h"
 #include "server/snapshot/archive.h"
 
 #define SNAPSHOT_LOG "agent.server.snapshot"
@@ -457,7 +464,7 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
         /* Log replication has caught up during the fetch, so the snapshot need not be installed. */
         return;
     }
-    if (replica->long_work != NULL) {
+    if (replica->worker_job != NULL) {
         /* A worker thread is applying a slow command to the store, so the snapshot cannot be loaded
          * now. The Raft core will request it again. */
         return;
@@ -551,7 +558,7 @@ void replica_snapshot_stop(struct replica *replica)
     if (replica->snapshots.work != NULL) {
         atomic_store(&replica->snapshots.work->task.cancel, true);
     }
-    while (replica->snapshots.work != NULL || replica->long_work != NULL ||
+    while (replica->snapshots.work != NULL || replica->worker_job != NULL ||
            replica->snapshots.store_holds > 0) {
         (void)uv_run(replica->options.loop, UV_RUN_ONCE);
     }

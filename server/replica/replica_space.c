@@ -6,12 +6,16 @@
  * the other servers. If all disks are about equally full, no server qualifies. The leader then
  * stays, so that leadership does not keep moving between servers. */
 
+#include "server/replica/replica_space.h"
+
 #include <stdio.h>
 #include <string.h>
 #include <sys/statvfs.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
 
 /* A leader that is out of space keeps trying to transfer leadership, and doubles the delay after

@@ -1,6 +1,8 @@
 /* Carries a write from replica_propose into the leader's log, and reports its outcome once this
  * server has applied it. */
 
+#include "server/replica/replica_write.h"
+
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,7 +11,17 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_autopilot.h"
+#include "server/replica/replica_cluster.h"
+#include "server/replica/replica_disk.h"
+#include "server/replica/replica_error.h"
+#include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_journal.h"
+#include "server/replica/replica_metrics.h"
+#include "server/replica/replica_pace.h"
+#include "server/replica/replica_space.h"
 
 static size_t write_bucket(raft_index index)
 {

@@ -10,6 +10,7 @@
 
 #include <signal.h>
 
+#include "server/replica/replica_bootstrap.h"
 #include "tests/unit/support/replica_fixture.h"
 #include "tests/unit/support/unit.h"
 

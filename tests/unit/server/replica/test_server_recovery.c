@@ -44,9 +44,9 @@ static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
     cluster_free(cluster);
 }
 
-static bool target_is_not_fresh(struct cluster *cluster)
+static bool target_may_vote(struct cluster *cluster)
 {
-    return !cluster->servers[cluster->target].replica->fresh.active;
+    return !cluster->servers[cluster->target].replica->catch_up.active;
 }
 
 /* Two of three servers acknowledge a write, and then one of them loses its log. That server must
@@ -79,13 +79,13 @@ static void a_wiped_server_under_its_old_id_does_not_vote(void **state)
     (void)cluster_leader(cluster);
     cluster_wait(cluster, all_stores_equal);
     cluster->target = wiped;
-    cluster_wait(cluster, target_is_not_fresh);
+    cluster_wait(cluster, target_may_vote);
     cluster_free(cluster);
 }
 
 static bool target_has_caught_up(struct cluster *cluster)
 {
-    return target_is_not_fresh(cluster) && target_votes(cluster);
+    return target_may_vote(cluster) && target_votes(cluster);
 }
 
 /* Sets `cluster->target` to a follower of the current leader. Returns true once that follower has
@@ -163,20 +163,20 @@ static void whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart(void 
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 1, .expect = 3});
 
     (void)state;
-    assert_true(cluster->servers[0].replica->fresh.active);
-    replica_fresh_chose(cluster->servers[0].replica, 7);
-    replica_fresh_chose(cluster->servers[0].replica, 8);
+    assert_true(cluster->servers[0].replica->catch_up.active);
+    replica_catch_up_chose(cluster->servers[0].replica, 7);
+    replica_catch_up_chose(cluster->servers[0].replica, 8);
     /* Restart the server twice and run all cases each time. Its log is still empty at the second
      * restart, so it must accept and reject the same messages as after the first. */
     for (int start = 1; start <= 2; start++) {
         cluster_stop(cluster, 0);
         cluster_start(cluster, 0);
-        assert_true(cluster->servers[0].replica->fresh.active);
+        assert_true(cluster->servers[0].replica->catch_up.active);
         for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
             const struct raft_message message = {
                 .type = cases[i].type, .from = cases[i].from, .last_index = cases[i].last_index};
 
-            if (replica_fresh_takes(cluster->servers[0].replica, &message) != cases[i].takes) {
+            if (replica_catch_up_accepts(cluster->servers[0].replica, &message) != cases[i].takes) {
                 fail_msg("start %d: %s", start, cases[i].name);
             }
         }
@@ -231,7 +231,7 @@ static void who_voted_to_begin_with_goes_on_voting_once_it_has_an_entry(void **s
     for (int i = 0; i < 3; i++) {
         write_catching_up(cluster, i, "This server has not caught up.\n0000000000000007\nvoted\n");
         cluster_start(cluster, i);
-        assert_false(cluster->servers[i].replica->fresh.active);
+        assert_false(cluster->servers[i].replica->catch_up.active);
     }
     assert_true(all_have_caught_up(cluster));
     (void)cluster_leader(cluster);

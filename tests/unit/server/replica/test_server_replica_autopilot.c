@@ -34,9 +34,9 @@ static bool leader_has_watched_all_four(struct cluster *cluster)
 
 /* Runs autopilot on the leader `replica` and returns the server that it would remove, or 0. If
  * autopilot suspects server `id` of having lost its log, the function pretends that this has lasted
- * for `fresh_ms`. All servers are treated as healthy, so that their actual health does not affect
- * the result. */
-static raft_id removal_after(struct replica *replica, raft_id id, uint64_t fresh_ms)
+ * for `catching_up_ms`. All servers are treated as healthy, so that their actual health does not
+ * affect the result. */
+static raft_id removal_after(struct replica *replica, raft_id id, uint64_t catching_up_ms)
 {
     const uint64_t now_ms = replica_now_ms(replica);
 
@@ -47,9 +47,9 @@ static raft_id removal_after(struct replica *replica, raft_id id, uint64_t fresh
 
         watched->healthy = true;
         if (watched->id != id) {
-            watched->fresh_ms = 0;
-        } else if (watched->fresh_ms != 0) {
-            watched->fresh_ms = now_ms - fresh_ms;
+            watched->catching_up_ms = 0;
+        } else if (watched->catching_up_ms != 0) {
+            watched->catching_up_ms = now_ms - catching_up_ms;
         }
     }
     return replica_autopilot_removal(replica, now_ms);
@@ -81,13 +81,13 @@ static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
     /* The new server's status now arrives and says that it is catching up. However long that takes,
      * it must not be removed. */
     peer_status->id = id;
-    peer_status->said.fresh = true;
+    peer_status->said.catching_up = true;
     assert_int_equal(removal_after(replica, id, 2 * REPLICA_WIPED_MS), 0);
 
     /* A server that had caught up and is catching up again must have lost its log. */
-    peer_status->said.fresh = false;
+    peer_status->said.catching_up = false;
     assert_int_equal(removal_after(replica, id, 0), 0);
-    peer_status->said.fresh = true;
+    peer_status->said.catching_up = true;
     assert_int_equal(removal_after(replica, id, REPLICA_WIPED_MS / 2), 0);
     assert_int_equal(removal_after(replica, id, REPLICA_WIPED_MS), id);
     cluster_free(cluster);

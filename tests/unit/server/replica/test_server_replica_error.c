@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "server/replica/replica_internal.h"
+#include "server/replica/replica_error.h"
 #include "tests/unit/support/unit.h"
 
 static void each_error_is_known_by_its_text(void **state)

@@ -8,6 +8,7 @@
 
 #include <cmocka.h>
 
+#include "server/replica/replica_bootstrap.h"
 #include "tests/unit/support/replica_fixture.h"
 #include "tests/unit/support/unit.h"
 

@@ -254,7 +254,7 @@ static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **st
     cluster_free(cluster);
 }
 
-static bool leader_sees_that_target_is_fresh(struct cluster *cluster)
+static bool leader_sees_that_target_is_catching_up(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
     const struct replica_peer_status *peer_status =
@@ -262,7 +262,7 @@ static bool leader_sees_that_target_is_fresh(struct cluster *cluster)
                    : replica_peer_status_of(cluster->servers[leader].replica,
                                             raft_id_of(cluster, cluster->target));
 
-    return peer_status != NULL && peer_status->said.fresh;
+    return peer_status != NULL && peer_status->said.catching_up;
 }
 
 static void on_handed_over(void *context)
@@ -288,14 +288,14 @@ static void who_has_lost_its_log_is_not_handed_leadership(void **state)
     const int leader = cluster_leader(cluster);
 
     followers_of(cluster, leader, &first, &second);
-    struct replica *fresh = cluster->servers[first].replica;
+    struct replica *replica = cluster->servers[first].replica;
 
     /* Pretend that the follower has lost its log and has not yet caught up with the leader. */
-    fresh->fresh.active = true;
-    fresh->fresh.term = fresh->term;
-    fresh->fresh.index = UINT64_MAX;
+    replica->catch_up.active = true;
+    replica->catch_up.term = replica->term;
+    replica->catch_up.index = UINT64_MAX;
     cluster->target = first;
-    cluster_wait(cluster, leader_sees_that_target_is_fresh);
+    cluster_wait(cluster, leader_sees_that_target_is_catching_up);
     cluster->target = second;
     /* Retry, because on a busy machine the election can outlast the transfer timeout. */
     for (int round = 0; round < 600 && !target_leads(cluster); round++) {

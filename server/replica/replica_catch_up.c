@@ -16,6 +16,8 @@
  * the choice, because the server may restart between the choice and the vote, or between the vote
  * and the first entry. */
 
+#include "server/replica/replica_catch_up.h"
+
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -30,38 +32,39 @@
 #include "server/replica/replica_internal.h"
 
 /* Longest path of the file data_dir/catching-up, which marks a server that may not vote yet. */
-enum { FRESH_PATH_BYTES_MAX = 4096 };
+enum { CATCH_UP_PATH_BYTES_MAX = 4096 };
 
-static const char fresh_text[] =
+static const char catch_up_text[] =
     "This server has not caught up with its cluster yet, and does not vote. Do not remove.\n";
 
 /* The line that a server adds to data_dir/catching-up when it votes in the first election of a new
  * cluster. If the file has this line, the server counts as caught up as soon as it has a log
  * entry. */
-static const char fresh_voted_text[] = "voted\n";
+static const char catch_up_voted_text[] = "voted\n";
 
 enum {
     /* Largest size of the file data_dir/catching-up: its explanatory text, one line per chosen
      * bootstrap server, and the "voted" line. */
-    FRESH_FILE_BYTES_MAX = sizeof(fresh_text) + FRESH_CHOSEN_MAX * 17 + sizeof(fresh_voted_text)
+    CATCH_UP_FILE_BYTES_MAX =
+        sizeof(catch_up_text) + CATCH_UP_CHOSEN_MAX * 17 + sizeof(catch_up_voted_text)
 };
 
-static void fresh_path(const struct replica *replica, char *out)
+static void catch_up_path(const struct replica *replica, char *out)
 {
-    (void)snprintf(out, FRESH_PATH_BYTES_MAX, "%s/catching-up", replica->options.data_dir);
+    (void)snprintf(out, CATCH_UP_PATH_BYTES_MAX, "%s/catching-up", replica->options.data_dir);
 }
 
-static int fresh_write(const struct replica *replica, const char *path, struct errmsg *err)
+static int catch_up_write(const struct replica *replica, const char *path, struct errmsg *err)
 {
-    char text[FRESH_FILE_BYTES_MAX];
-    int size = snprintf(text, sizeof(text), "%s", fresh_text);
+    char text[CATCH_UP_FILE_BYTES_MAX];
+    int size = snprintf(text, sizeof(text), "%s", catch_up_text);
 
-    for (size_t i = 0; i < replica->fresh.chosen_count; i++) {
+    for (size_t i = 0; i < replica->catch_up.chosen_count; i++) {
         size += snprintf(text + size, sizeof(text) - (size_t)size, "%016" PRIx64 "\n",
-                         replica->fresh.chosen[i]);
+                         replica->catch_up.chosen[i]);
     }
-    if (replica->fresh.voted) {
-        size += snprintf(text + size, sizeof(text) - (size_t)size, "%s", fresh_voted_text);
+    if (replica->catch_up.voted) {
+        size += snprintf(text + size, sizeof(text) - (size_t)size, "%s", catch_up_voted_text);
     }
     assert((size_t)size < sizeof(text));
     if ((errno = file_write_synced(path, slice_from(text, (size_t)size))) != 0 ||
@@ -73,33 +76,33 @@ static int fresh_write(const struct replica *replica, const char *path, struct e
 
 /* Reads from the catching-up file which servers this one chose to bootstrap the cluster, and
  * whether it has voted. Lines that cannot be parsed are ignored. */
-static void fresh_read(struct replica *replica, const char *path)
+static void catch_up_read(struct replica *replica, const char *path)
 {
     FILE *file = fopen(path, "re");
-    char line[sizeof(fresh_text)];
+    char line[sizeof(catch_up_text)];
 
     while (file != NULL && fgets(line, sizeof(line), file) != NULL) {
         const size_t digits = strspn(line, "0123456789abcdef");
 
         if (digits == 16 && line[digits] == '\n' &&
-            replica->fresh.chosen_count < FRESH_CHOSEN_MAX) {
-            replica->fresh.chosen[replica->fresh.chosen_count++] = strtoull(line, NULL, 16);
+            replica->catch_up.chosen_count < CATCH_UP_CHOSEN_MAX) {
+            replica->catch_up.chosen[replica->catch_up.chosen_count++] = strtoull(line, NULL, 16);
         }
-        replica->fresh.voted = replica->fresh.voted || strcmp(line, fresh_voted_text) == 0;
+        replica->catch_up.voted = replica->catch_up.voted || strcmp(line, catch_up_voted_text) == 0;
     }
     if (file != NULL) {
         (void)fclose(file); /* The file was only read. */
     }
 }
 
-static void fresh_remove(const struct replica *replica)
+static void catch_up_remove(const struct replica *replica)
 {
-    char path[FRESH_PATH_BYTES_MAX];
+    char path[CATCH_UP_PATH_BYTES_MAX];
 
     if (replica->options.data_dir == NULL) {
         return;
     }
-    fresh_path(replica, path);
+    catch_up_path(replica, path);
     if (unlink(path) != 0 && errno != ENOENT) {
         /* A leftover file is harmless. After its next start, the server merely does not vote until
          * it has caught up again. */
@@ -107,32 +110,33 @@ static void fresh_remove(const struct replica *replica)
     }
 }
 
-int replica_fresh_open(struct replica *replica, const struct raft_state *state, struct errmsg *err)
+int replica_catch_up_open(struct replica *replica, const struct raft_state *state,
+                          struct errmsg *err)
 {
-    char path[FRESH_PATH_BYTES_MAX];
+    char path[CATCH_UP_PATH_BYTES_MAX];
 
     if (replica->options.data_dir == NULL) {
         /* A server without a data_dir always forms its own cluster, so it has nothing to catch up
          * with. */
         return 0;
     }
-    fresh_path(replica, path);
+    catch_up_path(replica, path);
     if (access(path, F_OK) == 0) {
-        fresh_read(replica, path);
-        if (replica->fresh.voted && state->last_index > 0) {
-            replica->fresh.voted = false;
-            fresh_remove(replica);
+        catch_up_read(replica, path);
+        if (replica->catch_up.voted && state->last_index > 0) {
+            replica->catch_up.voted = false;
+            catch_up_remove(replica);
             return 0;
         }
-        replica->fresh.active = true;
-        if (!replica->fresh.voted) {
+        replica->catch_up.active = true;
+        if (!replica->catch_up.voted) {
             return 0;
         }
         /* This server voted in a new cluster's first election, but restarted before it received a
          * log entry. Go back to the state before the vote. The server that bootstraps the cluster
          * will request the vote again. */
-        replica->fresh.voted = false;
-        return fresh_write(replica, path, err);
+        replica->catch_up.voted = false;
+        return catch_up_write(replica, path, err);
     }
     if (errno != ENOENT) {
         return errmsg_set_errno(err, STORE_EIO, "cannot access %.300s", path);
@@ -140,23 +144,23 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
     if (state->last_index > 0) {
         return 0;
     }
-    replica->fresh.active = true;
-    return fresh_write(replica, path, err);
+    replica->catch_up.active = true;
+    return catch_up_write(replica, path, err);
 }
 
-void replica_fresh_end(struct replica *replica)
+void replica_catch_up_end(struct replica *replica)
 {
-    if (replica->fresh.active) {
-        replica->fresh.active = false;
-        fresh_remove(replica);
+    if (replica->catch_up.active) {
+        replica->catch_up.active = false;
+        catch_up_remove(replica);
     }
 }
 
-int replica_fresh_forget(const struct replica *replica, struct errmsg *err)
+int replica_catch_up_forget(const struct replica *replica, struct errmsg *err)
 {
-    char path[FRESH_PATH_BYTES_MAX];
+    char path[CATCH_UP_PATH_BYTES_MAX];
 
-    fresh_path(replica, path);
+    catch_up_path(replica, path);
     if ((unlink(path) != 0 && errno != ENOENT) ||
         (errno = file_sync_directory(replica->options.data_dir)) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot remove %.300s", path);
@@ -164,43 +168,44 @@ int replica_fresh_forget(const struct replica *replica, struct errmsg *err)
     return 0;
 }
 
-static bool fresh_has_chosen(const struct replica *replica, raft_id id)
+static bool catch_up_has_chosen(const struct replica *replica, raft_id id)
 {
-    for (size_t i = 0; i < replica->fresh.chosen_count; i++) {
-        if (replica->fresh.chosen[i] == id) {
+    for (size_t i = 0; i < replica->catch_up.chosen_count; i++) {
+        if (replica->catch_up.chosen[i] == id) {
             return true;
         }
     }
     return false;
 }
 
-void replica_fresh_chose(struct replica *replica, raft_id id)
+void replica_catch_up_chose(struct replica *replica, raft_id id)
 {
-    char path[FRESH_PATH_BYTES_MAX];
+    char path[CATCH_UP_PATH_BYTES_MAX];
     struct errmsg err;
 
-    if (!replica->fresh.active || fresh_has_chosen(replica, id)) {
+    if (!replica->catch_up.active || catch_up_has_chosen(replica, id)) {
         return;
     }
-    if (replica->fresh.chosen_count == FRESH_CHOSEN_MAX) {
+    if (replica->catch_up.chosen_count == CATCH_UP_CHOSEN_MAX) {
         /* The list of servers chosen to bootstrap the cluster is full, so overwrite its last
          * element. That server evidently did not form a cluster, or we would not be choosing
          * again. */
-        replica->fresh.chosen_count--;
+        replica->catch_up.chosen_count--;
     }
-    replica->fresh.chosen[replica->fresh.chosen_count++] = id;
-    fresh_path(replica, path);
-    if (fresh_write(replica, path, &err) != 0) {
+    replica->catch_up.chosen[replica->catch_up.chosen_count++] = id;
+    catch_up_path(replica, path);
+    if (catch_up_write(replica, path, &err) != 0) {
         log_write(LOG_WARN, REPLICA_LOG, "%s", err.text);
     }
 }
 
 /* Returns whether `message` requests a vote in a cluster's first election, and comes from a server
  * that we chose to bootstrap the cluster. */
-static bool fresh_is_beginning(const struct replica *replica, const struct raft_message *message)
+static bool catch_up_is_first_election(const struct replica *replica,
+                                       const struct raft_message *message)
 {
     return raft_last_index(replica->raft) == 0 && message->last_index == 1 &&
-           fresh_has_chosen(replica, message->from);
+           catch_up_has_chosen(replica, message->from);
 }
 
 /* Lets this server vote in a new cluster's first election, and records that in
@@ -208,29 +213,29 @@ static bool fresh_is_beginning(const struct replica *replica, const struct raft_
  * that this one chose to bootstrap the cluster. A server with an empty log may vote only for those.
  * If a majority restarted without that list before the first entry arrived, no leader could ever be
  * elected. */
-static void fresh_vote(struct replica *replica)
+static void catch_up_vote(struct replica *replica)
 {
-    char path[FRESH_PATH_BYTES_MAX];
+    char path[CATCH_UP_PATH_BYTES_MAX];
     struct errmsg err;
 
-    replica->fresh.active = false;
-    replica->fresh.voted = true;
-    fresh_path(replica, path);
-    if (fresh_write(replica, path, &err) != 0) {
+    replica->catch_up.active = false;
+    replica->catch_up.voted = true;
+    catch_up_path(replica, path);
+    if (catch_up_write(replica, path, &err) != 0) {
         log_write(LOG_WARN, REPLICA_LOG, "%s", err.text);
     }
 }
 
-bool replica_fresh_takes(struct replica *replica, const struct raft_message *message)
+bool replica_catch_up_accepts(struct replica *replica, const struct raft_message *message)
 {
-    if (!replica->fresh.active) {
+    if (!replica->catch_up.active) {
         return true;
     }
     switch (message->type) {
     case RAFT_PRE_VOTE_REQUEST:
     case RAFT_VOTE_REQUEST:
-        if (fresh_is_beginning(replica, message)) {
-            fresh_vote(replica);
+        if (catch_up_is_first_election(replica, message)) {
+            catch_up_vote(replica);
             return true;
         }
         return false;
@@ -246,31 +251,31 @@ bool replica_fresh_takes(struct replica *replica, const struct raft_message *mes
     return true;
 }
 
-bool replica_fresh_sends(const struct replica *replica, const struct raft_message *message)
+bool replica_catch_up_sends(const struct replica *replica, const struct raft_message *message)
 {
-    return !replica->fresh.active ||
+    return !replica->catch_up.active ||
            (message->type != RAFT_PRE_VOTE_REQUEST && message->type != RAFT_VOTE_REQUEST);
 }
 
-void replica_fresh_heard(struct replica *replica, const struct raft_message *message)
+void replica_catch_up_heard(struct replica *replica, const struct raft_message *message)
 {
-    if (replica->fresh.voted && replica->apply_index > 0) {
-        replica->fresh.voted = false;
-        fresh_remove(replica);
+    if (replica->catch_up.voted && replica->apply_index > 0) {
+        replica->catch_up.voted = false;
+        catch_up_remove(replica);
     }
-    if (!replica->fresh.active || message->type != RAFT_APPEND_REQUEST ||
+    if (!replica->catch_up.active || message->type != RAFT_APPEND_REQUEST ||
         message->term != raft_term_now(replica->raft)) {
         return;
     }
-    if (replica->fresh.term != message->term) {
-        replica->fresh.term = message->term;
-        replica->fresh.index = message->commit_index;
+    if (replica->catch_up.term != message->term) {
+        replica->catch_up.term = message->term;
+        replica->catch_up.index = message->commit_index;
     }
-    if (replica->apply_index >= replica->fresh.index &&
-        raft_term_at(replica->raft, replica->apply_index) == replica->fresh.term) {
+    if (replica->apply_index >= replica->catch_up.index &&
+        raft_term_at(replica->raft, replica->apply_index) == replica->catch_up.term) {
         log_write(LOG_INFO, REPLICA_LOG, "caught up with the cluster: index=%llu term=%llu",
                   (unsigned long long)replica->apply_index,
-                  (unsigned long long)replica->fresh.term);
-        replica_fresh_end(replica);
+                  (unsigned long long)replica->catch_up.term);
+        replica_catch_up_end(replica);
     }
 }

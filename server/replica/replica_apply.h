@@ -1,0 +1,71 @@
+#ifndef SERVER_REPLICA_REPLICA_APPLY_H
+#define SERVER_REPLICA_REPLICA_APPLY_H
+
+/* Applies committed entries to the store. */
+
+#include "raft/raft.h"
+#include "server/replica/replica.h"
+
+enum {
+    REPLICA_TURN_APPLY_MAX = 2048, /* most entries applied in one event loop iteration */
+    /* One event loop iteration stops applying entries after this many bytes of entries and
+     * results. */
+    REPLICA_TURN_APPLY_BYTES_MAX = 8 * 1024 * 1024,
+    /* Most records changed in one event loop iteration. A worker thread applies larger commands. */
+    REPLICA_TURN_RECORDS_MAX = 4096,
+};
+
+/* The store transaction in which committed log entries are applied. Committing it is expensive, so
+ * replica_apply.c may keep it open across several batches of entries. */
+struct replica_applying {
+    struct store_txn txn;
+    bool open;        /* the transaction is open between two batches */
+    raft_index index; /* index of the last entry that was applied before the transaction began */
+    raft_term term;
+    uint64_t due_ms; /* deadline for committing the transaction */
+    size_t bytes;    /* total size of the commands in the transaction */
+};
+
+/* Progress of applying committed entries to the store. */
+struct replica_apply {
+    raft_index index; /* the last applied entry */
+    raft_term term;
+    /* Applying is suspended, because a worker thread is writing to the store or a snapshot is
+     * waiting to be loaded. */
+    bool held;
+    bool stalled;       /* applying failed and is suspended until retry_ms */
+    bool failed;        /* the last attempt to apply entries ran out of disk space or memory */
+    uint64_t failed_ms; /* when the current series of failures began */
+    uint64_t retry_ms;
+    struct replica_applying batch;
+};
+
+/* Reads the last applied index and term from the store. Returns 0 or a store error. */
+int replica_apply_open(struct replica *replica, struct errmsg *err);
+/* Stops applying entries for REPLICA_STALL_RETRY_MS, because the next one cannot be read. */
+void replica_apply_postpone(struct replica *replica);
+/* Suspends or resumes the applying of entries. Applying is suspended while a worker thread writes
+ * to the store. */
+void replica_apply_hold(struct replica *replica, bool held);
+/* Sets the last applied entry to `index` and `term`. Call it after the store was updated outside
+ * replica_apply, by loading a snapshot or by a worker thread. */
+void replica_apply_advance(struct replica *replica, raft_index index, raft_term term);
+/* Ends the process because the entry at `index` was written by a newer version. Skipping the entry
+ * would make this server's state differ from that of the others. */
+_Noreturn void replica_apply_unknown(raft_index index, const struct command_result *result);
+/* Handles store error `rc`, which occurred while entries were being applied. If the store is out of
+ * space or memory, the entries are retried after a delay. Any other error ends the process. */
+void replica_apply_failed(struct replica *replica, int rc, uint64_t now_ms);
+/* Like replica_apply_failed, for an attempt to replace the whole state that began at `start_ms`.
+ * Such an attempt can be slow, so the retry delay grows with its duration. */
+void replica_apply_replace_failed(struct replica *replica, int rc, uint64_t start_ms);
+/* Clears the out-of-space condition after a successful write to the store. */
+void replica_apply_succeeded(struct replica *replica);
+void replica_apply(struct replica *replica);
+/* Commits the store's open transaction, if there is one, and returns the result of the commit.
+ * After an error, apply.index is reset to the last entry that the store contains. The later entries
+ * are applied again when there is space. */
+int replica_apply_flush(struct replica *replica);
+bool replica_apply_pending(const struct replica *replica);
+
+#endif

@@ -1,0 +1,25 @@
+#ifndef SERVER_REPLICA_REPLICA_CLUSTER_H
+#define SERVER_REPLICA_REPLICA_CLUSTER_H
+
+/* Assigns and persists the cluster ID. */
+
+#include "server/replica/replica.h"
+
+/* This server's knowledge of the cluster ID, a random UUID that tells this cluster apart from
+ * others. */
+struct replica_cluster {
+    struct uuid id; /* all zeros while it is unknown */
+    uint64_t term;  /* the last term in which this server, as leader, proposed a cluster ID */
+};
+
+/* Loads replica->cluster.id, which stays zero if this server does not know the cluster ID yet. Call
+ * it after opening the store and before connecting to other servers. */
+int replica_cluster_open(struct replica *replica, struct errmsg *err);
+/* Appends to `out` the command that assigns a cluster ID, if the cluster has none and all servers
+ * support it. */
+void replica_cluster_start(struct replica *replica, struct buffer *out);
+/* Runs periodically until the cluster ID is known. Checks whether an ID has appeared in the store,
+ * and if not, the leader proposes one. */
+void replica_cluster_turn(struct replica *replica);
+
+#endif

@@ -1,0 +1,41 @@
+#ifndef SERVER_REPLICA_REPLICA_DISK_H
+#define SERVER_REPLICA_REPLICA_DISK_H
+
+/* Detects a slow or unresponsive disk. */
+
+#include <stdatomic.h>
+
+#include "raft/raft.h"
+#include "server/replica/replica.h"
+
+enum {
+    REPLICA_SLOW_SYNCS = 64,   /* number of log syncs averaged to detect a slow disk */
+    REPLICA_SLOW_SYNC_MS = 50, /* average sync time at which a warning is logged */
+};
+
+/* The number and total duration of recent syncs of the Raft log. Their average is checked every
+ * REPLICA_SLOW_SYNCS syncs to detect a slow disk, and the counts are then reset. */
+struct replica_slow_disk {
+    uint64_t count;
+    uint64_t sum_us;
+    bool logged; /* the warning about a slow disk was logged */
+};
+
+/* State for detecting a slow or unresponsive disk. */
+struct replica_disk {
+    atomic_uint_least64_t sync_us; /* average sync time; the log writer thread updates it */
+    struct replica_slow_disk slow; /* used only by the log writer thread */
+    bool suspected; /* a log write was older than disk_stall_timeout_ms at the last check */
+    bool stalled;   /* a log write was older than disk_stall_timeout_ms at two checks in a row */
+    /* This server is the leader and its disk has stalled, but no other server has taken over and no
+     * entry has been committed since the stall began. New writes are refused while this is set. */
+    bool helpless;
+    raft_index commit_index; /* the commit index when the stall was first suspected */
+    uint64_t retry_ms;       /* when to try another leadership transfer */
+};
+
+void replica_disk_turn(struct replica *replica, uint64_t now_ms);
+/* Records the duration of a sync of the Raft log. Runs on the log writer thread. */
+void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes);
+
+#endif

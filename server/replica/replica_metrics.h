@@ -1,0 +1,49 @@
+#ifndef SERVER_REPLICA_REPLICA_METRICS_H
+#define SERVER_REPLICA_REPLICA_METRICS_H
+
+/* Records the replica's metrics. */
+
+#include <stdatomic.h>
+
+#include "raft/raft.h"
+#include "server/replica/replica.h"
+#include "server/replica/replica_write.h"
+
+/* The leader's measurement of a follower's response time. Only one request is timed at a time. */
+struct replica_follower {
+    raft_id id;       /* 0 if the slot is free */
+    uint64_t round;   /* Raft round number of the request being timed; 0 if there is none */
+    uint64_t sent_ns; /* when that request was sent (uv_hrtime) */
+    bool entries;     /* that request carries entries */
+    int answers, heartbeats, logged; /* IDs of the follower's metrics */
+};
+
+/* Timing state for applying a run of consecutive commands of the same kind. The whole run is timed
+ * at once and the average is recorded, so that the clock need not be read for each command. */
+struct replica_run {
+    int metric;
+    uint64_t since_ns, count;
+};
+
+/* Per-follower metrics. */
+struct replica_metrics {
+    /* whether this server is the leader; atomic, because the log writer thread reads it */
+    atomic_bool leads;
+    struct replica_follower followers[RAFT_SERVERS_MAX];
+};
+
+/* Updates a follower's metrics if `message` is an append request that is being sent to it. */
+void replica_metrics_sent(struct replica *replica, const struct raft_message *message);
+/* Counts the transition into `role`. */
+void replica_metrics_role(struct replica *replica, enum raft_role role);
+/* Records how long the Raft core took to handle `message`, starting at `start_ns` (uv_hrtime). */
+void replica_metrics_message(struct replica *replica, const struct raft_message *message,
+                             uint64_t start_ns);
+/* Measures how long commands take to apply. Call it before each command of a batch. After the last
+ * command, call it once more with an empty `command`. `run` must be zeroed before the first
+ * call. */
+void replica_metrics_applying(struct replica *replica, struct replica_run *run,
+                              struct slice command);
+void replica_metrics_write(struct replica *replica, const struct replica_proposal *proposal);
+
+#endif

@@ -1,0 +1,61 @@
+#ifndef SERVER_REPLICA_REPLICA_READ_H
+#define SERVER_REPLICA_REPLICA_READ_H
+
+/* Makes reads wait until the local store is recent enough. */
+
+#include <sys/queue.h>
+
+#include "raft/raft.h"
+#include "server/replica/replica.h"
+
+enum {
+    /* Most read requests that may wait at once for the Raft core to confirm this server's
+     * leadership. */
+    REPLICA_TOKENS_MAX = 4096,
+};
+
+/* The progress of a read or renewal. replica_read.state holds one of these values. */
+enum replica_read_state {
+    READ_DONE = 0,
+    READ_QUEUED,  /* no request has been sent yet */
+    READ_SENT,    /* waiting for the leader; replica_read.index is the request number */
+    READ_WAITING, /* waiting until the entry at `index` is applied */
+};
+
+/* A request for a read index that the leader has passed to the Raft core, and whose result is
+ * outstanding. The core returns `token` with the result. The request was made for a follower, or
+ * for a batch of the leader's own reads. */
+struct replica_token {
+    uint64_t token;
+    /* The server that requested the read, or 0 for local reads. For local reads, `request` equals
+     * `token`. */
+    raft_id from;
+    uint64_t request;
+};
+
+/* Reads that wait until the local store is recent enough. */
+struct replica_reads {
+    TAILQ_HEAD(, replica_read) waiting;
+    bool dirty; /* something changed, so replica_read_turn must examine the waiting reads again */
+    /* Under load, new reads are held back until this time (uv_hrtime), so that they can share one
+     * request for the leader's commit index. 0 if reads are not held back. */
+    uint64_t gather_until_ns;
+    struct replica_token tokens[REPLICA_TOKENS_MAX];
+    size_t token_count;
+};
+
+void replica_read_init(struct replica *replica);
+/* Makes the next replica_read_turn examine the waiting reads. */
+void replica_read_recheck(struct replica *replica);
+void replica_read_turn(struct replica *replica);
+void replica_read_sweep(struct replica *replica, uint64_t now_ms);
+/* Fails the waiting reads as if they had timed out. */
+void replica_read_drop_waiting(struct replica *replica);
+void replica_read_leader_changed(struct replica *replica);
+void replica_read_stop(struct replica *replica);
+void replica_read_answered(struct replica *replica, const struct raft_read *read);
+void replica_on_read(struct replica *replica, raft_id from, struct slice payload);
+void replica_on_read_at(struct replica *replica, struct slice payload);
+bool replica_read_pending(const struct replica *replica);
+
+#endif

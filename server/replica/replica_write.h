@@ -1,0 +1,124 @@
+#ifndef SERVER_REPLICA_REPLICA_WRITE_H
+#define SERVER_REPLICA_REPLICA_WRITE_H
+
+/* Carries writes into the leader's log and reports their outcome. */
+
+#include <assert.h>
+#include <sys/queue.h>
+
+#include "raft/raft.h"
+#include "raft/wal.h"
+#include "server/replica/message.h"
+#include "server/replica/replica.h"
+
+enum {
+    /* Largest encoded write command. */
+    REPLICA_COMMAND_BYTES_MAX = 32 * 1024 * 1024,
+    REPLICA_TURN_COMMANDS_MAX = 2048, /* most commands proposed in one event loop iteration */
+    /* One event loop iteration stops proposing commands after this many bytes. */
+    REPLICA_TURN_COMMAND_BYTES_MAX = 4 * 1024 * 1024,
+    /* Total size of the writes that may wait to be proposed or forwarded to the leader. */
+    REPLICA_QUEUE_BYTES_MAX = 64 * 1024 * 1024,
+    /* Total size of the forwarded commands that may wait on the leader. */
+    REPLICA_REMOTE_BYTES_MAX = 48 * 1024 * 1024,
+    /* The leader appends no new commands while more than this many bytes of its Raft log wait to be
+     * written to disk. */
+    REPLICA_PENDING_BYTES_MAX = 128 * 1024 * 1024,
+    /* Most entries that the leader appends to its log at once: one message of commands forwarded by
+     * a follower, plus the three commands with which a new leader starts its term. */
+    REPLICA_BATCH_MAX = 3 + MESSAGE_COMMANDS_MAX,
+    REPLICA_COMMIT_MS = 30 * 1000, /* how long a write may wait to be committed */
+    REPLICA_BUCKETS = 1024,
+};
+
+static_assert((int)REPLICA_TURN_COMMANDS_MAX <= (int)MESSAGE_COMMANDS_MAX,
+              "a follower's turn is one message");
+static_assert(REPLICA_REMOTE_BYTES_MAX + 64 * REPLICA_BATCH_MAX < (int)WAL_WRITE_BYTES_MAX,
+              "whatever is forwarded fits one write of the log");
+static_assert(REPLICA_TURN_COMMAND_BYTES_MAX + REPLICA_COMMAND_BYTES_MAX + 64 * REPLICA_BATCH_MAX <
+                  REPLICA_REMOTE_BYTES_MAX,
+              "a follower's turn is never too large for the leader");
+
+enum replica_proposal_state { PROPOSAL_QUEUED, PROPOSAL_SENT, PROPOSAL_LOGGED };
+
+/* A write that a client sent to this server. The struct exists from replica_propose until the
+ * `done` callback has been called. */
+struct replica_proposal {
+    TAILQ_ENTRY(replica_proposal) entry;
+    enum replica_proposal_state state;
+    replica_propose_done done;
+    void *context;
+    uint64_t start_ms;
+    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
+    bool malformed;    /* command_valid rejected the command */
+    bool batched; /* the command was forwarded to the leader in one message with other commands */
+    bool alone; /* the leader refused a message with several commands; resend this one on its own */
+    raft_id sent_to;   /* PROPOSAL_SENT: the server that received the command */
+    uint64_t sent_ms;  /* PROPOSAL_SENT: when the command was forwarded */
+    uint64_t request;  /* PROPOSAL_SENT: the request number of the message */
+    uint32_t position; /* PROPOSAL_SENT: the command's position in the message */
+    uint64_t term;     /* PROPOSAL_LOGGED: the term and index of the command's log entry */
+    uint64_t index;
+    struct command_result result;
+    size_t command_size;
+    char command[];
+};
+
+/* A batch of commands that another server forwarded and that has not been proposed yet. */
+struct replica_remote_batch {
+    raft_id from;
+    uint64_t request;
+    uint32_t count;
+    size_t offset; /* offset of the batch's commands in replica_writes.remote_bytes */
+    size_t size;
+};
+
+/* Writes that are in progress. */
+struct replica_writes {
+    /* Each write of a local client is in the list that matches its state. */
+    TAILQ_HEAD(replica_proposals, replica_proposal) queued;
+    TAILQ_HEAD(, replica_proposal) sent;
+    TAILQ_HEAD(, replica_proposal) logged[REPLICA_BUCKETS];
+    TAILQ_HEAD(, replica_proposal) completed;
+    size_t queued_bytes;
+    size_t queued_count;
+    size_t logged_count;
+    uint64_t leader_changed_ms;
+
+    /* Commands that other servers have forwarded to this leader. */
+    struct replica_remote_batch *remote;
+    size_t remote_count;
+    size_t remote_capacity;
+    struct buffer remote_bytes;
+    /* Whether the leader's next batch takes its own clients' commands before forwarded ones. The
+     * value alternates, so that neither kind starves. */
+    bool local_first;
+
+    /* this server won an election and has yet to propose its LEADER_START command */
+    bool start_pending;
+    /* space for the entries that the leader proposes together (REPLICA_BATCH_MAX) */
+    struct raft_entry *batch;
+};
+
+/* Records that this server has won an election, so that its next batch begins with a LEADER_START
+ * command. */
+void replica_write_elected(struct replica *replica);
+void replica_write_deinit(struct replica *replica);
+/* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
+bool replica_write_init(struct replica *replica);
+void replica_write_turn(struct replica *replica);
+void replica_write_sweep(struct replica *replica, uint64_t now_ms);
+/* Fails the writes that have not been sent to a leader with REPLICA_ENOLEADER. */
+void replica_write_drop_queued(struct replica *replica);
+void replica_write_leader_changed(struct replica *replica);
+void replica_write_peer_lost(struct replica *replica, raft_id id);
+void replica_write_stop(struct replica *replica);
+struct replica_proposal *replica_write_at(struct replica *replica, raft_index index);
+void replica_write_applied(struct replica *replica, raft_index index, uint64_t term);
+void replica_write_complete(struct replica *replica);
+void replica_write_skipped(struct replica *replica, raft_index last);
+void replica_on_propose(struct replica *replica, raft_id from, struct slice payload);
+void replica_on_proposed(struct replica *replica, struct slice payload);
+bool replica_write_pending(const struct replica *replica);
+
+#endif

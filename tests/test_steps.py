@@ -48,7 +48,7 @@ def ctest_folder(folder, **commands):
                 file.write("set_tests_properties(%s PROPERTIES LABELS sockets)\n" % name)
 
 
-def test_ctest_runs_again_what_has_sockets_and_nothing_else(tmp_path):
+def test_ctest_retries_only_tests_that_use_sockets(tmp_path):
     ctest_folder(tmp_path, good="echo '[  PASSED  ] 3 test(s).'", sockets_flaky=FLAKY, sockets_bad="echo error: no; false",
                  pure_flaky=FLAKY)
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, [
@@ -56,30 +56,30 @@ def test_ctest_runs_again_what_has_sockets_and_nothing_else(tmp_path):
         "4 passed, 2 failed"])
 
 
-def test_what_passes_alone_fails_no_run(tmp_path):
+def test_a_test_that_passes_on_retry_does_not_fail_the_run(tmp_path):
     ctest_folder(tmp_path, sockets_flaky=FLAKY)
     assert tally(tmp_path, "ctest", "results.xml", ".") == (0, [
         "UNSTEADY sockets_flaky: error: too early", "1 passed, 0 failed"])
 
 
-def test_another_reason_of_the_second_run_is_told_too(tmp_path):
+def test_a_different_failure_on_retry_is_reported_too(tmp_path):
     ctest_folder(tmp_path, sockets_bad=FLAKY + "; echo error: needs others; false")
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, [
         "FAIL sockets_bad, alone: error: needs others", "FAIL sockets_bad: error: too early", "0 passed, 1 failed"])
 
 
-def test_what_a_sanitizer_reports_is_no_accident(tmp_path):
+def test_a_sanitizer_report_is_not_retried(tmp_path):
     ctest_folder(tmp_path, sockets_flaky=FLAKY.replace("error: too early", "WARNING: ThreadSanitizer: data race"))
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, [
         "FAIL sockets_flaky: WARNING: ThreadSanitizer: data race", "0 passed, 1 failed"])
 
 
-def test_when_many_fail_none_runs_again(tmp_path):
+def test_many_failures_are_not_retried(tmp_path):
     ctest_folder(tmp_path, **{"sockets_%d" % number: FLAKY for number in range(11)})
     assert tally(tmp_path, "ctest", "results.xml", ".")[1][-1] == "0 passed, 11 failed"
 
 
-def test_pytest_runs_again_what_failed(tmp_path):
+def test_pytest_retries_failed_tests(tmp_path):
     (tmp_path / "test_made_up.py").write_text("""
 import os, pytest
 def test_good(): pass
@@ -95,13 +95,13 @@ def test_skipped(): pytest.skip("not here")
         "FAIL test_made_up.test_skipped: not here", "2 passed, 2 failed"])
 
 
-def test_a_runner_of_cases_runs_again_what_failed(tmp_path):
+def test_a_case_runner_retries_failed_cases(tmp_path):
     (tmp_path / "runner").write_text(RUNNER, encoding="utf-8")
     assert tally(tmp_path, "cases", "sh", "runner") == (1, [
         "UNSTEADY flaky: too early", "FAIL bad: too early", "2 passed, 1 failed"])
 
 
-def test_nothing_that_ran_is_a_failure(tmp_path):
+def test_a_run_without_tests_is_a_failure(tmp_path):
     nothing = ["FAIL no tests ran: see above", "0 passed, 1 failed"]
     ctest_folder(tmp_path)
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, nothing)
@@ -109,7 +109,7 @@ def test_nothing_that_ran_is_a_failure(tmp_path):
     assert tally(tmp_path, "cases", "true") == (1, nothing)
 
 
-def test_a_run_that_breaks_off_is_a_failure(tmp_path):
+def test_an_aborted_run_is_a_failure(tmp_path):
     assert tally(tmp_path, "cases", "echo", "ok   good")[1] == ["FAIL not all tests ran: see above", "1 passed, 1 failed"]
     (tmp_path / "test_made_up.py").write_text("def test_good(): pass", encoding="utf-8")
     assert tally(tmp_path, "pytest", "results.xml")[0] == 0
@@ -139,7 +139,7 @@ conclude
     ("step is_missing runner ./no-such-program", "6 passed, 1 failed"),
     ("background step late status sh -c 'sleep 0.3; false'", "6 passed, 1 failed"),
     ("background sh -c 'kill $PPID'; await never_runs", "6 passed, 1 failed")])
-def test_steps_add_up(tmp_path, step, last):
+def test_the_results_of_steps_are_summed(tmp_path, step, last):
     done = subprocess.run(["sh", "-c", STEPS % (HERE, step)], cwd=tmp_path, text=True, stdout=subprocess.PIPE, timeout=60,
                           check=False)
     assert done.stdout.splitlines()[-2:] == ["unsteady: a: too early", last]

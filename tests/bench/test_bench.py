@@ -32,7 +32,7 @@ DNSPERF = """
     ("NOERROR 90 (9.00%), NXDOMAIN 908 (91.00%)", 90),
     ("NXDOMAIN 998 (100.00%)", 0),
 ])
-def test_only_noerror_counts_as_an_answer(codes, good):
+def test_only_noerror_responses_are_counted(codes, good):
     figures = loads.parse_dnsperf(DNSPERF.replace("CODES", codes))
     assert figures["operations"] == good
     assert figures["errors"] == 1000 - good
@@ -66,11 +66,11 @@ def test_a_load_that_mostly_fails_gives_no_figures():
     ((report.AT_MOST, 0.25), 0.25, True),
     ((report.AT_MOST, 0.25), 0.26, False),
 ])
-def test_a_bar_is_met_by_equality(bar, ratio, met):
+def test_a_target_is_met_by_an_equal_figure(bar, ratio, met):
     assert report.bar_met(bar, ratio) is met
 
 
-def test_the_table_has_medians_ratios_and_the_bars_that_are_missed():
+def test_the_table_has_medians_ratios_and_missed_targets():
     ours = report.medians({"put-64": [{"per_s": rate, "cpu_us": 50} for rate in (900, 800, 100)]})
     theirs = report.medians({"put-64": [{"per_s": 100, "cpu_us": 100}] * 3})
     lines, missed = report.table(ours, theirs)
@@ -81,7 +81,7 @@ def test_the_table_has_medians_ratios_and_the_bars_that_are_missed():
     assert missed == ["PUT, 64 connections, CPU per request"]
 
 
-def test_one_product_alone_has_no_ratio_and_misses_no_bar():
+def test_a_single_product_has_no_ratio_and_misses_no_target():
     lines, missed = report.table(report.medians({"put-64": [{"per_s": 1}]}), {})
     assert lines[1:] == [("PUT, 64 connections", "1 /s", "–", "–", "≥ 4", "")]
     assert missed == []
@@ -92,7 +92,7 @@ def test_extrapolation_follows_the_line_but_never_falls():
     assert report.extrapolate((25, 10), (100, 9), 300) == 9
 
 
-def test_the_page_keeps_what_stands_around_the_table():
+def test_updating_the_table_preserves_the_surrounding_text():
     page = "before\n%s\nold\n%s\nafter\n" % (report.BEGIN, report.END)
     assert report.replace_table(page, "new") == page.replace("old", "new")
     with pytest.raises(ValueError):
@@ -101,7 +101,7 @@ def test_the_page_keeps_what_stands_around_the_table():
         report.replace_table(file.read(), "new")
 
 
-def test_a_missing_consul_is_said_before_anything_is_started(tmp_path):
+def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
     program = tmp_path / "proconsul"
     program.write_text("#!/bin/sh\nexit 1\n")
     program.chmod(0o755)
@@ -133,12 +133,12 @@ def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     # The holder does not change. Time before the event does not count.
     ([(0, "a")], [(0, ""), (5, "a"), (17, ""), (55, "a")], [(0, "a")], (None, 0, 38)),
 ])
-def test_the_figures_of_the_primarys_name(holder, named, writable, expected):
+def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable, expected):
     timelines = [holder] + [[(when, set(members)) for when, members in timeline] for timeline in (named, writable)]
     assert naming.figures(list(naming.spans(timelines, 10, 100))) == expected
 
 
-def test_the_benchmark_of_the_primarys_name_loads():
+def test_the_primary_name_benchmark_loads():
     with open(os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8") as file:
         report.replace_table(file.read(), "new", "<!-- table: primary-name -->")
     assert "round trip" in subprocess.check_output([sys.executable, os.path.join(HERE, "remote-dns"), "--help"], text=True, timeout=120)

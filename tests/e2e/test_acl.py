@@ -93,7 +93,7 @@ BODIES = {"/v1/catalog/register": {"Node": "new", "Address": "10.0.0.1"}, "/v1/c
           "/v1/txn": [{"KV": {"Verb": "delete", "Key": "hidden"}}], "/v1/operator/keyring": {"Key": "A" * 22 + "=="}}
 
 
-def test_no_route_and_no_method_is_open_that_is_not_named_here(one):
+def test_only_the_listed_routes_are_open_without_a_token(one):
     put(one, "/v1/kv/hidden", "hidden")
     put(one, "/v1/catalog/register", {"Node": "hidden", "Address": "10.0.0.2", "Service": {"Service": "hidden"}, "Check": {"Name": "hidden"}})
     put(one, "/v1/agent/service/register", {"Name": "hidden", "Check": {"CheckID": "hidden", "TTL": "1h"}})
@@ -122,7 +122,7 @@ def test_no_route_and_no_method_is_open_that_is_not_named_here(one):
                     assert code == 403 or (code in (409, 500) and re.search(b"denied|ACL not found", text)), (method, path, token, text)
 
 
-def test_a_service_takes_nobodys_check(one):
+def test_a_service_cannot_take_over_the_check_of_another(one):
     put(one, "/v1/agent/service/register", {"Name": "db", "Check": {"CheckID": "primary", "TTL": "1h"}})
     web = grant(one, 'service "web" { policy = "write" }')
     assert status(one, "/v1/agent/service/register", web, "PUT", '{"Name": "web", "Check": {"CheckID": "primary", "TTL": "1h"}}') == 403
@@ -161,7 +161,7 @@ def test_reads_in_a_transaction_follow_the_rules_for_keys():
                 assert (code, len(json.loads(text)["Results"] or [])) == expected, (verb, key)
 
 
-def test_writes_come_from_the_named_networks_alone():
+def test_writes_are_accepted_only_from_the_configured_networks():
     with Cluster(1, {"http_config": {"allow_write_http_from": ["10.0.0.0/8"]}}) as cluster:
         for member in (cluster.servers[0], cluster.start_agent()):
             wait_for("a read", lambda member=member: member.request("GET", "/v1/kv/a")[0] == 404, 60)
@@ -170,7 +170,7 @@ def test_writes_come_from_the_named_networks_alone():
 
 # --- several servers ---
 
-def test_a_follower_asks_before_it_calls_a_token_unknown(cluster):
+def test_a_follower_checks_with_the_leader_before_it_rejects_a_token(cluster):
     leader = cluster.wait_leader()
     follower = next(server for server in cluster.servers if server is not leader)
     for path, method in [("/v1/agent/self", "GET"), ("/v1/kv/a", "PUT"), ("/v1/kv/a?stale", "GET")] * 10:
@@ -182,7 +182,7 @@ def test_a_follower_asks_before_it_calls_a_token_unknown(cluster):
         assert status(follower, path, token, method) == 200
 
 
-def test_queries_that_wake_together_are_judged_each_for_itself(one):
+def test_queries_that_wake_together_are_authorized_separately(one):
     tokens = [grant(one, 'key "w/%s" { policy = "read" }' % name) for name in "aba"]
     for name in "ab":
         one.put("w/" + name, "1")
@@ -196,7 +196,7 @@ def test_queries_that_wake_together_are_judged_each_for_itself(one):
         assert [answer.result()[2] for answer in answers] == [b'["w/a"]', b'["w/b"]', b"ACL not found"]
 
 
-def test_tokens_outlive_a_crash_and_come_back_with_a_backup(one):
+def test_tokens_survive_a_crash_and_a_restore(one):
     backup = grant(one, POLICIES["backup.hcl"])
     old = grant(one, 'key "a" { policy = "write" }')
     assert one.cli("snapshot", "save", "backup.snap", token=backup).returncode == 0
@@ -210,7 +210,7 @@ def test_tokens_outlive_a_crash_and_come_back_with_a_backup(one):
     assert [status(one, "/v1/kv/a", token) for token in (old, new)] == [404, 403]
 
 
-def test_a_lost_first_token_is_replaced_by_who_has_the_disk():
+def test_a_bootstrap_reset_needs_access_to_the_data_directory():
     with Cluster(1, settings()) as cluster:
         one = cluster.servers[0]
         first = json.loads(one.cli("acl", "bootstrap", "-format=json").stdout)
@@ -226,7 +226,7 @@ def test_a_lost_first_token_is_replaced_by_who_has_the_disk():
 
 # --- client agents ---
 
-def test_each_agent_has_its_own_default_token_and_keeps_it(one):
+def test_each_agent_has_its_own_default_token_and_persists_it(one):
     agent = start_agent(one.cluster, enable_token_persistence=True)
     put(one, "/v1/agent/token/default", {"Token": MASTER})
     assert [status(member, "/v1/kv/a", "") for member in (one, agent)] == [404, 403]
@@ -249,7 +249,7 @@ def test_an_agent_that_cannot_read_its_services_does_not_keep_writing_them(one):
     wait_for("the writes to end", rests, 20)
 
 
-def test_the_dns_of_an_agent_follows_its_rights(one):
+def test_dns_on_an_agent_follows_its_permissions(one):
     agent = start_agent(one.cluster)
     put(one, "/v1/catalog/register", {"Node": "n", "Address": "10.9.0.1", "Service": {"Service": "s"}})
     names = ("s.service.consul", "n.node.consul")
@@ -261,7 +261,7 @@ def test_the_dns_of_an_agent_follows_its_rights(one):
     wait_for("no names", lambda: {lookup(agent, name) for name in names} == {"NXDOMAIN"}, 30)
 
 
-def test_what_an_agent_allows_without_servers(one):
+def test_an_agent_enforces_acls_without_servers(one):
     known, revoked = (grant(one, 'agent_prefix "" { policy = "read" }') for _ in range(2))
     agents = [start_agent(one.cluster, {"agent_recovery": "rescue"}, down_policy=policy, token_ttl="1ms")
               for policy in ("extend-cache", "deny", "allow")]
@@ -299,7 +299,7 @@ def test_patroni_fails_over_and_dns_follows(cluster):
         group.close()
 
 
-def test_prometheus_and_the_operator(cluster):
+def test_the_prometheus_and_operator_policies_are_sufficient(cluster):
     server = cluster.servers[0]
     token = grant(server, POLICIES["prometheus.hcl"])
     assert [status(server, path, token) for path in ("/v1/agent/metrics?format=prometheus", "/v1/agent/self", "/v1/kv/a")] == [200, 200, 403]
@@ -312,7 +312,7 @@ def test_prometheus_and_the_operator(cluster):
     assert "Permission denied" in server.cli("acl", "token", "list", token=token).stderr
 
 
-def test_the_commands(one):
+def test_acl_commands_manage_policies_roles_and_tokens(one):
     def acl(line):
         done = one.cli("acl", *line.split(), input='key "a" { policy = "read" }')
         assert done.returncode == 0, done.stderr
@@ -332,7 +332,7 @@ def test_the_commands(one):
 
 # --- secrets ---
 
-def test_secrets_are_told_nowhere(cluster):
+def test_secrets_are_never_disclosed(cluster):
     server = cluster.servers[0]
     for path in ("/v1/kv/a?token=x" + MASTER, "/v1/acl/token/" + MASTER, "/v1/acl/info/" + MASTER):
         assert status(server, path, "") == 403
@@ -352,5 +352,5 @@ def test_secrets_are_told_nowhere(cluster):
     assert line == b"\n" and "-token xxx" in arguments
 
 
-def test_a_token_ends_with_its_time(cluster):
+def test_a_token_expires(cluster):
     wait_for("the token to expire", lambda: cluster.servers[0].request("GET", "/v1/kv/a", token=cluster.expiring)[2] == b"ACL not found", 90)

@@ -111,7 +111,7 @@ def one():
         yield cluster.servers[0]
 
 
-def test_a_restore_weakens_nothing_unless_it_is_told_to(one):
+def test_a_restore_weakens_acls_only_on_request(one):
     def restore(server, archive, query="", token=None):
         return server.request("PUT", "/v1/snapshot" + query, archive, token=token)[::2]
 
@@ -162,7 +162,7 @@ def test_a_stream_ends_with_its_token(one, agent):
         response.close()
 
 
-def test_the_token_for_dns_is_missed_in_the_log_and_can_be_set(one, agent):
+def test_an_insufficient_dns_token_is_logged_and_can_be_replaced(one, agent):
     put(one, "/v1/catalog/register", {"Node": "n", "Address": "10.9.0.1", "Service": {"Service": "s"}})
     without_nodes, complete = grant(one, 'service_prefix "" { policy = "read" }'), grant(one, POLICIES["dns.hcl"])
     for member in (one, agent):

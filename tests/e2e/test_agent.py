@@ -61,7 +61,7 @@ def test_an_event_reaches_every_server_that_its_filters_name(cluster):
     assert sorted(names(third)) == ["deploy", "last"]
 
 
-def test_who_changes_something_here_finds_it_in_the_catalog(cluster):
+def test_an_agent_change_is_in_the_catalog_when_the_request_returns(cluster):
     """A change through the agent API is in the catalog by the time the request returns. Consul
     behaves this way, and the tests of its Go client rely on it."""
     for turn in range(30):
@@ -82,7 +82,7 @@ def test_who_changes_something_here_finds_it_in_the_catalog(cluster):
 
 
 @pytest.mark.parametrize("name", ["http://host/api", "a/./b", "../x"])
-def test_names_that_consul_redirects_can_be_asked_for(cluster, name):
+def test_ids_that_consul_redirects_can_be_requested(cluster, name):
     """Regression test: such ids could be registered, but URLs that contained them were redirected,
     so the services and checks could never be deregistered."""
     server = cluster.servers[0]
@@ -128,7 +128,7 @@ def test_a_burst_of_registrations_does_not_scan_the_nodes_each_time():
         wait_for("the service's return", lambda: server.get_json("/v1/catalog/service/local"), 30)
 
 
-def test_a_server_that_was_away_hears_of_recent_events(cluster):
+def test_a_returning_server_receives_recent_events(cluster):
     first, _, third = cluster.servers
     third.kill()
     put(first, "/v1/event/fire/while-away")
@@ -138,7 +138,7 @@ def test_a_server_that_was_away_hears_of_recent_events(cluster):
     cluster.wait_leader(60)
 
 
-def test_coordinates_of_all_nodes_come_by_themselves(cluster):
+def test_all_nodes_report_their_coordinates(cluster):
     """Agents compute their coordinates from gossip round-trip times, and ?near sorts by them."""
     def told():
         return {entry["Node"] for entry in cluster.servers[0].get_json("/v1/coordinate/nodes")}
@@ -231,7 +231,7 @@ def test_the_log_is_streamed_as_lines_and_as_json(cluster):
     assert server.request("GET", "/v1/agent/monitor?loglevel=loud")[0] == 400
 
 
-def test_a_script_check_reports_its_exit_status_and_ends_with_its_time(cluster):
+def test_a_script_check_reports_its_exit_status_and_times_out(cluster):
     server = cluster.servers[0]
     marker = os.path.join(cluster.dir, "child")
     scripts = {
@@ -279,7 +279,7 @@ def test_a_script_check_reports_its_exit_status_and_ends_with_its_time(cluster):
         put(server, "/v1/agent/check/deregister/" + name)
 
 
-def test_an_empty_list_of_words_does_not_hide_the_other_one(cluster):
+def test_empty_args_do_not_override_script_args_or_vice_versa(cluster):
     """Regression test: the order of Args and ScriptArgs in the request decided which was used, and
     running an empty list failed with "out of memory"."""
     server = cluster.servers[0]
@@ -306,7 +306,7 @@ def test_failures_warn_before_they_are_critical(cluster):
     put(server, "/v1/agent/check/deregister/flaky")
 
 
-def test_what_has_no_mesh_to_work_in_is_refused_and_later_releases_members_are_kept(cluster):
+def test_mesh_settings_are_refused_and_newer_fields_are_stored(cluster):
     server = cluster.servers[0]
     for body in ({"Name": "p", "Kind": "connect-proxy", "Port": 1},
                  {"Name": "p", "Connect": {"SidecarService": {}}}):
@@ -318,7 +318,7 @@ def test_what_has_no_mesh_to_work_in_is_refused_and_later_releases_members_are_k
     assert found["Port"] == 2 and len(found["Ports"]) == 2
 
 
-def test_an_alias_follows_a_service_here_and_on_another_node(cluster):
+def test_an_alias_follows_a_local_and_a_remote_service(cluster):
     here, there = cluster.servers[0], cluster.servers[1]
     for server in (here, there):
         put(server, "/v1/agent/service/register",
@@ -363,7 +363,7 @@ def test_a_reload_by_signal_takes_checks_and_limits_of_the_new_configuration(clu
     assert check(server, "service:reloaded")["Status"] == "passing"
 
 
-def test_an_orderly_stop_ends_the_streams_of_the_log(cluster):
+def test_a_graceful_stop_ends_log_streams(cluster):
     server = cluster.servers[2]
     client, text = follow(server, b"")
     with client:
@@ -378,7 +378,7 @@ def test_an_orderly_stop_ends_the_streams_of_the_log(cluster):
     cluster.wait_leader(60)
 
 
-def test_what_a_client_said_of_a_ttl_check_outlives_a_restart_while_its_time_lasts():
+def test_a_ttl_check_keeps_its_status_across_a_restart_until_it_expires():
     """Regression test: after a restart, TTL checks were critical until their next update, even
     though their TTL had not expired. Also, their output was kept despite discard_check_output."""
     with Cluster(size=1, extra={"discard_check_output": True}) as single:

@@ -65,7 +65,7 @@ def background(function):
     return thread, result
 
 
-def test_restore_gives_back_the_saved_state_on_all_servers_though_the_leader_dies_meanwhile():
+def test_a_restore_completes_on_all_servers_although_the_leader_dies():
     # Let the restore wait for a new leader for longer than an election takes on a busy machine.
     with Cluster(size=5, extra={"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}) as cluster:
         leader = cluster.wait_leader()
@@ -108,7 +108,7 @@ def test_restore_gives_back_the_saved_state_on_all_servers_though_the_leader_die
         assert follower.put("k/lock", b"", "?release=" + session) is True
 
 
-def test_what_is_no_whole_archive_changes_nothing():
+def test_an_incomplete_archive_changes_nothing():
     with Cluster(size=1) as cluster:
         server = cluster.wait_leader()
         assert server.put("k/a", b"1") is True
@@ -148,7 +148,7 @@ def with_version(data, version):
     return packed.getvalue()
 
 
-def test_archives_from_before_their_version_was_raised_can_be_restored():
+def test_archives_of_the_previous_format_can_be_restored():
     with Cluster(size=1) as cluster:
         server = cluster.wait_leader()
         assert server.put("k/a", b"1") is True

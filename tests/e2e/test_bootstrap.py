@@ -4,7 +4,7 @@ import time
 from cluster import Cluster, wait_for
 
 
-def test_servers_that_start_late_and_again_form_one_cluster():
+def test_servers_that_start_late_or_restart_form_one_cluster():
     cluster = Cluster(size=3)
     try:
         first, second, third = cluster.servers
@@ -29,7 +29,7 @@ def test_servers_that_start_late_and_again_form_one_cluster():
         cluster.close()
 
 
-def test_a_server_of_another_datacenter_is_named_once():
+def test_a_server_of_another_datacenter_is_logged_once():
     with Cluster(size=3) as cluster:
         stranger = cluster.servers[2]
         stranger.kill()

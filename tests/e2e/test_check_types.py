@@ -162,7 +162,7 @@ def wait_check(server, name, status, output):
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_result_of_a_check(server, targets, name):
+def test_each_check_type_reports_its_result(server, targets, name):
     kind, _, _, status, output = CASES[name]
     assert wait_check(server, name, status, output.format(**targets))["Type"] == kind
 
@@ -174,7 +174,7 @@ class Redirector(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 
 
-def test_the_systems_authorities_are_loaded_only_when_a_check_needs_them(authority, tmp_path, monkeypatch):
+def test_the_system_cas_are_loaded_only_when_a_check_needs_them(authority, tmp_path, monkeypatch):
     """They take more memory than the rest of a client agent. The CA file appears only after the plain
     check has run, so the redirect succeeds only if the agent reads the file then."""
     files = authority.files("server")

@@ -57,19 +57,19 @@ def inspect(server, folder, *flags):
     ("dc,nosuch", "b-dc1.tgz"),
     ("", "b.tgz"),
 ])
-def test_a_snapshot_s_name_tells_whose_it_is(server, tmp_path, listed, name):
+def test_append_filename_adds_details_to_the_snapshot_name(server, tmp_path, listed, name):
     done = run(server, tmp_path, "snapshot", "save", "-append-filename", listed, "b.tgz")
     assert done.returncode == 0, done.stderr
     assert os.listdir(tmp_path) == [name]
 
 
-def test_only_the_file_s_own_name_has_an_extension(server, tmp_path):
+def test_only_the_last_path_component_has_an_extension(server, tmp_path):
     os.mkdir(tmp_path / "a.b")
     assert run(server, tmp_path, "snapshot", "save", "-append-filename=dc", "a.b/c").returncode == 0
     assert os.listdir(tmp_path / "a.b") == ["c-dc1"]
 
 
-def test_nothing_is_saved_under_a_name_that_is_not_known(server, tmp_path):
+def test_an_unknown_append_filename_field_saves_nothing(server, tmp_path):
     done = run(server, tmp_path, "snapshot", "save", "-append-filename=dc",
                "-http-addr=127.0.0.1:1", "b.tgz")
     assert done.returncode == 1 and done.stderr.startswith(
@@ -94,12 +94,12 @@ def test_an_interrupted_save_leaves_no_file(tmp_path):
     assert os.listdir(tmp_path) == []
 
 
-def test_without_flags_a_snapshot_is_shown_as_1_8_does(server, folder):
+def test_inspect_without_flags_prints_as_consul_1_8(server, folder):
     assert re.fullmatch(r"ID {11}\d+-\d+-\d+\nSize {9}\d+\nIndex {8}\d+\nTerm {9}\d+\n"
                         r"Version {6}2\n\n", inspect(server, folder))
 
 
-def test_json_tells_the_types_and_their_sums(server, folder):
+def test_inspect_as_json_lists_types_and_totals(server, folder):
     shown = json.loads(inspect(server, folder, "-format=json"))
     assert list(shown) == ["Meta", "Stats", "StatsKV", "TotalSize", "TotalSizeKV"]
     assert list(shown["Meta"]) == ["ID", "Size", "Index", "Term", "Version"]
@@ -123,7 +123,7 @@ def test_json_tells_the_types_and_their_sums(server, folder):
     (["-kvfilter", "service/pg"], {"service/pg": 3, "service/pg-x": 1}),
     (["-kvfilter=nosuch"], None),
 ])
-def test_keys_are_grouped_by_how_they_begin(server, folder, flags, expected):
+def test_inspect_groups_keys_by_prefix(server, folder, flags, expected):
     shown = json.loads(inspect(server, folder, "-kvdetails", "-format=json", *flags))
     groups = shown["StatsKV"]
     if expected is None:
@@ -135,7 +135,7 @@ def test_keys_are_grouped_by_how_they_begin(server, folder, flags, expected):
     assert sum(one["Sum"] for one in groups) == shown["TotalSizeKV"]
 
 
-def test_tables_are_laid_out_as_consul_s(server, folder):
+def test_tables_are_laid_out_as_in_consul(server, folder):
     text = inspect(server, folder, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3")
     shown = json.loads(inspect(server, folder, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3",
                                "-format=json"))
@@ -165,7 +165,7 @@ def test_wrong_flags_are_named(server, folder, flags, text):
     assert (done.returncode, done.stdout, done.stderr) == (1, "", text)
 
 
-def test_the_version_as_json(server, folder):
+def test_version_prints_json(server, folder):
     shown = json.loads(run(server, folder, "version", "-format=json").stdout)
     assert shown["Version"] == server.get_json("/v1/agent/self")["Config"]["Version"]
     assert shown["RPC"] == {"Default": 2, "Min": 2, "Max": 3}
@@ -203,7 +203,7 @@ def test_a_restore_brings_back_what_was_saved(server, tmp_path):
     assert server.get_json("/v1/kv/restored/19")[0]["Value"] == expected
 
 
-def test_why_a_restore_is_refused_is_told_however_long_the_file_is(server, tmp_path):
+def test_a_refused_restore_reports_its_reason_for_any_file_size(server, tmp_path):
     (tmp_path / "junk.tgz").write_bytes(os.urandom(50_000_000))
     done = run(server, tmp_path, "snapshot", "restore", "junk.tgz")
     assert done.returncode == 1

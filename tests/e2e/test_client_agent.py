@@ -46,7 +46,7 @@ def in_use(cluster, agent):
     return next(server for server in cluster.servers if server.name == name)
 
 
-def test_requests_are_answered_as_by_a_server(cluster, agent):
+def test_responses_equal_those_of_a_server(cluster, agent):
     server = cluster.servers[0]
     for ask in (agent, server):
         other = server if ask is agent else agent
@@ -113,7 +113,7 @@ def test_the_newest_registration_wins_over_a_restore(cluster, agent):
         put(host, "/v1/agent/service/deregister/pg")
 
 
-def test_an_agent_that_cannot_sync_says_so_in_gossip(cluster, agent):
+def test_an_agent_that_cannot_sync_reports_it_in_gossip(cluster, agent):
     """The agent still hears gossip, as it does when its whole rack is cut off."""
     def unsynced():
         members = cluster.agents[1].get_json("/v1/agent/members")
@@ -133,7 +133,7 @@ def test_an_agent_that_cannot_sync_says_so_in_gossip(cluster, agent):
     put(agent, "/v1/agent/service/deregister/pg")
 
 
-def test_a_dying_server_costs_no_read(cluster, agent):
+def test_no_read_fails_when_a_server_dies(cluster, agent):
     """Sends sequential requests while first the agent's server and then the leader is killed. No
     read may fail. Only a write that was in flight on the killed server may have an unknown
     outcome."""
@@ -183,7 +183,7 @@ def test_a_blocking_query_moves_on_to_another_server(cluster, agent):
     assert seen[0][0] == 200 and json.loads(seen[0][2])[0]["Value"] == "Mg=="
 
 
-def test_all_servers_may_go_and_come_back(cluster, agent):
+def test_an_agent_recovers_after_all_servers_restart(cluster, agent):
     put(agent, "/v1/agent/service/register", {"Name": "before"})
     for server in cluster.servers:
         server.kill()
@@ -201,7 +201,7 @@ def test_all_servers_may_go_and_come_back(cluster, agent):
     put(agent, "/v1/agent/service/deregister/meanwhile")
 
 
-def test_a_killed_agent_knows_its_services_again(cluster, agent):
+def test_a_killed_agent_reloads_its_services(cluster, agent):
     put(agent, "/v1/agent/service/register", {"Name": "kept", "Check": {"TTL": "1h"}})
     put(agent, "/v1/agent/check/pass/service:kept")
     session = json.loads(put(agent, "/v1/session/create", {"TTL": "60s", "Checks": []}))["ID"]
@@ -217,7 +217,7 @@ def test_a_killed_agent_knows_its_services_again(cluster, agent):
     put(agent, "/v1/agent/service/deregister/kept")
 
 
-def test_it_starts_at_once(cluster, agent):
+def test_an_agent_starts_quickly(cluster, agent):
     """Startup must be fast, because local clients have no DNS or locks until it finishes. Time
     spent waiting for a CPU is subtracted."""
     best = 60
@@ -258,7 +258,7 @@ def test_blocking_queries_do_not_delay_a_stop(cluster, agent, kind):
     node.process.wait(60)
 
 
-def test_only_who_leaves_is_gone(cluster):
+def test_an_agent_leaves_the_cluster_only_on_request(cluster):
     server = cluster.servers[0]
     agent = cluster.start_agent()
 

@@ -68,7 +68,7 @@ def register(server, node, address, service="patroni", tags=("master",), status=
     assert code == 200, text
 
 
-def test_it_answers_as_a_server(cluster, agent):
+def test_an_agent_responds_like_a_server(cluster, agent):
     server = cluster.servers[0]
     register(server, "db1", "10.1.0.1")
     register(server, "db2", "10.1.0.2", tags=["replica"])
@@ -122,7 +122,7 @@ def test_a_burst_of_new_names_is_answered(cluster, agent):
     assert codes == [dns.rcode.NOERROR] * len(names)
 
 
-def test_it_follows_a_rebuilt_cluster():
+def test_the_mirror_follows_a_rebuilt_cluster():
     """The new cluster's indexes are lower, so a blocking query that is resent there would wait for a minute."""
     with Cluster(size=1, extra=PATIENT) as small:
         server, agent = small.servers[0], small.start_agent()
@@ -141,7 +141,7 @@ def test_it_follows_a_rebuilt_cluster():
         wait_for("the new address", lambda: answers(agent, MASTER) == ["10.7.0.2"], 30)
 
 
-def test_it_goes_on_without_servers(cluster, agent):
+def test_dns_keeps_working_without_servers(cluster, agent):
     """DNS keeps returning the primary while the servers are killed one by one, and after the agent
     itself is killed and restarted."""
     server = cluster.servers[0]
@@ -187,7 +187,7 @@ def test_it_goes_on_without_servers(cluster, agent):
     assert seen <= {"['10.3.0.1']", "['10.3.0.2']"}
 
 
-def test_a_damaged_file_is_no_obstacle(cluster, agent):
+def test_a_damaged_mirror_file_does_not_prevent_a_start(cluster, agent):
     """Damages the files in which the agent saves its DNS mirror for a restart."""
     folder = agent.data_dir + "/dns/"
     register(cluster.servers[0], "db1", "10.4.0.1")
@@ -205,7 +205,7 @@ def test_a_damaged_file_is_no_obstacle(cluster, agent):
         wait_for("the answer", lambda: answers(agent, MASTER) == ["10.4.0.1"], 30)
 
 
-def test_the_leader_is_asked_where_that_is_wanted(cluster, agent):  # pylint: disable=unused-argument
+def test_without_allow_stale_the_leader_confirms_each_response(cluster, agent):  # pylint: disable=unused-argument
     """With allow_stale disabled, a response reflects every write that preceded the query. Without a
     leader, the query fails."""
     strict = cluster.start_agent({"dns_config": {"allow_stale": False}})

@@ -159,7 +159,7 @@ def curl(server, *arguments):
     return answer.stdout
 
 
-def test_curl_with_the_operators_calls(one):
+def test_curl_works_for_operator_requests(one):
     scope = "LOCAL/v1/kv/service/pg-ha-cluster/"
     session = json.loads(curl(one, "-X", "PUT", "-d", json.dumps(
         {"Name": "pg-ha-cluster-patroni-03", "TTL": "15s", "LockDelay": "1s",
@@ -323,7 +323,7 @@ def kill_in_turn(cluster, rounds, pause):
     cluster.wait_leader(60)
 
 
-def test_recipes_never_have_a_holder_too_many_while_servers_die(node):
+def test_locks_and_semaphores_never_exceed_their_limit_while_servers_die(node):
     with Cluster(size=5) as cluster:
         addresses = [server.address for server in cluster.servers]
         scripts = [subprocess.Popen(["node", "elect.js", "recipe/leader", str(HTTP_PORT)] +

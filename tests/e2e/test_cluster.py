@@ -120,7 +120,7 @@ def test_a_lost_state_is_rebuilt_from_the_log():
         assert len(victim.get_json("/v1/kv/k/?recurse&stale")) == 200
 
 
-def test_a_lost_log_is_told_and_not_papered_over():
+def test_a_lost_log_is_reported():
     with Cluster(size=3) as cluster:
         cluster.servers[0].store("k", "v")
         cluster.wait_equal()
@@ -199,7 +199,7 @@ def assert_never_held_twice(lockers):
     return spans
 
 
-def test_two_clients_fight_for_a_lock_and_never_hold_it_both():
+def test_two_clients_never_hold_a_lock_at_the_same_time():
     with Cluster() as cluster:
         ending = threading.Event()
         lockers = [Locker(cluster, "client-%d" % i, ending) for i in range(2)]
@@ -221,7 +221,7 @@ def test_two_clients_fight_for_a_lock_and_never_hold_it_both():
         assert len(assert_never_held_twice(lockers)) > 20
 
 
-def test_an_orderly_stop_of_the_leader_fails_no_request_of_others():
+def test_a_graceful_stop_of_the_leader_fails_no_request_on_other_servers():
     with Cluster(extra=PATIENT) as cluster:
         for _ in range(3):
             leader = cluster.wait_leader()
@@ -254,7 +254,7 @@ def test_an_orderly_stop_of_the_leader_fails_no_request_of_others():
             cluster.wait_leader()
 
 
-def test_an_orderly_stop_and_start_keeps_everything():
+def test_a_graceful_restart_loses_nothing():
     with Cluster(size=1) as cluster:
         server = cluster.servers[0]
         assert server.put("k", "v") is True

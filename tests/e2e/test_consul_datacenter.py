@@ -73,7 +73,7 @@ def test_keys_sessions_and_transactions_are_forwarded(pair):
     assert here.request("PUT", "/v1/kv/large?dc=dc2", value * 2)[0] == 413
 
 
-def test_a_blocking_query_waits_over_there(pair):
+def test_a_blocking_query_waits_in_the_consul_datacenter(pair):
     here, there = pair
     there.put("watched", "old")
     path = "/v1/kv/watched?raw&dc=dc2&index=%d" % there.get_json("/v1/kv/watched")[0]["ModifyIndex"]
@@ -84,7 +84,7 @@ def test_a_blocking_query_waits_over_there(pair):
         assert waiting.result(20)[2] == b"new"
 
 
-def test_an_event_is_fired_over_there(pair):
+def test_an_event_is_fired_in_the_consul_datacenter(pair):
     here, there = pair
     fired = send(here, "PUT", "event/fire/deploy?dc=dc2", "hi")
     wait_for("the event", lambda: [(one["ID"], one["Payload"]) for one in there.get_json("/v1/event/list")] == [(fired["ID"], "aGk=")], 10)

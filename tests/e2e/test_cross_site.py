@@ -30,7 +30,7 @@ def send(member, method, path, headers):
         connection.close()
 
 
-def test_a_rebound_name_is_refused(member):
+def test_a_dns_rebinding_host_name_is_refused(member):
     with open("/etc/hosts", encoding="utf-8") as file:
         local = " ".join(re.findall(r"(?m)^127\.\S+\s+([^#\n]*)", file.read())).split()
     for host in ("127.0.0.1:8500", "10.0.0.1", "[::1]:8500", "[::ffff:127.0.0.1]", "localhost:8500", "localhost.", "consul", "ui.localhost", "",

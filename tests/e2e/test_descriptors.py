@@ -25,7 +25,7 @@ def asks(connection):
     return answer.status == 200 and answer.read()
 
 
-def test_running_out_of_descriptors_refuses_the_new_and_recovers():
+def test_running_out_of_descriptors_refuses_new_connections_and_recovers():
     with Cluster(size=1, server_class=Limited) as cluster:
         server = cluster.servers[0]
         assert "raised the limit of open files from %d to %d" % (SOFT, HARD) in server.log()
@@ -54,7 +54,7 @@ def test_running_out_of_descriptors_refuses_the_new_and_recovers():
         assert server.alive()
 
 
-def test_script_checks_have_the_limit_that_the_server_found():
+def test_script_checks_get_the_original_descriptor_limit():
     """Scripts must get the original limit. Some systems allow a billion descriptors, and some
     programs try to close every possible one."""
     with Cluster(size=1, server_class=Limited, extra={"enable_script_checks": True}) as cluster:

@@ -140,7 +140,7 @@ def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
         wait_for("the recovery message", lambda: "can serve requests again" in stuck.log(), 60)
 
 
-def test_a_leader_whose_disk_hangs_keeps_its_place_when_told_to(shim):
+def test_a_leader_whose_disk_hangs_stays_leader_if_so_configured(shim):
     with shimmed(shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "0s"}) as cluster:
         leader = cluster.wait_leader()
         leader.disk("stall")
@@ -188,7 +188,7 @@ def stop_with_a_hung_disk(server):
     wait_for("the stop", lambda: "Requesting shutdown" in server.log(), 60)
 
 
-def test_a_disk_that_hangs_at_a_stop_does_not_keep_the_process(shim):
+def test_a_hung_disk_does_not_block_shutdown(shim):
     """Regression test: shutdown waited for the log's thread forever, and only SIGKILL ended the
     process."""
     with shimmed(shim, 1) as cluster:
@@ -218,7 +218,7 @@ def test_a_second_signal_ends_a_stop_that_hangs(shim):
         assert "second signal, exiting immediately" in server.log()
 
 
-def test_a_slow_disk_is_warned_of_and_measured(shim):
+def test_a_slow_disk_is_logged_and_measured(shim):
     with shimmed(shim, 1) as cluster:
         server = cluster.servers[0]
         wait_for("a leader", lambda: server.put("k", "1"), 60)
@@ -287,7 +287,7 @@ def test_writes_beyond_the_queue_get_503_at_once():
         assert answers[0][0] == 503  # The rejections came first, while the other writes waited.
 
 
-def test_a_stuck_follower_costs_little_memory_and_no_time():
+def test_a_stuck_follower_uses_bounded_memory_and_delays_no_write():
     """The connection to the paused follower eventually fills up. The quorum continues without the
     follower, which catches up later."""
     with Cluster(size=3, extra=PATIENT) as cluster:
@@ -411,7 +411,7 @@ def create_session(server):
     return json.loads(body)["ID"]
 
 
-def test_a_follower_whose_disk_another_program_fills_serves_on(three):
+def test_a_follower_keeps_serving_when_another_program_fills_its_disk(three):
     """Regression test: reads and session renewals on such a follower waited 7 s and failed, so
     Patroni primaries that used it were demoted."""
     follower = three.servers[0]
@@ -428,7 +428,7 @@ def test_a_follower_whose_disk_another_program_fills_serves_on(three):
         follower.kill()  # Stop it before its disk is unmounted.
 
 
-def test_a_leader_whose_disk_of_the_log_is_full_hands_over(three):
+def test_a_leader_with_a_full_log_disk_hands_over(three):
     """The leader cannot allocate its spare log segment while the followers have space. It transfers
     leadership, and rejects its own clients' writes until it has space again."""
     value = os.urandom(500 * 1024)
@@ -454,7 +454,7 @@ def test_a_leader_whose_disk_of_the_log_is_full_hands_over(three):
         three.wait_equal(60)
 
 
-def test_where_every_disk_of_the_log_is_full_the_leader_stays(three):
+def test_the_leader_stays_if_every_log_disk_is_full(three):
     value = os.urandom(500 * 1024)
     with SmallDisk(three.servers[0], "raft", 140), SmallDisk(three.servers[1], "raft", 140), \
             SmallDisk(three.servers[2], "raft", 140):
@@ -468,7 +468,7 @@ def test_where_every_disk_of_the_log_is_full_the_leader_stays(three):
         assert leader.get_json("/v1/kv/fill/0") is not None
 
 
-def test_a_full_disk_of_the_state_moves_leadership_and_refuses_what_grows(three):
+def test_a_full_state_disk_moves_leadership_and_refuses_growing_writes(three):
     """A leader acts when its free space drops to a reserve: it transfers leadership to a server
     that has space, or rejects growing writes if there is none. A follower stops applying entries
     when its disk is full, and resumes when space is available."""
@@ -513,7 +513,7 @@ def test_a_full_disk_of_the_state_moves_leadership_and_refuses_what_grows(three)
                  lambda: follower.get_json("/v1/kv/again/199?keys&stale") is not None, 60)
 
 
-def test_a_follower_without_space_for_a_restored_state_follows_when_there_is(three):
+def test_a_follower_loads_a_restored_state_once_it_has_space(three):
     """The follower can stage the archive in pages that were freed earlier, but loading it needs as
     much space again."""
     value = os.urandom(500 * 1024)
@@ -587,7 +587,7 @@ def fetch_without_room(cluster, follower, disk):
     wait_for("the log message", lambda: NO_ROOM in follower.log(), 60)
 
 
-def test_a_follower_without_space_for_a_snapshot_follows_when_there_is():
+def test_a_follower_loads_a_snapshot_once_it_has_space():
     """While it waits, the follower serves the old state, reports that it is full, and logs the
     problem only once."""
     cluster = cluster_with_few_logs()
@@ -618,7 +618,7 @@ def rcode_of(server, name):
 
 
 @pytest.mark.parametrize("state", ["old", "lost"])
-def test_a_server_that_is_restarted_without_room_for_its_snapshot_starts(state):
+def test_a_server_restarts_without_space_for_its_snapshot(state):
     """The server starts as a follower and logs how much space it needs. It serves its old state, or
     errors if that state was lost, and catches up when space is available."""
     cluster = cluster_with_few_logs()
@@ -674,7 +674,7 @@ class LimitedServer(Server):
         return config
 
 
-def test_a_state_at_its_limit_refuses_what_grows():
+def test_a_state_at_its_size_limit_refuses_growing_writes():
     """Reaching state_max_size is handled like a full disk. A follower with a lower limit stops
     applying entries until its limit is raised."""
     value = os.urandom(500 * 1024)
@@ -711,7 +711,7 @@ def test_a_state_at_its_limit_refuses_what_grows():
         wait_for("writes again", lambda: follower.put("k/0", value), 60)
 
 
-def test_a_full_disk_of_snapshots_stops_no_writes():
+def test_a_full_snapshot_disk_stops_no_writes():
     """Failed snapshots are retried, and the log keeps the entries that they would have replaced."""
     with_snapshots = {"raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms",
                       "raft_trailing_logs": 5}
@@ -769,7 +769,7 @@ def test_a_follower_without_space_for_a_snapshot_gets_it_later():
 
 
 @pytest.mark.parametrize("left_kib", [0, 8, 64, 1024])
-def test_a_server_that_finds_no_space_at_its_start_says_so(left_kib):
+def test_a_server_reports_a_full_disk_at_startup(left_kib):
     """The error must be clear regardless of which file does not fit: the node id, the store's mark
     file or a log segment."""
     cluster = Cluster(size=1)
@@ -793,7 +793,7 @@ def test_a_server_that_finds_no_space_at_its_start_says_so(left_kib):
         cluster.close(failed)
 
 
-def test_a_client_agent_serves_on_with_a_full_disk():
+def test_a_client_agent_keeps_serving_with_a_full_disk():
     """The agent must even start on a full disk, because local programs depend on it."""
     with Cluster(size=1) as cluster:
         agent = cluster.start_agent()

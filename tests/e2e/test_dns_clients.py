@@ -198,7 +198,7 @@ def test_dig_and_drill_find_the_master_and_follow_it(server):
         assert "rcode: NOERROR" in text and address in text
 
 
-def test_dig_has_nothing_to_complain_about(server):
+def test_dig_prints_no_warnings(server):
     set_master(server, "10.8.0.3")
     for name, kind in ((MASTER, "A"), ("pg.service.consul", "SRV"), ("consul", "SOA"),
                        ("none.service.consul", "A"), ("n1.node.consul", "ANY")):
@@ -234,7 +234,7 @@ def test_c_ares_as_a_stub_reads_srv(server):
     assert all(re.fullmatch(r"n\d+\.node\.dc1\.consul \d+", line) for line in hosts), hosts
 
 
-def test_dnsmasq_caches_what_may_be_kept_and_nothing_else():
+def test_dnsmasq_caches_only_responses_with_a_ttl():
     """Some dnsmasq releases cache only responses that have the RA flag. With advertise_ra, all of
     them cache."""
     config = {"dns_config": {"service_ttl": {"kept": "30s"}, "advertise_ra": True}}
@@ -254,7 +254,7 @@ def test_dnsmasq_caches_what_may_be_kept_and_nothing_else():
                 assert addresses("127.0.0.1", port) == [address]
 
 
-def test_c_ares_gets_all_instances_when_answers_tell_that_they_are_cut():
+def test_c_ares_gets_all_instances_when_responses_are_marked_truncated():
     with Cluster(size=1, extra={"dns_config": {"enable_truncate": True}}) as cluster:
         one = cluster.servers[0]
         for i in range(1, WIDE + 1):
@@ -320,7 +320,7 @@ def test_musl_through_dnsmasq_follows_the_master(server, musl):
         assert len(set(run_here(musl, "wide.service.consul").split())) == min(wide_addresses_through_dnsmasq(), 48)
 
 
-def test_resolvers_of_the_c_libraries_ask_us_directly(musl):
+def test_libc_resolvers_can_query_the_agent_directly(musl):
     """musl and glibc query A and AAAA together. An empty response to one must not hide the records
     of the other."""
     need_mounts()
@@ -362,7 +362,7 @@ def recursor_with(port, *records):
             yield
 
 
-def test_names_outside_the_domain_come_from_a_recursor_as_they_are():
+def test_recursor_responses_are_passed_on_unchanged():
     """The first recursor is down. A response that is too large has the TC flag over UDP and is
     complete over TCP."""
     ports = [free_port(), free_port()]
@@ -407,7 +407,7 @@ def test_a_recursor_may_be_a_host_name():
             assert server.request("PUT", "/v1/agent/reload")[0] == 200
 
 
-def test_a_reload_changes_settings_but_no_names():
+def test_a_reload_changes_settings_but_not_domains():
     """As in Consul, changing the domains or the datacenter requires a restart."""
     with Cluster(size=1, extra={"domain": "one.example"}) as cluster:
         one = cluster.servers[0]
@@ -431,7 +431,7 @@ def test_a_reload_changes_settings_but_no_names():
             assert answer(node + domain).rcode() == dns.rcode.REFUSED
 
 
-def test_dns_goes_on_without_a_leader():
+def test_dns_keeps_working_without_a_leader():
     with Cluster(size=3) as cluster:
         one = cluster.wait_leader()
         register(one, "pg", "10.8.4.1", "pg", ["master"])
@@ -444,7 +444,7 @@ def test_dns_goes_on_without_a_leader():
             assert addresses(last.address, DNS_PORT) == ["10.8.4.1"]
 
 
-def test_without_allow_stale_every_server_answers_as_the_leader():
+def test_without_allow_stale_every_server_returns_the_latest_write():
     """After a write is acknowledged, the next query to any server reflects it. Without a leader,
     queries get SERVFAIL before the client times out."""
     with Cluster(size=3, extra={**QUICK, "dns_config": {"allow_stale": False}}) as cluster:
@@ -465,7 +465,7 @@ def test_without_allow_stale_every_server_answers_as_the_leader():
         wait_for("no answer without a leader", fails, 60)
 
 
-def test_only_answers_that_are_too_old_are_kept_back():
+def test_only_responses_older_than_max_stale_are_withheld():
     with Cluster(size=3, extra={**QUICK, "dns_config": {"max_stale": "2s"}}) as cluster:
         set_master(cluster.wait_leader(), "10.8.7.1")
         cluster.wait_equal()
@@ -487,7 +487,7 @@ def test_only_answers_that_are_too_old_are_kept_back():
         wait_for("answers again", lambda: not fails(), 60)
 
 
-def test_answers_read_the_same_by_an_independent_decoder(server):
+def test_dnspython_decodes_and_reencodes_responses_unchanged(server):
     """For many kinds of queries, dnspython must be able to decode the response and re-encode it
     without change."""
     set_master(server, "10.8.5.1")

@@ -119,7 +119,7 @@ def largest(question):
     return max(512, decoded.payload) if decoded.edns >= 0 else 512
 
 
-def test_every_answer_can_be_read_and_fits(server):
+def test_every_response_decodes_and_fits_its_size_limit(server):
     answered = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.settimeout(30)

@@ -600,7 +600,7 @@ def silent(servers):
             server.resume()
 
 
-def test_one_silent_server_costs_no_answers(cluster, port_of):
+def test_queries_succeed_with_one_silent_server(cluster, port_of):
     """Like any real client, the test's client retries a query that gets no response."""
     for index, server in enumerate(cluster.servers):
         def ask_new_names(name, port, first=10 * index + 1):
@@ -611,7 +611,7 @@ def test_one_silent_server_costs_no_answers(cluster, port_of):
             ask_through_all(port_of, ask_new_names)
 
 
-def test_answers_come_back_with_the_servers(cluster, port_of):
+def test_queries_succeed_again_when_the_servers_return(cluster, port_of):
     question = dns.message.make_query("n50.node.consul", "A")
 
     def fails(name, port):

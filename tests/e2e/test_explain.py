@@ -91,7 +91,7 @@ def explained(site, cause, *subject):
     return " ".join([event["Summary"], *event["Evidence"]])
 
 
-def test_a_lock_deleted_by_hand_and_a_flapping_check(site):
+def test_a_manually_deleted_lock_and_a_flapping_check_are_explained(site):
     database = site.databases[3]
     assert database.server.cli("kv", "delete", database.key).returncode == 0
     assert "came from 10.213.77.254, through agent db-14" in explained(site, "deleted", database.key)
@@ -148,7 +148,7 @@ def test_a_switchover_and_a_killed_primary_as_the_page_shows_them(site):
         pathlib.Path(ROOT, "build", "explain.txt").write_text(first.server.cli("explain", first.key).stdout)
 
 
-def test_a_host_cut_off_an_agent_stopped_a_machine_paused_and_a_server_gone(site):
+def test_host_agent_and_server_outages_are_explained(site):
     cut, stopped, paused, served = site.databases[2:]
     stopped.server.stop()
     assert "reported a shutdown request" in explained(site, "agent-stopped", stopped.key)
@@ -169,7 +169,7 @@ def test_a_host_cut_off_an_agent_stopped_a_machine_paused_and_a_server_gone(site
         database.kill()
 
 
-def test_the_raft_leader_gone_and_no_majority(site):
+def test_a_lost_raft_leader_and_a_lost_quorum_are_explained(site):
     primary = next(database for database in site.databases[:2] if database.leads())
     held = primary.server.get_json("/v1/operator/explain/key/" + primary.key)["Spans"][-1]
     leader = site.wait_leader()

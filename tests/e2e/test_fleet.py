@@ -14,7 +14,7 @@ def expect(fleet, notice, primary):
     assert fleet.primaries(30) == [primary], notice
 
 
-def test_a_fleet_keeps_its_database_in_reach():
+def test_a_fleet_keeps_its_database_reachable():
     with Fleet() as fleet:
         began = time.monotonic()
 

@@ -132,7 +132,7 @@ def test_a_host_name_is_resolved_in_the_datacenter_that_it_names(sites):
         assert lookup(agent, "homeward.service.dc2") == ["10.1.0.5", "target.service.consul."]
 
 
-def test_addresses_are_translated_for_the_agent_that_asks_for_it(sites):
+def test_addresses_are_translated_for_an_agent_that_requests_it(sites):
     plain, translating = sites["dc1"].agents[:2]
     tagged = {"wan": {"Address": "192.0.2.30", "Port": 15432}, "lan_ipv4": {"Address": "10.2.0.30", "Port": 5432}}
     register(sites["dc2"].servers[0], "mapped", "10.2.0.3", TaggedAddresses={"wan": "192.0.2.3"},
@@ -189,7 +189,7 @@ def test_the_requests_that_wait_for_a_datacenter_are_limited(sites):
     wait_for("room for bodies", lambda: write() == (200, b"true"), 30)
 
 
-def test_a_cut_link(sites):
+def test_cached_names_survive_a_cut_link_and_requests_fail(sites):
     here, there = sites["dc1"].servers[0], sites["dc2"].servers[0]
     agent, bounded, strict = sites["dc1"].agents
     register(there, "kept", "10.2.0.6")
@@ -236,7 +236,7 @@ def test_a_cut_link(sites):
     assert there.get_json("/v1/kv/lost") is None
 
 
-def test_a_rebuilt_datacenter_has_lower_indexes(sites):
+def test_a_rebuilt_datacenter_is_followed_despite_lower_indexes(sites):
     wait_link(sites)
     agents, there = [sites["dc1"].servers[0], sites["dc1"].agents[0]], sites["dc2"].servers[0]
     for number in range(50):
@@ -253,7 +253,7 @@ def test_a_rebuilt_datacenter_has_lower_indexes(sites):
     assert [lookup(agent, "far.service.dc2") for agent in agents] == ["NXDOMAIN"] * 2
 
 
-def test_requests_pass_over_a_silent_server():
+def test_requests_skip_a_silent_server():
     with Federation({"dc1": 1, "dc2": 3}, {"gossip_wan": {}}, links=False) as sites:
         here = sites["dc1"].servers[0]
         register(sites["dc2"].servers[0], "moved", "10.2.0.1")
@@ -290,7 +290,7 @@ def test_a_server_of_another_datacenter_gets_no_link_and_no_second_hop(tmp_path,
             assert knock(here, context, as_remote(b"GET /v1/status/leader", origin))[1] == YAMUX_GO_AWAY
 
 
-def test_a_local_token_does_not_travel():
+def test_a_local_token_is_not_forwarded():
     """The datacenters have separate ACLs here, and the same secret exists in both. It works over there only if it is sent."""
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"agent": MASTER, "initial_management": MASTER}}
     secrets = {local: str(uuid.uuid4()) for local in (False, True)}

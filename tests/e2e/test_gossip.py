@@ -89,7 +89,7 @@ def test_a_foreign_member_joins_fails_and_leaves(pool, key):
     pool.wait("a", "left b")
 
 
-def test_who_has_no_key_is_refused_on_both_sides(pool):
+def test_a_member_without_the_key_is_refused_on_both_sides(pool):
     pool.ours("a", 1, join="9", key=KEY)
     pool.ours("b", 2, join="1")
     pool.wait("a", "Encryption is configured but remote state is not encrypted")
@@ -97,7 +97,7 @@ def test_who_has_no_key_is_refused_on_both_sides(pool):
 
 
 @pytest.mark.parametrize("program", [BINARY] + ([CONSUL] if CONSUL else []), ids=os.path.basename)
-def test_the_command_line_and_foreign_members(program, tmp_path):
+def test_membership_commands_work_with_foreign_members(program, tmp_path):
     """Runs the membership commands against a Proconsul server and client agent. Consul's own CLI is
     tested too if it is available."""
     def consul(agent, *command, status=0):
@@ -144,7 +144,7 @@ def test_the_command_line_and_foreign_members(program, tmp_path):
         wait_for("the agent's leave", lambda: members(server)[-1] == [agent.name, "left", "client"], 60)
 
 
-def test_beside_real_agents(pool):
+def test_gossip_works_with_consul_agents(pool):
     def consul(*command):
         return subprocess.run([CONSUL, command[0], "-http-addr", pool.prefix + "1:8500", *command[1:]],
                               capture_output=True, text=True).stdout
@@ -168,7 +168,7 @@ def test_beside_real_agents(pool):
     assert shown("a", "left")
 
 
-def test_real_clients_and_our_servers_see_the_same_members(pool):
+def test_consul_clients_and_proconsul_servers_see_the_same_members(pool):
     def shown(number):
         """Returns the output lines of Consul's `consul members` for the agent with this address
         number."""
@@ -222,4 +222,4 @@ def test_a_mixed_pool_agrees_for_ten_minutes_of_kills():
 # Consul cannot be installed from the distribution's packages. Without it, remove these tests
 # instead of skipping them, because the suite counts a skip as a failure.
 if CONSUL is None:
-    del test_beside_real_agents, test_real_clients_and_our_servers_see_the_same_members, test_a_mixed_pool_agrees_for_ten_minutes_of_kills
+    del test_gossip_works_with_consul_agents, test_consul_clients_and_proconsul_servers_see_the_same_members, test_a_mixed_pool_agrees_for_ten_minutes_of_kills

@@ -103,7 +103,7 @@ PATHS = ["/v1/kv/text", "/v1/kv/text?raw", "/v1/kv/bytes?raw", "/v1/kv/large/0",
 
 
 @pytest.mark.parametrize("path", PATHS)
-def test_what_is_sent_with_gzip_is_what_is_sent_without(one, path):
+def test_a_gzip_response_has_the_same_content_as_a_plain_one(one, path):
     plain_head, plain = curl(one, path)
     head, body = curl(one, path, "--compressed")
     assert "content-encoding: gzip" in head and "content-encoding" not in plain_head
@@ -114,7 +114,7 @@ def test_what_is_sent_with_gzip_is_what_is_sent_without(one, path):
     assert answer.content == plain
 
 
-def test_errors_are_told_with_gzip_too(one):
+def test_errors_are_compressed_too(one):
     answer = requests.get(url(one, "/v1/kv/text?index=x"), timeout=60)
     assert (answer.status_code, answer.text) == (400, "Invalid index")
     assert answer.headers["Content-Encoding"] == "gzip"
@@ -129,7 +129,7 @@ def test_errors_are_told_with_gzip_too(one):
         assert zlib.decompress(error.read(), 31) == b"unknown service ID: none"
 
 
-def test_who_does_not_ask_gets_none(one):
+def test_gzip_is_used_only_on_request(one):
     for header in ("identity", "gzip;q=0", "deflate, br", "*"):
         answer = requests.get(url(one, "/v1/kv/text"), headers={"Accept-Encoding": header}, timeout=60)
         assert "Content-Encoding" not in answer.headers
@@ -139,7 +139,7 @@ def test_who_does_not_ask_gets_none(one):
         assert answer.headers["Content-Encoding"] is None
 
 
-def test_one_session_of_many_requests(one):
+def test_one_connection_serves_many_gzip_requests(one):
     with requests.Session() as session:
         for number in range(300):
             assert session.put(url(one, "/v1/kv/s"), data=b"%d" % number, timeout=60).json() is True
@@ -147,7 +147,7 @@ def test_one_session_of_many_requests(one):
             assert base64.b64decode(entry["Value"]) == b"%d" % number
 
 
-def test_waiters_with_gzip_and_without_get_the_same(one):
+def test_blocking_queries_get_the_same_content_with_and_without_gzip(one):
     index = requests.get(url(one, "/v1/health/service/db"), timeout=60).headers["X-Consul-Index"]
     path = "/v1/health/service/db?wait=60s&index=" + index
     answers = []
@@ -181,7 +181,7 @@ def test_an_archive_is_not_compressed_twice(one, tmp_path):
         assert "state.bin" in archive.getnames()
 
 
-def test_who_leaves_amid_its_answer_costs_nothing(one):
+def test_a_client_that_disconnects_during_a_response_leaks_nothing(one):
     before = one.memory_mib()
     for number in range(200):
         reader = Reader(one, "/v1/kv/large/?recurse" if number % 2 else "/v1/health/state/any")
@@ -194,7 +194,7 @@ def test_who_leaves_amid_its_answer_costs_nothing(one):
     wait_for("the memory to be released", lambda: one.memory_mib() <= before + MEMORY_MIB_MAX, 60)
 
 
-def test_slow_readers_leave_others_their_answers_and_get_their_own(one):
+def test_slow_readers_get_their_responses_and_delay_no_others(one):
     _, plain = curl(one, "/v1/kv/large/?recurse")
     readers = [Reader(one, "/v1/kv/large/?recurse") for _ in range(READERS)]
     for reader in readers:

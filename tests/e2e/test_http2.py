@@ -206,7 +206,7 @@ def refused(connections):
     return sum(map(is_refused, connections))
 
 
-def test_watches_in_plain_http_leave_room_for_patroni(node):
+def test_watches_in_plain_http_leave_connections_for_patroni(node):
     node.pause()  # The node then finds a burst of connections, with Patroni's at the end.
     watches = [watch(node, "/v1/health/service/s%d%s" % (number, FOREVER)) for number in range(8 * LIMIT)]
     patroni = watch(node, "/v1/kv/ready")
@@ -222,7 +222,7 @@ def test_watches_in_plain_http_leave_room_for_patroni(node):
         connection.close()
 
 
-def test_the_first_queries_of_watches_leave_room_for_patroni(node):
+def test_the_first_queries_of_watches_leave_connections_for_patroni(node):
     """Regression test: the first query of Prometheus for each service has no index. Its connections
     then stayed idle in the general limit, and all other clients of the host got status 429."""
     watches = [watch(node, "/v1/health/service/s%d?stale=&wait=120000ms" % number) for number in range(2 * LIMIT)]

@@ -23,7 +23,7 @@ def named(server, service):
     return {one["Node"]["Node"] for one in server.get_json("/v1/health/service/%s?passing" % service)}
 
 
-def test_a_server_made_anew_keeps_its_place():
+def test_a_rebuilt_server_keeps_its_node_and_services():
     """Regression test: half a minute after a server was rebuilt under the same name, the cleanup of
     its predecessor removed its node, sessions and locks. The dead predecessor also counted as a
     fourth voter."""
@@ -46,7 +46,7 @@ def test_a_server_made_anew_keeps_its_place():
         assert named(leader, "db") == {anew.name}
 
 
-def test_the_services_of_a_server_that_left_are_named_no_more():
+def test_dns_omits_the_services_of_a_server_that_left():
     """Regression test: a database had registered through a server that then left. Its check no
     longer ran, so DNS kept returning it next to the new primary. Its session depends only on a TTL
     and must survive."""
@@ -63,7 +63,7 @@ def test_the_services_of_a_server_that_left_are_named_no_more():
         assert leader.get_json("/v1/kv/leader")[0]["Session"] == patroni
 
 
-def test_a_backup_of_the_former_cluster_leaves_the_living_in_place():
+def test_a_backup_of_the_former_cluster_keeps_the_live_nodes():
     """Regression test: after a backup was restored into a rebuilt cluster with the same node names,
     all nodes and services were missing for up to 45 s."""
     with Cluster(size=3, extra=PATIENT) as cluster:

@@ -48,7 +48,7 @@ def told(server, query):
     return [(entry["Kind"] + " " + entry.get("Cause", "")).strip() for entry in journal(server, query)]
 
 
-def test_each_way_to_lose_a_lock_is_told(one):
+def test_each_way_to_lose_a_lock_is_recorded(one):
     put(one, "catalog/register", {"Node": "n", "Address": "10.0.0.1", "Checks": [{"Name": name, "Status": "passing"} for name in "ab"]})
     ways = [
         ("lock-released", [], lambda key, id: one.put(key, "", "?release=" + id)),
@@ -69,7 +69,7 @@ def test_each_way_to_lose_a_lock_is_told(one):
         assert told(one, "key=" + key) == ["lock-acquired", expected]
 
 
-def test_a_waiter_is_told_once_for_each_reason(one):
+def test_a_failed_acquisition_is_recorded_once_for_each_reason(one):
     first, second = hold(one, "k", LockDelay="60s"), hold(one, "other")
     for _ in range(2):
         assert not any(one.put("k", "", "?acquire=" + second) for _ in range(5))
@@ -77,7 +77,7 @@ def test_a_waiter_is_told_once_for_each_reason(one):
     assert told(one, "key=k&session=" + second) == ["lock-refused held", "lock-refused lock-delay"]
 
 
-def test_a_query_waits_for_what_passes_its_filter(one):
+def test_a_blocking_query_waits_for_a_matching_entry(one):
     session = hold(one, "k")
     entry, = journal(one, "key=k")
     with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -92,7 +92,7 @@ def test_a_query_waits_for_what_passes_its_filter(one):
     assert one.request("GET", "/v1/operator/journal?since=yesterday")[0] == 400
 
 
-def test_it_tells_no_more_than_the_token_may_read(one):
+def test_the_journal_shows_only_what_the_token_may_read(one):
     hold(one, "open", Name="holder\x1b[2J\x9b")
     hold(one, "secret")
     hold(one, "open/" + "x" * 300)
@@ -107,7 +107,7 @@ def test_it_tells_no_more_than_the_token_may_read(one):
     assert "(carol)" in printed and carol not in printed and not set("\x1b\x9b") & set(printed)
 
 
-def test_it_lists_no_keys_to_who_may_only_read_them():
+def test_the_journal_lists_no_keys_without_list_permission():
     with Cluster(1, {"acl": {**ACL["acl"], "enable_key_list_policy": True}}) as cluster:
         cluster.wait_members()
         one = cluster.servers[0]
@@ -118,7 +118,7 @@ def test_it_lists_no_keys_to_who_may_only_read_them():
             assert [b"unlisted" in one.request("GET", "/v1/" + path, token=token)[2] for token in ("root", reader)] == [True, False]
 
 
-def test_a_busy_sender_is_muted_but_its_losses_are_told(one):
+def test_a_busy_client_is_muted_but_its_lost_locks_are_recorded(one):
     session, busy = hold(one, "k"), hold(one, "busy")
     wait_for("the muting", lambda: [one.put("busy", "", "?%s=%s" % (verb, busy)) for verb in ("release", "acquire") * 200] and told(one, "kind=sender"), 120)
     hold(one, "unseen")
@@ -128,7 +128,7 @@ def test_a_busy_sender_is_muted_but_its_losses_are_told(one):
     assert span["Current"] and "From" not in span
 
 
-def test_all_servers_have_it_and_a_restore_forgets_nothing():
+def test_the_journal_is_replicated_and_survives_a_restore():
     with Cluster(3, {**PATIENT, "session_ttl_min": "1s"}) as cluster, Cluster(1) as other:
         cluster.wait_members()
         leader = cluster.wait_leader()
@@ -185,7 +185,7 @@ def test_an_agent_reports_that_it_is_back_after_a_restart():
 
 # --- web UI ---
 
-def test_the_page_is_small_and_where_the_configuration_wants_it():
+def test_the_web_ui_is_small_and_served_at_the_configured_path():
     with Cluster(1, {"disable_journal": True}) as cluster:
         agent = cluster.start_agent({"ui": True, "ui_content_path": "/a/b"})
         assert cluster.servers[0].request("GET", "/ui/")[0] == 404
@@ -197,7 +197,7 @@ def test_the_page_is_small_and_where_the_configuration_wants_it():
         assert "journal is empty" in cluster.servers[0].cli("explain", "k").stdout
 
 
-def test_the_page_with_many_nodes_and_keys(one):
+def test_the_web_ui_handles_many_nodes_and_keys(one):
     operations = [{"KV": {"Verb": "set", "Key": "many/%d" % n, "Value": "b2xk", "Flags": 2**63 - 1}} for n in range(10000)]
     for n in range(300):
         operations += [{"Node": {"Verb": "set", "Node": {"Node": "db-%d" % n, "Address": "10.0.0.1"}}}]

@@ -43,7 +43,7 @@ def cas(start, end, expected, value, done):
      [write(0, 1, 1), cas(2, None, 1, 2, True), read(3, 4, 2)], True),
     ("a read that was not answered", [write(0, 1, 1), read(2, None, 7)], True),
 ])
-def test_histories(name, history, expected):
+def test_known_histories_get_the_expected_result(name, history, expected):
     assert check(history) is expected, name
 
 
@@ -67,7 +67,7 @@ def explained(operations):
     return False
 
 
-def test_random_histories_are_judged_as_by_trying_everything():
+def test_the_checker_agrees_with_exhaustive_search_on_random_histories():
     random.seed(1)
     verdicts = []
     for _ in range(1500):

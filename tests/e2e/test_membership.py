@@ -121,7 +121,7 @@ def test_servers_come_and_go_under_load():
         cluster.wait_equal()
 
 
-def test_a_dead_server_is_given_up_and_disturbs_nobody_when_it_returns():
+def test_a_dead_server_is_removed_and_causes_no_disruption_when_it_returns():
     with GrowingCluster(size=5, extra=PATIENT) as cluster:
         cluster.wait_members()
         leader = cluster.wait_leader()
@@ -179,7 +179,7 @@ def test_leadership_is_handed_over_under_load():
         assert (status, body) == (500, b'id "nobody" was not found in the Raft configuration')
 
 
-def test_two_of_five_servers_go_on_by_peers_json():
+def test_two_of_five_servers_recover_with_peers_json():
     with GrowingCluster(size=5) as cluster:
         writers = [Writer(cluster, "w%d" % number) for number in range(2)]
         for writer in writers:
@@ -223,7 +223,7 @@ def test_two_of_five_servers_go_on_by_peers_json():
         cluster.wait_equal()
 
 
-def test_a_peers_json_that_cannot_be_right_is_refused():
+def test_an_invalid_peers_json_is_refused():
     with GrowingCluster(size=1) as cluster:
         server = cluster.servers[0]
         assert server.put("k", "v") is True

@@ -84,7 +84,7 @@ def gauges(server):
     return {gauge["Name"]: gauge["Value"] for gauge in server.get_json("/v1/agent/metrics")["Gauges"]}
 
 
-def test_what_only_a_leader_knows_ends_with_its_leadership():
+def test_leader_metrics_end_with_leadership():
     """Regression test: a former leader kept its last autopilot gauges. If another server had been
     down at that time, it reported "not healthy" forever."""
     with Cluster(size=3, extra=TELEMETRY) as cluster:
@@ -109,7 +109,7 @@ def test_what_only_a_leader_knows_ends_with_its_leadership():
         assert "consul_autopilot_healthy" not in exposed(leader)
 
 
-def test_prometheus_finds_what_it_asks_of_any_process():
+def test_the_standard_process_metrics_are_exported():
     with Cluster(size=1, extra=TELEMETRY) as cluster:
         server = cluster.wait_leader()
         page = server.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()

@@ -472,7 +472,7 @@ def test_the_acl_settings_are_reported_where_later_versions_have_them(site):
     assert (settings["ACLsEnabled"], settings["ACLDefaultPolicy"], settings["ACLDownPolicy"]) == (True, "deny", "extend-cache")
 
 
-def test_an_agent_with_an_unknown_certificate_is_sent_on_instead_of_being_disconnected(site):
+def test_an_agent_with_an_unknown_certificate_gets_a_retryable_error(site):
     """A Consul agent retries a write after "No cluster leader", but not after a closed connection."""
     server, _, files = site
     pem = "".join(pathlib.Path(files[1][name]).read_text(encoding="ascii") for name in ("cert_file", "key_file"))

@@ -155,7 +155,7 @@ def attempt(server):
         return False
 
 
-def test_faulty_links_kills_and_pauses_keep_answers_linearizable():
+def test_responses_stay_linearizable_under_link_faults_kills_and_pauses():
     with NetworkCluster() as cluster:
         ending, counts = threading.Event(), {}
         clients = [Client(cluster, number, ending) for number in range(CLIENTS)]

@@ -23,14 +23,14 @@ def register(server, **document):
     return server.request("PUT", "/v1/catalog/register", json.dumps(document))
 
 
-def test_the_long_name_of_the_datacenter_parameter_counts(server):
+def test_the_datacenter_parameter_is_an_alias_of_dc(server):
     assert server.request("GET", "/v1/catalog/nodes?datacenter=dc1")[0] == 200
     for path in ("/v1/catalog/nodes", "/v1/kv/a", "/v1/health/service/x"):
         status, _, body = server.request("GET", path + "?datacenter=nosuch")
         assert (status, body) == (500, b"No path to datacenter")
 
 
-def test_the_default_namespace_and_partition_may_be_named_and_no_others(server):
+def test_only_the_default_namespace_and_partition_are_accepted(server):
     for name in ("ns", "namespace", "partition", "ap"):
         assert server.request("GET", "/v1/session/list?%s=default" % name)[0] == 200
         status, _, body = server.request("GET", "/v1/session/list?%s=x" % name)
@@ -41,7 +41,7 @@ def test_the_default_namespace_and_partition_may_be_named_and_no_others(server):
         assert register(server, Node="ns", Address="10.0.0.1", **record)[0] == 400
 
 
-def test_reads_tell_their_backend_and_that_there_are_no_acls(server):
+def test_reads_report_their_backend_and_acl_headers(server):
     for path in ("/v1/health/service/consul", "/v1/catalog/nodes", "/v1/kv/nosuch"):
         headers = server.request("GET", path)[1]
         assert headers["X-Consul-Query-Backend"] == "blocking-query"
@@ -49,14 +49,14 @@ def test_reads_tell_their_backend_and_that_there_are_no_acls(server):
         assert "X-Consul-Results-Filtered-By-Acls" not in headers
 
 
-def test_raw_values_are_no_page_for_a_browser(server):
+def test_browsers_cannot_render_raw_values(server):
     server.put("raw", b"<script>")
     headers = server.request("GET", "/v1/kv/raw?raw")[1]
     assert headers["X-Content-Type-Options"] == "nosniff"
     assert headers["Content-Security-Policy"] == "sandbox"
 
 
-def test_a_service_s_socket_ports_and_locality_are_kept_and_its_default_port_counts(server):
+def test_a_service_stores_its_socket_ports_and_locality_and_uses_its_default_port(server):
     ports = [{"Name": "a", "Port": 1}, {"Name": "b", "Port": 8080, "Default": True}]
     assert register(server, Node="multi", Address="10.0.0.1", Locality={"Region": "r"},
                     Service={"Service": "multi", "SocketPath": "/run/x", "Ports": ports,
@@ -71,7 +71,7 @@ def agent_register(server, **body):
     return server.request("PUT", "/v1/agent/service/register", json.dumps(body).encode())
 
 
-def test_an_agent_s_service_shows_them_in_every_answer_and_in_dns(server):
+def test_ports_and_locality_of_an_agent_service_appear_in_http_and_dns(server):
     ports = [{"Name": "a", "Port": 1}, {"Name": "b", "Port": 8080, "Default": True}]
     newer = {"SocketPath": "/run/x", "Ports": ports, "Locality": {"Region": "r", "Zone": "z"}}
     # JSON member names are case-insensitive in requests. Responses use Consul's spelling.
@@ -103,7 +103,7 @@ def test_an_agent_s_service_shows_them_in_every_answer_and_in_dns(server):
     {"Ports": [{"Port": 70000}]}, {"Ports": [{"Port": -1, "Default": True}]},
     {"Locality": "r"}, {"Locality": {"Region": 1}}, {"SocketPath": 1},
 ])
-def test_ports_and_localities_of_another_form_are_refused(server, newer):
+def test_malformed_ports_and_localities_are_refused(server, newer):
     assert agent_register(server, Name="wrong", **newer)[0] == 400
     assert "wrong" not in server.get_json("/v1/agent/services")
 
@@ -135,7 +135,7 @@ def test_parameters_of_later_releases_are_no_error(server):
         assert server.request("GET", "/v1/health/service/consul?" + query)[0] == 200
 
 
-def test_get_or_empty_answers_for_missing_keys(server):
+def test_get_or_empty_succeeds_for_missing_keys(server):
     status, _, body = server.request("PUT", "/v1/txn", json.dumps(
         [{"KV": {"Verb": "get-or-empty", "Key": "nosuch"}}]))
     assert status == 200 and json.loads(body)["Results"][0]["KV"]["Value"] is None
@@ -195,7 +195,7 @@ def test_metrics_are_streamed_interval_by_interval(server):
     "/v1/config/service-defaults/x", "/v1/discovery-chain/x", "/v1/catalog/gateway-services/x",
     "/v1/peerings", "/v1/peering/token", "/v1/exported-services", "/v1/internal/ui/services",
     "/v1/operator/area", "/v1/namespaces", "/v1/partitions"])
-def test_what_is_left_out_says_so(server, path):
+def test_unsupported_features_return_a_clear_error(server, path):
     for method in ("GET", "PUT", "DELETE"):
         status, headers, body = server.request(method, path)
         assert status == 501 and b"not supported by Proconsul" in body
@@ -228,7 +228,7 @@ def test_near_lists_the_nearest_nodes_first_and_those_without_coordinates_last(s
     assert server.get_json("/v1/coordinate/node/far") is None
 
 
-def test_an_agent_s_ids_are_taken_whole_or_not_at_all(server):
+def test_ids_with_a_nul_byte_are_rejected(server):
     for path, body in (("service", {"Name": "a\0b"}), ("service", {"Name": "a", "ID": "a\0b"}),
                        ("check", {"Name": "a\0b", "TTL": "1h"}), ("check", {"Name": "a", "ID": "\0", "TTL": "1h"})):
         status, _, text = server.request("PUT", "/v1/agent/%s/register" % path, json.dumps(body).encode())
@@ -274,7 +274,7 @@ def test_members_and_watches_can_be_filtered(server):
     assert server.cli("watch", "-type=key", "-key=a", "-filter=Key == a").returncode == 1
 
 
-def test_commands_of_later_releases(server):
+def test_commands_of_later_releases_work(server):
     assert server.cli("kv", "import", "-prefix=below", '[{"key": "a/b", "value": "eA=="}]').returncode == 0
     assert server.request("GET", "/v1/kv/below/a/b?raw")[2] == b"x"
     assert "Status:          leader" in server.cli("operator", "autopilot", "state").stdout
@@ -287,7 +287,7 @@ def test_commands_of_later_releases(server):
     assert b"Our CA" in subprocess.check_output(["openssl", "x509", "-noout", "-subject", "-in", server.cluster.dir + "/consul-agent-ca.pem"])
 
 
-def test_calls_of_later_agents(server):
+def test_calls_of_later_consul_agents_work(server):
     call = Caller(server)
     state = call("Operator.AutopilotState")
     leader = state["Servers"][state["Leader"]]

@@ -56,7 +56,7 @@ def test_hcl_of_consuls_releases_is_valid(folder, release):
     ({"a.hcl": 'sever = true\nports {\n  dns = "x"\n}\n', "b.json": '{\n  "server": 3,\n  "nonsense": 1}', "c.json": '{\n "a" 1}', "d.hcl": "\na = ]"},
      ["a.hcl:1:1", "a.hcl:3:3", "b.json:2:3", "b.json:3:3", "c.json:2:", "d.hcl:2:5"]),
     ({"a.hcl": 'log_level = "loud"\nretry_interval = "soon"\nwatches = [{type = "key"}]\ncheck { name = "c" }'}, ["a.hcl:%d:" % line for line in (1, 2, 3, 4)])])
-def test_all_problems_are_named_at_once_with_their_places(folder, command, files, places):
+def test_all_problems_are_reported_at_once_with_their_locations(folder, command, files, places):
     for name, text in files.items():
         (folder / name).write_text(text)
     done = run(*command, folder)
@@ -89,7 +89,7 @@ def receive(listener, pattern):
     raise AssertionError("nothing like " + pattern)
 
 
-def test_syslog_and_the_watchdog_hear_from_it(tmp_path):
+def test_syslog_and_the_watchdog_receive_messages(tmp_path):
     class Managed(Server):
         def command(self, path):
             script = 'mount --bind /dev/null $0/null; mount --rbind $0 /dev; NOTIFY_SOCKET=$0/notify WATCHDOG_USEC=1000000 exec "$@"'
@@ -105,7 +105,7 @@ def test_syslog_and_the_watchdog_hear_from_it(tmp_path):
                 receive(notify, "WATCHDOG=1")
 
 
-def test_statsd_and_dogstatsd_are_fed():
+def test_statsd_and_dogstatsd_receive_metrics():
     with socket.socket(type=socket.SOCK_DGRAM) as plain, socket.socket(type=socket.SOCK_DGRAM) as dog:
         for one in (plain, dog):
             one.bind(("127.0.0.1", 0))
@@ -116,7 +116,7 @@ def test_statsd_and_dogstatsd_are_fed():
             receive(dog, r"consul\.fsm\.kvs:.*\|#env:test,op:set")
 
 
-def test_failures_are_told_with_who_asked_but_no_secret_and_not_for_ever(server):
+def test_failed_requests_are_logged_with_the_client_without_secrets_and_rate_limited(server):
     for _ in range(30):
         server.request("PUT", "/v1/kv/bad?cas=x&token=hush")
     server.request("GET", "/v1/acl/info/hush")
@@ -162,7 +162,7 @@ def test_watches_run_their_handlers_until_a_reload_or_the_agents_death(tmp_path)
 
 
 @pytest.mark.parametrize("command", ("members", "members -detailed", "catalog nodes", "operator raft list-peers", "session list"))
-def test_tables_come_as_json(server, command):
+def test_tables_can_be_printed_as_json(server, command):
     server.request("PUT", "/v1/session/create")
     assert json.loads(server.cli(*command.split(), "-format=json").stdout)[0]["Node"] == server.name
 

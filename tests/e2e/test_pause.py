@@ -42,7 +42,7 @@ def create_session(server, ttl):
     return json.loads(body)["ID"]
 
 
-def test_a_leader_that_was_stopped_never_answers_with_an_old_value():
+def test_a_paused_leader_never_returns_an_old_value():
     with Cluster(size=3) as cluster:
         for turn in range(3):
             leader = cluster.wait_leader()
@@ -95,7 +95,7 @@ def test_sessions_that_are_renewed_elsewhere_outlive_a_stopped_leader():
             time.sleep(1)
 
 
-def test_a_busy_leader_goes_on_without_any_two_followers():
+def test_a_busy_leader_continues_without_any_two_followers():
     """The leader replicates eagerly only to the two fastest followers. If any two followers are
     paused, the others must take over without missing an entry."""
     with Cluster(5, PATIENT) as cluster:

@@ -87,7 +87,7 @@ def test_a_client_agent_can_turn_the_rule_off_for_itself(cluster, check):
     assert not passes(off, "off/db1")
 
 
-def test_nothing_is_hurried_with_the_rule_off(check):
+def test_no_check_runs_early_with_the_rule_off(check):
     with Cluster(size=1, extra={**PATIENT, "primary_follows_lock": False}) as off:
         off.wait_members()
         register_primary(off.servers[0], "pg", check)

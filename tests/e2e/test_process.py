@@ -48,7 +48,7 @@ class Deaf(Server):
         return [sys.executable, "-c", DEAF] + super().command(path)
 
 
-def test_an_address_by_template_is_of_the_default_route_and_no_link_s_own():
+def test_an_address_template_prefers_the_default_route_and_skips_link_local_addresses():
     """Regression test: {{ GetPrivateIP }} chose the first interface, a container bridge, and {{
     GetPublicIP }} chose a link-local address (169.254.0.0/16). In this setup, Consul 1.8.7 picks
     10.0.0.5 and finds no public address."""
@@ -58,7 +58,7 @@ def test_an_address_by_template_is_of_the_default_route_and_no_link_s_own():
     assert "invalid ip address: x" in done.stderr, done.stderr
 
 
-def test_closed_streams_are_not_taken_for_files():
+def test_closed_standard_streams_are_not_reused_for_files():
     """Regression test: with stderr closed, data_dir/.lock was opened as descriptor 2 and received
     the log output."""
     with Cluster(size=1, server_class=Streamless) as cluster:
@@ -105,7 +105,7 @@ def test_a_second_server_leaves_the_first_ones_files_alone():
         assert not os.path.exists(pid_file)
 
 
-def test_a_signal_right_behind_a_request_to_leave_does_not_cut_it_short():
+def test_a_signal_right_after_a_leave_request_does_not_interrupt_the_leave():
     """Service managers run ExecStop= to make the server leave, and send SIGTERM as soon as that
     returns.
 
@@ -125,7 +125,7 @@ def test_a_signal_right_behind_a_request_to_leave_does_not_cut_it_short():
         assert {member["Name"]: member["Status"] for member in members}[server.name] == 3
 
 
-def test_a_disk_that_does_not_answer_does_not_keep_the_process():
+def test_a_blocked_worker_does_not_block_shutdown():
     """Regression test: a graceful shutdown waited forever for a blocked worker thread. The test
     blocks a worker by making it open a FIFO that has no reader."""
     with Cluster(size=1) as cluster:

@@ -78,7 +78,7 @@ def test_ignoring_checks_does_not_bring_back_a_former_primary(cluster):
     expect(cluster, "declared", ["10.0.0.2"])
 
 
-def test_the_stored_token_counts_on_an_agent_until_it_is_deleted(cluster):
+def test_the_stored_token_applies_on_an_agent_until_it_is_deleted(cluster):
     server = cluster.servers[0]
     register(server, "s1", "10.2.0.1", "secret")
     token = put(server, "/v1/acl/token", {"Policies": [{"ID": grant(server, READ_CATALOG)[1]}]})
@@ -120,7 +120,7 @@ def test_a_query_ends_with_a_session_that_a_check_ends(cluster):
     assert server.request("GET", "/v1/query/" + query)[0] == 404
 
 
-def test_the_calls_of_consuls_agents_and_servers(cluster):
+def test_query_calls_of_consul_agents_and_servers_work(cluster):
     server = cluster.servers[0]
     call = Caller(server)
     for number in (1, 2):

@@ -101,7 +101,7 @@ def test_dns_needs_no_round_trip_after_the_first_request(sites):
         sites.delay(0)
 
 
-def test_a_cut_datacenter_is_passed_over_or_remembered_but_never_empty(sites):
+def test_an_unreachable_datacenter_is_skipped_or_cached_but_never_empty(sites):
     server, agent = askers(sites)
     for name, datacenters in (("used", ["dc2", "dc3"]), ("new", ["dc2", "dc3"]), ("known", ["dc2"]), ("unknown", ["dc2"])):
         create(server, name, "pg", Failover={"Datacenters": datacenters})

@@ -155,7 +155,7 @@ ELSEWHERE = ("consul_agent_cidrs", "enable_local_script_checks", "acl.tokens.rep
 
 
 @pytest.mark.parametrize("path, kind, use", [key for key in KEYS if not re.fullmatch(NOT_SECURITY, key[0]) and key[0] not in ELSEWHERE])
-def test_a_changed_key_is_applied_or_named(server, path, kind, use):
+def test_a_changed_key_is_applied_or_reported(server, path, kind, use):
     found = probe(server, path) if use == "HONOURED" else None
     if found:
         preparation, changes, observe = found
@@ -174,7 +174,7 @@ def test_a_changed_key_is_applied_or_named(server, path, kind, use):
         assert re.search(r"\[WARN\].*%s.* %s( |$)" % (what, re.escape(path)), log, re.M), log
 
 
-def test_settings_that_cannot_take_effect_are_named(server):
+def test_settings_that_cannot_take_effect_are_reported(server):
     assert "after a restart" not in reload(server, {})[1]
     assert "takes effect only after a restart: port=https" in reload(server, {"ca_file": "", "cert_file": "", "key_file": ""})[1]
     assert "acl.default_policy has no effect" in reload(server, {"acl.enabled": False})[1]
@@ -188,7 +188,7 @@ def test_consul_agents_are_admitted_by_a_reload():
             assert server.reload()[0] == 200 and handshake(server, "plain") == bool(networks)
 
 
-def test_scripts_stop_with_their_setting(server):
+def test_disabling_script_checks_stops_them(server):
     def check():
         return server.get_json("/v1/agent/checks")["running"]
 

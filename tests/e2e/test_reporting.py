@@ -51,7 +51,7 @@ def test_the_agents_token_reports_a_check_whose_token_is_deleted(cluster):
     wait_for("the failure", lambda: listed(server, "tcp") == {"service:tcp": "critical"}, 30)
 
 
-def test_a_check_goes_with_its_own_token_and_is_counted_if_it_cannot(cluster):
+def test_a_check_is_reported_with_its_own_token_and_counted_on_failure(cluster):
     server, agent = cluster.servers[0], cluster.servers[0]
     checks = [{"id": name, "name": name, "service_id": "own", "ttl": "1h", "token": token}
               for name, token in (("allowed", writer(server, "own")), ("denied", writer(server, "other")))]
@@ -68,7 +68,7 @@ def test_a_check_goes_with_its_own_token_and_is_counted_if_it_cannot(cluster):
     assert unreported(agent) == 0
 
 
-def test_an_agent_refuses_ids_that_are_not_the_clients(cluster):
+def test_an_agent_refuses_reserved_ids_and_ids_of_other_services(cluster):
     server, agent = cluster.servers[0], cluster.agents[0]
     web = writer(server, "web")
     put(agent, "/v1/agent/service/register", {"Name": "db", "Check": {"CheckID": "primary", "TTL": "1h"}})
@@ -82,7 +82,7 @@ def test_an_agent_refuses_ids_that_are_not_the_clients(cluster):
     assert "web" not in agent.get_json("/v1/agent/services")
 
 
-def test_another_spelling_does_not_join_a_service(cluster):
+def test_a_name_in_another_case_cannot_join_a_service(cluster):
     server = cluster.servers[0]
     put(server, "/v1/catalog/register", {"Node": "ext", "Address": "10.0.0.1", "Service": {"Service": "pg"}})
 

@@ -103,12 +103,12 @@ def restart(agent, askers, end):
     return [failure for asker in askers for failure in asker.failures]
 
 
-def test_nobody_notices_that_an_agent_is_upgraded(agent):
+def test_no_request_fails_while_an_agent_is_upgraded(agent):
     askers = [Asker(agent, ask) for ask in (ask_agent, ask_server, ask_dns)]
     assert restart(agent, askers, agent.stop) == []
 
 
-def test_nobody_is_refused_when_an_agent_is_killed(agent):
+def test_no_connection_is_refused_when_an_agent_is_killed(agent):
     """Requests that the agent had already accepted may be lost. All others must wait for the
     restart."""
     askers = [Asker(agent, ask) for ask in (ask_agent, ask_server)]

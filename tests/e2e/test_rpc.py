@@ -155,12 +155,12 @@ def replay_all(server, calls, staged):
 
 
 @pytest.mark.parametrize("name", "start sync patroni dns kv sessions txn catalog health errors events-coordinates operator left-out command-line".split())
-def test_recorded_calls(server, name):
+def test_recorded_calls_get_the_recorded_replies(server, name):
     wait_for("health", lambda: server.get_json("/v1/operator/autopilot/health"), 60)
     replay_all(server, vector("rpc-vectors/" + name)["calls"], name != "txn")
 
 
-def test_recorded_calls_with_acls(server):
+def test_recorded_calls_with_acls_get_the_recorded_replies(server):
     calls = vector("rpc-vectors/acl")["calls"]
     del calls[0]["reply"]["body"]["Token"]["Type"]  # belongs to the ACL API before Consul 1.4
     with Cluster(1, ACLS) as cluster:
@@ -169,7 +169,7 @@ def test_recorded_calls_with_acls(server):
     replay_all(server, calls[-3:], True)  # In these recordings, only the agent had ACLs enabled.
 
 
-def test_recorded_calls_without_a_leader():
+def test_recorded_calls_without_a_leader_get_the_recorded_replies():
     cluster = Cluster(3, {"performance": {"rpc_hold_timeout": "100ms"}})
     try:
         cluster.servers[0].start()
@@ -188,7 +188,7 @@ def snapshot(server, request, data=b"", first=b"\5"):
     return head.get("Error"), answer[len(raw):]
 
 
-def test_values_and_snapshots_beyond_a_window(server):
+def test_values_and_snapshots_larger_than_a_window_are_transferred(server):
     save, stale, restore, damaged = vector("rpc-vectors/snapshot")["calls"]
     call = Caller(server)
     with open("/dev/urandom", "rb") as source:
@@ -232,7 +232,7 @@ def parked(server):
     return int(float(re.search(rb"(?m)^consul_http_parked (.*)", server.request("GET", "/v1/agent/metrics?format=prometheus")[2])[1]))
 
 
-def test_queries_block_and_a_server_that_stops_sends_its_agents_on():
+def test_queries_block_and_a_stopping_server_redirects_its_agents():
     with Cluster(1, {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}) as cluster:
         server = cluster.servers[0]
         server.store("a", "1")
@@ -252,7 +252,7 @@ def test_queries_block_and_a_server_that_stops_sends_its_agents_on():
         assert server.process.wait(60) == 1
 
 
-def test_calls_need_the_gossip_key_or_their_network_and_rights():
+def test_calls_need_the_gossip_key_or_an_allowed_network_and_permissions():
     with Cluster(1, {"encrypt": "A" * 43 + "=", **ACLS}) as cluster:
         server = cluster.servers[0]
         for networks in ([], ["10.0.0.0/8"], ["127.0.0.0/8"]):

@@ -64,7 +64,7 @@ def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_n
             home.resume()
 
 
-def test_a_new_leader_keeps_lock_delays_and_gives_sessions_their_ttl_anew():
+def test_a_new_leader_keeps_lock_delays_and_restarts_session_ttls():
     with Cluster(size=3) as cluster:
         cluster.wait_members()
         any_one = cluster.servers[0]

@@ -108,7 +108,7 @@ def test_a_reload_lets_a_running_handler_finish(server, tmp_path):
     wait_for("the watches to exit", lambda: subprocess.run(["pgrep", "-P", str(server.process.pid)], check=False).returncode == 1, 60)
 
 
-def test_leave_returns_once_the_others_know(cluster, server):
+def test_leave_returns_once_the_other_members_know(cluster, server):
     agent = cluster.start_agent()
     wait_for("the join", lambda: agent.name in members(server) and server.name in members(agent), 60)
     assert agent.cli("force-leave", agent.name).returncode == 0
@@ -140,7 +140,7 @@ def test_services_are_registered_only_if_all_files_are_readable(server, tmp_path
     assert "good" in server.get_json("/v1/agent/services")
 
 
-def test_tagged_addresses_and_sorted_tags(server):
+def test_tagged_addresses_are_set_and_tags_are_sorted(server):
     assert server.cli("services", "register", "-name=web", "-tagged-address=lan=a:b").returncode == 1
     assert server.cli("services", "register", "-name=web", "-tag=z", "-tag=a", "-tagged-address=lan=10.0.0.1",
                       "-tagged-address=wan=[3fff::1]:80").returncode == 0
@@ -151,7 +151,7 @@ def test_tagged_addresses_and_sorted_tags(server):
         assert " a,z\n" in server.cli("catalog", "services", "-tags", *more).stdout
 
 
-def test_lock_timeout_shell_and_namespace(server, monkeypatch):
+def test_lock_timeout_shell_and_namespace_options_work(server, monkeypatch):
     monkeypatch.setenv("SHELL", "/bin/bash")
     done = server.cli("lock", "-namespace=default", "l", "echo $0; %s lock -timeout=100ms l true" % BINARY)
     assert done.stdout == "/bin/bash\n" and "timeout during lock acquisition" in done.stderr
@@ -175,7 +175,7 @@ def test_http_timeouts_apply_but_spare_blocking_queries(server):
 
 
 @pytest.mark.parametrize("limit, size, status", [(1000, 6000, b" 431 "), (1000, 900, b" 200 "), (1 << 20, 500000, b" 200 ")])
-def test_max_header_bytes(server, limit, size, status):
+def test_max_header_bytes_limits_requests(server, limit, size, status):
     with reloaded(server, http_config={"max_header_bytes": limit}):
         assert status in exchange(server, b"GET /v1/status/leader HTTP/1.1\r\nHost: a\r\nConnection: close\r\nA: %s\r\n\r\n" % (b"a" * size))
 

@@ -231,7 +231,7 @@ def wear_down(cluster, watched, seconds):
     return samples, kills
 
 
-def test_load_strangers_and_deaths_for_long():
+def test_the_cluster_survives_long_load_hostile_clients_and_kills():
     ending = threading.Event()
     extra = {"limits": {"http_max_conns_per_client": 2000}}
     with Cluster(size=3, extra=extra) as cluster:

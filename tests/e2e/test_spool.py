@@ -116,7 +116,7 @@ class Peak:
         return self.most - self.before
 
 
-def test_snapshots_on_their_way_cost_no_memory():
+def test_snapshot_transfers_use_bounded_memory():
     """Measures memory with 60 MiB archives: four stalled downloads, a complete one, two stalled
     uploads, and an upload that is damaged at its end. A successful restore is not measured, because
     the Raft log and one large transaction dominate its memory."""
@@ -155,7 +155,7 @@ def test_snapshots_on_their_way_cost_no_memory():
         wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
 
 
-def test_who_vanishes_amid_a_snapshot_leaves_nothing():
+def test_an_aborted_snapshot_transfer_leaves_nothing_behind():
     with Cluster(size=1) as cluster:
         server = cluster.wait_leader()
         fill(server, 8)
@@ -191,7 +191,7 @@ def being_made(server):
     raise AssertionError("no snapshot is ever seen to be made")
 
 
-def test_a_server_that_is_killed_amid_snapshots_keeps_nothing_of_them():
+def test_a_server_killed_during_snapshot_transfers_leaves_no_files():
     with Cluster(size=1) as cluster:
         server = cluster.wait_leader()
         fill(server, 8)
@@ -243,7 +243,7 @@ def chunked(server, data):
     return response.status, text
 
 
-def test_a_full_disk_refuses_snapshots_says_why_and_is_as_it_was(one):
+def test_a_full_disk_refuses_snapshots_with_a_reason_and_changes_nothing(one):
     server = one.servers[0]
     with SmallDisk(server, "", 600) as disk:
         one.start()

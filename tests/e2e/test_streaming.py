@@ -232,7 +232,7 @@ def test_the_fields_of_later_releases_are_streamed(cluster, agent):
     assert (instance.Node.Locality.Region, instance.Node.Locality.Zone, instance.Checks[0].Interval, instance.Checks[0].Timeout) == ("r", "z", "5s", "1s")
 
 
-def test_what_is_not_served_gets_an_error(agent):
+def test_unsupported_requests_get_an_error(agent):
     for request, code in (({"path": "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"}, "UNIMPLEMENTED"),
                           ({"Key": "a", "Topic": 3}, "UNIMPLEMENTED"), ({}, "INVALID_ARGUMENT"), ({"Key": "a" * 9000}, "RESOURCE_EXHAUSTED"),
                           ({"Subject": {"Key": "a", "Peer": "p"}}, "INVALID_ARGUMENT"), ({"Key": "a", "Datacenter": "dc2"}, "UNKNOWN")):

@@ -125,7 +125,7 @@ def boot(files, tmp_path):
             print(log)
 
 
-def test_the_guide(machine):
+def test_the_commands_in_the_guide_work(machine):
     for name in ("validate", "start", "check", "reload"):
         machine.run(BLOCKS[name])
     assert "Serving http on the service manager's socket" in machine.log()

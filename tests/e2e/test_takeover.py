@@ -63,7 +63,7 @@ def assert_answers(server, name, paths):
 
 
 @pytest.mark.parametrize("name", ARCHIVES)
-def test_recorded_archives_come_here_and_go_back(name):
+def test_recorded_consul_archives_are_imported_and_exported(name):
     data, settings = saved(name), settings_for(name)
     for turn, binary in enumerate((BINARY, CONSUL or BINARY)):
         with Cluster(1, {**settings, "autopilot": {}}, binary) as cluster:
@@ -82,7 +82,7 @@ def test_recorded_archives_come_here_and_go_back(name):
                 subprocess.run([sys.executable, WIRE / "snapshot-tool", "decode", cluster.dir + "/back"], stdout=subprocess.DEVNULL, check=True)
 
 
-def test_indexes_go_on_above_consuls_on_every_server_and_after_a_crash():
+def test_indexes_continue_above_consuls_on_every_server_and_after_a_crash():
     with Cluster(3) as cluster:
         one = cluster.servers[0]
         restore(one, archive([(2, {"Key": "a", "CreateIndex": 5, "ModifyIndex": 11000000})], 12000000))
@@ -113,7 +113,7 @@ def test_later_records_are_counted_and_dangerous_ones_refused():
         assert server.process.wait(60) == 1 and "proconsul migrate" in server.log()
 
 
-def test_an_agent_takes_over_what_consuls_has_kept():
+def test_an_agent_takes_over_the_data_directory_of_a_consul_agent():
     files = {"services/1": {"Token": "", "Service": {"ID": "pg/1", "Service": "pg", "Tags": ["master"], "Meta": None, "CreateIndex": 0}, "Source": "remote"},
              "checks/2": {"Check": {"Node": "n", "CheckID": "c", "Name": "c", "ServiceID": "pg/1", "Type": "ttl"}, "ChkType": {"CheckID": "", "HTTP": "", "TTL": 10**12}},
              "checks/3": {"Check": {"CheckID": "_node_maintenance", "Name": "m", "Notes": "why", "Type": "maintenance"}, "ChkType": None}}

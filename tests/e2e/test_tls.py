@@ -79,7 +79,7 @@ def gauge(server, name):
 # --- HTTPS ---
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_https_is_for_those_with_a_certificate(strict, ours, theirs, version):
+def test_https_requires_a_client_certificate(strict, ours, theirs, version):
     server = strict.servers[0]
     good, *bad = contexts = [ours.context(files) for files in (ours.files("cli"), None, theirs.files("cli"), ours.files("server", 2))]
     for context in contexts:
@@ -92,14 +92,14 @@ def test_https_is_for_those_with_a_certificate(strict, ours, theirs, version):
             https(server, context)
 
 
-def test_who_speaks_no_tls_is_told_or_timed_out(strict):
+def test_a_client_without_tls_gets_an_error_or_times_out(strict):
     for said, answer in ((b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"), (b"\x16\x03", b"")):
         with socket.create_connection((strict.servers[0].address, 8501), 30) as client:
             client.sendall(said)
             assert client.makefile("rb").read() == answer
 
 
-def test_the_command_line_and_checks_show_certificates(strict, ours):
+def test_the_command_line_and_checks_present_client_certificates(strict, ours):
     server, files = strict.servers[0], ours.files("cli")
     url = "https://%s:8501" % server.address
     options = ["-http-addr", url, "-ca-file", ours.ca, "-client-cert", files["cert_file"], "-client-key", files["key_file"]]
@@ -129,7 +129,7 @@ def test_a_reload_takes_both_files_or_none(ours, theirs, tmp_path):
             https(server, old)
 
 
-def test_only_the_named_suites_are_spoken(ours):
+def test_only_the_configured_cipher_suites_are_accepted(ours):
     with Cluster(1, {**ours.files("server"), **HTTPS, "tls_cipher_suites": "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"}) as cluster:
         context = ours.context()
         context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -186,7 +186,7 @@ def knock(server, context, said, first=b"\x03", until=b""):
     return heard
 
 
-def test_a_stranger_gets_no_frame_through(strict, ours, theirs):
+def test_an_untrusted_client_gets_no_frame_through(strict, ours, theirs):
     leader = strict.wait_leader()
     voter = next(server for server in strict.servers if server is not leader).get_json("/v1/agent/self")["Config"]["NodeID"]
     strangers = [None, ours.context(), ours.context(theirs.files("server")), ours.context(ours.files("server", 2))]
@@ -204,7 +204,7 @@ def test_a_stranger_gets_no_frame_through(strict, ours, theirs):
     assert b"404 Not" in knock(leader, agents[0], as_agent(b"PUT /v1/agent/leave"), until=b"\r\n\r\n")
 
 
-def test_an_agent_without_a_token_is_told_nothing():
+def test_an_agent_without_a_token_receives_no_data():
     with Cluster(1, {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "m", "default": "m"}}}) as cluster:
         cluster.wait_members()
         for path in (b"node/server-1", b"service/consul", b"addresses"):
@@ -213,7 +213,7 @@ def test_an_agent_without_a_token_is_told_nothing():
                 assert b"200 OK" in answer and (b"Content-Length: 0\r" in answer) == empty
 
 
-def test_the_gossip_key_is_a_pass_with_certificates_and_without(ours):
+def test_the_gossip_key_authenticates_with_and_without_certificates(ours):
     with Cluster(1, {"encrypt": KEY, **ours.files("server")}) as cluster:
         server, anybody = cluster.servers[0], ours.context()
         for said in [as_server(str(uuid.uuid4()), kind) for kind in (None, *FRAME_TYPES)] + [as_agent(b"PUT /v1/kv/a")]:
@@ -231,7 +231,7 @@ def test_a_list_of_networks_keeps_others_out():
         assert server.reload()[0] == 200 and knock(server, None, as_server(str(uuid.uuid4())))
 
 
-def test_a_clients_certificate_makes_no_server(strict, ours, theirs):
+def test_a_client_certificate_cannot_act_as_a_server(strict, ours, theirs):
     leader = strict.wait_leader()
     impostor = Server(strict, 50)
     config = {**impostor.config(), **ours.files("client")}
@@ -277,7 +277,7 @@ def test_a_client_cannot_reach_the_endpoints_for_agents():
                     assert client.recv(4096).startswith(b"HTTP/1.1 404 "), line
 
 
-def test_a_running_cluster_is_switched_over_by_reloads(ours):
+def test_a_running_cluster_is_switched_to_tls_by_reloads(ours):
     with Cluster(3, dict(PATIENT)) as cluster:
         agent, forgotten = cluster.start_agent(), cluster.start_agent()
         agent.extra = ours.files("client")
@@ -300,7 +300,7 @@ def issue(folder, name, issuer=None, extensions=(), key="ec -pkeyopt ec_paramgen
     return {"cert_file": str(folder / (name + ".pem")), "key_file": str(folder / (name + ".key"))}
 
 
-def test_an_intermediate_ca_in_a_subdirectory_and_rsa_for_key_encipherment(ours, tmp_path):
+def test_an_intermediate_ca_in_a_subdirectory_and_rsa_key_encipherment_work(ours, tmp_path):
     encipher = ["basicConstraints=CA:FALSE", "keyUsage=critical,keyEncipherment"]
     issue(tmp_path, "root")
     issue(tmp_path, "issuing", "root")

@@ -57,7 +57,7 @@ class Trickler:
             pass
 
 
-def test_who_reads_a_few_bytes_a_second_is_closed_and_its_memory_given_back():
+def test_a_very_slow_reader_is_closed_and_its_memory_is_freed():
     with Cluster(size=1) as cluster:
         cluster.wait_members(60)
         server = cluster.servers[0]

@@ -94,7 +94,7 @@ def wait_health(fleet, agent, status, seconds):
     return time.monotonic()
 
 
-def test_one_broken_link_convinces_nobody(fleet):
+def test_one_broken_link_does_not_mark_a_node_failed(fleet):
     agent, server = fleet.agents[0], fleet.servers[0]
     fleet.block(agent, server)
     fleet.block(server, agent)
@@ -133,7 +133,7 @@ def test_a_host_that_is_away_for_a_moment_keeps_its_locks(fleet):
     assert fleet.lives(by_ttl)
 
 
-def test_an_agent_that_leaves_keeps_the_sessions_that_live_by_their_ttl(fleet):
+def test_an_agent_that_leaves_keeps_its_ttl_only_sessions(fleet):
     agent = fleet.agents[0]
     by_health = fleet.create_session(agent)
     by_ttl = fleet.create_session(agent, Checks=[], TTL="120s")
@@ -148,7 +148,7 @@ def test_an_agent_that_leaves_keeps_the_sessions_that_live_by_their_ttl(fleet):
     assert fleet.lives(by_ttl)
 
 
-def test_a_returning_node_is_not_named_before_its_agent_has_said_what_is_true(fleet):
+def test_a_returning_node_is_omitted_until_its_agent_has_synced(fleet):
     """The database stops being the primary while its host is cut off. After the host returns, its
     outdated passing check must never be served."""
     agent = fleet.agents[1]
@@ -172,7 +172,7 @@ def test_a_returning_node_is_not_named_before_its_agent_has_said_what_is_true(fl
             passing = time.monotonic()
 
 
-def test_servers_that_know_nobody_leave_the_nodes_where_they_are(fleet):
+def test_servers_without_gossip_state_keep_the_catalog_nodes(fleet):
     """All servers restart without their saved gossip state, so the new leader does not know the
     client agents yet."""
     for server in fleet.servers:

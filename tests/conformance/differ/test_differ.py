@@ -55,15 +55,15 @@ class Normalising(unittest.TestCase):
         other = answers('{"ModifyIndex": 8}', headers=dict(JSON, **{"X-Consul-Index": "9"}))
         self.assertIsNotNone(differ(one, other))
 
-    def test_null_and_empty_and_missing_and_types_are_told_apart(self):
+    def test_null_empty_missing_and_types_are_distinguished(self):
         for one, other in (("null", "[]"), ("[]", "{}"), ('{"a": null}', "{}"), ("1", "true"),
                            ('"1"', "1"), ('["a"]', '["a", "b"]'), ('["a", "b"]', '["b", "a"]')):
             self.assertIsNotNone(differ(answers(one), answers(other)), (one, other))
 
-    def test_the_order_of_members_does_not_count(self):
+    def test_the_order_of_members_is_ignored(self):
         self.assertIsNone(differ(answers('{"a": 1, "b": 2}'), answers('{"b": 2, "a": 1}')))
 
-    def test_statuses_and_headers_and_texts_count(self):
+    def test_statuses_headers_and_texts_are_compared(self):
         names = normalise.Names()
         text = {"Content-Type": "text/plain"}
         base = normalise.answer(500, text, b"No path", names)
@@ -72,14 +72,14 @@ class Normalising(unittest.TestCase):
                       normalise.answer(500, text, b"no path", names)):
             self.assertIsNotNone(differ([base], [other]))
 
-    def test_a_parser_s_own_words_do_not_count(self):
+    def test_the_wording_of_parser_errors_is_ignored(self):
         names = normalise.Names()
         texts = [b"Request decode failed: x", b"Request decode failed: y", b"Invalid index"]
         one, same, other = [normalise.answer(400, {}, text, names) for text in texts]
         self.assertIsNone(differ([one], [same]))
         self.assertIsNotNone(differ([one], [other]))
 
-    def test_addresses_are_named(self):
+    def test_own_addresses_are_normalised(self):
         self.assertIsNone(differ(answers('"10.0.0.1:1"'), answers('"10.0.0.2:1"', address="10.0.0.2")))
 
     def test_sessions_are_compared_by_age_not_by_id(self):
@@ -90,7 +90,7 @@ class Normalising(unittest.TestCase):
 
 
 class Shrinking(unittest.TestCase):
-    def test_only_what_is_needed_is_left(self):
+    def test_shrinking_keeps_only_the_necessary_steps(self):
         steps = [{"path": "/%d" % number, "params": [("x", "1"), ("y", "2")],
                   "json": {"a": [1, 2], "b": 3}} for number in range(20)]
 
@@ -106,7 +106,7 @@ class Shrinking(unittest.TestCase):
         self.assertEqual(left[0]["params"], [])
         self.assertEqual(left[1], {"path": "/13", "params": [("y", "2")], "json": {"a": [2]}})
 
-    def test_the_tries_are_bounded_and_the_result_still_fails(self):
+    def test_shrinking_is_bounded_and_its_result_still_fails(self):
         steps = [{"path": "/%d" % number} for number in range(50)]
         count = [0]
 
@@ -137,19 +137,19 @@ class Sequences(unittest.TestCase):
                     self.assertRegex(step["path"], r"^[ -~]+$")
                     sequences.dumps(step)
 
-    def test_values_are_taken_from_answers(self):
+    def test_values_are_taken_from_responses(self):
         self.assertEqual(servers.capture(b'[{"ModifyIndex": 5}]', {}, "json:0.ModifyIndex"), "5")
         self.assertEqual(servers.capture(b'{"ID": "x"}', {}, "json:ID"), "x")
         for raw in (b"", b"[]", b"no JSON", b"{}"):
             self.assertEqual(servers.capture(raw, {}, "json:0.ModifyIndex"), "0")
 
-    def test_what_is_accepted_is_narrow(self):
+    def test_an_unlisted_difference_is_not_accepted(self):
         step = {"method": "GET", "path": "/v1/kv/a", "params": []}
         ours = {"status": 200, "headers": {}, "body": "a"}
         theirs = {"status": 200, "headers": {}, "body": "b"}
         self.assertFalse(accepted.explains(step, (".body", "a", "b"), ours, theirs))
 
-    def test_what_is_accepted_may_be_the_values_themselves(self):
+    def test_an_accepted_difference_can_be_limited_to_certain_values(self):
         ours, theirs = [{"status": 200, "headers": {}, "body": None}] * 2
         for path, one, other, accept in (
                 ("/v1/health/node/n", "TTL expired", "", True), ("/v1/health/node/n", "", "TTL expired", False),

@@ -45,10 +45,10 @@ SOA = "ns.consul. hostmaster.consul. %d 3600 600 86400 0"
 
 
 class Compare(unittest.TestCase):
-    def test_order_does_not_count(self):
+    def test_the_order_of_records_is_ignored(self):
         self.assertTrue(same([answer(ONE, TWO)], [answer(TWO, ONE)]))
 
-    def test_everything_else_counts(self):
+    def test_all_other_differences_are_detected(self):
         other = [answer(ONE), answer(ONE, THREE), answer(ONE, TWO, flags=0), answer(ONE, TWO, rcode=3),
                  answer(ONE, ("A", "10.0.0.2", 5)), answer(ONE, TWO, additional=[ONE]), answer(ONE, TWO, size=512),
                  answer(ONE, TWO, flags=dns.flags.AA | dns.flags.TC), answer(ONE, TWO, name="WEB.service.consul."),
@@ -57,39 +57,39 @@ class Compare(unittest.TestCase):
             self.assertFalse(same([answer(ONE, TWO)], [one]), one)
             self.assertFalse(same([one], [answer(ONE, TWO)]), one)
 
-    def test_sizes_count(self):
+    def test_response_sizes_are_compared(self):
         packed = answer(ONE)
         owner = dns.message.from_wire(packed).question[0].name.to_wire()
         self.assertIn(b"\xc0\x0c", packed)
         self.assertFalse(same([packed], [packed.replace(b"\xc0\x0c", owner)]))
 
-    def test_parts_of_one_set_are_equal(self):
+    def test_subsets_of_one_record_set_are_equal(self):
         parts = [answer(ONE, TWO), answer(TWO, THREE), answer(THREE, ONE)]
         self.assertTrue(same(parts, list(reversed(parts))))
         self.assertFalse(same(parts[1:], parts[:1]))
         self.assertFalse(same(parts, [answer(ONE), answer(TWO), answer(THREE)]))
 
-    def test_serials_are_times(self):
+    def test_serial_numbers_are_compared_as_times(self):
         self.assertTrue(same([answer(("SOA", SOA % 1))], [answer(("SOA", SOA % 2))]))
 
-    def test_an_alias_comes_first(self):
+    def test_a_cname_must_come_first(self):
         alias = ("CNAME", "x.example.")
         self.assertFalse(same([answer(alias, ONE)], [answer(ONE, alias)]))
 
-    def test_own_addresses_are_alike(self):
+    def test_own_addresses_are_normalised(self):
         sides = [compare.summary(answer(("A", address)), [(address, "<own>")])
                  for address in ("127.1.1.1", "127.2.2.2")]
         self.assertTrue(compare.same_at_once(*sides))
 
 
 class Packets(unittest.TestCase):
-    def test_a_plain_question_is_what_dnspython_makes(self):
+    def test_a_plain_query_is_encoded_as_by_dnspython(self):
         query = dns.message.make_query("web.service.consul.", "SRV", use_edns=0, payload=1232)
         query.id = packets.QUERY_ID
         self.assertEqual(packets.encode({"name": "web.service.consul", "type": 33, "flags": 0x100,
                                          "edns": {"size": 1232}}), query.to_wire())
 
-    def test_names_may_hold_anything(self):
+    def test_names_may_contain_any_byte(self):
         self.assertEqual(packets.name("a\\000b.\\046"), b"\3a\0b\1.\0")
         self.assertEqual(packets.name(""), b"\0")
         for byte in range(256):
@@ -100,14 +100,14 @@ class Packets(unittest.TestCase):
         self.assertTrue(packets.encode({"edns": {"size": 600, "other": {"size": 700}}}).endswith(one + other))
         self.assertTrue(packets.encode({"edns": {"size": 600, "owner": "x"}}).endswith(b"\1x" + one))
 
-    def test_lies_and_rubbish_are_written_as_told(self):
+    def test_malformed_packets_are_encoded_as_specified(self):
         self.assertEqual(packets.encode({"raw": "00ff"}), b"\0\xff")
         self.assertEqual(packets.encode({"counts": [7], "tail": "abcd"})[4:12], b"\0\7" + bytes(6))
         self.assertFalse(packets.can_encode({"edns": {"options": [["8"]]}}))
 
 
 class Upstream(unittest.TestCase):
-    def test_equal_questions_get_equal_answers_of_all_kinds(self):
+    def test_equal_queries_get_equal_responses_of_all_kinds(self):
         said = set()
         for number in range(200):
             query = packets.encode({"name": "n%d.example" % number})
@@ -125,16 +125,16 @@ class Worlds(unittest.TestCase):
         steps, catalog = worlds.catalog_steps(source, settings)
         return [settings, worlds.dns_config(source), steps] + [worlds.question(source, catalog) for _ in range(40)]
 
-    def test_a_seed_gives_the_same_again(self):
+    def test_a_seed_gives_the_same_queries_again(self):
         for seed in range(20):
             self.assertEqual(json.dumps(self.world(seed)), json.dumps(self.world(seed)))
 
-    def test_every_question_can_be_sent(self):
+    def test_every_generated_query_can_be_encoded(self):
         for seed in range(40):
             for question in self.world(seed)[3:]:
                 self.assertLessEqual(len(packets.encode(json.loads(json.dumps(question)))), 65535)
 
-    def test_all_kinds_are_asked(self):
+    def test_all_kinds_of_query_are_generated(self):
         asked = [question for seed in range(60) for question in self.world(seed)[3:]]
         for member in ("tcp", "edns", "raw", "counts", "tail", "opcode", "class", "more"):
             self.assertTrue(any(member in question for question in asked), member)
@@ -142,12 +142,12 @@ class Worlds(unittest.TestCase):
             self.assertTrue(any(word in question.get("name", "").lower() for question in asked), word)
 
 
-    def test_names_reach_their_limit_and_pass_it(self):
+    def test_generated_names_reach_and_exceed_the_length_limit(self):
         sizes = {len(packets.name(question["name"])) for seed in range(200) for question in self.world(seed)[3:]
                  if "name" in question}
         self.assertLessEqual({255, 256}, sizes)
 
-    def test_the_catalog_changes_in_all_ways(self):
+    def test_all_kinds_of_catalog_change_are_generated(self):
         source = random.Random(1)
         steps, catalog = worlds.catalog_steps(source, worlds.settings(source))
         changes = [worlds.change(source, catalog, steps) for _ in range(200)]
@@ -157,14 +157,14 @@ class Worlds(unittest.TestCase):
 
 
 class Accepted(unittest.TestCase):
-    def test_what_is_accepted_is_narrow(self):
+    def test_an_unlisted_difference_is_not_accepted(self):
         question = {"name": "web.service.consul"}
         settings = {"datacenter": "dc1"}
         for found in ((".rcode", 0, 3), (".answer", "A", ""), (".records.answer", ["a 0 A 1"], ["a 0 A 2"]),
                       (".flags", "qr aa", "qr aa tc"), (".size", [100], [90]), (".rcode", None, 0)):
             self.assertFalse(dns_accepted.explains(question, [], found + (100,), settings), found)
 
-    def test_nodes_without_an_address_are_those_that_have_none(self):
+    def test_nodes_without_an_address_are_recognised(self):
         def step(do, **document):
             return {"do": do, "json": dict(document, Node="n1")}
         plain, check = step("register", Address="10.0.0.1"), step("register", SkipNodeUpdate=True, Check={})

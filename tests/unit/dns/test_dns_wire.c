@@ -40,7 +40,7 @@ static enum dns_verdict parse(struct slice message, struct dns_query *query)
     return verdict;
 }
 
-static void queries_get_the_recorded_verdict(void **state)
+static void queries_get_the_recorded_result(void **state)
 {
     static const struct {
         const char *name;
@@ -190,7 +190,7 @@ static void edns_is_read_and_echoed(void **state)
 }
 
 /* A truncated message may be accepted or rejected, but the parser must never read past its end. */
-static void no_cut_reads_past_the_end(void **state)
+static void a_truncated_message_is_never_read_past_its_end(void **state)
 {
     static const struct slice whole =
         BYTES(HEADER_WITH("\1", "\1", "\2") X1_NODE_CONSUL TYPE_A_IN
@@ -261,7 +261,7 @@ static void texts_become_labels(void **state)
 }
 
 /* RFC 2782 forbids compressing the target of an SRV record, but later names may point to it. */
-static void names_are_compressed_by_what_was_written(void **state)
+static void names_are_compressed_against_earlier_names(void **state)
 {
     struct dns_name domain = {.labels = (const uint8_t *)"\6consul", .size = 7};
     struct dns_name node = {.labels = (const uint8_t *)"\2x1", .size = 3, .parent = &domain};
@@ -354,12 +354,12 @@ static void metadata_become_txt_strings(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(queries_get_the_recorded_verdict),
+        cmocka_unit_test(queries_get_the_recorded_result),
         cmocka_unit_test(edns_is_read_and_echoed),
-        cmocka_unit_test(no_cut_reads_past_the_end),
+        cmocka_unit_test(a_truncated_message_is_never_read_past_its_end),
         cmocka_unit_test(compressed_names_are_followed_backwards),
         cmocka_unit_test(texts_become_labels),
-        cmocka_unit_test(names_are_compressed_by_what_was_written),
+        cmocka_unit_test(names_are_compressed_against_earlier_names),
         cmocka_unit_test(a_record_that_does_not_fit_leaves_no_trace),
         cmocka_unit_test(metadata_become_txt_strings),
     };

@@ -232,7 +232,7 @@ static void a_store_in_memory_leaves_nothing(void **state)
 
 /* A store is closed cleanly, then reopened by a process that gets killed. The earlier clean close
  * must no longer count, so the store must be wiped after a reboot. */
-static void opening_ends_being_clean(void **state)
+static void opening_clears_the_clean_flag(void **state)
 {
     struct fixture fixture;
 
@@ -377,7 +377,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_killed_process_loses_no_commit),
         cmocka_unit_test(a_store_of_another_boot_is_wiped_unless_closed),
         cmocka_unit_test(a_store_in_memory_leaves_nothing),
-        cmocka_unit_test(opening_ends_being_clean),
+        cmocka_unit_test(opening_clears_the_clean_flag),
         cmocka_unit_test(a_full_disk_loses_no_commit),
         cmocka_unit_test(a_copied_file_is_not_trusted),
         cmocka_unit_test(a_bad_mark_is_not_trusted),

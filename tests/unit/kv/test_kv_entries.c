@@ -25,7 +25,7 @@ static void run_story(const struct story_line *lines, size_t count)
     story_end(&story);
 }
 
-static void a_write_keeps_create_and_moves_modify(void **state)
+static void a_write_keeps_create_index_and_advances_modify_index(void **state)
 {
     static const struct story_line lines[] = {
         {"get a", "none"},       {"index", "0"},
@@ -59,7 +59,7 @@ static void an_identical_write_changes_nothing(void **state)
     STORY(lines);
 }
 
-static void cas_needs_the_very_index(void **state)
+static void cas_needs_the_exact_index(void **state)
 {
     static const struct story_line lines[] = {
         {"cas 5 a 1", "no"},
@@ -77,7 +77,7 @@ static void cas_needs_the_very_index(void **state)
 }
 
 /* Conformance scenarios: kv-lock-index-counts, kv-release-sets-value. */
-static void lock_index_counts_grants_from_free(void **state)
+static void lock_index_counts_acquisitions_of_a_free_lock(void **state)
 {
     static const struct story_line lines[] = {
         {"lock A l 1 5", "yes !l"},
@@ -154,7 +154,7 @@ static void a_plain_write_keeps_the_lock_but_resets_lock_index(void **state)
 }
 
 /* Conformance scenarios: kv-delete-while-locked, kv-recreate-after-delete. */
-static void a_deleted_lock_starts_anew(void **state)
+static void a_deleted_lock_starts_from_scratch(void **state)
 {
     static const struct story_line lines[] = {
         {"lock A l 1", "yes !l"}, {"delete l", "yes !l"},
@@ -168,7 +168,7 @@ static void a_deleted_lock_starts_anew(void **state)
     STORY(lines);
 }
 
-static void clearing_a_lock_keeps_the_rest(void **state)
+static void clearing_a_lock_keeps_the_other_fields(void **state)
 {
     static const struct story_line lines[] = {
         {"clear l", "no"},
@@ -185,7 +185,7 @@ static void clearing_a_lock_keeps_the_rest(void **state)
 }
 
 /* Conformance scenarios: kv-delete, kv-delete-cas. */
-static void deletes_of_what_is_missing_change_nothing(void **state)
+static void deleting_missing_keys_changes_nothing(void **state)
 {
     static const struct story_line lines[] = {
         {"set a 1", "yes !a"},        {"delete b", "yes"},       {"delete-prefix b", "yes"},
@@ -199,7 +199,7 @@ static void deletes_of_what_is_missing_change_nothing(void **state)
 }
 
 /* Conformance scenarios: kv-delete-recurse, kv-delete-plain-keeps-children. */
-static void a_prefix_is_bytes_not_elements(void **state)
+static void a_prefix_matches_bytes_not_path_elements(void **state)
 {
     static const struct story_line lines[] = {
         {"set a 1", "yes !a"},
@@ -281,7 +281,7 @@ static uint64_t many_count(struct story *story, enum store_table table)
     return count;
 }
 
-static void deleting_many_keys_notes_each(void **state)
+static void deleting_many_keys_records_each_change(void **state)
 {
     struct story story;
     enum store_topic topic;
@@ -422,19 +422,19 @@ static void a_full_store_releases_and_deletes(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_write_keeps_create_and_moves_modify),
+        cmocka_unit_test(a_write_keeps_create_index_and_advances_modify_index),
         cmocka_unit_test(an_identical_write_changes_nothing),
-        cmocka_unit_test(cas_needs_the_very_index),
-        cmocka_unit_test(lock_index_counts_grants_from_free),
+        cmocka_unit_test(cas_needs_the_exact_index),
+        cmocka_unit_test(lock_index_counts_acquisitions_of_a_free_lock),
         cmocka_unit_test(a_held_lock_is_not_granted),
         cmocka_unit_test(only_the_holder_unlocks),
         cmocka_unit_test(a_plain_write_keeps_the_lock_but_resets_lock_index),
-        cmocka_unit_test(a_deleted_lock_starts_anew),
-        cmocka_unit_test(clearing_a_lock_keeps_the_rest),
-        cmocka_unit_test(deletes_of_what_is_missing_change_nothing),
-        cmocka_unit_test(a_prefix_is_bytes_not_elements),
+        cmocka_unit_test(a_deleted_lock_starts_from_scratch),
+        cmocka_unit_test(clearing_a_lock_keeps_the_other_fields),
+        cmocka_unit_test(deleting_missing_keys_changes_nothing),
+        cmocka_unit_test(a_prefix_matches_bytes_not_path_elements),
         cmocka_unit_test(deletions_are_remembered_until_reaped),
-        cmocka_unit_test(deleting_many_keys_notes_each),
+        cmocka_unit_test(deleting_many_keys_records_each_change),
         cmocka_unit_test(reaping_many_tombstones_leaves_later_ones),
         cmocka_unit_test(a_damaged_record_is_an_error),
         cmocka_unit_test(a_full_store_releases_and_deletes),

@@ -73,7 +73,7 @@ static void list_all(struct store_txn *txn, const char *prefix, struct buffer *n
     buffer_deinit(&name);
 }
 
-static void steps_miss_and_repeat_nothing(void **state)
+static void a_listing_in_steps_misses_and_repeats_nothing(void **state)
 {
     static const struct {
         const char *prefix;
@@ -120,7 +120,7 @@ static void steps_miss_and_repeat_nothing(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(steps_miss_and_repeat_nothing),
+        cmocka_unit_test(a_listing_in_steps_misses_and_repeats_nothing),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

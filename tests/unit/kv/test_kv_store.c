@@ -183,7 +183,7 @@ static void step(struct store_txn *txn, struct model *model, uint64_t *seed)
     }
 }
 
-static void tables_are_sorted_arrays(void **state)
+static void tables_behave_like_sorted_arrays(void **state)
 {
     (void)state;
     for (uint64_t run = 1; run <= 6; run++) {
@@ -246,7 +246,7 @@ static void an_emptied_table_has_no_pages_left(void **state)
     model_free(model);
 }
 
-static void tables_are_apart(void **state)
+static void tables_are_independent(void **state)
 {
     struct fixture fixture;
     struct store_txn txn;
@@ -370,7 +370,7 @@ static void scans_nest_and_survive_renewal(void **state)
     fixture_deinit(&fixture);
 }
 
-static void changes_are_noted_in_order(void **state)
+static void changes_are_recorded_in_order(void **state)
 {
     static const struct {
         enum store_topic topic;
@@ -409,7 +409,7 @@ static void changes_are_noted_in_order(void **state)
     fixture_deinit(&fixture);
 }
 
-static void indexes_are_kept_by_name(void **state)
+static void indexes_are_stored_by_name(void **state)
 {
     struct fixture fixture;
     struct store_txn txn;
@@ -624,7 +624,7 @@ static void a_lowered_limit_refuses_and_can_be_emptied(void **state)
 /* The file lock.mdb, which holds LMDB's table of readers, must have all its disk blocks allocated.
  * LMDB maps the file into memory, so touching an unallocated page on a full disk would kill the
  * process with SIGBUS. */
-static void the_table_of_readers_has_its_blocks(void **state)
+static void the_lock_file_is_fully_allocated(void **state)
 {
     struct fixture fixture;
     char path[4096];
@@ -642,7 +642,7 @@ static void the_table_of_readers_has_its_blocks(void **state)
 /* A full store must still accept writes to its bookkeeping tables, such as those for indexes,
  * tombstones and lock-delays. Deleting a key or ending a session writes to those tables, and would
  * otherwise be impossible. */
-static void a_full_store_takes_bookkeeping_only(void **state)
+static void a_full_store_accepts_only_bookkeeping_writes(void **state)
 {
     struct fixture fixture;
     struct store_txn txn;
@@ -773,7 +773,7 @@ static void readers_in_threads_see_whole_commits(void **state)
 
 /* --- opening --- */
 
-static void a_folder_that_cannot_be_made_is_told(void **state)
+static void a_directory_that_cannot_be_created_is_reported(void **state)
 {
     const struct store_options options = {.dir = "/proc/nothing/here"};
     struct store *store = NULL;
@@ -805,7 +805,7 @@ static void a_store_in_use_is_refused(void **state)
 
 /* A data file that is not an LMDB database is wiped. The server then rebuilds the state from the
  * Raft log. */
-static void a_file_that_is_no_database_is_wiped(void **state)
+static void a_file_that_is_not_a_database_is_wiped(void **state)
 {
     struct fixture fixture;
     char path[128];
@@ -922,26 +922,26 @@ static void a_file_that_is_mostly_free_shrinks_at_the_next_open(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(tables_are_sorted_arrays),
+        cmocka_unit_test(tables_behave_like_sorted_arrays),
         cmocka_unit_test(an_emptied_table_has_no_pages_left),
-        cmocka_unit_test(tables_are_apart),
+        cmocka_unit_test(tables_are_independent),
         cmocka_unit_test(an_aborted_transaction_changes_nothing),
         cmocka_unit_test(a_reader_sees_one_state_until_renewed),
         cmocka_unit_test(scans_nest_and_survive_renewal),
-        cmocka_unit_test(changes_are_noted_in_order),
-        cmocka_unit_test(indexes_are_kept_by_name),
+        cmocka_unit_test(changes_are_recorded_in_order),
+        cmocka_unit_test(indexes_are_stored_by_name),
         cmocka_unit_test(equal_states_have_equal_checksums),
         cmocka_unit_test(different_states_have_different_checksums),
         cmocka_unit_test(a_full_store_reads_and_can_be_emptied),
         cmocka_unit_test(a_lowered_limit_refuses_and_can_be_emptied),
         cmocka_unit_test(a_file_that_is_mostly_free_shrinks_at_the_next_open),
-        cmocka_unit_test(the_table_of_readers_has_its_blocks),
-        cmocka_unit_test(a_full_store_takes_bookkeeping_only),
+        cmocka_unit_test(the_lock_file_is_fully_allocated),
+        cmocka_unit_test(a_full_store_accepts_only_bookkeeping_writes),
         cmocka_unit_test(a_failed_transaction_does_not_commit),
         cmocka_unit_test(readers_in_threads_see_whole_commits),
-        cmocka_unit_test(a_folder_that_cannot_be_made_is_told),
+        cmocka_unit_test(a_directory_that_cannot_be_created_is_reported),
         cmocka_unit_test(a_store_in_use_is_refused),
-        cmocka_unit_test(a_file_that_is_no_database_is_wiped),
+        cmocka_unit_test(a_file_that_is_not_a_database_is_wiped),
         cmocka_unit_test(a_savepoint_is_undone_or_kept_as_a_whole),
         cmocka_unit_test(every_error_has_its_text),
     };

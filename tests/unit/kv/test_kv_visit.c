@@ -64,7 +64,7 @@ static void fill(struct store_txn *txn)
     check_ok(store_put(txn, STORE_TOMBSTONE, SLICE_LITERAL("q"), SLICE_LITERAL("behind")));
 }
 
-static void every_record_of_the_prefix_comes_once_though_the_visitor_writes(void **state)
+static void every_record_is_visited_once_although_the_visitor_writes(void **state)
 {
     struct fixture fixture;
     struct store_txn txn;
@@ -103,7 +103,7 @@ static void a_visit_ends_with_the_first_failure(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_record_of_the_prefix_comes_once_though_the_visitor_writes),
+        cmocka_unit_test(every_record_is_visited_once_although_the_visitor_writes),
         cmocka_unit_test(a_visit_ends_with_the_first_failure),
     };
 

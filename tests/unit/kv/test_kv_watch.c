@@ -124,7 +124,7 @@ static void a_change_wakes_its_key_and_prefixes(void **state)
     }
 }
 
-static void a_whole_table_is_the_empty_key(void **state)
+static void the_empty_key_watches_a_whole_topic(void **state)
 {
     struct watch_table *table;
     struct waiter waiter;
@@ -168,7 +168,7 @@ static void many_changes_wake_a_waiter_once(void **state)
 
 /* A callback may remove any watch: its own, another one on the same key, one on the key that is
  * processed next, or one that the commit does not affect. */
-static void a_callback_may_remove_anybody(void **state)
+static void a_callback_may_remove_any_watch(void **state)
 {
     (void)state;
     for (int removed = 0; removed < 5; removed++) {
@@ -198,7 +198,7 @@ static void a_callback_may_remove_anybody(void **state)
     }
 }
 
-static void waking_all_wakes_all(void **state)
+static void wake_all_wakes_every_watch(void **state)
 {
     enum { COUNT = 300 };
     struct watch_table *table;
@@ -304,7 +304,7 @@ static void the_table_wakes_as_a_plain_list_would(void **state)
 
 /* Adds 10,000 watches on one key and 10,000 on separate keys. The cost of changing an unrelated key
  * must not depend on the number of watches. Removing the watches must be cheap in any order. */
-static void ten_thousand_wait_cheaply(void **state)
+static void a_change_is_cheap_with_ten_thousand_watches(void **state)
 {
     enum { COUNT = 10000 };
     struct watch_table *table;
@@ -339,12 +339,12 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_change_wakes_its_key_and_prefixes),
-        cmocka_unit_test(a_whole_table_is_the_empty_key),
+        cmocka_unit_test(the_empty_key_watches_a_whole_topic),
         cmocka_unit_test(many_changes_wake_a_waiter_once),
-        cmocka_unit_test(a_callback_may_remove_anybody),
-        cmocka_unit_test(waking_all_wakes_all),
+        cmocka_unit_test(a_callback_may_remove_any_watch),
+        cmocka_unit_test(wake_all_wakes_every_watch),
         cmocka_unit_test(the_table_wakes_as_a_plain_list_would),
-        cmocka_unit_test(ten_thousand_wait_cheaply),
+        cmocka_unit_test(a_change_is_cheap_with_ten_thousand_watches),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -29,7 +29,7 @@ static struct raft_configuration sample(size_t count, uint8_t info_size)
     return configuration;
 }
 
-static void test_what_is_written_is_read(void **state)
+static void test_a_configuration_round_trips(void **state)
 {
     static const uint8_t info_sizes[] = {0, 1, RAFT_SERVER_INFO_BYTES_MAX};
 
@@ -61,7 +61,7 @@ static int decode_copy(const uint8_t *bytes, size_t size, struct raft_configurat
     return rc;
 }
 
-static void test_every_cut_is_refused(void **state)
+static void test_every_truncation_is_refused(void **state)
 {
     const struct raft_configuration configuration = sample(3, 5);
     struct raft_configuration decoded;
@@ -78,7 +78,7 @@ static void test_every_cut_is_refused(void **state)
 
 /* Each configuration has exactly one encoding, so any accepted input must encode to the same bytes
  * again. */
-static void test_every_flipped_bit_is_refused_or_has_a_meaning(void **state)
+static void test_every_flipped_bit_is_refused_or_reencodes_identically(void **state)
 {
     const struct raft_configuration configuration = sample(3, 5);
     struct raft_configuration decoded;
@@ -136,9 +136,9 @@ static void test_impossible_sets_are_refused(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_what_is_written_is_read),
-        cmocka_unit_test(test_every_cut_is_refused),
-        cmocka_unit_test(test_every_flipped_bit_is_refused_or_has_a_meaning),
+        cmocka_unit_test(test_a_configuration_round_trips),
+        cmocka_unit_test(test_every_truncation_is_refused),
+        cmocka_unit_test(test_every_flipped_bit_is_refused_or_reencodes_identically),
         cmocka_unit_test(test_impossible_sets_are_refused),
     };
 

@@ -125,7 +125,7 @@ static void test_recovered_state_that_contradicts_itself_is_refused(void **state
     }
 }
 
-static void test_persisted_of_a_write_never_given_is_refused(void **state)
+static void test_persisted_is_refused_for_an_unknown_write(void **state)
 {
     struct core core;
     struct raft_event event = {.type = RAFT_EVENT_PERSISTED, .sequence = 1};
@@ -138,7 +138,7 @@ static void test_persisted_of_a_write_never_given_is_refused(void **state)
     core_deinit(&core);
 }
 
-static void test_contact_and_progress_are_told(void **state)
+static void test_contact_and_progress_are_reported(void **state)
 {
     struct core core;
     struct raft_progress progress;
@@ -251,7 +251,7 @@ static void test_no_bytes_of_an_untrusted_peer_trip_an_assertion(void **state)
 /* Regression test: a single message with the highest possible term left the cluster without a
  * leader permanently. Every server adopted that term, so no higher term was left for an
  * election. */
-static void test_a_term_that_no_cluster_reaches_is_not_believed(void **state)
+static void test_an_impossibly_high_term_is_rejected(void **state)
 {
     static const struct {
         const char *name;
@@ -288,11 +288,11 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_bootstrap_writes_entry_one_of_term_one),
         cmocka_unit_test(test_bootstrap_needs_a_configuration_with_this_server),
         cmocka_unit_test(test_recovered_state_that_contradicts_itself_is_refused),
-        cmocka_unit_test(test_persisted_of_a_write_never_given_is_refused),
-        cmocka_unit_test(test_contact_and_progress_are_told),
+        cmocka_unit_test(test_persisted_is_refused_for_an_unknown_write),
+        cmocka_unit_test(test_contact_and_progress_are_reported),
         cmocka_unit_test(test_quorum_value_is_what_a_majority_reaches),
         cmocka_unit_test(test_no_bytes_of_an_untrusted_peer_trip_an_assertion),
-        cmocka_unit_test(test_a_term_that_no_cluster_reaches_is_not_believed),
+        cmocka_unit_test(test_an_impossibly_high_term_is_rejected),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

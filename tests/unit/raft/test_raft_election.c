@@ -54,7 +54,7 @@ static void test_timeouts_come_from_the_seed_alone(void **state)
     assert_int_not_equal(due_ms[0], due_ms[2]);
 }
 
-static void test_pre_vote_asks_for_the_next_term_and_stores_nothing(void **state)
+static void test_pre_vote_requests_the_next_term_and_stores_nothing(void **state)
 {
     struct core core;
 
@@ -125,7 +125,7 @@ static void test_pre_vote_refusal_carries_the_higher_term_which_is_adopted(void 
     core_deinit(&core);
 }
 
-static void test_candidate_asks_for_votes_when_its_own_is_durable(void **state)
+static void test_candidate_requests_votes_once_its_own_is_durable(void **state)
 {
     struct core core;
 
@@ -155,7 +155,7 @@ static void test_candidate_asks_for_votes_when_its_own_is_durable(void **state)
 
 /* Guards against a known Raft bug: a server grants a vote before it is on disk, restarts, and votes
  * again in the same term. */
-static void test_vote_is_answered_when_term_and_vote_are_durable(void **state)
+static void test_vote_is_sent_once_term_and_vote_are_durable(void **state)
 {
     struct core core;
 
@@ -268,7 +268,7 @@ static void test_leader_refuses_elections(void **state)
     core_deinit(&core);
 }
 
-static void test_vote_goes_to_logs_that_have_all_of_ours(void **state)
+static void test_vote_goes_only_to_up_to_date_logs(void **state)
 {
     static const struct {
         const char *name;
@@ -301,7 +301,7 @@ static void test_vote_goes_to_logs_that_have_all_of_ours(void **state)
 
 /* Guards against a known Raft bug: a non-voter, or a server outside the configuration, starts
  * elections. */
-static void test_without_a_vote_nobody_campaigns(void **state)
+static void test_non_voters_do_not_campaign(void **state)
 {
     static const struct core_start starts[] = {
         {.servers = 0},
@@ -333,7 +333,7 @@ static void test_without_a_vote_nobody_campaigns(void **state)
 
 /* Guards against a known Raft bug: a server that returns with a higher term rejects the leader
  * forever and never rejoins. */
-static void test_leader_follows_a_higher_term_in_an_answer(void **state)
+static void test_leader_adopts_a_higher_term_from_a_response(void **state)
 {
     struct core core;
 
@@ -378,7 +378,7 @@ static void test_leader_without_a_quorum_steps_down_in_time(void **state)
     core_deinit(&core);
 }
 
-static void test_leader_that_one_of_two_followers_answers_stays(void **state)
+static void test_leader_stays_while_one_of_two_followers_responds(void **state)
 {
     struct core core;
 
@@ -462,21 +462,21 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_campaign_starts_exactly_at_the_deadline),
         cmocka_unit_test(test_timeouts_come_from_the_seed_alone),
-        cmocka_unit_test(test_pre_vote_asks_for_the_next_term_and_stores_nothing),
+        cmocka_unit_test(test_pre_vote_requests_the_next_term_and_stores_nothing),
         cmocka_unit_test(test_pre_vote_never_changes_term_or_vote),
         cmocka_unit_test(test_pre_vote_refusal_carries_the_higher_term_which_is_adopted),
-        cmocka_unit_test(test_candidate_asks_for_votes_when_its_own_is_durable),
-        cmocka_unit_test(test_vote_is_answered_when_term_and_vote_are_durable),
+        cmocka_unit_test(test_candidate_requests_votes_once_its_own_is_durable),
+        cmocka_unit_test(test_vote_is_sent_once_term_and_vote_are_durable),
         cmocka_unit_test(test_vote_owed_in_an_older_term_is_forgotten),
         cmocka_unit_test(test_stored_vote_holds_after_a_restart),
         cmocka_unit_test(test_voters_refuse_while_they_hear_a_leader),
         cmocka_unit_test(test_voters_refuse_for_a_time_after_their_start),
         cmocka_unit_test(test_leader_refuses_elections),
-        cmocka_unit_test(test_vote_goes_to_logs_that_have_all_of_ours),
-        cmocka_unit_test(test_without_a_vote_nobody_campaigns),
-        cmocka_unit_test(test_leader_follows_a_higher_term_in_an_answer),
+        cmocka_unit_test(test_vote_goes_only_to_up_to_date_logs),
+        cmocka_unit_test(test_non_voters_do_not_campaign),
+        cmocka_unit_test(test_leader_adopts_a_higher_term_from_a_response),
         cmocka_unit_test(test_leader_without_a_quorum_steps_down_in_time),
-        cmocka_unit_test(test_leader_that_one_of_two_followers_answers_stays),
+        cmocka_unit_test(test_leader_stays_while_one_of_two_followers_responds),
         cmocka_unit_test(test_cluster_of_one_leads_at_once_and_commits_what_is_durable),
         cmocka_unit_test(test_last_voter_of_two_honours_the_others_lease_after_its_start),
     };

@@ -84,7 +84,7 @@ static void test_a_lost_leaders_lease_is_honoured_to_its_end(void **state)
     core_deinit(&core);
 }
 
-static void test_who_still_hears_the_leader_refuses_to_replace_it(void **state)
+static void test_a_follower_that_hears_the_leader_refuses_to_replace_it(void **state)
 {
     struct core core;
 
@@ -118,7 +118,7 @@ static void test_a_leader_that_campaigns_is_treated_as_lost(void **state)
     core_deinit(&core);
 }
 
-static void test_hearing_the_leader_again_takes_the_loss_back(void **state)
+static void test_hearing_the_leader_again_cancels_the_early_election(void **state)
 {
     struct core core;
 
@@ -134,7 +134,7 @@ static void test_hearing_the_leader_again_takes_the_loss_back(void **state)
     core_deinit(&core);
 }
 
-static void test_losing_another_server_than_the_leader_means_nothing(void **state)
+static void test_losing_a_connection_to_a_follower_changes_nothing(void **state)
 {
     struct core core;
     const raft_id others[] = {0, 1, 3, 77};
@@ -158,7 +158,7 @@ static void test_losing_another_server_than_the_leader_means_nothing(void **stat
 /* After the leader is lost, two followers may consider its lease expired at slightly different
  * times. The earlier one starts a pre-vote, which the later one still refuses. The earlier follower
  * must then retry soon instead of waiting for an election timeout. */
-static void test_a_refused_candidate_of_a_lost_leader_asks_again_soon(void **state)
+static void test_a_refused_candidate_retries_soon_after_a_lost_leader(void **state)
 {
     struct core core;
 
@@ -184,7 +184,7 @@ static void test_a_refused_candidate_of_a_lost_leader_asks_again_soon(void **sta
     core_deinit(&core);
 }
 
-static void test_a_granted_pre_vote_lets_the_faster_one_try_first(void **state)
+static void test_granting_a_pre_vote_postpones_the_own_campaign(void **state)
 {
     struct core core;
 
@@ -229,7 +229,7 @@ static void test_transfer_waits_until_the_target_has_everything(void **state)
 
 /* Guards against a known Raft bug: proposals that the leader accepts after sending TIMEOUT_NOW are
  * lost or committed twice. */
-static void test_transfer_accepts_no_proposals_until_it_is_given_up(void **state)
+static void test_transfer_accepts_no_proposals_until_it_is_aborted(void **state)
 {
     struct core core;
 
@@ -269,7 +269,7 @@ static void test_transfer_without_a_target_takes_the_longest_log(void **state)
 /* If two followers have equally complete logs, a leadership transfer must choose the one that
  * responded last. In an idle cluster, that is the only way to tell a live follower from one that
  * has just died. */
-static void test_transfer_among_equals_takes_who_was_heard_last(void **state)
+static void test_transfer_among_equals_chooses_the_last_to_respond(void **state)
 {
     (void)state;
     for (raft_id dead = 2; dead <= 3; dead++) {
@@ -291,7 +291,7 @@ static void test_transfer_among_equals_takes_who_was_heard_last(void **state)
     }
 }
 
-static void test_transfer_without_a_target_avoids_whom_the_host_names(void **state)
+static void test_transfer_without_a_target_skips_excluded_servers(void **state)
 {
     const raft_id avoid[] = {3, 2};
     struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .avoid = avoid, .avoid_count = 2};
@@ -312,7 +312,7 @@ static void test_transfer_without_a_target_avoids_whom_the_host_names(void **sta
     core_deinit(&core);
 }
 
-static void test_transfer_to_nobody_is_refused(void **state)
+static void test_transfer_without_a_valid_target_is_refused(void **state)
 {
     struct core core;
 
@@ -355,7 +355,7 @@ static void test_transfer_gives_the_lease_up_for_the_rest_of_the_term(void **sta
     core_deinit(&core);
 }
 
-static void test_the_target_campaigns_at_once_and_says_why(void **state)
+static void test_the_target_campaigns_at_once_with_the_transfer_flag(void **state)
 {
     struct core core;
 
@@ -425,7 +425,7 @@ static void test_a_server_without_a_vote_does_not_take_over(void **state)
     core_deinit(&core);
 }
 
-static void test_voters_do_not_protect_a_leader_from_its_own_wish(void **state)
+static void test_voters_grant_a_transfer_vote_despite_the_lease(void **state)
 {
     struct core core;
     struct raft_message request = pre_vote_request(3, 2);
@@ -455,23 +455,23 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_lost_leader_is_replaced_as_soon_as_its_lease_is_over),
         cmocka_unit_test(test_a_lost_leaders_lease_is_honoured_to_its_end),
-        cmocka_unit_test(test_who_still_hears_the_leader_refuses_to_replace_it),
+        cmocka_unit_test(test_a_follower_that_hears_the_leader_refuses_to_replace_it),
         cmocka_unit_test(test_a_leader_that_campaigns_is_treated_as_lost),
-        cmocka_unit_test(test_hearing_the_leader_again_takes_the_loss_back),
-        cmocka_unit_test(test_losing_another_server_than_the_leader_means_nothing),
-        cmocka_unit_test(test_a_refused_candidate_of_a_lost_leader_asks_again_soon),
-        cmocka_unit_test(test_a_granted_pre_vote_lets_the_faster_one_try_first),
+        cmocka_unit_test(test_hearing_the_leader_again_cancels_the_early_election),
+        cmocka_unit_test(test_losing_a_connection_to_a_follower_changes_nothing),
+        cmocka_unit_test(test_a_refused_candidate_retries_soon_after_a_lost_leader),
+        cmocka_unit_test(test_granting_a_pre_vote_postpones_the_own_campaign),
         cmocka_unit_test(test_transfer_waits_until_the_target_has_everything),
-        cmocka_unit_test(test_transfer_accepts_no_proposals_until_it_is_given_up),
+        cmocka_unit_test(test_transfer_accepts_no_proposals_until_it_is_aborted),
         cmocka_unit_test(test_transfer_without_a_target_takes_the_longest_log),
-        cmocka_unit_test(test_transfer_among_equals_takes_who_was_heard_last),
-        cmocka_unit_test(test_transfer_without_a_target_avoids_whom_the_host_names),
-        cmocka_unit_test(test_transfer_to_nobody_is_refused),
+        cmocka_unit_test(test_transfer_among_equals_chooses_the_last_to_respond),
+        cmocka_unit_test(test_transfer_without_a_target_skips_excluded_servers),
+        cmocka_unit_test(test_transfer_without_a_valid_target_is_refused),
         cmocka_unit_test(test_transfer_gives_the_lease_up_for_the_rest_of_the_term),
-        cmocka_unit_test(test_the_target_campaigns_at_once_and_says_why),
+        cmocka_unit_test(test_the_target_campaigns_at_once_with_the_transfer_flag),
         cmocka_unit_test(test_a_stale_or_foreign_request_to_take_over_is_ignored),
         cmocka_unit_test(test_a_server_without_a_vote_does_not_take_over),
-        cmocka_unit_test(test_voters_do_not_protect_a_leader_from_its_own_wish),
+        cmocka_unit_test(test_voters_grant_a_transfer_vote_despite_the_lease),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

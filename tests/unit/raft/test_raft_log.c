@@ -49,7 +49,7 @@ static void compare(const struct raft_log *log, const struct plain_log *plain)
     }
 }
 
-static void test_runs_say_the_same_as_an_array(void **state)
+static void test_term_runs_agree_with_a_plain_array(void **state)
 {
     uint64_t random = 1;
 
@@ -96,7 +96,7 @@ static void test_runs_say_the_same_as_an_array(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_runs_say_the_same_as_an_array),
+        cmocka_unit_test(test_term_runs_agree_with_a_plain_array),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -145,7 +145,7 @@ static void test_changes_that_skip_a_step_are_refused(void **state)
 /* Guards against a known Raft bug (the erratum of 2015): single-server changes by leaders of
  * different terms can have disjoint quorums. The later leader must first commit an entry of its own
  * term. */
-static void test_no_change_before_the_terms_first_commit(void **state)
+static void test_no_change_before_the_first_commit_of_the_term(void **state)
 {
     struct core core;
 
@@ -175,7 +175,7 @@ static void test_no_change_while_another_is_not_committed(void **state)
     core_deinit(&core);
 }
 
-static void test_changes_are_for_leaders_that_are_not_handing_over(void **state)
+static void test_changes_need_a_leader_that_is_not_transferring(void **state)
 {
     struct core core;
 
@@ -224,7 +224,7 @@ static void test_a_leader_that_removes_itself_steps_down_after_the_commit(void *
  * a cluster of two, the leader removes itself but loses leadership before the other server has that
  * entry. The former leader has the longer log, so it will not vote for the other server. It must
  * therefore stand for election once more. */
-static void test_a_server_that_took_itself_out_stands_until_that_is_committed(void **state)
+static void test_a_self_removed_server_campaigns_until_its_removal_commits(void **state)
 {
     struct core core;
 
@@ -273,7 +273,7 @@ static void test_the_last_other_voter_can_be_removed(void **state)
     core_deinit(&core);
 }
 
-static void test_a_removed_server_is_sent_nothing_and_not_listened_to(void **state)
+static void test_a_removed_server_is_sent_nothing_and_ignored(void **state)
 {
     struct core core;
 
@@ -292,7 +292,7 @@ static void test_a_removed_server_is_sent_nothing_and_not_listened_to(void **sta
 
 /* Guards against a known Raft bug: a server that does not know of its removal disrupts the others
  * by starting elections. */
-static void test_a_removed_server_disturbs_nobody(void **state)
+static void test_a_removed_server_disrupts_no_election(void **state)
 {
     struct core core;
 
@@ -343,14 +343,14 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_server_joins_without_a_vote_and_is_given_one),
         cmocka_unit_test(test_a_server_without_a_vote_does_not_count),
         cmocka_unit_test(test_changes_that_skip_a_step_are_refused),
-        cmocka_unit_test(test_no_change_before_the_terms_first_commit),
+        cmocka_unit_test(test_no_change_before_the_first_commit_of_the_term),
         cmocka_unit_test(test_no_change_while_another_is_not_committed),
-        cmocka_unit_test(test_changes_are_for_leaders_that_are_not_handing_over),
+        cmocka_unit_test(test_changes_need_a_leader_that_is_not_transferring),
         cmocka_unit_test(test_a_leader_that_removes_itself_steps_down_after_the_commit),
-        cmocka_unit_test(test_a_server_that_took_itself_out_stands_until_that_is_committed),
+        cmocka_unit_test(test_a_self_removed_server_campaigns_until_its_removal_commits),
         cmocka_unit_test(test_the_last_other_voter_can_be_removed),
-        cmocka_unit_test(test_a_removed_server_is_sent_nothing_and_not_listened_to),
-        cmocka_unit_test(test_a_removed_server_disturbs_nobody),
+        cmocka_unit_test(test_a_removed_server_is_sent_nothing_and_ignored),
+        cmocka_unit_test(test_a_removed_server_disrupts_no_election),
         cmocka_unit_test(test_progress_of_the_others_survives_a_change),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

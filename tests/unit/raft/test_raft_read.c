@@ -165,7 +165,7 @@ static void test_reads_fail_when_leadership_is_lost_or_absent(void **state)
 
 /* A leader that was paused for several election timeouts may receive a read before it processes any
  * timer. It must step down and reject the read. */
-static void test_leader_that_was_stopped_serves_nothing(void **state)
+static void test_paused_leader_serves_no_reads(void **state)
 {
     struct core core;
 
@@ -178,7 +178,7 @@ static void test_leader_that_was_stopped_serves_nothing(void **state)
     core_deinit(&core);
 }
 
-static void test_waiting_reads_have_a_bound(void **state)
+static void test_waiting_reads_are_limited(void **state)
 {
     struct core core;
 
@@ -220,8 +220,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_lease_counts_from_the_start_of_the_round),
         cmocka_unit_test(test_five_servers_need_two_others_for_a_lease),
         cmocka_unit_test(test_reads_fail_when_leadership_is_lost_or_absent),
-        cmocka_unit_test(test_leader_that_was_stopped_serves_nothing),
-        cmocka_unit_test(test_waiting_reads_have_a_bound),
+        cmocka_unit_test(test_paused_leader_serves_no_reads),
+        cmocka_unit_test(test_waiting_reads_are_limited),
         cmocka_unit_test(test_cluster_of_one_reads_at_once),
     };
 

@@ -219,7 +219,7 @@ static void test_probe_is_repeated_by_heartbeats_without_entries(void **state)
     core_deinit(&core);
 }
 
-static void test_proposals_are_refused_elsewhere_and_in_excess(void **state)
+static void test_proposals_are_refused_on_followers_and_over_the_limit(void **state)
 {
     struct core core;
 
@@ -340,7 +340,7 @@ static void test_nothing_is_applied_before_it_is_durable(void **state)
 /* Guards against a known Raft bug: the completion of an old write acknowledges a newer entry at the
  * same index. In this test, the first write stores an entry, the second replaces it, and the third
  * restores the original. The entry is durable only when the third write has completed. */
-static void test_old_writes_do_not_vouch_for_entries_truncated_since(void **state)
+static void test_old_writes_do_not_acknowledge_entries_truncated_since(void **state)
 {
     struct core core;
     uint64_t writes[3];
@@ -367,7 +367,7 @@ static void test_old_writes_do_not_vouch_for_entries_truncated_since(void **stat
     core_deinit(&core);
 }
 
-static void test_more_writes_under_way_than_are_told_apart(void **state)
+static void test_durable_index_stays_correct_with_many_writes_in_flight(void **state)
 {
     struct core core;
 
@@ -524,14 +524,14 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_refusal_makes_the_leader_probe_from_the_hint),
         cmocka_unit_test(test_whole_terms_are_skipped_on_both_sides),
         cmocka_unit_test(test_probe_is_repeated_by_heartbeats_without_entries),
-        cmocka_unit_test(test_proposals_are_refused_elsewhere_and_in_excess),
+        cmocka_unit_test(test_proposals_are_refused_on_followers_and_over_the_limit),
         cmocka_unit_test(test_entries_are_acknowledged_when_durable_and_heartbeats_at_once),
         cmocka_unit_test(test_late_requests_truncate_nothing),
         cmocka_unit_test(test_conflict_is_replaced_from_where_it_begins),
         cmocka_unit_test(test_follower_commits_no_further_than_it_has_verified),
         cmocka_unit_test(test_nothing_is_applied_before_it_is_durable),
-        cmocka_unit_test(test_old_writes_do_not_vouch_for_entries_truncated_since),
-        cmocka_unit_test(test_more_writes_under_way_than_are_told_apart),
+        cmocka_unit_test(test_old_writes_do_not_acknowledge_entries_truncated_since),
+        cmocka_unit_test(test_durable_index_stays_correct_with_many_writes_in_flight),
         cmocka_unit_test(test_contradictions_are_refused_without_a_change),
         cmocka_unit_test(test_contradiction_where_the_log_was_compacted_is_refused),
         cmocka_unit_test(test_deposed_leader_keeps_its_log),

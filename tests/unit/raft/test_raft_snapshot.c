@@ -118,7 +118,7 @@ static void test_the_whole_log_can_be_compacted(void **state)
 
 /* A leadership transfer must not choose a follower that needs a snapshot to catch up. Fetching the
  * snapshot would take longer than a transfer is allowed to last. */
-static void test_who_needs_a_snapshot_first_is_not_handed_leadership(void **state)
+static void test_a_follower_that_needs_a_snapshot_is_not_a_transfer_target(void **state)
 {
     const raft_id other = 3;
     struct raft_event transfer = {.type = RAFT_EVENT_TRANSFER, .avoid = &other, .avoid_count = 1};
@@ -141,7 +141,7 @@ static void test_who_needs_a_snapshot_first_is_not_handed_leadership(void **stat
     core_deinit(&core);
 }
 
-static void test_a_follower_that_needs_what_is_compacted_is_asked_to_fetch(void **state)
+static void test_a_follower_that_needs_compacted_entries_gets_a_fetch_request(void **state)
 {
     struct core core;
 
@@ -158,7 +158,7 @@ static void test_a_follower_that_needs_what_is_compacted_is_asked_to_fetch(void 
 
 /* Guards against a known Raft bug: the leader never repeats a lost snapshot request, so the
  * follower waits forever. */
-static void test_the_request_to_fetch_is_repeated_and_heartbeats_go_on(void **state)
+static void test_the_fetch_request_is_repeated_and_heartbeats_continue(void **state)
 {
     struct core core;
     size_t requests = 0;
@@ -180,7 +180,7 @@ static void test_the_request_to_fetch_is_repeated_and_heartbeats_go_on(void **st
     core_deinit(&core);
 }
 
-static void test_a_follower_that_has_installed_goes_on_with_the_log(void **state)
+static void test_replication_continues_after_a_snapshot_is_installed(void **state)
 {
     struct core core;
 
@@ -201,7 +201,7 @@ static void test_a_follower_that_has_installed_goes_on_with_the_log(void **state
 
 /* Guards against a known Raft bug: the leader compacts its log while a snapshot is in transit, and
  * fails to notice that the follower now needs a newer one. */
-static void test_compaction_during_a_fetch_asks_for_a_newer_one(void **state)
+static void test_compaction_during_a_fetch_requests_a_newer_snapshot(void **state)
 {
     struct core core;
 
@@ -251,7 +251,7 @@ static void test_nothing_is_fetched_before_the_term_is_durable(void **state)
     core_deinit(&core);
 }
 
-static void test_a_request_to_fetch_reaches_the_host_until_it_is_done(void **state)
+static void test_a_fetch_request_is_reported_until_the_snapshot_is_installed(void **state)
 {
     struct core core;
 
@@ -309,7 +309,7 @@ static void test_a_snapshot_ahead_of_the_log_replaces_it(void **state)
 
 /* Guards against a known Raft bug: a disk write that began before the log was reset completes late.
  * The entries appended after the reset are then wrongly considered durable. */
-static void test_writes_from_before_the_reset_vouch_for_nothing(void **state)
+static void test_writes_from_before_a_reset_acknowledge_nothing(void **state)
 {
     struct core core;
     const struct raft_configuration configuration = configuration_at(3, 1);
@@ -366,7 +366,7 @@ static void test_a_late_snapshot_changes_nothing(void **state)
     core_deinit(&core);
 }
 
-static void test_entries_behind_a_snapshot_that_fits_are_kept(void **state)
+static void test_entries_after_a_matching_snapshot_are_kept(void **state)
 {
     struct core core;
     const struct raft_configuration configuration = configuration_at(3, 1);
@@ -431,7 +431,7 @@ static void test_a_reset_drops_an_uncommitted_configuration(void **state)
 
 /* Guards against a known Raft bug: a configuration is rolled back, and the previous one is lost
  * because it existed only in the snapshot. */
-static void test_a_rolled_back_configuration_gives_way_to_the_snapshots(void **state)
+static void test_a_rolled_back_configuration_falls_back_to_the_snapshot(void **state)
 {
     struct core core;
     const struct raft_configuration configuration = configuration_at(5, 2);
@@ -465,7 +465,7 @@ static void test_the_configuration_for_a_snapshot_is_that_of_its_index(void **st
     core_deinit(&core);
 }
 
-static void test_what_cannot_be_a_snapshot_is_refused(void **state)
+static void test_an_invalid_snapshot_is_refused(void **state)
 {
     const struct raft_configuration good = configuration_at(3, 1);
     const struct raft_configuration late = configuration_at(3, 10);
@@ -517,7 +517,7 @@ static void test_a_candidate_takes_a_snapshot_and_follows(void **state)
 
 /* Regression test: a server learned from a snapshot that it was a voter, but never stood for
  * election. Its election timer had stopped while it was a non-voter without a leader. */
-static void test_who_is_given_a_vote_by_a_snapshot_waits_for_a_leader(void **state)
+static void test_a_server_made_voter_by_a_snapshot_starts_its_election_timer(void **state)
 {
     struct core core;
     const struct raft_configuration configuration = configuration_at(3, 4);
@@ -545,7 +545,7 @@ static void test_a_leader_installs_nothing(void **state)
     core_deinit(&core);
 }
 
-static void test_a_log_behind_a_snapshot_is_recovered(void **state)
+static void test_a_log_that_follows_a_snapshot_is_recovered(void **state)
 {
     const struct raft_options options = core_options(1);
     const struct raft_configuration configuration = configuration_at(3, 4);
@@ -573,25 +573,25 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_compaction_keeps_the_term_before_the_log),
         cmocka_unit_test(test_the_whole_log_can_be_compacted),
-        cmocka_unit_test(test_who_needs_a_snapshot_first_is_not_handed_leadership),
-        cmocka_unit_test(test_a_follower_that_needs_what_is_compacted_is_asked_to_fetch),
-        cmocka_unit_test(test_the_request_to_fetch_is_repeated_and_heartbeats_go_on),
-        cmocka_unit_test(test_a_follower_that_has_installed_goes_on_with_the_log),
-        cmocka_unit_test(test_compaction_during_a_fetch_asks_for_a_newer_one),
+        cmocka_unit_test(test_a_follower_that_needs_a_snapshot_is_not_a_transfer_target),
+        cmocka_unit_test(test_a_follower_that_needs_compacted_entries_gets_a_fetch_request),
+        cmocka_unit_test(test_the_fetch_request_is_repeated_and_heartbeats_continue),
+        cmocka_unit_test(test_replication_continues_after_a_snapshot_is_installed),
+        cmocka_unit_test(test_compaction_during_a_fetch_requests_a_newer_snapshot),
         cmocka_unit_test(test_nothing_is_fetched_before_the_term_is_durable),
-        cmocka_unit_test(test_a_request_to_fetch_reaches_the_host_until_it_is_done),
+        cmocka_unit_test(test_a_fetch_request_is_reported_until_the_snapshot_is_installed),
         cmocka_unit_test(test_a_snapshot_ahead_of_the_log_replaces_it),
-        cmocka_unit_test(test_writes_from_before_the_reset_vouch_for_nothing),
+        cmocka_unit_test(test_writes_from_before_a_reset_acknowledge_nothing),
         cmocka_unit_test(test_a_late_snapshot_changes_nothing),
-        cmocka_unit_test(test_entries_behind_a_snapshot_that_fits_are_kept),
+        cmocka_unit_test(test_entries_after_a_matching_snapshot_are_kept),
         cmocka_unit_test(test_a_reset_drops_an_uncommitted_configuration),
-        cmocka_unit_test(test_a_rolled_back_configuration_gives_way_to_the_snapshots),
+        cmocka_unit_test(test_a_rolled_back_configuration_falls_back_to_the_snapshot),
         cmocka_unit_test(test_the_configuration_for_a_snapshot_is_that_of_its_index),
-        cmocka_unit_test(test_what_cannot_be_a_snapshot_is_refused),
+        cmocka_unit_test(test_an_invalid_snapshot_is_refused),
         cmocka_unit_test(test_a_candidate_takes_a_snapshot_and_follows),
-        cmocka_unit_test(test_who_is_given_a_vote_by_a_snapshot_waits_for_a_leader),
+        cmocka_unit_test(test_a_server_made_voter_by_a_snapshot_starts_its_election_timer),
         cmocka_unit_test(test_a_leader_installs_nothing),
-        cmocka_unit_test(test_a_log_behind_a_snapshot_is_recovered),
+        cmocka_unit_test(test_a_log_that_follows_a_snapshot_is_recovered),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -52,7 +52,7 @@ static void child_run(int fd)
     }
 }
 
-static void test_everything_told_durable_survives_being_killed(void **state)
+static void test_everything_reported_durable_survives_a_kill(void **state)
 {
     (void)state;
     unsigned seed = (unsigned)time(NULL);
@@ -107,7 +107,7 @@ static void test_everything_told_durable_survives_being_killed(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        wal_unit_test(test_everything_told_durable_survives_being_killed, test_setup),
+        wal_unit_test(test_everything_reported_durable_survives_a_kill, test_setup),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

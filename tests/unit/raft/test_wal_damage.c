@@ -294,7 +294,7 @@ static void test_a_marked_last_batch_is_not_taken_for_torn(void **state)
     test_image_free(&image);
 }
 
-static void test_the_mark_is_written_after_a_silence(void **state)
+static void test_the_idle_mark_is_written_after_a_quiet_period(void **state)
 {
     (void)state;
     struct test_log log;
@@ -460,7 +460,7 @@ static void test_a_segment_of_another_log_is_refused(void **state)
 /* The server crashes while it moves on to a new segment. It has created the new segment, but has
  * not finished writing the seal, the record that closes the previous one. Recovery must succeed and
  * keep all entries. */
-static void test_a_stop_amid_a_roll_is_finished_by_recovery(void **state)
+static void test_recovery_finishes_an_interrupted_roll(void **state)
 {
     (void)state;
     struct test_image image = make_large();
@@ -513,7 +513,7 @@ static void test_a_newer_format_is_refused(void **state)
 
 /* An entry is damaged on disk while the log is open. Reading that entry must fail with
  * WAL_ECORRUPT. */
-static void test_an_entry_damaged_behind_our_back_is_not_returned(void **state)
+static void test_an_entry_damaged_on_disk_is_not_returned(void **state)
 {
     (void)state;
     struct test_image image = make_large();
@@ -545,7 +545,7 @@ int main(int argc, char **argv)
         TEST(test_two_swapped_blocks_are_refused),
         TEST(test_a_flip_in_a_header_is_refused),
         TEST(test_a_marked_last_batch_is_not_taken_for_torn),
-        TEST(test_the_mark_is_written_after_a_silence),
+        TEST(test_the_idle_mark_is_written_after_a_quiet_period),
         TEST(test_a_lost_mark_before_a_torn_batch_is_no_damage),
         TEST(test_an_untouched_image_recovers),
         TEST(test_a_flip_in_a_middle_segment_is_refused),
@@ -553,9 +553,9 @@ int main(int argc, char **argv)
         TEST(test_a_truncated_middle_segment_is_refused),
         TEST(test_a_duplicated_segment_is_refused),
         TEST(test_a_segment_of_another_log_is_refused),
-        TEST(test_a_stop_amid_a_roll_is_finished_by_recovery),
+        TEST(test_recovery_finishes_an_interrupted_roll),
         TEST(test_a_newer_format_is_refused),
-        TEST(test_an_entry_damaged_behind_our_back_is_not_returned),
+        TEST(test_an_entry_damaged_on_disk_is_not_returned),
 #undef TEST
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -205,7 +205,7 @@ static void test_the_nth_write_fails(void **state)
     every_nth(CALL_WRITE, EIO);
 }
 
-static void test_the_nth_folder_sync_fails(void **state)
+static void test_the_nth_directory_sync_fails(void **state)
 {
     (void)state;
     every_nth(CALL_DIR_SYNC, EIO);
@@ -341,7 +341,7 @@ static void test_a_lack_of_descriptors_is_waited_out(void **state)
 
 /* Regression test: the process exited when a follower needed an old entry while clients had used up
  * all file descriptors. */
-static void test_an_old_entry_is_read_when_there_is_a_descriptor_again(void **state)
+static void test_an_old_entry_is_read_once_a_descriptor_is_free(void **state)
 {
     (void)state;
     const int errors[] = {EMFILE, ENFILE, ENOMEM};
@@ -395,7 +395,7 @@ static raft_index fill(struct test_log *log)
     return next;
 }
 
-static void test_what_waits_for_space_is_written_when_there_is_some(void **state)
+static void test_pending_writes_complete_once_there_is_space(void **state)
 {
     (void)state;
     struct test_log log;
@@ -433,7 +433,7 @@ static void test_segments_are_deleted_while_the_disk_is_full(void **state)
     test_log_close(&log);
 }
 
-static void test_closing_while_the_disk_is_full_gives_up_what_waits(void **state)
+static void test_closing_while_the_disk_is_full_drops_pending_writes(void **state)
 {
     (void)state;
     struct test_log log;
@@ -541,7 +541,7 @@ int main(int argc, char **argv)
 #define TEST(name) wal_unit_test(name, setup)
         TEST(test_the_nth_sync_fails),
         TEST(test_the_nth_write_fails),
-        TEST(test_the_nth_folder_sync_fails),
+        TEST(test_the_nth_directory_sync_fails),
         TEST(test_the_nth_rename_fails),
         TEST(test_the_nth_allocation_of_a_file_fails),
         TEST(test_the_nth_unlink_fails),
@@ -549,10 +549,10 @@ int main(int argc, char **argv)
         TEST(test_short_and_interrupted_writes_are_completed),
         TEST(test_a_full_disk_shows_early_and_is_waited_out),
         TEST(test_a_lack_of_descriptors_is_waited_out),
-        TEST(test_an_old_entry_is_read_when_there_is_a_descriptor_again),
-        TEST(test_what_waits_for_space_is_written_when_there_is_some),
+        TEST(test_an_old_entry_is_read_once_a_descriptor_is_free),
+        TEST(test_pending_writes_complete_once_there_is_space),
         TEST(test_segments_are_deleted_while_the_disk_is_full),
-        TEST(test_closing_while_the_disk_is_full_gives_up_what_waits),
+        TEST(test_closing_while_the_disk_is_full_drops_pending_writes),
         TEST(test_a_write_that_finds_the_disk_full_is_repeated),
         TEST(test_calls_are_made_in_the_order_that_survives_a_power_cut),
 #undef TEST

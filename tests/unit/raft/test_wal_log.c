@@ -374,7 +374,7 @@ static void test_the_last_two_configurations_are_found(void **state)
     test_log_close(&log);
 }
 
-static void test_two_processes_cannot_share_a_folder(void **state)
+static void test_two_processes_cannot_share_a_directory(void **state)
 {
     (void)state;
     struct test_log log;
@@ -391,7 +391,7 @@ static void test_two_processes_cannot_share_a_folder(void **state)
     test_log_close(&other);
 }
 
-static void test_a_folder_that_cannot_be_made_is_named(void **state)
+static void test_a_directory_that_cannot_be_created_is_reported(void **state)
 {
     (void)state;
     struct test_log log;
@@ -527,7 +527,7 @@ static void test_every_error_has_a_text(void **state)
 
 /* Checks the test vectors of RFC 3720, appendix B.4. Then compares the hardware implementation with
  * the table-based one at every length and alignment. */
-static void test_crc32c_is_castagnolis_by_both_ways(void **state)
+static void test_hardware_and_software_crc32c_match_the_test_vectors(void **state)
 {
     (void)state;
     static struct crc32c fast;
@@ -568,13 +568,13 @@ int main(int argc, char **argv)
                       test_setup),
         wal_unit_test(test_trim_keeps_the_segment_of_its_index, test_setup),
         wal_unit_test(test_the_last_two_configurations_are_found, test_setup),
-        wal_unit_test(test_two_processes_cannot_share_a_folder, test_setup),
-        wal_unit_test(test_a_folder_that_cannot_be_made_is_named, test_setup),
+        wal_unit_test(test_two_processes_cannot_share_a_directory, test_setup),
+        wal_unit_test(test_a_directory_that_cannot_be_created_is_reported, test_setup),
         cmocka_unit_test(test_memory_mode_keeps_entries_until_trimmed),
         cmocka_unit_test(test_writes_beyond_the_limits_are_refused_and_change_nothing),
         wal_unit_test(test_batch_end_depends_on_the_log_only, test_setup),
         cmocka_unit_test(test_every_error_has_a_text),
-        cmocka_unit_test(test_crc32c_is_castagnolis_by_both_ways),
+        cmocka_unit_test(test_hardware_and_software_crc32c_match_the_test_vectors),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

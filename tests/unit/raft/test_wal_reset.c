@@ -40,7 +40,7 @@ static const struct {
     {"as much after as before", 300, 1000, 300},
 };
 
-static void test_a_reset_log_goes_on_behind_the_snapshot(void **state)
+static void test_a_reset_log_continues_after_the_snapshot(void **state)
 {
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
@@ -264,7 +264,7 @@ static void test_a_trimmed_configuration_is_not_reported(void **state)
 
 /* --- startup --- */
 
-static void test_a_start_tells_whether_log_and_snapshot_fit(void **state)
+static void test_startup_checks_that_log_and_snapshot_match(void **state)
 {
     (void)state;
     static const struct raft_term_run runs[] = {{.first = 11, .term = 2}, {.first = 21, .term = 5}};
@@ -422,13 +422,13 @@ static void test_inspecting_shows_every_record_and_changes_nothing(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        wal_unit_test(test_a_reset_log_goes_on_behind_the_snapshot, test_setup),
+        wal_unit_test(test_a_reset_log_continues_after_the_snapshot, test_setup),
         wal_unit_test(test_segments_before_a_reset_are_deleted, test_setup),
         wal_unit_test(test_a_reset_cut_at_any_byte_leaves_the_old_log_or_the_new_one, test_setup),
         wal_unit_test(test_old_segments_left_by_a_crash_do_no_harm, test_setup),
         wal_unit_test(test_trimming_beyond_the_snapshot_stops_the_process, test_setup),
         wal_unit_test(test_a_trimmed_configuration_is_not_reported, test_setup),
-        wal_unit_test(test_a_start_tells_whether_log_and_snapshot_fit, test_setup),
+        wal_unit_test(test_startup_checks_that_log_and_snapshot_match, test_setup),
         wal_unit_test(test_a_closed_log_is_reset_for_a_start, test_setup),
         wal_unit_test(test_inspecting_shows_every_record_and_changes_nothing, test_setup),
     };

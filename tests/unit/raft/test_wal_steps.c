@@ -167,7 +167,7 @@ static void test_a_batch_writes_zeros_ahead_for_those_that_follow(void **state)
     test_log_close(&log);
 }
 
-static void test_the_mark_is_due_after_the_silence(void **state)
+static void test_the_idle_mark_is_due_after_a_quiet_period(void **state)
 {
     (void)state;
     struct test_log log;
@@ -212,7 +212,7 @@ static void test_the_mark_is_synced_before_a_segment_follows_it(void **state)
 /* A process may be killed between renaming a segment and syncing the directory. A later power
  * failure could then undo the rename, which would lose everything written to that segment. Opening
  * the log must therefore sync the directory. */
-static void test_names_are_synced_before_a_log_goes_on(void **state)
+static void test_file_names_are_synced_before_the_log_continues(void **state)
 {
     (void)state;
     struct test_log log;
@@ -231,7 +231,7 @@ static void test_names_are_synced_before_a_log_goes_on(void **state)
 /* Regression test: an undamaged log failed to open. A process was killed after it had written a
  * seal (the record that closes a segment) but before it had synced the seal. The next process
  * continued the log, and then a power failure lost the seal. */
-static void test_a_seal_is_synced_before_a_log_goes_on(void **state)
+static void test_a_seal_is_synced_before_the_log_continues(void **state)
 {
     (void)state;
     struct test_log log;
@@ -446,10 +446,10 @@ int main(int argc, char **argv)
 #define TEST(name) wal_unit_test(name, setup)
         TEST(test_nothing_is_durable_before_its_step),
         TEST(test_a_batch_writes_zeros_ahead_for_those_that_follow),
-        TEST(test_the_mark_is_due_after_the_silence),
+        TEST(test_the_idle_mark_is_due_after_a_quiet_period),
         TEST(test_the_mark_is_synced_before_a_segment_follows_it),
-        TEST(test_names_are_synced_before_a_log_goes_on),
-        TEST(test_a_seal_is_synced_before_a_log_goes_on),
+        TEST(test_file_names_are_synced_before_the_log_continues),
+        TEST(test_a_seal_is_synced_before_the_log_continues),
         TEST(test_a_full_disk_is_tried_again_when_due),
         TEST(test_a_failed_sync_ends_the_steps),
         TEST(test_an_abandoned_log_keeps_what_was_durable),

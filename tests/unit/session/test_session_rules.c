@@ -310,7 +310,7 @@ static void sessions_are_listed_by_node(void **state)
     STORY(lines);
 }
 
-static void a_session_comes_back_as_it_was_made(void **state)
+static void a_session_round_trips(void **state)
 {
     static const struct story_line lines[] = {
         {"node Node", ""},
@@ -346,7 +346,7 @@ static void a_session_comes_back_as_it_was_made(void **state)
 
 /* Raft commands contain sessions in this encoding, so truncated or invalid input must be
  * rejected. */
-static void bytes_that_are_no_session_are_refused(void **state)
+static void malformed_sessions_are_refused(void **state)
 {
     struct buffer list = {0};
     struct buffer bytes = {0};
@@ -390,7 +390,7 @@ static void bytes_that_are_no_session_are_refused(void **state)
 
 /* Conformance scenarios: session-destroy-releases, session-destroy-deletes,
  * kv-two-locks-one-session. */
-static void the_end_releases_or_deletes_all_at_one_index(void **state)
+static void ending_a_session_releases_or_deletes_all_keys_at_one_index(void **state)
 {
     static const struct story_line lines[] = {
         {"node n", ""},
@@ -488,7 +488,7 @@ static void a_lock_stays_free_for_its_delay(void **state)
 
 /* The lock-delay is rounded up to a whole millisecond and capped at one minute. A negative value
  * means no delay. */
-static void the_delay_is_rounded_up_and_cut(void **state)
+static void the_delay_is_rounded_up_and_capped(void **state)
 {
     static const struct {
         const char *name, *lock_delay_ns;
@@ -618,7 +618,7 @@ static void many_locks_end_at_once(void **state)
 /* Runs random commands for four sessions on three keys. The table of held locks must always agree
  * with the key-value entries. No lock may have two holders, and no lock may be granted during its
  * lock-delay. */
-static void locks_and_holdings_always_agree(void **state)
+static void held_locks_always_agree_with_the_entries(void **state)
 {
     enum { STEPS = 3000, SESSIONS = 4, KEYS = 3, DELAY_MS = 50 };
     static const char *const keys[KEYS] = {"a", "b", "c"};
@@ -696,7 +696,7 @@ static void locks_and_holdings_always_agree(void **state)
     story_end(&story);
 }
 
-static void test_session_ids_are_judged_as_the_index_judges_them(void **state)
+static void test_session_ids_are_validated_like_the_index_does(void **state)
 {
     static const struct {
         const char *id, *error;
@@ -728,18 +728,18 @@ static void test_session_ids_are_judged_as_the_index_judges_them(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_session_ids_are_judged_as_the_index_judges_them),
+        cmocka_unit_test(test_session_ids_are_validated_like_the_index_does),
         cmocka_unit_test(a_session_needs_its_node_and_checks),
         cmocka_unit_test(sessions_are_listed_by_node),
-        cmocka_unit_test(a_session_comes_back_as_it_was_made),
-        cmocka_unit_test(bytes_that_are_no_session_are_refused),
-        cmocka_unit_test(the_end_releases_or_deletes_all_at_one_index),
+        cmocka_unit_test(a_session_round_trips),
+        cmocka_unit_test(malformed_sessions_are_refused),
+        cmocka_unit_test(ending_a_session_releases_or_deletes_all_keys_at_one_index),
         cmocka_unit_test(a_check_ends_the_sessions_that_name_it),
         cmocka_unit_test(a_lock_stays_free_for_its_delay),
-        cmocka_unit_test(the_delay_is_rounded_up_and_cut),
+        cmocka_unit_test(the_delay_is_rounded_up_and_capped),
         cmocka_unit_test(a_new_leader_starts_delays_in_full),
         cmocka_unit_test(many_locks_end_at_once),
-        cmocka_unit_test(locks_and_holdings_always_agree),
+        cmocka_unit_test(held_locks_always_agree_with_the_entries),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -57,7 +57,7 @@ static void a_session_is_due_at_twice_its_ttl(void **state)
     session_timers_free(timers);
 }
 
-static void no_ttl_is_no_timer(void **state)
+static void a_session_without_ttl_has_no_timer(void **state)
 {
     struct session_timers *timers;
     const struct uuid a = number_uuid(1);
@@ -74,7 +74,7 @@ static void no_ttl_is_no_timer(void **state)
     session_timers_free(NULL);
 }
 
-static void a_gap_moves_all(void **state)
+static void extend_postpones_all_timers(void **state)
 {
     struct session_timers *timers;
     struct uuid id;
@@ -95,7 +95,7 @@ static void a_gap_moves_all(void **state)
     session_timers_free(timers);
 }
 
-static void clearing_forgets_all(void **state)
+static void clear_removes_all_timers(void **state)
 {
     struct session_timers *timers;
     struct uuid id;
@@ -186,9 +186,9 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_session_is_due_at_twice_its_ttl),
-        cmocka_unit_test(no_ttl_is_no_timer),
-        cmocka_unit_test(a_gap_moves_all),
-        cmocka_unit_test(clearing_forgets_all),
+        cmocka_unit_test(a_session_without_ttl_has_no_timer),
+        cmocka_unit_test(extend_postpones_all_timers),
+        cmocka_unit_test(clear_removes_all_timers),
         cmocka_unit_test(timers_behave_as_a_plain_list),
     };
 

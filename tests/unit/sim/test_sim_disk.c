@@ -147,7 +147,7 @@ static int make_durable(const char *name)
 
 /* --- tests --- */
 
-static void test_what_is_synced_survives_and_the_rest_may_not(void **state)
+static void test_synced_data_survives_and_unsynced_data_may_not(void **state)
 {
     size_t whole = 0;
     size_t torn = 0;
@@ -182,7 +182,7 @@ static void test_a_process_that_is_killed_loses_nothing_it_wrote(void **state)
     end();
 }
 
-static void test_a_process_may_be_killed_in_the_middle_of_a_write_or_behind_it(void **state)
+static void test_a_process_may_be_killed_during_or_after_a_write(void **state)
 {
     size_t torn = 0;
     size_t whole = 0;
@@ -206,7 +206,7 @@ static void test_a_process_may_be_killed_in_the_middle_of_a_write_or_behind_it(v
     assert_in_range(whole, SEEDS / 4, SEEDS);
 }
 
-static void test_names_that_are_not_synced_may_go_in_order(void **state)
+static void test_unsynced_file_names_are_lost_newest_first(void **state)
 {
     size_t lost = 0;
 
@@ -225,7 +225,7 @@ static void test_names_that_are_not_synced_may_go_in_order(void **state)
     assert_in_range(lost, SEEDS / 10, SEEDS);
 }
 
-static void test_a_rename_is_done_or_not(void **state)
+static void test_a_rename_is_atomic(void **state)
 {
     size_t done = 0;
 
@@ -244,7 +244,7 @@ static void test_a_rename_is_done_or_not(void **state)
 
 /* When a sync fails, Linux marks the pages as clean although it has not written them, so the next
  * sync succeeds without making them durable. The simulated disk must behave in the same way. */
-static void test_a_failed_sync_is_not_made_good_by_the_next(void **state)
+static void test_a_later_sync_does_not_repair_a_failed_one(void **state)
 {
     size_t lost = 0;
 
@@ -268,7 +268,7 @@ static void test_a_failed_sync_is_not_made_good_by_the_next(void **state)
     assert_in_range(lost, SEEDS / 10, SEEDS);
 }
 
-static void test_bits_flip_in_what_is_older_than_the_last_sync(void **state)
+static void test_bits_flip_only_in_data_older_than_the_last_sync(void **state)
 {
     (void)state;
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
@@ -289,7 +289,7 @@ static void test_bits_flip_in_what_is_older_than_the_last_sync(void **state)
     }
 }
 
-static void test_a_full_disk_takes_nothing_that_needs_room(void **state)
+static void test_a_full_disk_refuses_writes_that_need_space(void **state)
 {
     (void)state;
     begin(1);
@@ -308,14 +308,14 @@ static void test_a_full_disk_takes_nothing_that_needs_room(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_what_is_synced_survives_and_the_rest_may_not),
+        cmocka_unit_test(test_synced_data_survives_and_unsynced_data_may_not),
         cmocka_unit_test(test_a_process_that_is_killed_loses_nothing_it_wrote),
-        cmocka_unit_test(test_a_process_may_be_killed_in_the_middle_of_a_write_or_behind_it),
-        cmocka_unit_test(test_names_that_are_not_synced_may_go_in_order),
-        cmocka_unit_test(test_a_rename_is_done_or_not),
-        cmocka_unit_test(test_a_failed_sync_is_not_made_good_by_the_next),
-        cmocka_unit_test(test_bits_flip_in_what_is_older_than_the_last_sync),
-        cmocka_unit_test(test_a_full_disk_takes_nothing_that_needs_room),
+        cmocka_unit_test(test_a_process_may_be_killed_during_or_after_a_write),
+        cmocka_unit_test(test_unsynced_file_names_are_lost_newest_first),
+        cmocka_unit_test(test_a_rename_is_atomic),
+        cmocka_unit_test(test_a_later_sync_does_not_repair_a_failed_one),
+        cmocka_unit_test(test_bits_flip_only_in_data_older_than_the_last_sync),
+        cmocka_unit_test(test_a_full_disk_refuses_writes_that_need_space),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

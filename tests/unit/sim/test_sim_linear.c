@@ -195,7 +195,7 @@ static void step_make(struct sim_linear *history, const struct step *step, size_
     }
 }
 
-static void histories_are_judged_right(void **state)
+static void known_histories_get_the_expected_result(void **state)
 {
     (void)state;
     for (size_t i = 0; i < sizeof(histories) / sizeof(histories[0]); i++) {
@@ -216,7 +216,7 @@ static void histories_are_judged_right(void **state)
     }
 }
 
-static void keys_are_judged_apart(void **state)
+static void keys_are_checked_separately(void **state)
 {
     (void)state;
     struct sim_linear *history = sim_linear_new();
@@ -394,7 +394,7 @@ static void a_stale_read_among_hundreds_of_operations_is_rejected(void **state)
     assert_true(lies > 100);
 }
 
-static void a_search_that_is_too_long_is_given_up(void **state)
+static void an_overlong_search_is_aborted(void **state)
 {
     (void)state;
     struct sim_linear *history = sim_linear_new();
@@ -525,7 +525,7 @@ static struct sim_linear *few_draw(struct few *few, uint64_t *random)
     return history;
 }
 
-static void verdicts_are_those_of_trying_every_order(void **state)
+static void results_agree_with_exhaustive_search(void **state)
 {
     (void)state;
     uint64_t random = 42;
@@ -553,12 +553,12 @@ static void verdicts_are_those_of_trying_every_order(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(histories_are_judged_right),
-        cmocka_unit_test(keys_are_judged_apart),
+        cmocka_unit_test(known_histories_get_the_expected_result),
+        cmocka_unit_test(keys_are_checked_separately),
         cmocka_unit_test(histories_of_a_register_are_accepted),
         cmocka_unit_test(a_stale_read_among_hundreds_of_operations_is_rejected),
-        cmocka_unit_test(a_search_that_is_too_long_is_given_up),
-        cmocka_unit_test(verdicts_are_those_of_trying_every_order),
+        cmocka_unit_test(an_overlong_search_is_aborted),
+        cmocka_unit_test(results_agree_with_exhaustive_search),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -153,7 +153,7 @@ static const char *ask(const char *question)
     return ask_as(&fixture.config, question, false, 0, &size);
 }
 
-static void questions_are_answered_as_recorded(void **state)
+static void queries_get_the_recorded_responses(void **state)
 {
     static const struct {
         const char *question, *answer;
@@ -306,7 +306,7 @@ static void questions_are_answered_as_recorded(void **state)
     }
 }
 
-static void settings_change_answers(void **state)
+static void settings_change_responses(void **state)
 {
     struct dns_config config = fixture.config;
     size_t size;
@@ -434,7 +434,7 @@ static void negative_responses_can_have_an_ns_record(void **state)
     }
 }
 
-static void answers_are_shortened_to_what_the_client_takes(void **state)
+static void responses_are_truncated_to_the_size_that_the_client_accepts(void **state)
 {
     static const struct {
         const char *question;
@@ -484,7 +484,7 @@ static void answers_are_shortened_to_what_the_client_takes(void **state)
 
 /* To shorten a response, the resolver first drops the TXT records with node metadata, and only then
  * answer records. ask_as checks that no response exceeds the client's buffer size. */
-static void metadata_yield_to_answers(void **state)
+static void metadata_is_dropped_before_answer_records(void **state)
 {
     size_t size;
     const char *answer;
@@ -513,7 +513,7 @@ static void metadata_yield_to_answers(void **state)
     assert_null(strstr(answer, " tc"));
 }
 
-static void every_instance_has_its_chance(void **state)
+static void every_instance_is_eventually_returned(void **state)
 {
     bool seen[201] = {false};
     size_t seen_count = 0;
@@ -550,7 +550,7 @@ static void without_compression_names_are_written_out(void **state)
 }
 
 /* A label that contains special bytes, such as a dot or a space, must match nothing. */
-static void odd_bytes_match_nothing(void **state)
+static void labels_with_special_bytes_match_nothing(void **state)
 {
     static const char *const labels[] = {"x.1", "dot.ted", "a b", "\1", "\377\376", "a\\b", "*"};
     uint8_t out[DNS_UDP_BYTES_DEFAULT];
@@ -579,7 +579,7 @@ static void odd_bytes_match_nothing(void **state)
 
 /* The server may have no read transaction, for example when it is out of memory. Queries that need
  * the store must then fail, and all others must get their usual response. */
-static void without_a_store_questions_fail(void **state)
+static void queries_fail_without_a_store(void **state)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT], out[DNS_UDP_BYTES_DEFAULT];
     struct buffer text = {0};
@@ -650,17 +650,17 @@ static int teardown(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(questions_are_answered_as_recorded),
-        cmocka_unit_test(settings_change_answers),
+        cmocka_unit_test(queries_get_the_recorded_responses),
+        cmocka_unit_test(settings_change_responses),
         cmocka_unit_test(soa_responses_have_an_ns_record_with_ttl_zero),
         cmocka_unit_test(the_queried_name_can_own_the_soa),
         cmocka_unit_test(negative_responses_can_have_an_ns_record),
-        cmocka_unit_test(answers_are_shortened_to_what_the_client_takes),
-        cmocka_unit_test(metadata_yield_to_answers),
-        cmocka_unit_test(every_instance_has_its_chance),
+        cmocka_unit_test(responses_are_truncated_to_the_size_that_the_client_accepts),
+        cmocka_unit_test(metadata_is_dropped_before_answer_records),
+        cmocka_unit_test(every_instance_is_eventually_returned),
         cmocka_unit_test(without_compression_names_are_written_out),
-        cmocka_unit_test(odd_bytes_match_nothing),
-        cmocka_unit_test(without_a_store_questions_fail),
+        cmocka_unit_test(labels_with_special_bytes_match_nothing),
+        cmocka_unit_test(queries_fail_without_a_store),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

@@ -140,7 +140,7 @@ static void deregister_any(void)
     buffer_deinit(&ended);
 }
 
-static void answers_are_the_same_with_and_without(void **state)
+static void responses_are_the_same_with_and_without_the_cache(void **state)
 {
     (void)state;
     for (unsigned round = 0; round < 300; round++) {
@@ -282,7 +282,7 @@ static void checks_are_followed_without_reading_the_service_again(void **state)
 
 /* A cached service must be correct after any number and kind of changes between two queries for
  * it. */
-static void services_are_right_whenever_they_are_asked_for(void **state)
+static void a_cached_service_is_correct_after_any_changes(void **state)
 {
     struct dns_zone *zone = dns_zone_new(&fixture.config);
     struct dns_zone *other = dns_zone_new(&fixture.config);
@@ -308,7 +308,7 @@ static void services_are_right_whenever_they_are_asked_for(void **state)
 /* A query examines at most DNS_INSTANCES_MAX instances of a service. A service with more instances
  * must be cached too, or every query would read all of them from the store. With the same random
  * seed, the cache must pick the same instances as an uncached lookup. */
-static void large_services_are_kept(void **state)
+static void large_services_are_cached(void **state)
 {
     enum { COUNT = DNS_INSTANCES_MAX + 100, QUESTIONS = 24 };
     static const char *const questions[] = {"huge.service.consul A", "huge.service.consul SRV",
@@ -350,7 +350,7 @@ static void large_services_are_kept(void **state)
 
 /* Reverse lookups are cached too, including those without a result. The store is not read again
  * until dns_cache_renew reports a changed catalog. */
-static void reverse_names_are_kept(void **state)
+static void reverse_lookups_are_cached(void **state)
 {
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
     struct dns_zone *zone = dns_zone_new(&fixture.config);
@@ -388,7 +388,7 @@ static void reverse_names_are_kept(void **state)
 /* Each instance of the service "led" has the address "huge.service.consul", which names the large,
  * cached service from the previous test. An SRV query for "led" must resolve that name only a
  * bounded number of times. */
-static void kept_names_behind_names_are_looked_at_within_a_bound(void **state)
+static void cached_cname_targets_are_examined_within_a_bound(void **state)
 {
     enum { LED = 40 };
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
@@ -426,7 +426,7 @@ static void kept_names_behind_names_are_looked_at_within_a_bound(void **state)
 
 /* Registers more services than the cache can hold, and one service that is too large for it. All of
  * them must still resolve, and those that fit must be cached. */
-static void what_has_no_room_is_read_from_the_store(void **state)
+static void services_that_do_not_fit_are_read_from_the_store(void **state)
 {
     enum { META_BYTES = 32 << 10, BIG = DNS_CACHE_BYTES / META_BYTES };
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
@@ -493,14 +493,14 @@ static int teardown(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(answers_are_the_same_with_and_without),
+        cmocka_unit_test(responses_are_the_same_with_and_without_the_cache),
         cmocka_unit_test(a_service_stays_cached),
         cmocka_unit_test(checks_are_followed_without_reading_the_service_again),
-        cmocka_unit_test(services_are_right_whenever_they_are_asked_for),
-        cmocka_unit_test(reverse_names_are_kept),
-        cmocka_unit_test(large_services_are_kept),
-        cmocka_unit_test(kept_names_behind_names_are_looked_at_within_a_bound),
-        cmocka_unit_test(what_has_no_room_is_read_from_the_store),
+        cmocka_unit_test(a_cached_service_is_correct_after_any_changes),
+        cmocka_unit_test(reverse_lookups_are_cached),
+        cmocka_unit_test(large_services_are_cached),
+        cmocka_unit_test(cached_cname_targets_are_examined_within_a_bound),
+        cmocka_unit_test(services_that_do_not_fit_are_read_from_the_store),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

@@ -62,7 +62,7 @@ static const char *ask(const struct dns_config *config, const char *question)
 
 /* Reads a two-label name through a chain of `jumps` compression pointers, each of which points to
  * the previous one. */
-static void chains_of_pointers_end(void **state)
+static void compression_pointer_chains_are_bounded(void **state)
 {
     static const size_t jumps[] = {0, 1, 2, 126, 127, 128, 1000, 8000};
     static uint8_t message[DNS_HEADER_BYTES + 8 + 2 * 8000];
@@ -96,7 +96,7 @@ static void chains_of_pointers_end(void **state)
 /* A label may contain any byte. This test puts a label with each byte value into each position of a
  * name. The response must echo the question unchanged, and the name must not match anything in the
  * catalog. */
-static void any_byte_may_stand_in_a_label(void **state)
+static void a_label_may_contain_any_byte(void **state)
 {
     static const struct {
         const char *name;
@@ -147,7 +147,7 @@ static void any_byte_may_stand_in_a_label(void **state)
 }
 
 /* Names are case-insensitive, and the response keeps the letter case of the query. */
-static void spelling_is_kept_and_does_not_matter(void **state)
+static void names_are_case_insensitive_and_their_case_is_echoed(void **state)
 {
     static const struct {
         const char *name, *data;
@@ -212,7 +212,7 @@ static void labels_have_63_bytes_at_most(void **state)
 
 /* --- headers --- */
 
-static void headers_of_all_kinds(void **state)
+static void unusual_headers_are_handled(void **state)
 {
     static const uint8_t question[] = "\2n1\4node\6consul\0\0\1\0\1";
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
@@ -254,7 +254,7 @@ static void headers_of_all_kinds(void **state)
     }
 }
 
-static void counts_classes_and_what_follows(void **state)
+static void unusual_counts_classes_and_trailing_bytes_are_handled(void **state)
 {
 #define N1 "\2n1\4node\6consul\0"
     static const struct {
@@ -303,7 +303,7 @@ static void counts_classes_and_what_follows(void **state)
 
 /* Tests unusual OPT records. As recorded from Consul, any EDNS version is treated as 0, and the
  * last OPT record counts. */
-static void edns_of_all_kinds(void **state)
+static void unusual_opt_records_are_handled(void **state)
 {
 #define QUERY(answers, authorities, additionals)                                                   \
     "\x12\x34\1\0\0\1\0" answers "\0" authorities "\0" additionals N1 "\0\1\0\1"
@@ -393,7 +393,7 @@ static size_t ask_sized(const struct dns_config *config, const char *question, b
  * response must be complete exactly when it fits, must never exceed the buffer, and must never be
  * empty. A shortened response must have TC set when the configuration or the query type requires
  * it. */
-static void answers_fit_to_the_byte(void **state)
+static void responses_fit_the_buffer_size_exactly(void **state)
 {
     static const struct {
         const char *question;
@@ -433,7 +433,7 @@ static void answers_fit_to_the_byte(void **state)
 /* The service "both" has four instances on one node. Two use the node's IP address, and two have
  * the node's DNS name as their address, so all SRV records have the same target. A response that is
  * shortened to three of them must contain the target's A record only once. */
-static void equal_names_are_one_however_they_came_about(void **state)
+static void equal_names_from_different_sources_are_merged(void **state)
 {
     (void)state;
     for (int i = 0; i < 50; i++) {
@@ -446,7 +446,7 @@ static void equal_names_are_one_however_they_came_about(void **state)
 
 /* A TCP response contains as many records as its 16-bit length field allows. The EDNS buffer size
  * does not apply. */
-static void tcp_answers_end_where_their_length_does(void **state)
+static void tcp_responses_are_limited_only_by_the_length_field(void **state)
 {
     struct dns_config config = fixture.config;
 
@@ -472,7 +472,7 @@ static void tcp_answers_end_where_their_length_does(void **state)
 /* Each instance of the service "led" has the address "wide.service.consul", which names a large
  * service. An SRV query for "led" must resolve that name only a bounded number of times, because
  * each time reads many instances from the store. */
-static void names_behind_names_are_read_within_a_bound(void **state)
+static void cname_targets_are_read_within_a_bound(void **state)
 {
     enum {
         READS_MAX = DNS_CHAIN_LOOKS_MAX / DNS_CHAIN_READ_LOOKS,
@@ -497,7 +497,7 @@ static void names_behind_names_are_read_within_a_bound(void **state)
 
 /* --- domains --- */
 
-static void domains_that_overlap(void **state)
+static void overlapping_domains_are_resolved(void **state)
 {
     static const struct {
         const char *domain, *alt_domain, *datacenter, *name;
@@ -578,7 +578,7 @@ static void the_root_may_be_the_domain(void **state)
 
 /* The domain must be short enough that the names derived from it, such as hostmaster.DOMAIN, stay
  * within the length limit. */
-static void a_domain_may_be_long_but_not_too_long(void **state)
+static void the_length_of_the_domain_is_limited(void **state)
 {
     struct dns_config config = fixture.config;
     char domain[DNS_NAME_BYTES_MAX];
@@ -604,7 +604,7 @@ static void a_domain_may_be_long_but_not_too_long(void **state)
 
 /* If ACLs deny everything, all catalog names appear not to exist. Names that need no catalog lookup
  * still resolve. */
-static void with_all_denied_nothing_is_there(void **state)
+static void names_denied_by_acls_do_not_exist(void **state)
 {
 #define SOA "|ns consul 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"
     static const struct {
@@ -795,21 +795,21 @@ static int teardown(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(chains_of_pointers_end),
-        cmocka_unit_test(any_byte_may_stand_in_a_label),
-        cmocka_unit_test(spelling_is_kept_and_does_not_matter),
+        cmocka_unit_test(compression_pointer_chains_are_bounded),
+        cmocka_unit_test(a_label_may_contain_any_byte),
+        cmocka_unit_test(names_are_case_insensitive_and_their_case_is_echoed),
         cmocka_unit_test(labels_have_63_bytes_at_most),
-        cmocka_unit_test(headers_of_all_kinds),
-        cmocka_unit_test(counts_classes_and_what_follows),
-        cmocka_unit_test(edns_of_all_kinds),
-        cmocka_unit_test(answers_fit_to_the_byte),
-        cmocka_unit_test(equal_names_are_one_however_they_came_about),
-        cmocka_unit_test(tcp_answers_end_where_their_length_does),
-        cmocka_unit_test(names_behind_names_are_read_within_a_bound),
-        cmocka_unit_test(domains_that_overlap),
+        cmocka_unit_test(unusual_headers_are_handled),
+        cmocka_unit_test(unusual_counts_classes_and_trailing_bytes_are_handled),
+        cmocka_unit_test(unusual_opt_records_are_handled),
+        cmocka_unit_test(responses_fit_the_buffer_size_exactly),
+        cmocka_unit_test(equal_names_from_different_sources_are_merged),
+        cmocka_unit_test(tcp_responses_are_limited_only_by_the_length_field),
+        cmocka_unit_test(cname_targets_are_read_within_a_bound),
+        cmocka_unit_test(overlapping_domains_are_resolved),
         cmocka_unit_test(the_root_may_be_the_domain),
-        cmocka_unit_test(a_domain_may_be_long_but_not_too_long),
-        cmocka_unit_test(with_all_denied_nothing_is_there),
+        cmocka_unit_test(the_length_of_the_domain_is_limited),
+        cmocka_unit_test(names_denied_by_acls_do_not_exist),
         cmocka_unit_test(the_order_is_uniform),
     };
 

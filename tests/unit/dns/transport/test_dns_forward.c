@@ -11,7 +11,7 @@
 #include "tests/unit/support/dns_recursors.h"
 #include "tests/unit/support/unit.h"
 
-static void an_answer_is_passed_on_whole(void **state)
+static void a_response_is_passed_on_whole(void **state)
 {
     /* The recursor's answer, which the server must pass on unchanged. It is a record of an unknown
      * type that contains a compressed name, followed by extra bytes. */
@@ -40,7 +40,7 @@ static void an_answer_is_passed_on_whole(void **state)
     (void)close(fd);
 }
 
-static void ids_and_source_ports_are_drawn_anew(void **state)
+static void ids_and_source_ports_are_random_for_each_query(void **state)
 {
     enum { QUESTIONS = 12 };
     struct upstream_query queries[QUESTIONS];
@@ -83,7 +83,7 @@ static int ask_past_a_closed_port(void)
     }
 }
 
-static void failing_codes_and_refused_ports_lead_to_the_next(void **state)
+static void errors_and_refused_ports_lead_to_the_next_recursor(void **state)
 {
     (void)state;
     start_with(2, TIMEOUT_LONG_MS);
@@ -113,7 +113,7 @@ static void failing_codes_and_refused_ports_lead_to_the_next(void **state)
 
 /* recursor_strategy selects whether a query starts with the first recursor or with a random one. In
  * both cases, the server tries the others after a failure. */
-static void recursors_may_be_begun_with_at_random(void **state)
+static void the_first_recursor_can_be_chosen_at_random(void **state)
 {
     enum { QUESTIONS = 64 };
     unsigned counts[RECURSORS] = {0};
@@ -148,7 +148,7 @@ static void recursors_may_be_begun_with_at_random(void **state)
     assert_int_equal(stats.rcodes[DNS_NOERROR], QUESTIONS);
 }
 
-static void silence_leads_to_the_next_and_then_to_failure(void **state)
+static void a_timeout_leads_to_the_next_recursor_and_then_to_failure(void **state)
 {
     struct upstream_query query;
 
@@ -169,7 +169,7 @@ static void silence_leads_to_the_next_and_then_to_failure(void **state)
     expect(fd, SERVFAIL_ANSWER "|ar edns 1232");
 }
 
-static void what_was_not_asked_is_not_believed(void **state)
+static void a_response_that_does_not_match_the_query_is_ignored(void **state)
 {
     static uint8_t out[MESSAGE_BYTES];
     const struct slice answer = slice_from(A_RECORD, sizeof(A_RECORD) - 1);
@@ -209,7 +209,7 @@ static void what_was_not_asked_is_not_believed(void **state)
     (void)close(untrusted);
 }
 
-static void more_than_the_client_takes_is_cut_to_the_question(void **state)
+static void an_oversized_response_is_truncated_to_the_question(void **state)
 {
     static char many[16 * 200];
 
@@ -224,7 +224,7 @@ static void more_than_the_client_takes_is_cut_to_the_question(void **state)
     expect(fd, "NOERROR tc rd ra");
 }
 
-static void tcp_questions_are_asked_over_tcp(void **state)
+static void tcp_queries_are_forwarded_over_tcp(void **state)
 {
     static uint8_t framed[MESSAGE_BYTES];
     const size_t size = dns_fixture_query(WWW, 0, framed + 2, sizeof(framed) - 2);
@@ -270,7 +270,7 @@ static void tcp_questions_are_asked_over_tcp(void **state)
     (void)close(upstream);
 }
 
-static void a_client_that_leaves_leaves_nothing_behind(void **state)
+static void a_client_that_disconnects_leaks_nothing(void **state)
 {
     uint8_t framed[DNS_UDP_BYTES_DEFAULT];
     const size_t size = dns_fixture_query(WWW, 0, framed + 2, sizeof(framed) - 2);
@@ -304,7 +304,7 @@ static void a_client_that_leaves_leaves_nothing_behind(void **state)
     }
 }
 
-static void equal_questions_have_a_limit(void **state)
+static void identical_queries_in_flight_are_limited(void **state)
 {
     int fds[DNS_JOBS_SAME_MAX];
     struct upstream_query query;
@@ -337,7 +337,7 @@ static void equal_questions_have_a_limit(void **state)
     }
 }
 
-static void one_client_has_a_limit(void **state)
+static void queries_in_flight_are_limited_per_client(void **state)
 {
     int fds[DNS_JOBS_PER_CLIENT_MAX];
     struct upstream_query query;
@@ -357,7 +357,7 @@ static void one_client_has_a_limit(void **state)
     }
 }
 
-static void our_own_question_come_back_is_not_asked_again(void **state)
+static void a_forwarding_loop_is_detected(void **state)
 {
     struct upstream_query query;
 
@@ -377,7 +377,7 @@ static void our_own_question_come_back_is_not_asked_again(void **state)
     (void)close(fd);
 }
 
-static void a_recursor_that_is_ourselves_is_left_out(void **state)
+static void the_servers_own_address_is_not_used_as_a_recursor(void **state)
 {
     struct dns_config config = fixture.config;
     char own[32];
@@ -403,7 +403,7 @@ static void a_recursor_that_is_ourselves_is_left_out(void **state)
 
 /* A DNS server that listens on "::" also receives IPv4. It must therefore recognize a recursor at
  * 127.0.0.1 on its own port as itself, and must not forward queries there. */
-static void a_recursor_behind_the_wildcard_of_ipv6_is_left_out(void **state)
+static void an_ipv4_recursor_at_the_servers_ipv6_wildcard_is_not_used(void **state)
 {
     struct dns_config config = fixture.config;
     struct dns_stats stats;
@@ -423,7 +423,7 @@ static void a_recursor_behind_the_wildcard_of_ipv6_is_left_out(void **state)
     assert_int_equal(stats.forwarded, 0);
 }
 
-static void a_reload_brings_recursors_and_takes_them(void **state)
+static void a_reload_adds_and_removes_recursors(void **state)
 {
     (void)state;
     start_with(0, TIMEOUT_LONG_MS);
@@ -445,7 +445,7 @@ static void a_reload_brings_recursors_and_takes_them(void **state)
     }
 }
 
-static void a_reload_in_between_ends_in_an_answer(void **state)
+static void a_query_in_flight_during_a_reload_gets_a_response(void **state)
 {
     struct upstream_query query;
 
@@ -470,7 +470,7 @@ static void a_reload_in_between_ends_in_an_answer(void **state)
 /* The server forwards a valid query and then receives a malformed message. It must reject that
  * message with FORMERR, instead of forwarding it because of state left over from the first
  * query. */
-static void what_is_no_question_is_never_forwarded(void **state)
+static void a_malformed_query_is_never_forwarded(void **state)
 {
     struct upstream_query query;
 
@@ -532,7 +532,7 @@ static void host_names_are_followed_through_recursors(void **state)
                "|an www.example.org 300 A 192.0.2.10");
 }
 
-static void what_recursors_cannot_tell_leaves_the_bare_alias(void **state)
+static void a_failed_host_name_lookup_returns_only_the_cname(void **state)
 {
     static const struct {
         const char *name;
@@ -564,7 +564,7 @@ static void what_recursors_cannot_tell_leaves_the_bare_alias(void **state)
 /* A service has many instances whose addresses are external host names. The server must look up
  * each name at the recursor once, and at most DNS_CHASED_MAX names in total. The remaining names
  * get no address record. */
-static void many_host_names_are_asked_for_within_bounds(void **state)
+static void host_name_lookups_are_bounded(void **state)
 {
     enum { HOSTS = DNS_CHASED_MAX + 4 };
 
@@ -594,7 +594,7 @@ static void many_host_names_are_asked_for_within_bounds(void **state)
     (void)close(fd);
 }
 
-static void the_server_stops_while_questions_wait(void **state)
+static void the_server_stops_while_queries_wait(void **state)
 {
     struct upstream_query query;
 
@@ -614,28 +614,28 @@ static void the_server_stops_while_questions_wait(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        TEST(an_answer_is_passed_on_whole),
-        TEST(ids_and_source_ports_are_drawn_anew),
-        TEST(failing_codes_and_refused_ports_lead_to_the_next),
-        TEST(recursors_may_be_begun_with_at_random),
-        TEST(silence_leads_to_the_next_and_then_to_failure),
-        TEST(what_was_not_asked_is_not_believed),
-        TEST(more_than_the_client_takes_is_cut_to_the_question),
-        TEST(tcp_questions_are_asked_over_tcp),
-        TEST(a_client_that_leaves_leaves_nothing_behind),
-        TEST(equal_questions_have_a_limit),
-        TEST(one_client_has_a_limit),
-        TEST(our_own_question_come_back_is_not_asked_again),
-        TEST(a_recursor_that_is_ourselves_is_left_out),
-        TEST(a_recursor_behind_the_wildcard_of_ipv6_is_left_out),
-        TEST(a_reload_brings_recursors_and_takes_them),
-        TEST(a_reload_in_between_ends_in_an_answer),
-        TEST(what_is_no_question_is_never_forwarded),
+        TEST(a_response_is_passed_on_whole),
+        TEST(ids_and_source_ports_are_random_for_each_query),
+        TEST(errors_and_refused_ports_lead_to_the_next_recursor),
+        TEST(the_first_recursor_can_be_chosen_at_random),
+        TEST(a_timeout_leads_to_the_next_recursor_and_then_to_failure),
+        TEST(a_response_that_does_not_match_the_query_is_ignored),
+        TEST(an_oversized_response_is_truncated_to_the_question),
+        TEST(tcp_queries_are_forwarded_over_tcp),
+        TEST(a_client_that_disconnects_leaks_nothing),
+        TEST(identical_queries_in_flight_are_limited),
+        TEST(queries_in_flight_are_limited_per_client),
+        TEST(a_forwarding_loop_is_detected),
+        TEST(the_servers_own_address_is_not_used_as_a_recursor),
+        TEST(an_ipv4_recursor_at_the_servers_ipv6_wildcard_is_not_used),
+        TEST(a_reload_adds_and_removes_recursors),
+        TEST(a_query_in_flight_during_a_reload_gets_a_response),
+        TEST(a_malformed_query_is_never_forwarded),
         TEST(recursion_may_be_advertised_without_recursors),
         TEST(host_names_are_followed_through_recursors),
-        TEST(what_recursors_cannot_tell_leaves_the_bare_alias),
-        TEST(many_host_names_are_asked_for_within_bounds),
-        TEST(the_server_stops_while_questions_wait),
+        TEST(a_failed_host_name_lookup_returns_only_the_cname),
+        TEST(host_name_lookups_are_bounded),
+        TEST(the_server_stops_while_queries_wait),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

@@ -123,7 +123,7 @@ static void ask_tcp(int fd, const uint8_t *query, size_t size)
     }
 }
 
-static void no_answer_from_the_store_takes_memory(void **state)
+static void responses_from_the_store_allocate_no_memory(void **state)
 {
     static const struct {
         const char *question;
@@ -244,7 +244,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(allocations_are_counted),
-        cmocka_unit_test(no_answer_from_the_store_takes_memory),
+        cmocka_unit_test(responses_from_the_store_allocate_no_memory),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

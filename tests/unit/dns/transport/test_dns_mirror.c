@@ -187,7 +187,7 @@ static bool is_silent(int fd)
 
 /* A query must wait until its mirror entry is marked as complete, even if the store already has
  * matching records. */
-static void a_first_question_waits_for_its_service(void **state)
+static void the_first_query_waits_for_its_service(void **state)
 {
     static const int types[] = {SOCK_DGRAM, SOCK_STREAM};
     static const char *const services[] = {"udp", "tcp"};
@@ -221,7 +221,7 @@ static void a_first_question_waits_for_its_service(void **state)
 
 /* The mirror can hold a complete entry for a name that does not exist. A query for that name must
  * get NXDOMAIN without requesting the entry again. */
-static void what_does_not_exist_is_known_as_well(void **state)
+static void a_missing_name_is_mirrored_too(void **state)
 {
     (void)state;
     start(WAIT_MS);
@@ -240,7 +240,7 @@ static void what_does_not_exist_is_known_as_well(void **state)
 /* The service "chain" has a node's DNS name as its address, and that node's address is the DNS name
  * of the service "end". To respond, the DNS server must request the mirror entries for all three,
  * one after another. */
-static void every_name_on_the_way_is_asked_for(void **state)
+static void every_name_in_a_cname_chain_is_requested(void **state)
 {
     (void)state;
     start(WAIT_MS);
@@ -276,7 +276,7 @@ static void every_name_on_the_way_is_asked_for(void **state)
 
 /* "ab12.node.consul" refers to the node whose ID starts with ab12. The mirror entry supplies that
  * node's name. */
-static void a_node_is_known_by_its_id(void **state)
+static void a_node_is_found_by_its_id(void **state)
 {
     (void)state;
     start(WAIT_MS);
@@ -290,7 +290,7 @@ static void a_node_is_known_by_its_id(void **state)
     (void)close(fd);
 }
 
-static void addresses_have_the_names_that_the_owner_says(void **state)
+static void reverse_lookups_use_the_names_in_the_mirror(void **state)
 {
     (void)state;
     start(WAIT_MS);
@@ -307,7 +307,7 @@ static void addresses_have_the_names_that_the_owner_says(void **state)
 }
 
 /* If the mirror entry never arrives, the query must fail before the client has given up. */
-static void a_wait_has_an_end(void **state)
+static void a_waiting_query_times_out(void **state)
 {
     (void)state;
     start(50);
@@ -344,7 +344,7 @@ static void a_waiting_query_repeats_its_request(void **state)
 
 /* A single client may have only a limited number of waiting queries. Further queries fail
  * immediately. */
-static void what_waits_has_a_bound(void **state)
+static void waiting_queries_are_limited_per_client(void **state)
 {
     char question[64];
 
@@ -362,7 +362,7 @@ static void what_waits_has_a_bound(void **state)
     (void)close(fd);
 }
 
-static void who_leaves_waits_no_more(void **state)
+static void a_disconnect_drops_the_waiting_queries(void **state)
 {
     (void)state;
     start(WAIT_MS);
@@ -383,7 +383,7 @@ static void who_leaves_waits_no_more(void **state)
 
 /* The mirror retains only the entries that DNS clients still query. Every query must therefore
  * update its entry's time of last use, even if the response comes from a DNS thread's cache. */
-static void each_question_counts_as_asking(void **state)
+static void each_query_updates_the_time_of_last_use(void **state)
 {
     (void)state;
     start(WAIT_MS);
@@ -427,16 +427,16 @@ static int teardown(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        TEST(a_first_question_waits_for_its_service),
-        TEST(what_does_not_exist_is_known_as_well),
-        TEST(every_name_on_the_way_is_asked_for),
-        TEST(a_node_is_known_by_its_id),
-        TEST(addresses_have_the_names_that_the_owner_says),
-        TEST(a_wait_has_an_end),
+        TEST(the_first_query_waits_for_its_service),
+        TEST(a_missing_name_is_mirrored_too),
+        TEST(every_name_in_a_cname_chain_is_requested),
+        TEST(a_node_is_found_by_its_id),
+        TEST(reverse_lookups_use_the_names_in_the_mirror),
+        TEST(a_waiting_query_times_out),
         TEST(a_waiting_query_repeats_its_request),
-        TEST(what_waits_has_a_bound),
-        TEST(who_leaves_waits_no_more),
-        TEST(each_question_counts_as_asking),
+        TEST(waiting_queries_are_limited_per_client),
+        TEST(a_disconnect_drops_the_waiting_queries),
+        TEST(each_query_updates_the_time_of_last_use),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -175,7 +175,7 @@ static int stop(void **state)
     return 0;
 }
 
-static void both_transports_answer_on_one_port(void **state)
+static void udp_and_tcp_share_one_port(void **state)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     const size_t size = tcp_query(N1_QUESTION, query, sizeof(query));
@@ -189,7 +189,7 @@ static void both_transports_answer_on_one_port(void **state)
     (void)close(fd);
 }
 
-static void queries_may_come_in_one_piece_or_byte_by_byte(void **state)
+static void queries_may_arrive_whole_or_byte_by_byte(void **state)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     uint8_t many[8192];
@@ -213,7 +213,7 @@ static void queries_may_come_in_one_piece_or_byte_by_byte(void **state)
     (void)close(fd);
 }
 
-static void what_is_no_query_ends_the_connection(void **state)
+static void a_malformed_query_closes_the_connection(void **state)
 {
     static const struct {
         const char *name;
@@ -271,7 +271,7 @@ static void datagrams_of_all_sizes_are_answered(void **state)
 
 /* A client sends queries with large responses and does not read them. That client must be blocked
  * without delaying others, and must get every response once it starts reading. */
-static void a_slow_reader_costs_itself_only(void **state)
+static void a_slow_reader_delays_only_itself(void **state)
 {
     enum { QUERIES = 3000, ANSWER_BYTES_MAX = 4096 };
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
@@ -310,7 +310,7 @@ static void a_slow_reader_costs_itself_only(void **state)
     (void)close(fd);
 }
 
-static void one_client_has_a_limit_of_connections(void **state)
+static void connections_are_limited_per_client(void **state)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     const size_t size = tcp_query(N1_QUESTION, query, sizeof(query));
@@ -336,7 +336,7 @@ static void one_client_has_a_limit_of_connections(void **state)
 
 /* When several clients together have reached the server's connection limit, a new connection
  * replaces the one that has been idle longest. */
-static void the_longest_idle_connection_makes_room(void **state)
+static void a_new_connection_replaces_the_longest_idle_one(void **state)
 {
     enum { CLIENTS = DNS_TCP_CONNS_MAX / DNS_TCP_CONNS_PER_CLIENT };
     static int fds[DNS_TCP_CONNS_MAX];
@@ -376,7 +376,7 @@ static void the_longest_idle_connection_makes_room(void **state)
 /* The server has no free descriptor and no idle connection to close. It must still accept a new
  * connection and close it at once. Otherwise the listener would stay readable and the thread would
  * spin. */
-static void without_descriptors_a_client_is_let_go(void **state)
+static void without_descriptors_a_new_connection_is_closed(void **state)
 {
     const struct sockaddr_in address = {.sin_family = AF_INET,
                                         .sin_port = htons(dns_server_port(server)),
@@ -421,7 +421,7 @@ static void without_descriptors_a_client_is_let_go(void **state)
 /* Regression test: when no descriptor was free, one new client caused two idle connections to be
  * closed. Linux allocates the descriptor before it checks for a pending connection, so accept()
  * fails with EMFILE even if no client is waiting. */
-static void without_descriptors_a_client_costs_one_idle_connection(void **state)
+static void without_descriptors_a_new_connection_replaces_one_idle_connection(void **state)
 {
     const struct sockaddr_in address = {.sin_family = AF_INET,
                                         .sin_port = htons(dns_server_port(server)),
@@ -465,7 +465,7 @@ static void without_descriptors_a_client_costs_one_idle_connection(void **state)
     (void)close(newcomer);
 }
 
-static void a_reload_holds_for_the_next_query(void **state)
+static void a_reload_applies_to_the_next_query(void **state)
 {
     struct dns_config config = fixture.config;
 
@@ -485,7 +485,7 @@ static void a_reload_holds_for_the_next_query(void **state)
     udp_expect(N1_QUESTION, "NOERROR aa rd|an n1.node.consul 19 A 10.0.0.1");
 }
 
-static void registrations_show_in_the_next_answer(void **state)
+static void registrations_appear_in_the_next_response(void **state)
 {
     char address[32], expected[128];
 
@@ -516,7 +516,7 @@ static void *flood(void *argument)
     return NULL;
 }
 
-static void a_flood_stops_neither_tcp_nor_the_end(void **state)
+static void a_flood_blocks_neither_tcp_nor_shutdown(void **state)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     const size_t size = tcp_query(N1_QUESTION, query, sizeof(query));
@@ -545,7 +545,7 @@ static void a_flood_stops_neither_tcp_nor_the_end(void **state)
 /* The address "::" includes all IPv4 addresses, as it does for HTTP and in Consul. A response is
  * sent from the address that received the query. If IPv4 addresses are also configured, "::" covers
  * only IPv6. */
-static void the_wildcard_of_ipv6_takes_ipv4_too(void **state)
+static void the_ipv6_wildcard_accepts_ipv4_too(void **state)
 {
     struct errmsg err = {""};
     struct dns_options options = {.store = fixture.store,
@@ -597,7 +597,7 @@ static void a_taken_port_is_an_error_that_names_the_address(void **state)
 /* Regression test: two servers that were started with port 0 each received half of the other's
  * queries. With SO_REUSEPORT, the kernel may pick a port that another process of the same user has
  * already bound. */
-static void any_port_is_one_that_nobody_has(void **state)
+static void port_zero_selects_an_unused_port(void **state)
 {
     /* The number of ports that other sockets hold, and the number of server starts. With the bug
      * present, these numbers produced a port collision in nearly every run. */
@@ -654,21 +654,23 @@ static int teardown(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(both_transports_answer_on_one_port, start, stop),
-        cmocka_unit_test_setup_teardown(queries_may_come_in_one_piece_or_byte_by_byte, start, stop),
-        cmocka_unit_test_setup_teardown(what_is_no_query_ends_the_connection, start, stop),
+        cmocka_unit_test_setup_teardown(udp_and_tcp_share_one_port, start, stop),
+        cmocka_unit_test_setup_teardown(queries_may_arrive_whole_or_byte_by_byte, start, stop),
+        cmocka_unit_test_setup_teardown(a_malformed_query_closes_the_connection, start, stop),
         cmocka_unit_test_setup_teardown(datagrams_of_all_sizes_are_answered, start, stop),
-        cmocka_unit_test_setup_teardown(a_slow_reader_costs_itself_only, start, stop),
-        cmocka_unit_test_setup_teardown(one_client_has_a_limit_of_connections, start, stop),
-        cmocka_unit_test_setup_teardown(the_longest_idle_connection_makes_room, start, stop),
-        cmocka_unit_test_setup_teardown(without_descriptors_a_client_is_let_go, start, stop),
-        cmocka_unit_test_setup_teardown(without_descriptors_a_client_costs_one_idle_connection,
-                                        start, stop),
-        cmocka_unit_test_setup_teardown(a_reload_holds_for_the_next_query, start, stop),
-        cmocka_unit_test_setup_teardown(registrations_show_in_the_next_answer, start, stop),
-        cmocka_unit_test(a_flood_stops_neither_tcp_nor_the_end),
-        cmocka_unit_test(the_wildcard_of_ipv6_takes_ipv4_too),
-        cmocka_unit_test(any_port_is_one_that_nobody_has),
+        cmocka_unit_test_setup_teardown(a_slow_reader_delays_only_itself, start, stop),
+        cmocka_unit_test_setup_teardown(connections_are_limited_per_client, start, stop),
+        cmocka_unit_test_setup_teardown(a_new_connection_replaces_the_longest_idle_one, start,
+                                        stop),
+        cmocka_unit_test_setup_teardown(without_descriptors_a_new_connection_is_closed, start,
+                                        stop),
+        cmocka_unit_test_setup_teardown(
+            without_descriptors_a_new_connection_replaces_one_idle_connection, start, stop),
+        cmocka_unit_test_setup_teardown(a_reload_applies_to_the_next_query, start, stop),
+        cmocka_unit_test_setup_teardown(registrations_appear_in_the_next_response, start, stop),
+        cmocka_unit_test(a_flood_blocks_neither_tcp_nor_shutdown),
+        cmocka_unit_test(the_ipv6_wildcard_accepts_ipv4_too),
+        cmocka_unit_test(port_zero_selects_an_unused_port),
         cmocka_unit_test_setup_teardown(a_taken_port_is_an_error_that_names_the_address, start,
                                         stop),
     };

@@ -181,7 +181,7 @@ static void wait_for_confirmations(unsigned count)
 /* If allow_stale is false, a query waits until the store is confirmed to be up to date. That
  * confirmation must have been requested after the query arrived. A confirmation for an earlier
  * query is not enough. */
-static void questions_wait_for_their_own_confirmation(void **state)
+static void queries_wait_for_their_own_confirmation(void **state)
 {
     static const int types[] = {SOCK_DGRAM, SOCK_STREAM};
     struct dns_config config = fixture.config;
@@ -213,7 +213,7 @@ static void questions_wait_for_their_own_confirmation(void **state)
 
 /* A response that is ready overtakes a waiting query, even on the same TCP connection (RFC 7766,
  * section 6.2.1.1). */
-static void answers_overtake_what_waits_on_their_connection(void **state)
+static void ready_responses_overtake_waiting_queries_on_a_connection(void **state)
 {
     struct dns_config config = fixture.config;
 
@@ -231,7 +231,7 @@ static void answers_overtake_what_waits_on_their_connection(void **state)
     (void)close(fd);
 }
 
-static void without_a_confirmation_questions_fail(void **state)
+static void queries_fail_without_a_confirmation(void **state)
 {
     struct dns_config config = fixture.config;
     struct dns_stats stats;
@@ -262,7 +262,7 @@ static void without_a_confirmation_questions_fail(void **state)
 /* The number of waiting queries is limited both in total and per client. UDP and TCP queries count
  * together. A query that exceeds either limit fails immediately. The queries that are already
  * waiting still get their responses. */
-static void what_waits_has_a_bound(void **state)
+static void waiting_queries_are_limited(void **state)
 {
     static const char *const addresses[] = {"127.0.0.1", "127.0.0.2", "127.0.0.3"};
     enum { CLIENTS = DNS_PARKED_MAX / DNS_PARKED_PER_CLIENT_MAX };
@@ -299,7 +299,7 @@ static void what_waits_has_a_bound(void **state)
 
 /* When a client disconnects, its waiting queries are dropped. The server must also be able to stop
  * while queries are waiting. */
-static void who_leaves_waits_no_more(void **state)
+static void a_disconnect_drops_the_waiting_queries(void **state)
 {
     struct dns_config config = fixture.config;
     struct dns_stats stats = {0};
@@ -381,7 +381,7 @@ static void only_a_store_that_is_too_old_is_confirmed(void **state)
 
 /* --- counters --- */
 
-static void all_is_counted(void **state)
+static void all_queries_are_counted(void **state)
 {
     struct dns_stats stats;
     uint8_t byte = 0;
@@ -448,7 +448,7 @@ static void idle_connections_are_closed(void **state)
 
 /* Clients repeatedly reset their connection in the middle of a response. The server must not leak
  * any of these connections. */
-static void a_client_may_leave_amid_its_answer(void **state)
+static void a_client_may_disconnect_during_a_response(void **state)
 {
     const struct linger reset = {.l_onoff = 1};
     struct dns_stats stats = {.tcp_open = 1};
@@ -476,7 +476,7 @@ static void a_client_may_leave_amid_its_answer(void **state)
 
 /* --- addresses --- */
 
-static void both_families_answer_on_one_port(void **state)
+static void ipv4_and_ipv6_share_one_port(void **state)
 {
     (void)state;
     if (!machine_has_ipv6()) {
@@ -491,7 +491,7 @@ static void both_families_answer_on_one_port(void **state)
 
 /* A server that listens on a wildcard address must respond from the address that was queried. The
  * test relies on a connected UDP socket, which drops responses from any other address. */
-static void answers_leave_from_the_address_that_was_asked(void **state)
+static void responses_come_from_the_queried_address(void **state)
 {
     const bool ipv6 = machine_has_ipv6();
 
@@ -530,17 +530,17 @@ static int teardown(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        TEST(questions_wait_for_their_own_confirmation),
-        TEST(answers_overtake_what_waits_on_their_connection),
-        TEST(without_a_confirmation_questions_fail),
-        TEST(what_waits_has_a_bound),
-        TEST(who_leaves_waits_no_more),
+        TEST(queries_wait_for_their_own_confirmation),
+        TEST(ready_responses_overtake_waiting_queries_on_a_connection),
+        TEST(queries_fail_without_a_confirmation),
+        TEST(waiting_queries_are_limited),
+        TEST(a_disconnect_drops_the_waiting_queries),
         TEST(only_a_store_that_is_too_old_is_confirmed),
-        TEST(all_is_counted),
+        TEST(all_queries_are_counted),
         TEST(idle_connections_are_closed),
-        TEST(a_client_may_leave_amid_its_answer),
-        TEST(both_families_answer_on_one_port),
-        TEST(answers_leave_from_the_address_that_was_asked),
+        TEST(a_client_may_disconnect_during_a_response),
+        TEST(ipv4_and_ipv6_share_one_port),
+        TEST(responses_come_from_the_queried_address),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

@@ -126,7 +126,7 @@ static void datagrams_of_any_size_are_passed_on_whole(void **state)
 
 /* A large UDP query must be forwarded over UDP. By default, c-ares would switch to TCP for a query
  * of more than 512 bytes. */
-static void questions_of_any_size_stay_on_their_transport(void **state)
+static void queries_of_any_size_stay_on_their_transport(void **state)
 {
     uint8_t asked[DNS_UDP_QUERY_BYTES_MAX] = {0};
     static uint8_t got[MESSAGE_BYTES];
@@ -154,7 +154,7 @@ static void questions_of_any_size_stay_on_their_transport(void **state)
 
 /* An old recursor without EDNS support responds with FORMERR. The server must send the same query
  * to the next recursor instead of retrying without EDNS. */
-static void a_format_error_is_not_answered_with_another_question(void **state)
+static void formerr_leads_to_the_next_recursor_with_the_same_query(void **state)
 {
     (void)state;
     start_with(2, TIMEOUT_LONG_MS);
@@ -179,7 +179,7 @@ static void a_format_error_is_not_answered_with_another_question(void **state)
     }
 }
 
-static void a_failure_without_its_question_leads_to_the_next(void **state)
+static void an_error_without_a_question_section_leads_to_the_next_recursor(void **state)
 {
     uint8_t out[DNS_UDP_BYTES_DEFAULT];
     struct upstream_query query;
@@ -198,7 +198,7 @@ static void a_failure_without_its_question_leads_to_the_next(void **state)
 
 /* A client's query ends after the name, so its type and class both count as zero. The server
  * forwards it, and must accept a response from the recursor whose type and class are zero. */
-static void an_answer_to_half_a_question_is_taken(void **state)
+static void a_response_to_a_truncated_question_is_accepted(void **state)
 {
     uint8_t out[DNS_UDP_BYTES_DEFAULT];
     struct upstream_query query;
@@ -219,7 +219,7 @@ static void an_answer_to_half_a_question_is_taken(void **state)
     (void)close(fd);
 }
 
-static void truncated_answers_are_the_clients_to_ask_again(void **state)
+static void truncated_responses_are_passed_to_the_client(void **state)
 {
     (void)state;
     assert_int_equal(listen(listeners[0], 4), 0);
@@ -233,7 +233,7 @@ static void truncated_answers_are_the_clients_to_ask_again(void **state)
 
 #define ALIAS "an ext.node.consul 0 CNAME alias.example.org"
 
-static void truncated_host_names_are_asked_for_over_tcp(void **state)
+static void truncated_host_name_lookups_are_retried_over_tcp(void **state)
 {
     (void)state;
     assert_int_equal(listen(listeners[0], 4), 0);
@@ -251,7 +251,7 @@ static void truncated_host_names_are_asked_for_over_tcp(void **state)
 /* The server looks up a node's external host name, and the recursor's UDP response is truncated. If
  * the retry over TCP is refused, is closed or times out, the server must use the records from the
  * truncated response. */
-static void truncated_host_names_are_better_than_none(void **state)
+static void a_truncated_host_name_lookup_is_used_if_tcp_fails(void **state)
 {
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
@@ -276,7 +276,7 @@ static void truncated_host_names_are_better_than_none(void **state)
     }
 }
 
-static void streams_that_break_lead_to_the_next(void **state)
+static void a_broken_tcp_connection_leads_to_the_next_recursor(void **state)
 {
     (void)state;
     assert_int_equal(listen(listeners[1], 4), 0);
@@ -346,7 +346,7 @@ static size_t upstream_spoil(uint8_t *bytes, size_t size, size_t room)
     return grown < room ? grown : room;
 }
 
-static void whatever_recursors_send_clients_have_an_answer(void **state)
+static void clients_get_a_response_whatever_recursors_send_over_udp(void **state)
 {
     enum { TURNS = 1500, GUESSES = 4 };
     static const struct slice chain = {"\xc0\x0c\0\5\0\1\0\0\0\x3c\0\6\3www\xc0\x12" A_RECORD, 34};
@@ -373,7 +373,7 @@ static void whatever_recursors_send_clients_have_an_answer(void **state)
     }
 }
 
-static void whatever_streams_bring_clients_have_an_answer(void **state)
+static void clients_get_a_response_whatever_recursors_send_over_tcp(void **state)
 {
     enum { TURNS = 300 };
 
@@ -430,7 +430,7 @@ static void channels_used_again_have_new_ports(void **state)
 
 /* Mixes UDP queries, TCP queries and host name lookups. There are more concurrent queries than idle
  * c-ares channels in the pool. */
-static void many_questions_of_all_kinds_are_answered(void **state)
+static void many_mixed_queries_all_get_responses(void **state)
 {
     enum { MANY = DNS_CHANNELS_IDLE_MAX + 36 };
     int fds[MANY];
@@ -668,7 +668,7 @@ static void the_environment_changes_nothing(void **state)
     assert_int_equal(unsetenv("LOCALDOMAIN"), 0);
 }
 
-static void want_of_descriptors_is_a_failure_for_now(void **state)
+static void running_out_of_descriptors_fails_queries_temporarily(void **state)
 {
     struct rlimit before;
 
@@ -719,7 +719,7 @@ static void *scarce_realloc(void *data, size_t size)
 
 /* Makes all allocations in c-ares fail from the Nth one on, for each N. The client must always get
  * a response. */
-static void want_of_memory_is_a_failure_for_now(void **state)
+static void running_out_of_memory_fails_queries_temporarily(void **state)
 {
     long count = 0;
     bool enough = false;
@@ -757,26 +757,26 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(datagrams_of_any_size_are_passed_on_whole),
-        TEST(questions_of_any_size_stay_on_their_transport),
-        TEST(a_format_error_is_not_answered_with_another_question),
-        TEST(a_failure_without_its_question_leads_to_the_next),
-        TEST(an_answer_to_half_a_question_is_taken),
-        TEST(truncated_answers_are_the_clients_to_ask_again),
-        TEST(truncated_host_names_are_asked_for_over_tcp),
-        TEST(truncated_host_names_are_better_than_none),
-        TEST(streams_that_break_lead_to_the_next),
-        TEST(whatever_recursors_send_clients_have_an_answer),
-        TEST(whatever_streams_bring_clients_have_an_answer),
+        TEST(queries_of_any_size_stay_on_their_transport),
+        TEST(formerr_leads_to_the_next_recursor_with_the_same_query),
+        TEST(an_error_without_a_question_section_leads_to_the_next_recursor),
+        TEST(a_response_to_a_truncated_question_is_accepted),
+        TEST(truncated_responses_are_passed_to_the_client),
+        TEST(truncated_host_name_lookups_are_retried_over_tcp),
+        TEST(a_truncated_host_name_lookup_is_used_if_tcp_fails),
+        TEST(a_broken_tcp_connection_leads_to_the_next_recursor),
+        TEST(clients_get_a_response_whatever_recursors_send_over_udp),
+        TEST(clients_get_a_response_whatever_recursors_send_over_tcp),
         TEST(channels_used_again_have_new_ports),
-        TEST(many_questions_of_all_kinds_are_answered),
+        TEST(many_mixed_queries_all_get_responses),
         TEST(streams_are_no_datagrams_with_the_descriptor_of_one),
         TEST(a_new_time_limit_holds_for_channels_used_again),
         TEST(the_timeout_is_neither_capped_nor_adapted),
         TEST(responses_are_not_cached),
         TEST(messages_pass_over_tcp_unchanged_even_byte_by_byte),
         TEST(the_environment_changes_nothing),
-        TEST(want_of_descriptors_is_a_failure_for_now),
-        TEST(want_of_memory_is_a_failure_for_now),
+        TEST(running_out_of_descriptors_fails_queries_temporarily),
+        TEST(running_out_of_memory_fails_queries_temporarily),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

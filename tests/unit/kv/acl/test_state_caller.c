@@ -75,7 +75,7 @@ static bool model_may(const struct rule *rules, bool allow, const struct rule *a
     return level != ACCESS_DENY && level >= (tree ? ACCESS_WRITE : asked->access);
 }
 
-static void the_sorted_rules_judge_as_a_plain_search_would(void **state)
+static void sorted_rules_decide_like_a_linear_search(void **state)
 {
     (void)state;
     for (int round = 0; round < 2000; round++) {
@@ -106,7 +106,7 @@ static void the_sorted_rules_judge_as_a_plain_search_would(void **state)
     }
 }
 
-static void a_caller_of_zeros_may_only_what_is_public(void **state)
+static void a_zeroed_caller_may_access_only_public_resources(void **state)
 {
     (void)state;
     for (enum caller_resource resource = 0; resource <= RESOURCE_PUBLIC; resource++) {
@@ -118,8 +118,8 @@ static void a_caller_of_zeros_may_only_what_is_public(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_sorted_rules_judge_as_a_plain_search_would),
-        cmocka_unit_test(a_caller_of_zeros_may_only_what_is_public),
+        cmocka_unit_test(sorted_rules_decide_like_a_linear_search),
+        cmocka_unit_test(a_zeroed_caller_may_access_only_public_resources),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

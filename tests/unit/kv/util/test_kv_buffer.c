@@ -16,7 +16,7 @@
 #include "kv/util/uuid.h"
 #include "tests/unit/support/unit.h"
 
-static void numbers_and_strings_come_back(void **state)
+static void numbers_and_strings_round_trip(void **state)
 {
     struct buffer buffer = {0};
 
@@ -56,7 +56,7 @@ static void numbers_are_little_endian(void **state)
 
 /* A record that is truncated at any byte must fail to decode. AddressSanitizer checks that the
  * reader never reads past its end. */
-static void a_cut_record_fails_at_every_length(void **state)
+static void a_truncated_record_fails_at_every_length(void **state)
 {
     struct buffer buffer = {0};
     struct buffer list = {0};
@@ -215,9 +215,9 @@ static void error_texts_are_cut_and_carry_errno(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(numbers_and_strings_come_back),
+        cmocka_unit_test(numbers_and_strings_round_trip),
         cmocka_unit_test(numbers_are_little_endian),
-        cmocka_unit_test(a_cut_record_fails_at_every_length),
+        cmocka_unit_test(a_truncated_record_fails_at_every_length),
         cmocka_unit_test(bad_lists_are_refused),
         cmocka_unit_test(lists_keep_null_and_empty_apart),
         cmocka_unit_test(lists_are_iterated_and_searched),

@@ -144,7 +144,7 @@ static const char PATRONI[] =
     "\"checks\":[{\"http\":\"http://127.0.0.1:1/replica\",\"interval\":\"5s\","
     "\"DeregisterCriticalServiceAfter\":\"150.0s\"}]}";
 
-static void patronis_service_goes_into_the_catalog_and_out_of_it(void **state)
+static void a_patroni_service_is_registered_and_deregistered(void **state)
 {
     struct fixture *fixture = *state;
     struct errmsg err;
@@ -166,7 +166,7 @@ static void patronis_service_goes_into_the_catalog_and_out_of_it(void **state)
     assert_int_equal(fixture->agent->check_count, 0);
 }
 
-static void definitions_are_refused_with_consuls_words(void **state)
+static void definitions_are_refused_with_consuls_messages(void **state)
 {
     static const struct {
         const char *name, *text, *expected;
@@ -284,7 +284,7 @@ static void a_ttl_that_lapses_turns_critical(void **state)
 
 /* A check's output may differ on every run, for example if it contains a response time. A change of
  * the output alone must not cause a catalog write on every run. */
-static void a_changed_output_alone_waits(void **state)
+static void a_change_of_output_alone_is_deferred(void **state)
 {
     struct fixture *fixture = *state;
     struct errmsg err = {""};
@@ -307,7 +307,7 @@ static void a_changed_output_alone_waits(void **state)
     assert_string_equal(catalog_check_says(fixture, "node1", "c"), "passing: 12 ms");
 }
 
-static void what_failed_for_want_of_a_leader_is_sent_again(void **state)
+static void a_write_that_failed_without_a_leader_is_retried(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -329,7 +329,7 @@ static void what_failed_for_want_of_a_leader_is_sent_again(void **state)
 /* Regression test: catalog writes that keep being rejected must not block other changes. The agent
  * has at most four writes in flight and used to retry rejected ones first, so four of those blocked
  * all other changes forever. */
-static void what_is_refused_holds_nothing_else_up(void **state)
+static void refused_writes_do_not_block_other_changes(void **state)
 {
     static const char *const services[] = {"s1", "s2", "s3", "s4", "s5"};
     struct fixture *fixture = *state;
@@ -362,7 +362,7 @@ static void what_is_refused_holds_nothing_else_up(void **state)
     assert_string_equal(catalog_check_says(fixture, "node1", "service:s5"), "passing: ");
 }
 
-static void what_the_catalog_would_refuse_is_refused_at_once(void **state)
+static void a_definition_that_the_catalog_would_refuse_is_refused_at_once(void **state)
 {
     struct fixture *fixture = *state;
     struct errmsg err = {""};
@@ -376,7 +376,7 @@ static void what_the_catalog_would_refuse_is_refused_at_once(void **state)
                         "service ID or name is longer than 1024 bytes or contains a NUL byte");
 }
 
-static void what_the_catalog_has_beyond_ours_goes(void **state)
+static void extra_catalog_records_are_removed(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -393,7 +393,7 @@ static void what_the_catalog_has_beyond_ours_goes(void **state)
     assert_int_equal(fixture->agent->service_count, 0);
 }
 
-static void what_the_catalog_lost_comes_back(void **state)
+static void missing_catalog_records_are_registered_again(void **state)
 {
     struct fixture *fixture = *state;
     struct buffer command = {0};
@@ -446,7 +446,7 @@ static void tags_changed_in_the_catalog_win_with_tag_override_only(void **state)
 /* Patroni registers a new role, and the agent compares its services with the catalog before it has
  * written the new tags. Despite EnableTagOverride, the old tags in the catalog must not overwrite
  * the new ones. */
-static void tags_on_their_way_are_not_overridden(void **state)
+static void unsent_tags_are_not_overridden(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -530,7 +530,7 @@ static void backup_restore(struct fixture *fixture, const struct backup *backup,
 /* Regression test: restoring a snapshot from before a Patroni switchover puts the old role tags
  * back into the catalog, and agents adopted them because of EnableTagOverride. The agent must
  * overwrite restored tags, but still adopt tags that are written after the restore. */
-static void restored_tags_lose_and_later_ones_win(void **state)
+static void restored_tags_are_overwritten_and_later_changes_are_adopted(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -626,7 +626,7 @@ static void count_call(void *context)
 /* When a catalog write is overdue, the agent must report through on_unsettled that the catalog's
  * view of this node may be out of date. Regression test: an agent whose whole rack was cut off from
  * the servers still heard gossip from its neighbors, and so never reported this. */
-static void an_overdue_write_unsettles_the_agent(void **state)
+static void an_overdue_write_marks_the_agent_out_of_sync(void **state)
 {
     struct fixture *fixture = *state;
     struct agent *agent = fixture->agent;
@@ -818,7 +818,7 @@ static void checks_keep_their_status_over_a_restart(void **state)
 
 /* The start must fail if the persisted registrations cannot be read. An agent that started without
  * them would remove all of them from the catalog. */
-static void a_folder_that_cannot_be_read_is_an_error(void **state)
+static void an_unreadable_directory_is_an_error(void **state)
 {
     struct fixture *fixture = *state;
     struct errmsg err = {""};
@@ -834,7 +834,7 @@ static void a_folder_that_cannot_be_read_is_an_error(void **state)
 
 /* With EnableTagOverride, tags that were changed in the catalog while the agent was down win over
  * the persisted tags. */
-static void the_catalogs_tags_win_over_kept_ones(void **state)
+static void catalog_tags_win_over_persisted_ones(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -848,7 +848,7 @@ static void the_catalogs_tags_win_over_kept_ones(void **state)
     assert_string_equal(catalog_says(fixture, "node1", "o"), "o o new 0");
 }
 
-static void the_configuration_wins_and_can_change(void **state)
+static void configured_services_replace_registered_ones_and_can_change(void **state)
 {
     struct fixture *fixture = *state;
     struct config changed = fixture->http.config;
@@ -882,7 +882,7 @@ static void the_configuration_wins_and_can_change(void **state)
     assert_string_equal(catalog_says(fixture, "node1", "t"), "t t  2");
 }
 
-static void a_service_that_stays_critical_is_taken_out(void **state)
+static void a_service_that_stays_critical_is_deregistered(void **state)
 {
     struct fixture *fixture = *state;
     struct errmsg err = {""};
@@ -950,7 +950,7 @@ static void on_wake(struct agent_waiter *waiter)
     waiting->wakes++;
 }
 
-static void a_changed_service_wakes_who_waits(void **state)
+static void a_changed_service_wakes_its_waiters(void **state)
 {
     struct fixture *fixture = *state;
     struct waiting a = {.waiter = {.on_wake = on_wake, .deadline_ms = UINT64_MAX}};
@@ -974,7 +974,7 @@ static void a_changed_service_wakes_who_waits(void **state)
     assert_true(hash != agent_service_hash(agent_service_find(fixture->agent, SLICE_LITERAL("s"))));
 }
 
-static void an_alias_can_go_while_the_catalog_is_read_for_it(void **state)
+static void an_alias_can_be_removed_during_its_catalog_read(void **state)
 {
     struct fixture *fixture = *state;
     struct errmsg err = {""};
@@ -1066,7 +1066,7 @@ static void a_change_can_be_waited_for_until_it_is_on_disk(void **state)
 /* A registration must succeed even if the cluster has no leader. Its wait for the catalog therefore
  * ends when it times out or the write fails, and later registrations do not wait for the catalog
  * until it responds again. */
-static void nobody_waits_for_a_catalog_out_of_reach(void **state)
+static void a_wait_for_an_unreachable_catalog_ends(void **state)
 {
     struct fixture *fixture = *state;
     struct waiting failed = {.waiter = {.on_wake = on_wake}};
@@ -1095,7 +1095,7 @@ static void nobody_waits_for_a_catalog_out_of_reach(void **state)
 
 /* The agent is freed while two catalog writes and a read are pending. Their results may arrive
  * afterwards and must not touch the freed agent. */
-static void the_agent_can_go_with_commands_on_their_way(void **state)
+static void the_agent_can_be_freed_with_commands_in_flight(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -1120,7 +1120,7 @@ static void the_agent_can_go_with_commands_on_their_way(void **state)
  * must wait for that read. This happens without a leader, because a failed write makes a full sync
  * due. Regression test: the sync timer rearmed itself endlessly with a time in the past, and the
  * process hung. */
-static void a_comparison_that_is_due_during_another_waits_for_it(void **state)
+static void a_full_sync_waits_for_the_previous_one(void **state)
 {
     struct fixture *fixture = *state;
     struct agent *agent = fixture->agent;
@@ -1150,7 +1150,7 @@ static void on_settled(void *context)
 /* While this node was cut off from the servers, a failover may have made another database the
  * primary. After the node reconnects (agent_settle), it must not be advertised until its checks
  * have run again and the catalog has their results. The on_settled callback reports that moment. */
-static void who_was_cut_off_is_settled_when_the_catalog_has_what_is_true(void **state)
+static void a_reconnected_agent_is_in_sync_once_the_catalog_is_current(void **state)
 {
     struct fixture *fixture = *state;
     int settled = 0;
@@ -1179,40 +1179,40 @@ int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(patronis_service_goes_into_the_catalog_and_out_of_it),
-        TEST(definitions_are_refused_with_consuls_words),
+        TEST(a_patroni_service_is_registered_and_deregistered),
+        TEST(definitions_are_refused_with_consuls_messages),
         TEST(checks_of_a_service_are_numbered_from_its_id),
         TEST(a_check_registered_again_keeps_its_status),
         TEST(a_ttl_that_lapses_turns_critical),
-        TEST(a_changed_output_alone_waits),
-        TEST(what_failed_for_want_of_a_leader_is_sent_again),
-        TEST(what_is_refused_holds_nothing_else_up),
-        TEST(what_the_catalog_would_refuse_is_refused_at_once),
-        TEST(what_the_catalog_has_beyond_ours_goes),
-        TEST(what_the_catalog_lost_comes_back),
+        TEST(a_change_of_output_alone_is_deferred),
+        TEST(a_write_that_failed_without_a_leader_is_retried),
+        TEST(refused_writes_do_not_block_other_changes),
+        TEST(a_definition_that_the_catalog_would_refuse_is_refused_at_once),
+        TEST(extra_catalog_records_are_removed),
+        TEST(missing_catalog_records_are_registered_again),
         TEST(a_node_that_leaves_does_not_come_back),
         TEST(tags_changed_in_the_catalog_win_with_tag_override_only),
-        TEST(restored_tags_lose_and_later_ones_win),
+        TEST(restored_tags_are_overwritten_and_later_changes_are_adopted),
         TEST(an_unsent_registration_wins_after_a_restart),
         TEST(a_delayed_write_does_not_bring_old_tags_back),
-        TEST(an_overdue_write_unsettles_the_agent),
+        TEST(an_overdue_write_marks_the_agent_out_of_sync),
         TEST(a_script_with_too_many_arguments_is_rejected),
-        TEST(tags_on_their_way_are_not_overridden),
+        TEST(unsent_tags_are_not_overridden),
         TEST(registrations_survive_a_restart),
         TEST(checks_keep_their_status_over_a_restart),
-        TEST(a_folder_that_cannot_be_read_is_an_error),
-        TEST(the_catalogs_tags_win_over_kept_ones),
-        TEST(the_configuration_wins_and_can_change),
-        TEST(a_service_that_stays_critical_is_taken_out),
+        TEST(an_unreadable_directory_is_an_error),
+        TEST(catalog_tags_win_over_persisted_ones),
+        TEST(configured_services_replace_registered_ones_and_can_change),
+        TEST(a_service_that_stays_critical_is_deregistered),
         TEST(maintenance_keeps_its_first_reason),
-        TEST(a_changed_service_wakes_who_waits),
-        TEST(an_alias_can_go_while_the_catalog_is_read_for_it),
+        TEST(a_changed_service_wakes_its_waiters),
+        TEST(an_alias_can_be_removed_during_its_catalog_read),
         TEST(a_change_can_be_waited_for_until_the_catalog_has_it),
         TEST(a_change_can_be_waited_for_until_it_is_on_disk),
-        TEST(nobody_waits_for_a_catalog_out_of_reach),
-        TEST(the_agent_can_go_with_commands_on_their_way),
-        TEST(a_comparison_that_is_due_during_another_waits_for_it),
-        TEST(who_was_cut_off_is_settled_when_the_catalog_has_what_is_true),
+        TEST(a_wait_for_an_unreachable_catalog_ends),
+        TEST(the_agent_can_be_freed_with_commands_in_flight),
+        TEST(a_full_sync_waits_for_the_previous_one),
+        TEST(a_reconnected_agent_is_in_sync_once_the_catalog_is_current),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -30,7 +30,7 @@ static int teardown(void **state)
 /* Regression test: a check without a name aborted the reload in the middle of the list of
  * definitions. The definitions before that check had already been applied. Those after it were
  * removed, even though both the old and the new configuration contained them. */
-static void a_failed_reload_leaves_all_as_it_was(void **state)
+static void a_failed_reload_changes_nothing(void **state)
 {
     struct fixture *fixture = *state;
     struct agent *agent = fixture->agent;
@@ -62,7 +62,7 @@ static void a_failed_reload_leaves_all_as_it_was(void **state)
 /* Consul accepts some values in configuration files that it rejects in its HTTP API. Regression
  * test: Proconsul refused to start with such a file (GitLab's package sets the check status
  * "failing"). A check with an unknown status must be critical until it has run. */
-static void files_may_say_what_consul_takes_there_only(void **state)
+static void files_accept_values_that_the_api_rejects(void **state)
 {
     struct fixture *fixture = *state;
     struct agent *agent = fixture->agent;
@@ -88,9 +88,8 @@ static void files_may_say_what_consul_takes_there_only(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(a_failed_reload_leaves_all_as_it_was, setup, teardown),
-        cmocka_unit_test_setup_teardown(files_may_say_what_consul_takes_there_only, setup,
-                                        teardown),
+        cmocka_unit_test_setup_teardown(a_failed_reload_changes_nothing, setup, teardown),
+        cmocka_unit_test_setup_teardown(files_accept_values_that_the_api_rejects, setup, teardown),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -132,7 +132,7 @@ static void go_on(struct fixture *fixture)
 
 /* While the disk hangs, a newer write of a service must replace the queued older one. Regression
  * test: a service that registered again every few seconds filled the memory with queued writes. */
-static void what_waits_for_the_disk_gives_way_to_what_comes_later(void **state)
+static void a_newer_write_replaces_a_queued_one(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -149,7 +149,7 @@ static void what_waits_for_the_disk_gives_way_to_what_comes_later(void **state)
     assert_string_equal(fixture->text, "new");
 }
 
-static void what_waits_for_the_disk_is_bounded(void **state)
+static void queued_writes_are_bounded(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -174,7 +174,7 @@ static void what_waits_for_the_disk_is_bounded(void **state)
 
 /* The agent must be able to load the largest registration that a request can contain. Regression
  * test: a registration of nearly 1 MiB was lost at the next start. */
-static void what_a_request_can_bring_is_read_again(void **state)
+static void the_largest_registration_can_be_loaded(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -188,9 +188,9 @@ int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(what_waits_for_the_disk_gives_way_to_what_comes_later),
-        TEST(what_waits_for_the_disk_is_bounded),
-        TEST(what_a_request_can_bring_is_read_again),
+        TEST(a_newer_write_replaces_a_queued_one),
+        TEST(queued_writes_are_bounded),
+        TEST(the_largest_registration_can_be_loaded),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

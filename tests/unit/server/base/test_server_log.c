@@ -118,7 +118,7 @@ static void tap(void *context, const struct log_event *event)
 /* A log event normally lists the key=value fields of its text. If a long value causes the text to
  * be truncated, the positions of the later fields are unknown, so the event must list no fields at
  * all. */
-static void test_a_text_that_was_cut_off_has_no_fields(void **state)
+static void test_a_truncated_text_has_no_fields(void **state)
 {
     static char text[LOG_TEXT_BYTES_MAX];
     struct tapped tapped = {0};
@@ -173,7 +173,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_line_has_time_level_module_and_text),
         cmocka_unit_test(test_control_bytes_are_escaped),
         cmocka_unit_test(test_a_long_text_is_cut_to_one_line),
-        cmocka_unit_test(test_a_text_that_was_cut_off_has_no_fields),
+        cmocka_unit_test(test_a_truncated_text_has_no_fields),
         cmocka_unit_test(test_levels_below_the_set_one_are_silent),
         cmocka_unit_test(test_levels_are_named_as_consul_names_them),
     };

@@ -73,7 +73,7 @@ static void exposed(struct metrics *metrics, struct buffer *out)
     assert_false(out->failed);
 }
 
-static void the_first_interval_shows_what_is_there_and_later_ones_what_was(void **state)
+static void the_first_interval_shows_current_values_and_later_ones_completed_values(void **state)
 {
     struct metrics *metrics = new_metrics(NULL, NULL, 0);
 
@@ -170,7 +170,7 @@ static void a_gauge_ends_when_its_value_is_not_known_any_more(void **state)
     metrics_free(metrics);
 }
 
-static void labels_are_told_in_both_formats(void **state)
+static void labels_appear_in_both_formats(void **state)
 {
     struct metrics *metrics = new_metrics(NULL, NULL, 0);
     const int set = metrics_add(metrics, METRIC_SAMPLE, "x.kvs", "op=set", "help");
@@ -234,7 +234,7 @@ static double quantile(struct metrics *metrics, const char *line)
     return value;
 }
 
-static void quantiles_are_right_to_a_quarter_whatever_the_scale(void **state)
+static void quantiles_are_accurate_to_a_quarter_at_any_scale(void **state)
 {
     static const double scales[] = {1e-3, 1, 1e2, 1e4};
 
@@ -253,7 +253,7 @@ static void quantiles_are_right_to_a_quarter_whatever_the_scale(void **state)
     }
 }
 
-static void values_out_of_all_scales_do_no_harm(void **state)
+static void extreme_values_are_handled(void **state)
 {
     static const double values[] = {0, -1, 1e300, 1e-300, 5e-324, INFINITY, -INFINITY, NAN};
     struct metrics *metrics = new_metrics(NULL, NULL, 0);
@@ -291,7 +291,7 @@ static void the_longest_filter_decides(void **state)
     metrics_free(metrics);
 }
 
-static void a_full_registry_and_none_at_all_count_nothing(void **state)
+static void a_full_or_missing_registry_counts_nothing(void **state)
 {
     char name[METRICS_NAME_BYTES_MAX + 2];
     struct metrics *metrics = new_metrics(NULL, NULL, 0);
@@ -322,7 +322,7 @@ static void a_full_registry_and_none_at_all_count_nothing(void **state)
     buffer_deinit(&out);
 }
 
-static void a_total_counts_what_came_since_the_last_time(void **state)
+static void a_total_counts_the_increase_since_the_last_update(void **state)
 {
     struct metrics *metrics = new_metrics(NULL, NULL, 0);
     struct buffer out = {0};
@@ -379,17 +379,17 @@ static void threads_that_count_at_once_lose_nothing_across_intervals(void **stat
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_first_interval_shows_what_is_there_and_later_ones_what_was),
+        cmocka_unit_test(the_first_interval_shows_current_values_and_later_ones_completed_values),
         cmocka_unit_test(a_sample_has_consuls_statistics),
         cmocka_unit_test(a_gauge_is_shown_from_when_it_was_set_and_keeps_its_value),
         cmocka_unit_test(a_gauge_ends_when_its_value_is_not_known_any_more),
-        cmocka_unit_test(labels_are_told_in_both_formats),
+        cmocka_unit_test(labels_appear_in_both_formats),
         cmocka_unit_test(prometheus_sees_totals_over_all_intervals),
-        cmocka_unit_test(quantiles_are_right_to_a_quarter_whatever_the_scale),
-        cmocka_unit_test(values_out_of_all_scales_do_no_harm),
+        cmocka_unit_test(quantiles_are_accurate_to_a_quarter_at_any_scale),
+        cmocka_unit_test(extreme_values_are_handled),
         cmocka_unit_test(the_longest_filter_decides),
-        cmocka_unit_test(a_full_registry_and_none_at_all_count_nothing),
-        cmocka_unit_test(a_total_counts_what_came_since_the_last_time),
+        cmocka_unit_test(a_full_or_missing_registry_counts_nothing),
+        cmocka_unit_test(a_total_counts_the_increase_since_the_last_update),
         cmocka_unit_test(threads_that_count_at_once_lose_nothing_across_intervals),
     };
 

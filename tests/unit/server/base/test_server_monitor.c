@@ -88,7 +88,7 @@ static void turn(uv_loop_t *loop)
     (void)uv_run(loop, UV_RUN_NOWAIT);
 }
 
-static void each_gets_what_its_level_asks_for_whatever_the_servers_is(void **state)
+static void each_monitor_gets_its_own_level_regardless_of_the_servers(void **state)
 {
     struct monitor *monitor = NULL;
     struct follower debug, warn;
@@ -124,7 +124,7 @@ static void each_gets_what_its_level_asks_for_whatever_the_servers_is(void **sta
     assert_int_equal(uv_loop_close(&loop), 0);
 }
 
-static void a_client_may_go_while_it_is_told(void **state)
+static void a_monitor_may_be_removed_in_its_callback(void **state)
 {
     struct monitor *monitor = NULL;
     struct follower first, second;
@@ -149,7 +149,7 @@ static void a_client_may_go_while_it_is_told(void **state)
     assert_int_equal(uv_loop_close(&loop), 0);
 }
 
-static void no_more_follow_than_the_bound(void **state)
+static void monitors_are_limited(void **state)
 {
     static struct follower followers[MONITOR_CLIENTS_MAX + 1];
     struct monitor *monitor = NULL;
@@ -181,7 +181,7 @@ static void *log_away(void *context)
     return NULL;
 }
 
-static void lines_of_several_threads_come_in_each_ones_order(void **state)
+static void lines_keep_their_order_within_each_thread(void **state)
 {
     struct monitor *monitor = NULL;
     struct follower follower;
@@ -211,7 +211,7 @@ static void lines_of_several_threads_come_in_each_ones_order(void **state)
     assert_int_equal(uv_loop_close(&loop), 0);
 }
 
-static void what_the_loop_cannot_pass_on_in_time_is_counted(void **state)
+static void dropped_lines_are_counted(void **state)
 {
     static char text[LOG_TEXT_BYTES_MAX - 1];
     enum { TOLD = MONITOR_PENDING_BYTES_MAX / sizeof(text) + 50 };
@@ -242,11 +242,11 @@ static void what_the_loop_cannot_pass_on_in_time_is_counted(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(each_gets_what_its_level_asks_for_whatever_the_servers_is),
-        cmocka_unit_test(a_client_may_go_while_it_is_told),
-        cmocka_unit_test(no_more_follow_than_the_bound),
-        cmocka_unit_test(lines_of_several_threads_come_in_each_ones_order),
-        cmocka_unit_test(what_the_loop_cannot_pass_on_in_time_is_counted),
+        cmocka_unit_test(each_monitor_gets_its_own_level_regardless_of_the_servers),
+        cmocka_unit_test(a_monitor_may_be_removed_in_its_callback),
+        cmocka_unit_test(monitors_are_limited),
+        cmocka_unit_test(lines_keep_their_order_within_each_thread),
+        cmocka_unit_test(dropped_lines_are_counted),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -167,7 +167,7 @@ static void run(struct peer *peer, const struct probe_spec *spec, struct outcome
     }
 }
 
-static void probe_tells_what_the_server_answered(void **state)
+static void probe_reports_the_servers_response(void **state)
 {
     static const struct {
         const char *name, *answer;
@@ -355,7 +355,7 @@ static void probe_ends_a_loop_of_redirects(void **state)
     peer_shut(&peer);
 }
 
-static void probe_keeps_the_end_of_a_long_answer(void **state)
+static void probe_keeps_the_end_of_a_long_response(void **state)
 {
     enum { BODY_BYTES = 3 * PROBE_OUTPUT_BYTES_DEFAULT };
     struct peer peer;
@@ -383,7 +383,7 @@ static void probe_keeps_the_end_of_a_long_answer(void **state)
 
 /* Regression test: a service that hung in the middle of its response passed the check, because it
  * had already sent a good status line. */
-static void probe_gives_up_on_silence(void **state)
+static void probe_times_out_on_a_stalled_response(void **state)
 {
     static const struct {
         const char *name, *answer;
@@ -499,7 +499,7 @@ static void probe_connects_over_tcp(void **state)
     peer_shut(&peer);
 }
 
-static void probe_tells_what_cannot_be_asked(void **state)
+static void probe_reports_an_unusable_target(void **state)
 {
     static const struct {
         const char *name, *http, *tcp, *output;
@@ -540,7 +540,7 @@ static void probe_tells_what_cannot_be_asked(void **state)
 }
 
 /* A check can be deregistered at any point while its probe is running. */
-static void probe_can_be_cancelled_at_any_turn(void **state)
+static void probe_can_be_cancelled_at_any_point(void **state)
 {
     (void)state;
     for (unsigned turns = 0; turns < 12; turns++) {
@@ -566,17 +566,17 @@ static void probe_can_be_cancelled_at_any_turn(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(probe_tells_what_the_server_answered),
+        cmocka_unit_test(probe_reports_the_servers_response),
         cmocka_unit_test(probe_sends_consuls_request),
         cmocka_unit_test(probe_follows_a_redirect),
         cmocka_unit_test(probe_keeps_its_credentials_from_other_hosts),
         cmocka_unit_test(probe_ends_a_loop_of_redirects),
-        cmocka_unit_test(probe_keeps_the_end_of_a_long_answer),
-        cmocka_unit_test(probe_gives_up_on_silence),
+        cmocka_unit_test(probe_keeps_the_end_of_a_long_response),
+        cmocka_unit_test(probe_times_out_on_a_stalled_response),
         cmocka_unit_test(probe_sends_the_credentials_of_its_url),
         cmocka_unit_test(probe_connects_over_tcp),
-        cmocka_unit_test(probe_tells_what_cannot_be_asked),
-        cmocka_unit_test(probe_can_be_cancelled_at_any_turn),
+        cmocka_unit_test(probe_reports_an_unusable_target),
+        cmocka_unit_test(probe_can_be_cancelled_at_any_point),
     };
 
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */

@@ -144,7 +144,7 @@ static void on_done(void *context, enum probe_status status, struct slice output
 /* A broken connection fails the check only if the response headers are incomplete. After the
  * headers, the HTTP status decides. Regression test: the probe discarded a status that it had
  * already received if the connection broke afterwards. */
-static void a_broken_connection_counts_until_the_head_is_there(void **state)
+static void a_broken_connection_fails_the_check_only_before_the_headers_end(void **state)
 {
     static const struct {
         const char *name, *answer;
@@ -189,7 +189,7 @@ static void a_broken_connection_counts_until_the_head_is_there(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_broken_connection_counts_until_the_head_is_there),
+        cmocka_unit_test(a_broken_connection_fails_the_check_only_before_the_headers_end),
     };
 
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */

@@ -16,7 +16,7 @@ static void assert_slice(struct slice got, const char *expected)
     assert_memory_equal(got.data, expected, got.size);
 }
 
-static void a_url_has_parts(void **state)
+static void a_url_is_split_into_its_parts(void **state)
 {
     static const struct {
         const char *text, *authority, *host, *port, *path;
@@ -98,7 +98,7 @@ static void only_decimal_numbers_of_16_bits_are_ports(void **state)
     }
 }
 
-static void only_a_hosts_own_subdomains_are_below_it(void **state)
+static void only_true_subdomains_match_a_host(void **state)
 {
     static const struct {
         const char *url, *base;
@@ -131,9 +131,9 @@ static void only_a_hosts_own_subdomains_are_below_it(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_url_has_parts),
+        cmocka_unit_test(a_url_is_split_into_its_parts),
         cmocka_unit_test(a_redirect_leads_where_rfc_3986_says),
-        cmocka_unit_test(only_a_hosts_own_subdomains_are_below_it),
+        cmocka_unit_test(only_true_subdomains_match_a_host),
         cmocka_unit_test(only_decimal_numbers_of_16_bits_are_ports),
     };
 

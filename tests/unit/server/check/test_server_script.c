@@ -78,7 +78,7 @@ static json_t *shell(const char *text)
     return json_pack("[s,s,s]", "sh", "-c", text);
 }
 
-static void the_exit_status_is_the_checks(void **state)
+static void the_exit_status_determines_the_check_status(void **state)
 {
     static const struct {
         const char *name, *text;
@@ -107,7 +107,7 @@ static void the_exit_status_is_the_checks(void **state)
 
 /* The server raises its own limit on open files to the system's maximum. A script must get a
  * separate limit instead of inheriting the server's. */
-static void a_script_may_open_as_many_files_as_it_is_given(void **state)
+static void a_script_gets_its_own_limit_on_open_files(void **state)
 {
     json_t *args = shell("until [ $(ulimit -n) = 123 ]; do sleep 0.01; done; ulimit -n");
     const struct script_spec spec = {
@@ -127,7 +127,7 @@ static void a_script_may_open_as_many_files_as_it_is_given(void **state)
     assert_int_equal(uv_loop_close(&loop), 0);
 }
 
-static void what_cannot_be_started_is_critical_in_gos_words(void **state)
+static void a_failed_start_is_critical_with_gos_message(void **state)
 {
     static const struct {
         const char *program, *output;
@@ -192,7 +192,7 @@ static long read_pid(const char *path)
     return pid;
 }
 
-static void its_time_over_the_whole_group_is_killed(void **state)
+static void a_timeout_kills_the_whole_process_group(void **state)
 {
     char path[] = "/tmp/test-script-XXXXXX";
     char text[128];
@@ -218,7 +218,7 @@ static void its_time_over_the_whole_group_is_killed(void **state)
 /* The script exits but leaves a background child (`yes`) that keeps writing to the script's output
  * pipe. The check must finish without waiting for that child, which dies once the pipe's read end
  * is closed. */
-static void a_child_that_outlives_it_is_not_waited_for(void **state)
+static void a_background_child_is_not_waited_for(void **state)
 {
     struct outcome outcome;
     char path[] = "/tmp/proconsul-script-XXXXXX";
@@ -243,7 +243,7 @@ static void a_child_that_outlives_it_is_not_waited_for(void **state)
     assert_false(is_alive(pid));
 }
 
-static void one_that_is_cancelled_reports_nothing_whenever_it_is(void **state)
+static void a_cancelled_script_reports_nothing(void **state)
 {
     (void)state;
     for (int turns = 0; turns < 8; turns++) {
@@ -265,7 +265,7 @@ static void one_that_is_cancelled_reports_nothing_whenever_it_is(void **state)
     }
 }
 
-static void a_command_beyond_the_bound_is_not_started(void **state)
+static void an_oversized_command_is_not_started(void **state)
 {
     uv_loop_t loop;
     struct outcome outcome;
@@ -284,14 +284,14 @@ static void a_command_beyond_the_bound_is_not_started(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_exit_status_is_the_checks),
-        cmocka_unit_test(a_script_may_open_as_many_files_as_it_is_given),
-        cmocka_unit_test(what_cannot_be_started_is_critical_in_gos_words),
+        cmocka_unit_test(the_exit_status_determines_the_check_status),
+        cmocka_unit_test(a_script_gets_its_own_limit_on_open_files),
+        cmocka_unit_test(a_failed_start_is_critical_with_gos_message),
         cmocka_unit_test(the_end_of_a_long_output_is_kept),
-        cmocka_unit_test(its_time_over_the_whole_group_is_killed),
-        cmocka_unit_test(a_child_that_outlives_it_is_not_waited_for),
-        cmocka_unit_test(one_that_is_cancelled_reports_nothing_whenever_it_is),
-        cmocka_unit_test(a_command_beyond_the_bound_is_not_started),
+        cmocka_unit_test(a_timeout_kills_the_whole_process_group),
+        cmocka_unit_test(a_background_child_is_not_waited_for),
+        cmocka_unit_test(a_cancelled_script_reports_nothing),
+        cmocka_unit_test(an_oversized_command_is_not_started),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

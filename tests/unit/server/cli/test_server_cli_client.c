@@ -87,7 +87,7 @@ static void a_socket_that_cannot_be_reached_is_named_with_the_reason(void **stat
 
 /* When socket() fails because no file descriptor is free, the error must name that cause.
  * Regression test: the error used to be "connect: Success". */
-static void a_socket_that_cannot_be_made_is_told_with_the_reason(void **state)
+static void a_socket_that_cannot_be_created_is_reported_with_the_reason(void **state)
 {
     struct rlimit limit;
     struct errmsg err = {""};
@@ -104,7 +104,7 @@ static void a_socket_that_cannot_be_made_is_told_with_the_reason(void **state)
 
 /* The -http-addr option accepts the same forms of address as Consul's Go client. No server is
  * listening, so each case checks the resulting error. */
-static void an_address_is_taken_apart_as_in_go(void **state)
+static void an_address_is_parsed_as_in_go(void **state)
 {
     static const struct {
         const char *address, *expected;
@@ -132,7 +132,7 @@ static void an_address_is_taken_apart_as_in_go(void **state)
  * server, so every command fails, and a connection error ("dial unix") shows that the value was
  * accepted. Regression test: -cleanup-dead-servers=1 was rejected, and a number that overflows 64
  * bits was read as the maximum value. */
-static void autopilot_takes_the_values_that_go_takes(void **state)
+static void autopilot_flags_accept_the_same_values_as_go(void **state)
 {
     static char address[] = "-http-addr=unix:///nowhere";
     static char program[] = "consul", group[] = "operator", kind[] = "autopilot";
@@ -270,7 +270,7 @@ static void https_shut(struct https *https)
     assert_int_equal(rmdir(https->folder), 0);
 }
 
-static void https_believes_and_shows_what_the_environment_says(void **state)
+static void https_uses_the_certificates_named_in_the_environment(void **state)
 {
     static const struct {
         const char *name;
@@ -322,7 +322,7 @@ static void https_believes_and_shows_what_the_environment_says(void **state)
     https_shut(&https);
 }
 
-static void long_bodies_go_from_and_to_files(void **state)
+static void long_bodies_are_streamed_from_and_to_files(void **state)
 {
     struct https https;
     struct cli_answer answer;
@@ -368,12 +368,12 @@ static void long_bodies_go_from_and_to_files(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_socket_that_cannot_be_made_is_told_with_the_reason),
+        cmocka_unit_test(a_socket_that_cannot_be_created_is_reported_with_the_reason),
         cmocka_unit_test(a_socket_that_cannot_be_reached_is_named_with_the_reason),
-        cmocka_unit_test(an_address_is_taken_apart_as_in_go),
-        cmocka_unit_test(autopilot_takes_the_values_that_go_takes),
-        cmocka_unit_test(https_believes_and_shows_what_the_environment_says),
-        cmocka_unit_test(long_bodies_go_from_and_to_files),
+        cmocka_unit_test(an_address_is_parsed_as_in_go),
+        cmocka_unit_test(autopilot_flags_accept_the_same_values_as_go),
+        cmocka_unit_test(https_uses_the_certificates_named_in_the_environment),
+        cmocka_unit_test(long_bodies_are_streamed_from_and_to_files),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

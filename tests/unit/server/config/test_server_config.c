@@ -312,7 +312,7 @@ static const struct {
      "'services' expected a map, got 'float64'"},
 };
 
-static void test_config_files_are_taken_or_refused_with_the_reason(void **state)
+static void test_config_files_are_accepted_or_refused_with_a_reason(void **state)
 {
     (void)state;
     for (size_t i = 0; i < sizeof(file_cases) / sizeof(file_cases[0]); i++) {
@@ -397,7 +397,7 @@ static void test_flags_follow_go_syntax(void **state)
 }
 
 /* As in Consul, one entry of `recursors` may list several addresses or use an address template. */
-static void test_recursors_are_words_of_their_entries(void **state)
+static void test_a_recursors_entry_may_list_several_addresses(void **state)
 {
     struct config *config = NULL;
     struct errmsg err;
@@ -414,7 +414,7 @@ static void test_recursors_are_words_of_their_entries(void **state)
     config_free(config);
 }
 
-static void test_no_time_for_recursors_is_the_default(void **state)
+static void test_a_zero_recursor_timeout_means_the_default(void **state)
 {
     struct config *config = NULL;
     struct errmsg err;
@@ -471,7 +471,7 @@ static void test_defaults_are_consuls(void **state)
     assert_int_equal(unlink(file_path("base.json")), 0);
 }
 
-static void test_rates_are_none_unless_set(void **state)
+static void test_rates_are_unlimited_by_default(void **state)
 {
     static const struct {
         const char *limits;
@@ -593,7 +593,7 @@ static void test_later_sources_win_and_lists_are_joined(void **state)
 
 /* This typical Patroni service definition spells its keys in different styles, as real deployments
  * do. Loading must convert all keys to snake case. */
-static void test_service_definitions_get_one_spelling(void **state)
+static void test_service_definition_keys_are_normalised(void **state)
 {
     struct config *config = NULL;
     struct errmsg err;
@@ -682,7 +682,7 @@ static void test_real_files_of_three_generations_start_an_agent(void **state)
     }
 }
 
-static void test_tables_have_no_key_twice_and_a_reason_for_what_is_not_honoured(void **state)
+static void test_tables_have_no_duplicate_keys_and_explain_unsupported_ones(void **state)
 {
     const struct {
         const struct config_key *keys;
@@ -706,7 +706,7 @@ static void test_tables_have_no_key_twice_and_a_reason_for_what_is_not_honoured(
 
 /* Regression test: the help text described the script check flags as having no effect, although
  * they were implemented. */
-static void test_every_flag_names_a_key_and_its_help_says_what_becomes_of_it(void **state)
+static void test_every_flag_names_a_key_and_its_help_matches_its_support(void **state)
 {
     static const char *const words[] = {
         [CONFIG_IGNORED] = "No effect", [CONFIG_ALWAYS] = "Always", [CONFIG_REFUSED] = "Refused"};
@@ -732,18 +732,18 @@ static void test_every_flag_names_a_key_and_its_help_says_what_becomes_of_it(voi
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_config_files_are_taken_or_refused_with_the_reason),
+        cmocka_unit_test(test_config_files_are_accepted_or_refused_with_a_reason),
         cmocka_unit_test(test_flags_follow_go_syntax),
         cmocka_unit_test(test_defaults_are_consuls),
-        cmocka_unit_test(test_recursors_are_words_of_their_entries),
-        cmocka_unit_test(test_no_time_for_recursors_is_the_default),
-        cmocka_unit_test(test_rates_are_none_unless_set),
+        cmocka_unit_test(test_a_recursors_entry_may_list_several_addresses),
+        cmocka_unit_test(test_a_zero_recursor_timeout_means_the_default),
+        cmocka_unit_test(test_rates_are_unlimited_by_default),
         cmocka_unit_test(test_dev_is_one_server_on_the_loopback),
         cmocka_unit_test(test_later_sources_win_and_lists_are_joined),
-        cmocka_unit_test(test_service_definitions_get_one_spelling),
+        cmocka_unit_test(test_service_definition_keys_are_normalised),
         cmocka_unit_test(test_real_files_of_three_generations_start_an_agent),
-        cmocka_unit_test(test_tables_have_no_key_twice_and_a_reason_for_what_is_not_honoured),
-        cmocka_unit_test(test_every_flag_names_a_key_and_its_help_says_what_becomes_of_it),
+        cmocka_unit_test(test_tables_have_no_duplicate_keys_and_explain_unsupported_ones),
+        cmocka_unit_test(test_every_flag_names_a_key_and_its_help_matches_its_support),
     };
     return RUN_TESTS(argc, argv, tests, make_folder, remove_folder);
 }

@@ -57,7 +57,7 @@ static const struct {
     {"no UTF-8", "a = \"\xff\"", "1:5: the string is not valid UTF-8"},
 };
 
-static void hcl_becomes_the_json_that_means_the_same(void **state)
+static void hcl_is_converted_to_equivalent_json(void **state)
 {
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
@@ -77,7 +77,7 @@ static void hcl_becomes_the_json_that_means_the_same(void **state)
     }
 }
 
-static void what_is_nested_without_end_is_refused(void **state)
+static void excessive_nesting_is_refused(void **state)
 {
     char text[4096];
     struct errmsg err = {""};
@@ -92,8 +92,8 @@ static void what_is_nested_without_end_is_refused(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(hcl_becomes_the_json_that_means_the_same),
-        cmocka_unit_test(what_is_nested_without_end_is_refused),
+        cmocka_unit_test(hcl_is_converted_to_equivalent_json),
+        cmocka_unit_test(excessive_nesting_is_refused),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

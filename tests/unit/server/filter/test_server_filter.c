@@ -212,7 +212,7 @@ static void fields_that_are_stored_as_json_are_filtered(void **state)
     check_cases(FILTER_INSTANCE, &(struct filter_record){.node = &node, .service = &proxy}, cases);
 }
 
-static void a_selector_through_a_list_asks_for_any(void **state)
+static void a_selector_through_a_list_matches_any_element(void **state)
 {
     static const struct filter_case cases[] = {
         {"Checks.Status == warning", "yes"},
@@ -234,7 +234,7 @@ static void a_selector_through_a_list_asks_for_any(void **state)
 
 /* A filter that exceeds a limit on its length, nesting or complexity must be rejected with an error
  * instead of exhausting memory or crashing. */
-static void what_is_too_large_is_refused(void **state)
+static void an_oversized_filter_is_refused(void **state)
 {
     static char text[2 * FILTER_BYTES_MAX];
     struct errmsg err = {""};
@@ -393,8 +393,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(nodes_are_filtered_as_by_consul),
         cmocka_unit_test(instances_are_filtered_as_by_consul),
         cmocka_unit_test(fields_that_are_stored_as_json_are_filtered),
-        cmocka_unit_test(a_selector_through_a_list_asks_for_any),
-        cmocka_unit_test(what_is_too_large_is_refused),
+        cmocka_unit_test(a_selector_through_a_list_matches_any_element),
+        cmocka_unit_test(an_oversized_filter_is_refused),
         cmocka_unit_test(expressions_match_as_in_go),
     };
 

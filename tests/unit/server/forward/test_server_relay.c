@@ -53,7 +53,7 @@ static char *ask(struct relay *relay, uint16_t port, const char *request)
 
 #define LAST "GET /v1/status/leader" HEAD_END "Connection: close\r\n\r\n"
 
-static void test_answers_are_the_servers_bytes(void **state)
+static void test_responses_are_relayed_unchanged(void **state)
 {
     static const struct {
         const char *name, *request;
@@ -98,7 +98,7 @@ static void test_answers_are_the_servers_bytes(void **state)
     }
 }
 
-static void test_long_answer_waits_for_a_slow_client(void **state)
+static void test_long_response_waits_for_a_slow_client(void **state)
 {
     struct relay *relay = *state;
     struct http_fixture *fixture = &relay->fixture;
@@ -231,7 +231,7 @@ static void on_drained(void *context)
 
 /* A server that shuts down gracefully hands its blocking queries back to the agent and finishes the
  * requests in progress. */
-static void test_stopping_server_is_not_noticed(void **state)
+static void test_a_graceful_server_stop_fails_no_request(void **state)
 {
     struct relay *relay = *state;
     struct http_fixture *fixture = &relay->fixture;
@@ -327,7 +327,7 @@ static void test_requests_wait_for_a_server(void **state)
 
 /* An agent that is stopping fetches the current result for each pending blocking query and sends it
  * to the client, however the query states its wait time. */
-static void test_stopping_agent_answers_waiting_queries(void **state)
+static void test_stopping_agent_completes_waiting_queries(void **state)
 {
     static const char *const requests[] = {
         GET("/v1/kv/a?wait=60s&index=1000"),   GET("/v1/kv/a?consistent=&index=1000"),
@@ -398,7 +398,7 @@ static void rebalance(struct relay *relay)
 /* An agent periodically picks a server at random, so that a server that was down gets its share of
  * the agents again. A pending blocking query stays on the old connection, which is closed once the
  * query has finished. */
-static void test_agents_spread_anew_now_and_then(void **state)
+static void test_agents_rebalance_periodically(void **state)
 {
     struct relay *relay = *state;
     struct http_fixture *fixture = &relay->fixture;
@@ -544,7 +544,7 @@ static void test_an_old_agent_is_sent_away_if_another_server_is_fit(void **state
     client_close(&client);
 }
 
-static void test_a_body_is_told_to_come_by_the_server(void **state)
+static void test_the_server_sends_100_continue(void **state)
 {
     struct relay *relay = *state;
     struct http_fixture *fixture = &relay->fixture;
@@ -593,7 +593,7 @@ static void test_a_response_before_an_expected_body_closes_the_connection(void *
     }
 }
 
-static void test_sessions_are_of_the_agents_node(void **state)
+static void test_sessions_belong_to_the_agents_node(void **state)
 {
     struct relay *relay = *state;
     char *text = ask(relay, relay->fixture.port,
@@ -625,7 +625,7 @@ static void on_told(void *context, const struct upstream_answer *answer)
                    answer->body.data);
 }
 
-static void test_calls_of_the_agent_itself(void **state)
+static void test_the_agent_can_make_its_own_calls(void **state)
 {
     struct relay *relay = *state;
     struct http_fixture *fixture = &relay->fixture;
@@ -676,25 +676,25 @@ static void test_calls_of_the_agent_itself(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        RELAY_TEST(test_answers_are_the_servers_bytes),
-        RELAY_TEST(test_long_answer_waits_for_a_slow_client),
+        RELAY_TEST(test_responses_are_relayed_unchanged),
+        RELAY_TEST(test_long_response_waits_for_a_slow_client),
         RELAY_TEST(test_long_bodies_pass_through),
         RELAY_TEST(test_waiting_query_moves_on_when_its_server_dies),
-        RELAY_TEST(test_stopping_server_is_not_noticed),
+        RELAY_TEST(test_a_graceful_server_stop_fails_no_request),
         RELAY_TEST(test_write_of_unknown_outcome_is_an_error),
         RELAY_TEST(test_requests_wait_for_a_server),
-        RELAY_TEST(test_stopping_agent_answers_waiting_queries),
+        RELAY_TEST(test_stopping_agent_completes_waiting_queries),
         RELAY_TEST(test_stopping_agent_does_not_wait_for_a_server_that_has_no_result),
         RELAY_TEST(test_the_agent_follows_the_fit_server),
         RELAY_TEST(test_an_unfit_server_is_not_chosen_at_the_start_or_for_balance),
         RELAY_TEST(test_a_query_left_behind_moves_when_its_server_becomes_unfit),
         RELAY_TEST(test_an_old_agent_is_sent_away_if_another_server_is_fit),
-        RELAY_TEST(test_agents_spread_anew_now_and_then),
+        RELAY_TEST(test_agents_rebalance_periodically),
         RELAY_TEST(test_only_a_stalled_connection_is_replaced_after_an_outage),
-        RELAY_TEST(test_a_body_is_told_to_come_by_the_server),
+        RELAY_TEST(test_the_server_sends_100_continue),
         RELAY_TEST(test_a_response_before_an_expected_body_closes_the_connection),
-        RELAY_TEST(test_sessions_are_of_the_agents_node),
-        RELAY_TEST(test_calls_of_the_agent_itself),
+        RELAY_TEST(test_sessions_belong_to_the_agents_node),
+        RELAY_TEST(test_the_agent_can_make_its_own_calls),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -89,7 +89,7 @@ static void an_event_has_the_bytes_of_a_real_agent(void **state)
     buffer_deinit(&payload);
 }
 
-static void an_event_is_kept_by_an_agent_that_is_meant(void **state)
+static void an_event_is_stored_only_if_its_filters_match(void **state)
 {
     struct agent a;
 
@@ -109,7 +109,7 @@ static void an_event_is_kept_by_an_agent_that_is_meant(void **state)
     events_free(a.events);
 }
 
-static void the_oldest_of_more_than_the_bound_is_forgotten(void **state)
+static void the_oldest_event_is_dropped_at_the_limit(void **state)
 {
     struct agent a;
     char name[16];
@@ -126,7 +126,7 @@ static void the_oldest_of_more_than_the_bound_is_forgotten(void **state)
     events_free(a.events);
 }
 
-static void what_is_no_event_of_a_user_is_passed_over(void **state)
+static void other_events_than_user_events_are_ignored(void **state)
 {
     struct agent a;
     const struct slice payload = recorded_payload();
@@ -151,9 +151,9 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_event_has_the_bytes_of_a_real_agent),
-        cmocka_unit_test(an_event_is_kept_by_an_agent_that_is_meant),
-        cmocka_unit_test(the_oldest_of_more_than_the_bound_is_forgotten),
-        cmocka_unit_test(what_is_no_event_of_a_user_is_passed_over),
+        cmocka_unit_test(an_event_is_stored_only_if_its_filters_match),
+        cmocka_unit_test(the_oldest_event_is_dropped_at_the_limit),
+        cmocka_unit_test(other_events_than_user_events_are_ignored),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

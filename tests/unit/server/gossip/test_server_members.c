@@ -239,7 +239,7 @@ static void clients_are_members_and_servers_come_first(void **state)
     assert_null(membership_find(pond->ones[3].membership, &(struct uuid){.bytes = {99}}));
 }
 
-static void a_node_is_its_id_whatever_it_is_called(void **state)
+static void a_node_is_identified_by_its_id_not_its_name(void **state)
 {
     struct pond *pond = *state;
     const struct one *watcher = &pond->ones[0];
@@ -271,7 +271,7 @@ static void a_node_is_its_id_whatever_it_is_called(void **state)
 
 /* If two live nodes have the same ID, the member list shows the one that joined first. Otherwise a
  * node started from a copy of a server's data directory could replace that server. */
-static void of_two_living_nodes_with_one_id_the_first_counts(void **state)
+static void the_first_of_two_live_nodes_with_one_id_wins(void **state)
 {
     struct pond *pond = *state;
     const struct one *watcher = &pond->ones[0];
@@ -291,7 +291,7 @@ static void of_two_living_nodes_with_one_id_the_first_counts(void **state)
     assert_int_equal(membership_count(watcher->membership), 2);
 }
 
-static void members_are_remembered_until_one_leaves(void **state)
+static void members_are_persisted_until_the_agent_leaves(void **state)
 {
     struct pond *pond = *state;
     struct one *one = &pond->ones[2];
@@ -322,7 +322,7 @@ static void members_are_remembered_until_one_leaves(void **state)
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
 }
 
-static void a_failed_member_is_given_up(void **state)
+static void a_failed_member_is_reaped(void **state)
 {
     struct pond *pond = *state;
     const struct one *watcher = &pond->ones[1];
@@ -342,7 +342,7 @@ static void a_failed_member_is_given_up(void **state)
     WAIT(pond, status(watcher, 2) == MEMBER_ALIVE);
 }
 
-static void who_is_in_no_allowed_network_is_refused(void **state)
+static void a_member_outside_the_allowed_networks_is_refused(void **state)
 {
     struct pond *pond = *state;
     static char first[80];
@@ -360,7 +360,7 @@ static void who_is_in_no_allowed_network_is_refused(void **state)
     assert_int_equal(membership_count(pond->ones[1].membership), 1);
 }
 
-static void who_finds_nobody_gives_up_if_it_is_told_to(void **state)
+static void a_join_gives_up_after_the_configured_attempts(void **state)
 {
     struct pond *pond = *state;
 
@@ -372,7 +372,7 @@ static void who_finds_nobody_gives_up_if_it_is_told_to(void **state)
 
 /* --- encryption keys --- */
 
-static void keys_are_kept_and_better_than_the_configurations(void **state)
+static void persisted_keys_override_the_configured_key(void **state)
 {
     struct pond *pond = *state;
     struct one *one = &pond->ones[1];
@@ -413,13 +413,13 @@ int main(int argc, char **argv)
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(clients_are_members_and_servers_come_first),
-        TEST(a_node_is_its_id_whatever_it_is_called),
-        TEST(of_two_living_nodes_with_one_id_the_first_counts),
-        TEST(members_are_remembered_until_one_leaves),
-        TEST(a_failed_member_is_given_up),
-        TEST(who_is_in_no_allowed_network_is_refused),
-        TEST(who_finds_nobody_gives_up_if_it_is_told_to),
-        TEST(keys_are_kept_and_better_than_the_configurations),
+        TEST(a_node_is_identified_by_its_id_not_its_name),
+        TEST(the_first_of_two_live_nodes_with_one_id_wins),
+        TEST(members_are_persisted_until_the_agent_leaves),
+        TEST(a_failed_member_is_reaped),
+        TEST(a_member_outside_the_allowed_networks_is_refused),
+        TEST(a_join_gives_up_after_the_configured_attempts),
+        TEST(persisted_keys_override_the_configured_key),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -57,7 +57,7 @@ static void ignore_event(void *context, const struct gossip_event *event)
 }
 
 /* A site with one datacenter must not pay for the WAN pool with wake-ups. */
-static void a_pool_that_sleeps_alone_has_no_timer(void **state)
+static void an_idle_pool_without_peers_has_no_timer(void **state)
 {
     (void)state;
     for (int sleeps = 0; sleeps < 2; sleeps++) {
@@ -88,7 +88,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_servers_of_other_datacenters_are_remembered),
-        cmocka_unit_test(a_pool_that_sleeps_alone_has_no_timer),
+        cmocka_unit_test(an_idle_pool_without_peers_has_no_timer),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -237,7 +237,7 @@ static void test_chunked_bodies_are_limited_by_what_arrives(void **state)
 
 /* Snapshot archives are large, so the server accepts only a few at a time, however many clients
  * send one. */
-static void test_few_archives_are_taken_in_at_once(void **state)
+static void test_concurrent_archive_uploads_are_limited(void **state)
 {
     struct http_fixture *fixture = *state;
     const char *head = "PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n";
@@ -277,7 +277,7 @@ static void test_few_archives_are_taken_in_at_once(void **state)
 
 /* The server queues coordinate updates in memory and writes them in batches. To keep that queue's
  * memory bounded, it must drop an update whose node name is too long to be valid. */
-static void test_coordinates_of_impossible_names_are_not_kept(void **state)
+static void test_coordinates_with_invalid_node_names_are_dropped(void **state)
 {
     struct http_fixture *fixture = *state;
     const size_t name_bytes = 500 * 1000;
@@ -341,7 +341,7 @@ static void test_heads_are_limited(void **state)
     client_close(&client);
 }
 
-static void test_too_many_connections_of_one_client_are_told(void **state)
+static void test_too_many_connections_of_one_client_get_an_error(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client clients[3];
@@ -467,7 +467,7 @@ static void test_a_reset_connection_leaves_no_waiter(void **state)
 /* The server must close a connection whose client disconnects in the middle of a request body.
  * Regression test, found by fuzzing: the connection stayed open, waiting for a response that no
  * handler would send. */
-static void test_a_client_may_leave_amid_its_body(void **state)
+static void test_a_client_may_disconnect_during_its_body(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -483,7 +483,7 @@ static void test_a_client_may_leave_amid_its_body(void **state)
 
 /* A client resets its connection while its write is pending. The write must still be applied, and
  * the server must not free the connection until the write has completed. */
-static void test_a_client_may_leave_during_its_write(void **state)
+static void test_a_client_may_disconnect_during_its_write(void **state)
 {
     struct http_fixture *fixture = *state;
     const struct linger reset = {.l_onoff = 1};
@@ -502,7 +502,7 @@ static void test_a_client_may_leave_during_its_write(void **state)
     assert_int_equal(fixture->replica.index, 2);
 }
 
-static void test_a_read_that_nobody_waits_for_is_withdrawn(void **state)
+static void test_an_abandoned_read_is_cancelled(void **state)
 {
     struct http_fixture *fixture = *state;
     const struct linger reset = {.l_onoff = 1};
@@ -521,7 +521,7 @@ static void test_a_read_that_nobody_waits_for_is_withdrawn(void **state)
 
 /* --- replica errors --- */
 
-static void test_without_a_leader_reads_and_writes_fail_and_stale_goes_on(void **state)
+static void test_without_a_leader_only_stale_reads_succeed(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -558,7 +558,7 @@ static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
 
 /* --- slow readers and large responses --- */
 
-static void test_a_large_answer_arrives_whole(void **state)
+static void test_a_large_response_arrives_whole(void **state)
 {
     enum { VALUE_BYTES = 500 * 1024, VALUES = 12 };
     struct http_fixture *fixture = *state;
@@ -594,7 +594,7 @@ static void on_drained(void *context)
     *(bool *)context = true;
 }
 
-static void test_draining_answers_what_is_there_and_closes(void **state)
+static void test_draining_finishes_pending_requests_and_closes(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client idle;
@@ -657,21 +657,21 @@ int main(int argc, char **argv)
         TEST(test_a_request_may_come_byte_by_byte),
         TEST(test_unwanted_bodies_do_not_spoil_the_connection),
         TEST(test_chunked_bodies_are_limited_by_what_arrives),
-        TEST(test_few_archives_are_taken_in_at_once),
-        TEST(test_coordinates_of_impossible_names_are_not_kept),
+        TEST(test_concurrent_archive_uploads_are_limited),
+        TEST(test_coordinates_with_invalid_node_names_are_dropped),
         TEST(test_heads_are_limited),
-        TEST(test_too_many_connections_of_one_client_are_told),
+        TEST(test_too_many_connections_of_one_client_get_an_error),
         TEST(test_running_out_of_descriptors_is_survived),
         TEST(test_pipelining_is_bounded),
         TEST(test_a_vanished_client_leaves_no_waiter),
         TEST(test_a_reset_connection_leaves_no_waiter),
-        TEST(test_a_client_may_leave_amid_its_body),
-        TEST(test_a_client_may_leave_during_its_write),
-        TEST(test_a_read_that_nobody_waits_for_is_withdrawn),
-        TEST(test_without_a_leader_reads_and_writes_fail_and_stale_goes_on),
+        TEST(test_a_client_may_disconnect_during_its_body),
+        TEST(test_a_client_may_disconnect_during_its_write),
+        TEST(test_an_abandoned_read_is_cancelled),
+        TEST(test_without_a_leader_only_stale_reads_succeed),
         TEST(test_a_wait_that_ends_without_a_leader_is_an_error),
-        TEST(test_a_large_answer_arrives_whole),
-        TEST(test_draining_answers_what_is_there_and_closes),
+        TEST(test_a_large_response_arrives_whole),
+        TEST(test_draining_finishes_pending_requests_and_closes),
         TEST(test_a_parked_connection_is_small),
     };
 #undef TEST

@@ -173,7 +173,7 @@ static void assert_answers(const struct framing_case *framing, struct client *cl
     }
 }
 
-static void each_corner_of_framing_has_one_outcome(void **state)
+static void each_framing_edge_case_has_the_expected_outcome(void **state)
 {
     struct http_fixture *fixture = *state;
 
@@ -195,7 +195,7 @@ static void each_corner_of_framing_has_one_outcome(void **state)
 
 /* Sends each request in `cases` byte by byte, so that the parser has to pause at every position.
  * The outcomes must not change. */
-static void each_corner_has_the_same_outcome_byte_by_byte(void **state)
+static void each_edge_case_has_the_same_outcome_byte_by_byte(void **state)
 {
     struct http_fixture *fixture = *state;
 
@@ -258,7 +258,7 @@ static void escapes_in_a_key_are_decoded_once(void **state)
     }
 }
 
-static void unprintable_bytes_of_a_key_are_taken_when_the_settings_say_so(void **state)
+static void unprintable_bytes_in_a_key_are_accepted_if_configured(void **state)
 {
     static const char requests[] =
         "PUT /v1/kv/odd%01%00%7F%0A HTTP/1.1\r\n" HOST "Content-Length: 1\r\n\r\n1"
@@ -277,7 +277,7 @@ static void unprintable_bytes_of_a_key_are_taken_when_the_settings_say_so(void *
     }
 }
 
-static void a_body_that_waits_for_100_is_told_to_come(void **state)
+static void expect_100_gets_a_continue_response(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -293,7 +293,7 @@ static void a_body_that_waits_for_100_is_told_to_come(void **state)
     client_close(&client);
 }
 
-static void a_body_that_will_be_refused_is_not_told_to_come(void **state)
+static void a_body_that_will_be_refused_gets_no_continue_response(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -339,7 +339,7 @@ static void a_response_before_an_expected_body_closes_the_connection(void **stat
 
 /* --- protection against script and header injection --- */
 
-static void a_raw_value_is_never_a_page(void **state)
+static void a_raw_value_is_never_served_as_html(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -355,7 +355,7 @@ static void a_raw_value_is_never_a_page(void **state)
     client_close(&client);
 }
 
-static void what_a_client_sent_comes_back_as_text_alone(void **state)
+static void client_input_is_echoed_only_as_plain_text(void **state)
 {
     static const char *const targets[] = {
         "/v1/kv/a?cas=%3Cscript%3E",
@@ -389,7 +389,7 @@ static struct http_conn *only_conn(struct http_fixture *fixture)
     return fixture->server.http->conns;
 }
 
-static void a_body_in_drops_does_not_renew_its_time(void **state)
+static void a_trickling_body_does_not_extend_its_timeout(void **state)
 {
     struct http_fixture *fixture = *state;
     char block[HTTP_RATE_BYTES];
@@ -413,7 +413,7 @@ static void a_body_in_drops_does_not_renew_its_time(void **state)
     client_close(&client);
 }
 
-static void a_head_in_drops_does_not_renew_its_time(void **state)
+static void a_trickling_head_does_not_extend_its_timeout(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -435,7 +435,7 @@ static void a_head_in_drops_does_not_renew_its_time(void **state)
 
 /* A connection that makes no progress is closed when the timeout for its state expires. The
  * exception is a connection that waits for the server, such as a blocking query. */
-static void each_state_of_a_connection_has_its_time(void **state)
+static void each_connection_state_has_a_timeout(void **state)
 {
     static const struct {
         const char *name, *sent;
@@ -495,7 +495,7 @@ static void each_state_of_a_connection_has_its_time(void **state)
 
 /* A client requests more data than fits into the socket buffers and never reads it. The server must
  * hold only a bounded amount in memory, and close the connection when the write timeout expires. */
-static void who_does_not_read_its_answer_is_closed(void **state)
+static void a_client_that_does_not_read_its_response_is_closed(void **state)
 {
     enum { COUNT = 16, BYTES = 512 * 1024 };
     struct http_fixture *fixture = *state;
@@ -527,19 +527,19 @@ int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(each_corner_of_framing_has_one_outcome),
-        TEST(each_corner_has_the_same_outcome_byte_by_byte),
+        TEST(each_framing_edge_case_has_the_expected_outcome),
+        TEST(each_edge_case_has_the_same_outcome_byte_by_byte),
         TEST(escapes_in_a_key_are_decoded_once),
-        TEST(unprintable_bytes_of_a_key_are_taken_when_the_settings_say_so),
-        TEST(a_body_that_waits_for_100_is_told_to_come),
-        TEST(a_body_that_will_be_refused_is_not_told_to_come),
+        TEST(unprintable_bytes_in_a_key_are_accepted_if_configured),
+        TEST(expect_100_gets_a_continue_response),
+        TEST(a_body_that_will_be_refused_gets_no_continue_response),
         TEST(a_response_before_an_expected_body_closes_the_connection),
-        TEST(a_raw_value_is_never_a_page),
-        TEST(what_a_client_sent_comes_back_as_text_alone),
-        TEST(a_body_in_drops_does_not_renew_its_time),
-        TEST(a_head_in_drops_does_not_renew_its_time),
-        TEST(each_state_of_a_connection_has_its_time),
-        TEST(who_does_not_read_its_answer_is_closed),
+        TEST(a_raw_value_is_never_served_as_html),
+        TEST(client_input_is_echoed_only_as_plain_text),
+        TEST(a_trickling_body_does_not_extend_its_timeout),
+        TEST(a_trickling_head_does_not_extend_its_timeout),
+        TEST(each_connection_state_has_a_timeout),
+        TEST(a_client_that_does_not_read_its_response_is_closed),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

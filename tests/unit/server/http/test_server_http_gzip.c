@@ -150,7 +150,7 @@ static char *half_random(void)
     return bytes;
 }
 
-static void whatever_was_compressed_before_a_body_comes_out_as_it_was(void **state)
+static void a_reused_compressor_round_trips_every_body(void **state)
 {
     static const size_t sizes[] = {0,     1,     2,     100,    16383, 16384, 16385,
                                    65535, 65536, 65537, 131072, 1,     300000};
@@ -175,7 +175,7 @@ static void whatever_was_compressed_before_a_body_comes_out_as_it_was(void **sta
     free(bytes);
 }
 
-static void pieces_of_any_size_make_one_stream(void **state)
+static void chunks_of_any_size_make_one_stream(void **state)
 {
     static const size_t pieces[] = {1, 1000, 16384, HTTP_GZIP_PIECE_BYTES};
     struct http_gzip_pool pool = {0};
@@ -205,7 +205,7 @@ static void pieces_of_any_size_make_one_stream(void **state)
     free(bytes);
 }
 
-static void there_are_no_more_compressors_than_are_allowed(void **state)
+static void compressors_are_limited(void **state)
 {
     struct http_gzip_pool pool = {0};
     struct http_gzip *used[HTTP_GZIP_MAX];
@@ -396,7 +396,7 @@ static void put_many(struct http_fixture *fixture, int count)
     fake_commit(&fixture->replica);
 }
 
-static void answers_have_gzip_where_consuls_have_it(void **state)
+static void responses_use_gzip_where_consul_does(void **state)
 {
     static const struct {
         const char *request;
@@ -447,7 +447,7 @@ static void answers_have_gzip_where_consuls_have_it(void **state)
     }
 }
 
-static void answers_of_all_sizes_are_the_same_with_gzip(void **state)
+static void responses_of_all_sizes_are_the_same_with_gzip(void **state)
 {
     static const size_t sizes[] = {1,     1000,  12287, 12288,  16383,  16384,  16385,     65536,
                                    65537, 98000, 99000, 131072, 131073, 200000, 512 * 1024};
@@ -528,7 +528,7 @@ static void a_client_of_http_1_0_gets_gzip_without_chunks(void **state)
 
 /* The client sends all requests at once and then closes its sending side. The responses must arrive
  * in order, each compressed or not according to its own request's Accept-Encoding. */
-static void pipelined_requests_are_answered_in_order_each_as_it_asked(void **state)
+static void pipelined_responses_keep_their_order_and_encoding(void **state)
 {
     static const struct {
         const char *request, *headers;
@@ -571,7 +571,7 @@ static void pipelined_requests_are_answered_in_order_each_as_it_asked(void **sta
 /* Many clients together request more data than the server may compress in one event loop iteration.
  * The server compresses the rest in later iterations or sends it uncompressed, and every response
  * must have the right content. */
-static void many_answers_at_once_are_all_right(void **state)
+static void many_concurrent_responses_are_all_correct(void **state)
 {
     enum { CLIENTS = 60, EACH = 4 };
     struct http_fixture *fixture = *state;
@@ -611,7 +611,7 @@ static void many_answers_at_once_are_all_right(void **state)
 
 /* --- blocking queries --- */
 
-static void waiters_for_the_same_get_it_with_gzip_and_without(void **state)
+static void identical_blocking_queries_get_their_own_encoding(void **state)
 {
     static const size_t sizes[] = {10, 20000, 60000, 400000};
     enum { WAITERS = 12 };
@@ -674,7 +674,7 @@ static void ask_and_stall(struct http_fixture *fixture, struct client *client, c
  * into memory uncompressed, so that it can release its read snapshot of the store. The response
  * keeps its compressor and a bounded amount of compressed output, and the client eventually
  * receives all of it. */
-static void a_slow_reader_of_gzip_keeps_no_snapshot_and_gets_all_of_it_in_the_end(void **state)
+static void a_slow_gzip_reader_releases_its_snapshot_and_gets_the_whole_listing(void **state)
 {
     struct http_fixture *fixture = *state;
     struct http_server *http = fixture->server.http;
@@ -707,7 +707,7 @@ static void a_slow_reader_of_gzip_keeps_no_snapshot_and_gets_all_of_it_in_the_en
     answer_deinit(&packed);
 }
 
-static void when_all_compressors_are_in_use_answers_go_as_they_are(void **state)
+static void responses_are_uncompressed_when_all_compressors_are_busy(void **state)
 {
     static const char request[] = "GET /v1/kv/long/?recurse";
     struct http_fixture *fixture = *state;
@@ -745,7 +745,7 @@ static void when_all_compressors_are_in_use_answers_go_as_they_are(void **state)
     client_close(&other);
 }
 
-static void a_client_that_goes_amid_gzip_leaves_nothing(void **state)
+static void a_client_that_disconnects_during_gzip_leaks_nothing(void **state)
 {
     static const char *const requests[] = {"GET /v1/kv/long/?recurse",
                                            "GET /v1/kv/long/?recurse&pretty"};
@@ -764,7 +764,7 @@ static void a_client_that_goes_amid_gzip_leaves_nothing(void **state)
     }
 }
 
-static void a_server_may_stop_amid_gzip(void **state)
+static void a_server_may_stop_during_gzip(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client clients[2];
@@ -785,20 +785,20 @@ int main(int argc, char **argv)
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(accept_encoding_is_read_as_consul_does),
-        cmocka_unit_test(whatever_was_compressed_before_a_body_comes_out_as_it_was),
-        cmocka_unit_test(pieces_of_any_size_make_one_stream),
-        cmocka_unit_test(there_are_no_more_compressors_than_are_allowed),
-        TEST(answers_have_gzip_where_consuls_have_it),
-        TEST(answers_of_all_sizes_are_the_same_with_gzip),
+        cmocka_unit_test(a_reused_compressor_round_trips_every_body),
+        cmocka_unit_test(chunks_of_any_size_make_one_stream),
+        cmocka_unit_test(compressors_are_limited),
+        TEST(responses_use_gzip_where_consul_does),
+        TEST(responses_of_all_sizes_are_the_same_with_gzip),
         TEST(a_long_listing_is_the_same_with_gzip),
         TEST(a_client_of_http_1_0_gets_gzip_without_chunks),
-        TEST(pipelined_requests_are_answered_in_order_each_as_it_asked),
-        TEST(many_answers_at_once_are_all_right),
-        TEST(waiters_for_the_same_get_it_with_gzip_and_without),
-        TEST(a_slow_reader_of_gzip_keeps_no_snapshot_and_gets_all_of_it_in_the_end),
-        TEST(when_all_compressors_are_in_use_answers_go_as_they_are),
-        TEST(a_client_that_goes_amid_gzip_leaves_nothing),
-        TEST(a_server_may_stop_amid_gzip),
+        TEST(pipelined_responses_keep_their_order_and_encoding),
+        TEST(many_concurrent_responses_are_all_correct),
+        TEST(identical_blocking_queries_get_their_own_encoding),
+        TEST(a_slow_gzip_reader_releases_its_snapshot_and_gets_the_whole_listing),
+        TEST(responses_are_uncompressed_when_all_compressors_are_busy),
+        TEST(a_client_that_disconnects_during_gzip_leaks_nothing),
+        TEST(a_server_may_stop_during_gzip),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -46,7 +46,7 @@ static void expect(struct http_fixture *fixture, const char *what, int status, c
     client_close(&client);
 }
 
-static void nothing_is_limited_by_itself(void **state)
+static void nothing_is_limited_by_default(void **state)
 {
     for (int i = 0; i < 20; i++) {
         expect(*state, PUT_KEY, 200, "true");
@@ -80,7 +80,7 @@ static void reads_and_writes_are_limited_each_by_its_own_rate(void **state)
     expect(fixture, "GET /", 200, "Consul Agent");
 }
 
-static void what_is_permissive_lets_all_pass(void **state)
+static void permissive_mode_refuses_nothing(void **state)
 {
     struct http_fixture *fixture = *state;
 
@@ -103,7 +103,7 @@ static void rpc_rate_counts_reads_and_writes_together(void **state)
     expect(fixture, GET_EVENTS, 200, "[]");
 }
 
-static void a_changed_limit_counts_at_once(void **state)
+static void a_changed_limit_applies_at_once(void **state)
 {
     struct http_fixture *fixture = *state;
 
@@ -125,7 +125,7 @@ static void a_changed_limit_counts_at_once(void **state)
     expect(fixture, GET_KEY, 429, "");
 }
 
-static void who_has_no_token_uses_up_nobodys_share(void **state)
+static void unauthorized_requests_do_not_count_against_the_limit(void **state)
 {
     struct http_fixture *fixture = *state;
 
@@ -145,12 +145,12 @@ int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(nothing_is_limited_by_itself),
+        TEST(nothing_is_limited_by_default),
         TEST(reads_and_writes_are_limited_each_by_its_own_rate),
-        TEST(what_is_permissive_lets_all_pass),
+        TEST(permissive_mode_refuses_nothing),
         TEST(rpc_rate_counts_reads_and_writes_together),
-        TEST(a_changed_limit_counts_at_once),
-        TEST(who_has_no_token_uses_up_nobodys_share),
+        TEST(a_changed_limit_applies_at_once),
+        TEST(unauthorized_requests_do_not_count_against_the_limit),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

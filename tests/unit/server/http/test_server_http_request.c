@@ -80,7 +80,7 @@ static void test_paths_are_escaped_as_go_escapes_them(void **state)
     }
 }
 
-static void test_printable_is_what_go_prints(void **state)
+static void test_printable_characters_match_go(void **state)
 {
     static const struct {
         const char *name, *path;
@@ -113,7 +113,7 @@ static void test_printable_is_what_go_prints(void **state)
     assert_false(http_path_printable((struct slice){"/a\0b", 4}));
 }
 
-static void test_unsigned_numbers_fail_with_gos_words(void **state)
+static void test_unsigned_numbers_fail_with_gos_messages(void **state)
 {
     static const struct {
         const char *text;
@@ -264,7 +264,7 @@ static void test_strings_are_escaped_as_go_escapes_them(void **state)
     }
 }
 
-static void test_base64_of_all_remainders(void **state)
+static void test_base64_encodes_all_remainders(void **state)
 {
     static const struct {
         const char *text, *json;
@@ -311,7 +311,7 @@ static void base64_agrees_with_openssl(void **state)
     }
 }
 
-static void test_pretty_is_gos_indent(void **state)
+static void test_pretty_output_matches_go(void **state)
 {
     static const struct {
         const char *json, *pretty;
@@ -334,7 +334,7 @@ static void test_pretty_is_gos_indent(void **state)
     }
 }
 
-static void test_commas_stand_between_members_and_items_alone(void **state)
+static void test_commas_appear_only_between_members_and_items(void **state)
 {
     struct buffer out = {0};
 
@@ -410,15 +410,15 @@ int main(int argc, char **argv)
         cmocka_unit_test(base64_is_read_as_by_go),
         cmocka_unit_test(test_paths_are_cleaned_as_go_cleans_them),
         cmocka_unit_test(test_paths_are_escaped_as_go_escapes_them),
-        cmocka_unit_test(test_printable_is_what_go_prints),
-        cmocka_unit_test(test_unsigned_numbers_fail_with_gos_words),
+        cmocka_unit_test(test_printable_characters_match_go),
+        cmocka_unit_test(test_unsigned_numbers_fail_with_gos_messages),
         cmocka_unit_test(test_targets_become_paths_and_parameters),
         cmocka_unit_test(test_parameters_are_limited),
         cmocka_unit_test(test_strings_are_escaped_as_go_escapes_them),
-        cmocka_unit_test(test_base64_of_all_remainders),
+        cmocka_unit_test(test_base64_encodes_all_remainders),
         cmocka_unit_test(base64_agrees_with_openssl),
-        cmocka_unit_test(test_pretty_is_gos_indent),
-        cmocka_unit_test(test_commas_stand_between_members_and_items_alone),
+        cmocka_unit_test(test_pretty_output_matches_go),
+        cmocka_unit_test(test_commas_appear_only_between_members_and_items),
         cmocka_unit_test(test_members_match_without_case_and_the_last_wins),
     };
 

@@ -179,7 +179,7 @@ static void a_long_listing_is_sent_in_chunks_and_whole(void **state)
     buffer_deinit(&body);
 }
 
-static void a_long_listing_counts_deletions_below_it(void **state)
+static void a_long_listing_includes_deletions_in_its_index(void **state)
 {
     struct http_fixture *fixture = *state;
     struct buffer body = {0};
@@ -214,7 +214,7 @@ static void a_client_of_http_1_0_gets_a_long_listing_without_chunks(void **state
     client_close(&client);
 }
 
-static void folded_names_are_listed_once_over_all_pieces(void **state)
+static void folded_names_are_listed_once_across_chunks(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -233,7 +233,7 @@ static void folded_names_are_listed_once_over_all_pieces(void **state)
     client_close(&client);
 }
 
-static void pieces_that_fold_into_the_name_before_do_not_end_the_listing(void **state)
+static void chunks_that_fold_into_the_previous_name_do_not_end_the_listing(void **state)
 {
     enum { NAMES = 2200, NAME_BYTES = 600, FOLDED = 3 * 2048 };
     struct http_fixture *fixture = *state;
@@ -274,7 +274,7 @@ static void names_of_a_long_listing_are_whole(void **state)
     client_close(&client);
 }
 
-static void keys_longer_than_the_stores_own_survive_the_end_of_a_piece(void **state)
+static void overlong_keys_survive_a_chunk_boundary(void **state)
 {
     enum { KEY_BYTES = 700 };
     struct http_fixture *fixture = *state;
@@ -340,7 +340,7 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
 /* A listing scans the tombstones (records of deleted keys) under its prefix to compute its index,
  * and must spread that work over several event loop iterations. Regression test: it scanned all of
  * them in one iteration, however many there were. */
-static void many_deletions_are_looked_through_in_pieces(void **state)
+static void many_tombstones_are_scanned_in_chunks(void **state)
 {
     static const struct {
         const char *target, *start, *end;
@@ -438,7 +438,7 @@ static void stall(struct http_fixture *fixture)
     turn_until(fixture, fixture->server.http->stream_snapshots == 0);
 }
 
-static void a_slow_reader_keeps_no_snapshot_and_gets_all_of_it_in_the_end(void **state)
+static void a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing(void **state)
 {
     struct http_fixture *fixture = *state;
     struct buffer body = {0};
@@ -461,7 +461,7 @@ static void a_slow_reader_keeps_no_snapshot_and_gets_all_of_it_in_the_end(void *
     buffer_deinit(&body);
 }
 
-static void a_reader_that_stops_before_too_much_is_closed(void **state)
+static void a_stalled_reader_is_closed_if_too_much_remains(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -477,7 +477,7 @@ static void a_reader_that_stops_before_too_much_is_closed(void **state)
     client_close(&client);
 }
 
-static void a_client_that_goes_amid_a_listing_leaves_nothing(void **state)
+static void a_client_that_disconnects_during_a_listing_leaks_nothing(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -499,7 +499,7 @@ static void read_from(struct client *clients, size_t first, size_t count)
     }
 }
 
-static void listings_queue_for_snapshots_and_all_are_answered(void **state)
+static void listings_queue_for_snapshots_and_all_complete(void **state)
 {
     enum { CLIENTS = HTTP_STREAMS_MAX + 8 };
     struct http_fixture *fixture = *state;
@@ -530,7 +530,7 @@ static void listings_queue_for_snapshots_and_all_are_answered(void **state)
     buffer_deinit(&body);
 }
 
-static void who_does_not_read_gives_its_snapshot_to_who_wants_one(void **state)
+static void a_stalled_reader_yields_its_snapshot_to_a_waiting_listing(void **state)
 {
     struct http_fixture *fixture = *state;
     struct http_server *http = fixture->server.http;
@@ -632,7 +632,7 @@ static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
 /* When a client stops reading, the server copies the rest of its listing into memory, up to a total
  * limit for all clients. At that limit, the server must disconnect the client that uses the most
  * memory. Regression test: it disconnected the next client that needed a copy instead. */
-static void who_has_most_copied_pays_when_it_is_too_much(void **state)
+static void the_largest_copy_is_dropped_at_the_memory_limit(void **state)
 {
     struct http_fixture *fixture = *state;
     struct http_server *http = fixture->server.http;
@@ -665,7 +665,7 @@ static void who_has_most_copied_pays_when_it_is_too_much(void **state)
 /* Many clients request a listing at once. The server limits its work on listings per event loop
  * iteration, so it defers some requests. Each must still get its response, although its client has
  * closed its sending side. */
-static void listings_asked_for_at_once_are_begun_over_several_turns(void **state)
+static void concurrent_listings_start_over_several_loop_iterations(void **state)
 {
     enum { CLIENTS = 96 };
     struct http_fixture *fixture = *state;
@@ -688,7 +688,7 @@ static void listings_asked_for_at_once_are_begun_over_several_turns(void **state
     }
 }
 
-static void a_server_may_stop_amid_listings(void **state)
+static void a_server_may_stop_during_listings(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client clients[2];
@@ -712,7 +712,7 @@ static void a_server_may_stop_amid_listings(void **state)
 
 enum { HERD = 150 };
 
-static void a_change_wakes_those_concerned_and_each_gets_the_answer_it_asked_for(void **state)
+static void a_change_wakes_the_matching_queries_and_each_gets_its_own_response(void **state)
 {
     static const struct {
         const char *request, *answer;
@@ -761,7 +761,7 @@ static void a_change_wakes_those_concerned_and_each_gets_the_answer_it_asked_for
     }
 }
 
-static void a_waiter_may_go_between_its_change_and_its_turn(void **state)
+static void a_woken_waiter_may_disconnect_before_it_is_served(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client clients[2];
@@ -821,7 +821,7 @@ static void open_restore(struct http_fixture *fixture, struct client *client, un
     turn_until(fixture, fixture->server.http->archives == archives);
 }
 
-static void who_sends_a_snapshot_too_slowly_makes_room_when_others_want_it(void **state)
+static void a_slow_snapshot_upload_yields_to_waiting_ones(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client slow, fresh, other, late;
@@ -860,27 +860,27 @@ int main(int argc, char **argv)
 #define TEST(name) cmocka_unit_test_setup_teardown(name, small_setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(a_long_listing_is_sent_in_chunks_and_whole),
-        TEST(a_long_listing_counts_deletions_below_it),
+        TEST(a_long_listing_includes_deletions_in_its_index),
         TEST(a_client_of_http_1_0_gets_a_long_listing_without_chunks),
-        TEST(folded_names_are_listed_once_over_all_pieces),
-        TEST(pieces_that_fold_into_the_name_before_do_not_end_the_listing),
+        TEST(folded_names_are_listed_once_across_chunks),
+        TEST(chunks_that_fold_into_the_previous_name_do_not_end_the_listing),
         TEST(names_of_a_long_listing_are_whole),
-        TEST(keys_longer_than_the_stores_own_survive_the_end_of_a_piece),
+        TEST(overlong_keys_survive_a_chunk_boundary),
         TEST(a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read),
-        TEST(many_deletions_are_looked_through_in_pieces),
-        TEST(a_slow_reader_keeps_no_snapshot_and_gets_all_of_it_in_the_end),
-        TEST(a_reader_that_stops_before_too_much_is_closed),
-        TEST(a_client_that_goes_amid_a_listing_leaves_nothing),
-        TEST(listings_queue_for_snapshots_and_all_are_answered),
-        TEST(who_does_not_read_gives_its_snapshot_to_who_wants_one),
+        TEST(many_tombstones_are_scanned_in_chunks),
+        TEST(a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing),
+        TEST(a_stalled_reader_is_closed_if_too_much_remains),
+        TEST(a_client_that_disconnects_during_a_listing_leaks_nothing),
+        TEST(listings_queue_for_snapshots_and_all_complete),
+        TEST(a_stalled_reader_yields_its_snapshot_to_a_waiting_listing),
         TEST(a_client_with_many_listings_keeps_no_other_waiting),
-        TEST(who_has_most_copied_pays_when_it_is_too_much),
-        TEST(listings_asked_for_at_once_are_begun_over_several_turns),
-        TEST(a_server_may_stop_amid_listings),
-        TEST(a_change_wakes_those_concerned_and_each_gets_the_answer_it_asked_for),
-        TEST(a_waiter_may_go_between_its_change_and_its_turn),
+        TEST(the_largest_copy_is_dropped_at_the_memory_limit),
+        TEST(concurrent_listings_start_over_several_loop_iterations),
+        TEST(a_server_may_stop_during_listings),
+        TEST(a_change_wakes_the_matching_queries_and_each_gets_its_own_response),
+        TEST(a_woken_waiter_may_disconnect_before_it_is_served),
         TEST(a_large_value_is_encoded_once_for_all_its_waiters),
-        TEST(who_sends_a_snapshot_too_slowly_makes_room_when_others_want_it),
+        TEST(a_slow_snapshot_upload_yields_to_waiting_ones),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

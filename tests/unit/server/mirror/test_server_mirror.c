@@ -405,7 +405,7 @@ static int teardown(void **state)
 
 /* --- scripted tests --- */
 
-static void what_is_wanted_is_followed(void **state)
+static void a_requested_entry_is_fetched_and_followed(void **state)
 {
     (void)state;
     tell("show service web\n"
@@ -445,7 +445,7 @@ static void what_is_wanted_is_followed(void **state)
  * the node's own data (its address and node checks) from the response with the highest index, in
  * whatever order the responses arrive. That includes removing a node check that the newest response
  * no longer lists. */
-static void a_shared_node_is_as_the_newest_answer_says(void **state)
+static void a_shared_node_follows_the_newest_response(void **state)
 {
     (void)state;
     tell("want service web\n"
@@ -503,7 +503,7 @@ static void an_instance_may_change_its_service(void **state)
 /* When a query that needs the leader fails, the mirror falls back to a stale read from any server.
  * It accepts such a response only if it lists some instances, because a server that has just begun
  * to replay its log would wrongly report none. Only the leader is trusted with an empty result. */
-static void nobody_is_said_by_the_leader_alone(void **state)
+static void an_empty_result_is_accepted_only_from_the_leader(void **state)
 {
     (void)state;
     tell("want service web\n"
@@ -535,7 +535,7 @@ static void nobody_is_said_by_the_leader_alone(void **state)
 
 /* While no server is reachable, the mirror retains the last response, for hours if necessary, and
  * reports its age. */
-static void without_servers_all_stays(void **state)
+static void entries_are_retained_without_servers(void **state)
 {
     (void)state;
     tell("want service web\n"
@@ -571,7 +571,7 @@ static void without_servers_all_stays(void **state)
          "> age 0 s\n");
 }
 
-static void what_nobody_asks_for_is_dropped(void **state)
+static void unused_entries_are_dropped(void **state)
 {
     (void)state;
     tell("want service web\n"
@@ -595,7 +595,7 @@ static void what_nobody_asks_for_is_dropped(void **state)
 /* The mirror delays its next query for an entry that changes too often. A blocking query for a node
  * also returns when any other node changes, so its responses often contain the same data as before.
  * Such responses must not count as changes for that rate limit. */
-static void what_is_no_news_costs_no_patience(void **state)
+static void an_unchanged_response_does_not_increase_the_backoff(void **state)
 {
     char line[64];
 
@@ -618,7 +618,7 @@ static void what_is_no_news_costs_no_patience(void **state)
 
 /* A cluster that was rebuilt starts its indexes from the beginning. The mirror must accept its
  * responses despite the lower index. */
-static void another_cluster_is_believed(void **state)
+static void a_rebuilt_cluster_is_accepted_despite_lower_indexes(void **state)
 {
     (void)state;
     tell("want service web\n"
@@ -665,7 +665,7 @@ static void a_refresh_forgets_all_indexes(void **state)
 
 /* Another datacenter may be rebuilt during an outage, and its new indexes need not be lower. The
  * age of the data counts from the outage, not from the last response to a blocking query. */
-static void another_datacenter_is_fetched_anew_after_a_failure(void **state)
+static void another_datacenter_is_fetched_again_after_a_failure(void **state)
 {
     (void)state;
     world.silence_ms = 10 * 1000;
@@ -823,7 +823,7 @@ static void check_output_takes_no_space(void **state)
     assert_true(is_mirrored(0));
 }
 
-static void an_answer_that_is_none_changes_nothing(void **state)
+static void a_malformed_response_changes_nothing(void **state)
 {
     (void)state;
     tell("want service web\n"
@@ -844,7 +844,7 @@ static void an_answer_that_is_none_changes_nothing(void **state)
 /* When DNS may not serve stale data (allow_stale is false or max_stale is exceeded), it asks the
  * mirror to "confirm" its contents. The mirror then fetches its recently queried entries from the
  * leader again, and reports whether that succeeded. */
-static void the_leader_confirms_what_is_asked_for(void **state)
+static void the_leader_confirms_entries_on_request(void **state)
 {
     (void)state;
     tell("confirm\n"
@@ -876,7 +876,7 @@ static void the_leader_confirms_what_is_asked_for(void **state)
 /* For reverse lookups, the mirror fetches the names of all addresses in one request. A lookup of an
  * unknown address therefore costs nothing extra. If a node and a service share an address, the
  * node's name is used. */
-static void addresses_have_names(void **state)
+static void reverse_lookups_are_fetched_in_one_request(void **state)
 {
     (void)state;
     tell(
@@ -904,7 +904,7 @@ static void addresses_have_names(void **state)
 
 /* A node can be looked up by a prefix of its ID, here "1111". The mirror's entry for that prefix
  * must follow the node when it is renamed. */
-static void a_node_stands_for_its_id(void **state)
+static void an_id_prefix_follows_its_node(void **state)
 {
     (void)state;
     tell("want node 1111\n"
@@ -924,7 +924,7 @@ static void a_node_stands_for_its_id(void **state)
 
 /* Clients query random names that do not exist. The mirror entries for those names evict only each
  * other, and never the entry for a name that exists. */
-static void invented_names_have_little_room(void **state)
+static void missing_names_evict_only_each_other(void **state)
 {
     char name[32], entry[64];
     unsigned known = 0;
@@ -1133,7 +1133,7 @@ static void print_catalog(struct store *store, bool mirror, struct buffer *out)
 
 /* The catalog changes while responses are in flight, and the responses arrive out of order. Once
  * all have arrived, the mirror must match the catalog. */
-static void in_the_end_the_mirror_is_as_the_catalog(void **state)
+static void the_mirror_converges_to_the_catalog(void **state)
 {
     (void)state;
     for (uint64_t story = 0; story <= RANDOM_STORIES; story++) {
@@ -1207,26 +1207,26 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        TEST(what_is_wanted_is_followed),
-        TEST(a_shared_node_is_as_the_newest_answer_says),
+        TEST(a_requested_entry_is_fetched_and_followed),
+        TEST(a_shared_node_follows_the_newest_response),
         TEST(an_instance_may_change_its_service),
-        TEST(nobody_is_said_by_the_leader_alone),
-        TEST(without_servers_all_stays),
-        TEST(what_nobody_asks_for_is_dropped),
-        TEST(what_is_no_news_costs_no_patience),
-        TEST(another_cluster_is_believed),
+        TEST(an_empty_result_is_accepted_only_from_the_leader),
+        TEST(entries_are_retained_without_servers),
+        TEST(unused_entries_are_dropped),
+        TEST(an_unchanged_response_does_not_increase_the_backoff),
+        TEST(a_rebuilt_cluster_is_accepted_despite_lower_indexes),
         TEST(a_refresh_forgets_all_indexes),
-        TEST(another_datacenter_is_fetched_anew_after_a_failure),
+        TEST(another_datacenter_is_fetched_again_after_a_failure),
         TEST(retries_stay_frequent),
         TEST(saved_entries_wait_for_a_server),
         TEST(a_full_store_evicts_the_least_recently_queried),
         TEST(check_output_takes_no_space),
-        TEST(an_answer_that_is_none_changes_nothing),
-        TEST(the_leader_confirms_what_is_asked_for),
-        TEST(addresses_have_names),
-        TEST(a_node_stands_for_its_id),
-        TEST(invented_names_have_little_room),
-        TEST(in_the_end_the_mirror_is_as_the_catalog),
+        TEST(a_malformed_response_changes_nothing),
+        TEST(the_leader_confirms_entries_on_request),
+        TEST(reverse_lookups_are_fetched_in_one_request),
+        TEST(an_id_prefix_follows_its_node),
+        TEST(missing_names_evict_only_each_other),
+        TEST(the_mirror_converges_to_the_catalog),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

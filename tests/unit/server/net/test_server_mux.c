@@ -239,14 +239,14 @@ static void replay(const char *file, const char *role, uint32_t id, size_t befor
     side_deinit(&side);
 }
 
-static void test_both_sides_of_a_recorded_start(void **state)
+static void test_both_sides_match_a_recorded_start(void **state)
 {
     (void)state;
     replay("yamux-start.json", "server", 1, 0);
     replay("yamux-start.json", "agent", 1, 0);
 }
 
-static void test_window_updates_as_recorded(void **state)
+static void test_window_updates_match_the_recording(void **state)
 {
     (void)state;
     replay("yamux-big.json", "server", 15, 4096);
@@ -336,7 +336,7 @@ static void test_exchange_is_two_frames(void **state)
     side_deinit(&server);
 }
 
-static void test_only_frames_that_nobody_awaits_can_wait(void **state)
+static void test_only_frames_that_the_peer_does_not_await_are_deferred(void **state)
 {
     static struct side agent, server;
 
@@ -376,7 +376,7 @@ static void test_only_frames_that_nobody_awaits_can_wait(void **state)
 /* The side that opens a channel must be able to tell whether the peer refused it or accepted and
  * later reset it. A write request is safe to resend only after a refusal, because only then has the
  * peer certainly not processed it. */
-static void test_refused_is_not_reset(void **state)
+static void test_refusal_is_distinct_from_reset(void **state)
 {
     static struct side agent, server;
 
@@ -409,7 +409,7 @@ static void test_refused_is_not_reset(void **state)
     side_deinit(&server);
 }
 
-static void test_breaches_end_the_connection(void **state)
+static void test_protocol_violations_end_the_connection(void **state)
 {
     static const struct {
         const char *name, *hex;
@@ -465,7 +465,7 @@ static void test_closed_channel_is_skipped(void **state)
     side_deinit(&server);
 }
 
-static void test_who_does_not_read_gets_a_window(void **state)
+static void test_the_window_reopens_only_as_data_is_consumed(void **state)
 {
     static struct side agent, server;
 
@@ -491,15 +491,15 @@ static void test_who_does_not_read_gets_a_window(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_both_sides_of_a_recorded_start),
-        cmocka_unit_test(test_window_updates_as_recorded),
+        cmocka_unit_test(test_both_sides_match_a_recorded_start),
+        cmocka_unit_test(test_window_updates_match_the_recording),
         cmocka_unit_test(test_everything_arrives_in_order),
         cmocka_unit_test(test_exchange_is_two_frames),
-        cmocka_unit_test(test_only_frames_that_nobody_awaits_can_wait),
-        cmocka_unit_test(test_refused_is_not_reset),
-        cmocka_unit_test(test_breaches_end_the_connection),
+        cmocka_unit_test(test_only_frames_that_the_peer_does_not_await_are_deferred),
+        cmocka_unit_test(test_refusal_is_distinct_from_reset),
+        cmocka_unit_test(test_protocol_violations_end_the_connection),
         cmocka_unit_test(test_closed_channel_is_skipped),
-        cmocka_unit_test(test_who_does_not_read_gets_a_window),
+        cmocka_unit_test(test_the_window_reopens_only_as_data_is_consumed),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -209,7 +209,7 @@ static void test_all_channels_carry_long_texts(void **state)
 }
 
 /* A channel that is not being read does not block the other channels and loses no data. */
-static void test_slow_reader_holds_up_itself_alone(void **state)
+static void test_slow_reader_delays_only_itself(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
     struct side *client = &fixture->client, *server = &fixture->server;
@@ -241,7 +241,7 @@ static void test_slow_reader_holds_up_itself_alone(void **state)
     fixture_close(fixture);
 }
 
-static void test_ends_are_told_apart(void **state)
+static void test_the_ways_a_channel_ends_are_distinguished(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
     struct side *client = &fixture->client, *server = &fixture->server;
@@ -319,7 +319,7 @@ static void test_refused_hello_is_explained(void **state)
 
 /* Simulates a peer whose process is stopped. The peer's kernel still acknowledges the data, but the
  * process never responds. */
-static void test_silent_peer_is_left(void **state)
+static void test_silent_peer_is_disconnected(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
     struct side *client = &fixture->client;
@@ -391,7 +391,7 @@ static void test_deferred_frames_are_sent_at_the_next_tick(void **state)
     fixture_close(fixture);
 }
 
-static void test_connection_that_cannot_be_made(void **state)
+static void test_failed_connect_is_reported(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
     struct sockaddr_storage address;
@@ -426,7 +426,7 @@ static bool is_closed(int fd)
     return recv(fd, &byte, 1, MSG_DONTWAIT) != -1 || errno != EAGAIN;
 }
 
-static void test_port_closes_on_untrusted_peers_and_crowds(void **state)
+static void test_port_closes_untrusted_and_excess_connections(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
     int silent[PORT_SILENT_MAX + 1];
@@ -466,15 +466,15 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_all_channels_carry_long_texts),
-        cmocka_unit_test(test_slow_reader_holds_up_itself_alone),
-        cmocka_unit_test(test_ends_are_told_apart),
+        cmocka_unit_test(test_slow_reader_delays_only_itself),
+        cmocka_unit_test(test_the_ways_a_channel_ends_are_distinguished),
         cmocka_unit_test(test_channels_fail_with_their_connection),
         cmocka_unit_test(test_refused_hello_is_explained),
-        cmocka_unit_test(test_silent_peer_is_left),
+        cmocka_unit_test(test_silent_peer_is_disconnected),
         cmocka_unit_test(test_unanswered_ping_is_repeated),
         cmocka_unit_test(test_deferred_frames_are_sent_at_the_next_tick),
-        cmocka_unit_test(test_connection_that_cannot_be_made),
-        cmocka_unit_test(test_port_closes_on_untrusted_peers_and_crowds),
+        cmocka_unit_test(test_failed_connect_is_reported),
+        cmocka_unit_test(test_port_closes_untrusted_and_excess_connections),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -132,7 +132,7 @@ static void many_small_writes_of_all_kinds_arrive_in_order(void **state)
     }
 }
 
-static void a_slow_reader_leaves_a_queue_and_gets_all_in_the_end(void **state)
+static void a_slow_reader_queues_writes_and_gets_all_data(void **state)
 {
     (void)state;
     for_both(secure)
@@ -174,7 +174,7 @@ static void a_slow_reader_leaves_a_queue_and_gets_all_in_the_end(void **state)
 /* A reader that repeatedly pauses and resumes must receive all data. With TLS, the next data may
  * already be buffered in memory when the reader resumes, so the socket raises no event for it.
  * stream_read_start() must therefore schedule the delivery itself. */
-static void who_stops_reading_loses_nothing(void **state)
+static void a_paused_reader_loses_nothing(void **state)
 {
     (void)state;
     for_both(secure)
@@ -205,7 +205,7 @@ static void who_stops_reading_loses_nothing(void **state)
     }
 }
 
-static void who_has_closed_its_side_still_reads(void **state)
+static void a_half_closed_stream_still_reads(void **state)
 {
     (void)state;
     for_both(secure)
@@ -232,7 +232,7 @@ static void who_has_closed_its_side_still_reads(void **state)
     }
 }
 
-static void a_peer_that_is_gone_is_told_to_reader_and_writer(void **state)
+static void a_lost_peer_is_reported_to_reader_and_writer(void **state)
 {
     const struct linger reset = {.l_onoff = 1, .l_linger = 0};
 
@@ -259,7 +259,7 @@ static void a_peer_that_is_gone_is_told_to_reader_and_writer(void **state)
     }
 }
 
-static void a_close_gives_back_every_write_that_waits(void **state)
+static void a_close_completes_every_pending_write(void **state)
 {
     (void)state;
     for_both(secure)
@@ -285,7 +285,7 @@ static void a_close_gives_back_every_write_that_waits(void **state)
     }
 }
 
-static void a_port_where_nobody_listens_refuses(void **state)
+static void a_closed_port_refuses_the_connection(void **state)
 {
     struct sockaddr_storage address;
     struct sockaddr_in name = {.sin_family = AF_INET};
@@ -310,7 +310,7 @@ static void a_port_where_nobody_listens_refuses(void **state)
 
 /* A stream that is closed while it is still connecting must not get a connect callback. To make the
  * attempt hang, the test fills the listener's backlog. */
-static void who_gives_up_connecting_hears_of_it_no_more(void **state)
+static void a_cancelled_connect_gets_no_callback(void **state)
 {
     const unsigned limit_ms = 10;
     struct sockaddr_in name = {.sin_family = AF_INET};
@@ -442,7 +442,7 @@ static void a_unix_socket_is_a_stream_like_others(void **state)
     pair_shut(&pair);
 }
 
-static void a_stream_of_zeros_takes_all_and_says_nothing(void **state)
+static void a_zeroed_stream_discards_writes_and_reads_nothing(void **state)
 {
     static char bytes[100];
     const uv_buf_t parts[2] = {uv_buf_init(bytes, 60), uv_buf_init(bytes, 40)};
@@ -465,17 +465,17 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(many_small_writes_of_all_kinds_arrive_in_order),
-        cmocka_unit_test(a_slow_reader_leaves_a_queue_and_gets_all_in_the_end),
-        cmocka_unit_test(who_stops_reading_loses_nothing),
-        cmocka_unit_test(who_has_closed_its_side_still_reads),
-        cmocka_unit_test(a_peer_that_is_gone_is_told_to_reader_and_writer),
-        cmocka_unit_test(a_close_gives_back_every_write_that_waits),
-        cmocka_unit_test(a_port_where_nobody_listens_refuses),
-        cmocka_unit_test(who_gives_up_connecting_hears_of_it_no_more),
+        cmocka_unit_test(a_slow_reader_queues_writes_and_gets_all_data),
+        cmocka_unit_test(a_paused_reader_loses_nothing),
+        cmocka_unit_test(a_half_closed_stream_still_reads),
+        cmocka_unit_test(a_lost_peer_is_reported_to_reader_and_writer),
+        cmocka_unit_test(a_close_completes_every_pending_write),
+        cmocka_unit_test(a_closed_port_refuses_the_connection),
+        cmocka_unit_test(a_cancelled_connect_gets_no_callback),
         cmocka_unit_test(a_connection_leaves_from_its_source_if_that_can_reach_the_target),
         cmocka_unit_test(a_source_that_this_host_does_not_have_is_an_error),
         cmocka_unit_test(a_unix_socket_is_a_stream_like_others),
-        cmocka_unit_test(a_stream_of_zeros_takes_all_and_says_nothing),
+        cmocka_unit_test(a_zeroed_stream_discards_writes_and_reads_nothing),
     };
 
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */

@@ -12,7 +12,7 @@
 #include "tests/unit/support/stream_fixture.h"
 #include "tests/unit/support/unit.h"
 
-static void a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks(void **state)
+static void a_certificate_is_trusted_if_ca_and_name_match_or_verification_is_off(void **state)
 {
     static const struct {
         const char *name, *server_name;
@@ -64,7 +64,7 @@ static void a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks
     }
 }
 
-static void bytes_that_are_no_tls_end_it_with_a_text(void **state)
+static void non_tls_bytes_close_the_stream_with_an_error(void **state)
 {
     static const struct {
         const char *bytes;
@@ -130,7 +130,7 @@ static void a_connection_that_is_tampered_with_ends(void **state)
     pair_shut(&pair);
 }
 
-static void files_that_are_no_certificates_are_named(void **state)
+static void invalid_certificate_files_are_reported(void **state)
 {
     const struct tls_options cases[] = {
         {.ca_file = "/nowhere/a"},
@@ -154,10 +154,10 @@ static void files_that_are_no_certificates_are_named(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks),
-        cmocka_unit_test(bytes_that_are_no_tls_end_it_with_a_text),
+        cmocka_unit_test(a_certificate_is_trusted_if_ca_and_name_match_or_verification_is_off),
+        cmocka_unit_test(non_tls_bytes_close_the_stream_with_an_error),
         cmocka_unit_test(a_connection_that_is_tampered_with_ends),
-        cmocka_unit_test(files_that_are_no_certificates_are_named),
+        cmocka_unit_test(invalid_certificate_files_are_reported),
     };
 
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */

@@ -243,7 +243,7 @@ static void the_leader_keeps_the_servers_health(void **state)
 /* When a failed node returns, its serfHealth check stays critical for as long as its gossip tags
  * say that its agent has not yet synced its services with the catalog. Otherwise DNS could return
  * the former Patroni primary together with the new one. */
-static void who_comes_back_stays_out_until_its_agent_has_said_what_is_true(void **state)
+static void a_returning_node_stays_critical_until_its_agent_has_synced(void **state)
 {
     struct fixture *fixture = *state;
     struct member *member = &fixture->membership.members[1];
@@ -353,7 +353,7 @@ static void compare_at(struct fixture *fixture, uint64_t now_ms, struct reconcil
 /* A catalog node whose member is unknown to gossip turns critical only after 30 s, and is removed
  * only after an hour. When all servers are new, they know none of the client agents at first, and
  * those nodes must stay in the catalog and in DNS until gossip has had time to find them. */
-static void a_node_stays_while_its_member_may_yet_be_heard(void **state)
+static void a_node_unknown_to_gossip_gets_a_grace_period(void **state)
 {
     struct fixture *fixture = *state;
     struct reconcile_orphans orphans = {0};
@@ -372,7 +372,7 @@ static void a_node_stays_while_its_member_may_yet_be_heard(void **state)
     reconcile_orphans_deinit(&orphans);
 }
 
-static void a_server_of_the_configuration_never_goes(void **state)
+static void a_server_in_the_raft_configuration_is_never_removed(void **state)
 {
     struct fixture *fixture = *state;
     struct reconcile_orphans orphans = {0};
@@ -452,7 +452,7 @@ static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
     assert_int_equal(failed_ids.size, 0);
 }
 
-static void members_are_judged_by_what_is_known(void **state)
+static void members_are_evaluated_from_the_known_facts(void **state)
 {
     static const struct {
         const char *name;
@@ -519,7 +519,7 @@ static void members_are_judged_by_what_is_known(void **state)
     }
 }
 
-static void answers_may_come_after_it_was_stopped(void **state)
+static void results_may_arrive_after_the_stop(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -537,14 +537,14 @@ int main(int argc, char **argv)
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(the_leader_keeps_the_servers_health),
-        TEST(who_comes_back_stays_out_until_its_agent_has_said_what_is_true),
+        TEST(a_returning_node_stays_critical_until_its_agent_has_synced),
         TEST(a_server_that_left_keeps_its_node_while_its_sessions_live),
-        TEST(a_node_stays_while_its_member_may_yet_be_heard),
-        TEST(a_server_of_the_configuration_never_goes),
+        TEST(a_node_unknown_to_gossip_gets_a_grace_period),
+        TEST(a_server_in_the_raft_configuration_is_never_removed),
         TEST(unknown_members_are_looked_for_at_their_address),
         TEST(a_follower_reports_a_node_that_gossip_does_not_know),
-        cmocka_unit_test(members_are_judged_by_what_is_known),
-        TEST(answers_may_come_after_it_was_stopped),
+        cmocka_unit_test(members_are_evaluated_from_the_known_facts),
+        TEST(results_may_arrive_after_the_stop),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

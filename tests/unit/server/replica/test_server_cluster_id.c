@@ -23,7 +23,7 @@ static const struct link_identity speaker = {.id.bytes = {2},
                                              .server_port = 8300,
                                              .cluster_id.bytes = {7, 8}};
 
-static void a_hello_carries_the_id_and_may_end_before_it(void **state)
+static void the_cluster_id_is_optional_in_a_hello(void **state)
 {
     struct buffer hello = {0};
     struct link_identity heard;
@@ -47,7 +47,7 @@ static void a_hello_carries_the_id_and_may_end_before_it(void **state)
     buffer_deinit(&hello);
 }
 
-static void only_two_different_ids_do_not_fit(void **state)
+static void a_hello_is_refused_only_if_both_ids_are_set_and_differ(void **state)
 {
     struct link_identity self = speaker;
     struct link_identity peer = speaker;
@@ -103,7 +103,7 @@ static void wipe_state(struct cluster *cluster, int which)
 /* A restarted server must know its cluster ID before it has applied any log entry, even if a
  * machine crash has cost it the state store. The ID is therefore also saved in a file of its
  * own. */
-static void the_id_outlives_all_processes_and_the_state(void **state)
+static void the_id_survives_restarts_and_a_lost_state(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     struct uuid id;
@@ -253,7 +253,7 @@ static bool target_has_all_links(struct cluster *cluster)
 
 /* Servers of two clusters may connect while one of the clusters has no ID yet. They must disconnect
  * once both clusters have an ID. */
-static void servers_that_learn_their_id_part(void **state)
+static void servers_disconnect_once_their_cluster_ids_differ(void **state)
 {
     struct cluster *cluster = cluster_new(3);
 
@@ -275,12 +275,12 @@ static void servers_that_learn_their_id_part(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_hello_carries_the_id_and_may_end_before_it),
-        cmocka_unit_test(only_two_different_ids_do_not_fit),
-        cmocka_unit_test(the_id_outlives_all_processes_and_the_state),
+        cmocka_unit_test(the_cluster_id_is_optional_in_a_hello),
+        cmocka_unit_test(a_hello_is_refused_only_if_both_ids_are_set_and_differ),
+        cmocka_unit_test(the_id_survives_restarts_and_a_lost_state),
         cmocka_unit_test(a_cluster_gets_its_id_when_all_its_servers_are_there),
         cmocka_unit_test(a_server_without_a_leader_does_not_get_into_another_cluster),
-        cmocka_unit_test(servers_that_learn_their_id_part),
+        cmocka_unit_test(servers_disconnect_once_their_cluster_ids_differ),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

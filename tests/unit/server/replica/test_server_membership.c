@@ -18,7 +18,7 @@
 
 /* Regression test: a server that restarted quickly with a new address was never marked failed, so
  * no other server connected to the new address. */
-static void a_server_that_returns_elsewhere_is_found(void **state)
+static void a_server_that_restarts_at_another_address_is_found(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     const int moved = (cluster_leader(cluster) + 1) % 3;
@@ -84,7 +84,7 @@ static bool other_has_heard_choice_8(struct cluster *cluster)
  * Raft configuration. After withdrawing that choice, it must wait before it announces another.
  * Otherwise two servers could both count on its support, and each would create an initial
  * configuration. */
-static void a_choice_is_given_up_long_before_the_next_one(void **state)
+static void a_withdrawn_bootstrap_choice_delays_the_next_one(void **state)
 {
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 2, .expect = 3});
     struct replica *replica = cluster->servers[0].replica;
@@ -453,7 +453,7 @@ static bool target_is_not_configured(struct cluster *cluster)
 /* A server that has left or been removed must be added again promptly once it is restarted.
  * Regression test: the leader waits a minute (REPLICA_BAN_MS) before it adds a removed server
  * again, and that wait wrongly applied to a restarted server too. */
-static void who_was_taken_out_comes_back_when_it_is_started_again(void **state)
+static void a_removed_server_rejoins_when_it_is_restarted(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     const int out = (cluster_leader(cluster) + 1) % 3;
@@ -527,7 +527,7 @@ static void set_min_quorum(struct cluster *cluster, uint64_t min_quorum)
     cluster_written(cluster);
 }
 
-static void a_dead_server_is_given_up_while_min_quorum_allows(void **state)
+static void a_dead_server_is_removed_while_min_quorum_allows(void **state)
 {
     struct cluster *cluster = cluster_new(3);
 
@@ -564,7 +564,7 @@ static void the_last_voter_stays(void **state)
 
 /* Regression test: a single long host name in peers.json made the health report for all servers
  * undecodable. */
-static void a_server_with_the_longest_address_has_its_health_told(void **state)
+static void health_is_reported_for_a_server_with_the_longest_address(void **state)
 {
     struct raft_configuration configuration = {.count = 0};
     struct replica_server_info info;
@@ -597,18 +597,18 @@ static void a_server_with_the_longest_address_has_its_health_told(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_server_that_returns_elsewhere_is_found),
+        cmocka_unit_test(a_server_that_restarts_at_another_address_is_found),
         cmocka_unit_test(one_server_too_many_does_not_make_a_second_cluster),
-        cmocka_unit_test(a_choice_is_given_up_long_before_the_next_one),
+        cmocka_unit_test(a_withdrawn_bootstrap_choice_delays_the_next_one),
         cmocka_unit_test(a_second_server_with_a_node_id_is_ignored),
         cmocka_unit_test(a_second_server_with_a_node_name_is_refused),
         cmocka_unit_test(a_server_that_joins_gets_a_vote_once_it_is_stable),
         cmocka_unit_test(a_server_of_another_cluster_is_not_added),
-        cmocka_unit_test(who_was_taken_out_comes_back_when_it_is_started_again),
+        cmocka_unit_test(a_removed_server_rejoins_when_it_is_restarted),
         cmocka_unit_test(an_operator_removes_a_server_and_moves_leadership_through_any_server),
-        cmocka_unit_test(a_dead_server_is_given_up_while_min_quorum_allows),
+        cmocka_unit_test(a_dead_server_is_removed_while_min_quorum_allows),
         cmocka_unit_test(the_last_voter_stays),
-        cmocka_unit_test(a_server_with_the_longest_address_has_its_health_told),
+        cmocka_unit_test(health_is_reported_for_a_server_with_the_longest_address),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -170,7 +170,7 @@ static void wait_for(struct fixture *fixture, const unsigned *count)
     assert_true(*count > 0);
 }
 
-static void who_has_no_ip_address_is_not_let_in(void **state)
+static void a_peer_without_an_ip_address_is_refused(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -184,7 +184,7 @@ static void who_has_no_ip_address_is_not_let_in(void **state)
 /* Raft messages are accepted only from a known peer or from a server with this cluster's ID.
  * Regression test: anyone who could reach the server port could send Raft messages and depose the
  * leader. */
-static void only_servers_of_the_cluster_are_heard(void **state)
+static void raft_messages_are_accepted_only_from_the_cluster(void **state)
 {
     static const struct {
         const char *name;
@@ -230,8 +230,8 @@ int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(who_has_no_ip_address_is_not_let_in),
-        TEST(only_servers_of_the_cluster_are_heard),
+        TEST(a_peer_without_an_ip_address_is_refused),
+        TEST(raft_messages_are_accepted_only_from_the_cluster),
     };
 #undef TEST
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */

@@ -144,7 +144,7 @@ static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
  * leader. It must still vote for the server that it chose to bootstrap the cluster, even after a
  * restart. Otherwise a new cluster whose servers restart during bootstrapping could never elect a
  * leader. */
-static void whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart(void **state)
+static void the_bootstrap_choice_gets_the_vote_after_a_restart(void **state)
 {
     static const struct {
         const char *name;
@@ -221,7 +221,7 @@ static bool all_have_caught_up(struct cluster *cluster)
  * The files say that they voted during bootstrapping, and their logs are not empty, so they must
  * count as caught up. Otherwise all of them would wait to catch up with a leader, and no leader
  * could be elected. */
-static void who_voted_to_begin_with_goes_on_voting_once_it_has_an_entry(void **state)
+static void a_bootstrap_voter_keeps_voting_once_it_has_an_entry(void **state)
 {
     struct cluster *cluster = cluster_new(3);
 
@@ -262,7 +262,7 @@ static void write_peers(struct cluster *cluster, int which, int count)
  * the file but before removing it. At the next start it appended the configuration again, in a term
  * far ahead of the other servers' terms. It then became leader although its log was behind, and the
  * entries that only the other servers had were lost. */
-static void a_recovery_that_was_cut_short_is_not_made_twice(void **state)
+static void an_interrupted_recovery_is_not_applied_twice(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     raft_index last;
@@ -349,7 +349,7 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
 /* A server that peers.json lists must vote even if it has not caught up with a leader. Regression
  * test: some servers were still catching up when the others were lost. Without a leader they could
  * not finish, so they never voted, and the recovery failed. */
-static void whom_peers_json_names_votes_though_it_has_not_caught_up(void **state)
+static void a_server_in_peers_json_votes_before_it_has_caught_up(void **state)
 {
     struct cluster *cluster = cluster_new(3);
 
@@ -373,11 +373,11 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_wiped_server_does_not_make_a_cluster_of_its_own),
         cmocka_unit_test(a_wiped_server_under_its_old_id_does_not_vote),
         cmocka_unit_test(a_wiped_server_under_its_old_id_joins_as_a_new_one),
-        cmocka_unit_test(whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart),
-        cmocka_unit_test(who_voted_to_begin_with_goes_on_voting_once_it_has_an_entry),
-        cmocka_unit_test(a_recovery_that_was_cut_short_is_not_made_twice),
+        cmocka_unit_test(the_bootstrap_choice_gets_the_vote_after_a_restart),
+        cmocka_unit_test(a_bootstrap_voter_keeps_voting_once_it_has_an_entry),
+        cmocka_unit_test(an_interrupted_recovery_is_not_applied_twice),
         cmocka_unit_test(a_recovered_server_gives_up_a_configuration_that_only_it_has),
-        cmocka_unit_test(whom_peers_json_names_votes_though_it_has_not_caught_up),
+        cmocka_unit_test(a_server_in_peers_json_votes_before_it_has_caught_up),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -93,7 +93,7 @@ static void many_writes_through_all_servers_leave_equal_stores(void **state)
     cluster_free(cluster);
 }
 
-static void the_rest_goes_on_without_the_leader_and_it_catches_up(void **state)
+static void the_cluster_continues_without_the_leader_which_then_catches_up(void **state)
 {
     struct cluster *cluster = cluster_new(SERVERS);
     int leader;
@@ -188,7 +188,7 @@ static bool a_lease_answers(struct cluster *cluster)
 /* Regression test: a leader that was paused in the middle of a loop iteration checked its lease
  * against the time that libuv had cached before the pause. By then another server could be leader.
  * See the Raft dissertation, section 6.4.1. */
-static void a_stopped_leader_does_not_answer_by_the_lease_of_before(void **state)
+static void a_paused_leader_does_not_use_its_expired_lease(void **state)
 {
     struct cluster *cluster = cluster_new(3);
 
@@ -384,10 +384,10 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_write_through_any_server_is_read_through_every_other),
         cmocka_unit_test(many_writes_through_all_servers_leave_equal_stores),
-        cmocka_unit_test(the_rest_goes_on_without_the_leader_and_it_catches_up),
+        cmocka_unit_test(the_cluster_continues_without_the_leader_which_then_catches_up),
         cmocka_unit_test(a_restarted_cluster_has_what_it_acknowledged),
         cmocka_unit_test(without_a_quorum_a_write_fails_after_the_hold_time),
-        cmocka_unit_test(a_stopped_leader_does_not_answer_by_the_lease_of_before),
+        cmocka_unit_test(a_paused_leader_does_not_use_its_expired_lease),
         cmocka_unit_test(a_pause_of_the_server_ends_no_session),
         cmocka_unit_test(a_full_store_ends_no_session),
         cmocka_unit_test(a_session_that_is_about_to_end_is_not_renewed),

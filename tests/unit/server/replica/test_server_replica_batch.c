@@ -75,7 +75,7 @@ static uint64_t put_uncommitted(struct cluster *cluster)
     return keys;
 }
 
-static void a_write_is_committed_before_a_read_or_soon_or_at_the_stop(void **state)
+static void a_write_is_committed_before_a_read_after_a_delay_or_at_shutdown(void **state)
 {
     struct cluster *cluster = cluster_new(1);
     uint64_t keys = put_uncommitted(cluster);
@@ -92,7 +92,7 @@ static void a_write_is_committed_before_a_read_or_soon_or_at_the_stop(void **sta
     cluster_free(cluster);
 }
 
-static void what_dns_reads_is_committed_before_it_is_acknowledged(void **state)
+static void dns_data_is_committed_before_the_write_is_acknowledged(void **state)
 {
     const struct catalog_registration node = {
         .node = {.name = SLICE_LITERAL("db"), .address = SLICE_LITERAL("10.0.0.1")}};
@@ -163,7 +163,7 @@ static void an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it
 /* Before a read, a server checks with the leader that its state is current, and concurrent reads
  * share one such check. A read that arrives while a check is pending must wait for the next one, so
  * that it sees all earlier writes. */
-static void reads_that_gather_see_all_earlier_writes(void **state)
+static void batched_reads_see_all_earlier_writes(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     static struct reading readings[MANY];
@@ -319,7 +319,7 @@ static void ask_again_later_in_the_turn(void *context, enum replica_error error,
     replica_operate(replica, REPLICA_HEALTH, SLICE_EMPTY, on_health, cluster);
 }
 
-static void a_request_that_is_younger_than_its_turn_has_not_timed_out(void **state)
+static void a_request_newer_than_the_loop_time_has_not_timed_out(void **state)
 {
     struct cluster *cluster = cluster_new(1);
     struct buffer command = {0};
@@ -339,11 +339,11 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_batch_of_writes_is_one_message),
         cmocka_unit_test(a_commit_waits_only_for_an_expected_batch_and_less_than_5_ms),
-        cmocka_unit_test(a_write_is_committed_before_a_read_or_soon_or_at_the_stop),
-        cmocka_unit_test(what_dns_reads_is_committed_before_it_is_acknowledged),
+        cmocka_unit_test(a_write_is_committed_before_a_read_after_a_delay_or_at_shutdown),
+        cmocka_unit_test(dns_data_is_committed_before_the_write_is_acknowledged),
         cmocka_unit_test(an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it),
-        cmocka_unit_test(reads_that_gather_see_all_earlier_writes),
-        cmocka_unit_test(a_request_that_is_younger_than_its_turn_has_not_timed_out),
+        cmocka_unit_test(batched_reads_see_all_earlier_writes),
+        cmocka_unit_test(a_request_newer_than_the_loop_time_has_not_timed_out),
         cmocka_unit_test(a_large_state_is_not_snapshotted_for_a_small_log),
     };
 

@@ -11,7 +11,7 @@
 #include "server/replica/replica_error.h"
 #include "tests/unit/support/unit.h"
 
-static void each_error_is_known_by_its_text(void **state)
+static void each_error_is_recognised_by_its_text(void **state)
 {
     (void)state;
     for (int error = REPLICA_ENOLEADER; error >= REPLICA_EREFUSED; error--) {
@@ -22,7 +22,7 @@ static void each_error_is_known_by_its_text(void **state)
     }
 }
 
-static void a_text_of_another_version_is_a_refusal(void **state)
+static void an_unknown_error_text_is_a_refusal(void **state)
 {
     (void)state;
     assert_int_equal(replica_error_from(SLICE_LITERAL("no more writes on Sundays")),
@@ -33,8 +33,8 @@ static void a_text_of_another_version_is_a_refusal(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(each_error_is_known_by_its_text),
-        cmocka_unit_test(a_text_of_another_version_is_a_refusal),
+        cmocka_unit_test(each_error_is_recognised_by_its_text),
+        cmocka_unit_test(an_unknown_error_text_is_a_refusal),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

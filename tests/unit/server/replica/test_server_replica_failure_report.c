@@ -50,7 +50,7 @@ static void on_failure_report(void *context)
     ++*(int *)context;
 }
 
-static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
+static void servers_exchange_failure_reports(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     int told = 0;
@@ -85,7 +85,7 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
 /* The failure reports of a server that has not been heard from recently do not count. Otherwise an
  * old report from a dead server and a report from a server with a bad link could form a
  * majority. */
-static void the_word_of_a_silent_server_does_not_count(void **state)
+static void reports_of_a_silent_server_do_not_count(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     struct replica *replica = cluster->servers[2].replica;
@@ -106,8 +106,8 @@ static void the_word_of_a_silent_server_does_not_count(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(servers_tell_each_other_whom_they_hold_for_failed),
-        cmocka_unit_test(the_word_of_a_silent_server_does_not_count),
+        cmocka_unit_test(servers_exchange_failure_reports),
+        cmocka_unit_test(reports_of_a_silent_server_do_not_count),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

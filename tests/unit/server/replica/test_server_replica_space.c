@@ -124,7 +124,7 @@ static bool neighbour_counts_on_target(struct cluster *cluster)
  * shortage when their connection breaks, and the peer may not notice that it has to send it again.
  * A server can also keep assuming a shortage because the peer's last update was lost. Both errors
  * must correct themselves. */
-static void what_is_known_of_anothers_space_comes_right_again(void **state)
+static void a_peers_space_status_is_corrected_after_a_reconnect(void **state)
 {
     struct cluster *cluster = cluster_new(3);
 
@@ -162,7 +162,7 @@ static bool each_counts_on_nobody(struct cluster *cluster)
     return true;
 }
 
-static void where_nobody_has_space_the_leader_stays_and_takes_writes_when_it_has_some(void **state)
+static void the_leader_stays_if_all_disks_are_full_and_resumes_writes_later(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     unsigned tries[3];
@@ -209,7 +209,7 @@ static bool target_follows_a_full_leader(struct cluster *cluster)
  * key or destroying a session therefore failed if the command shared a batch with a write that
  * needs space. The leader must accept or reject each command separately, as it does for its own
  * clients. */
-static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **state)
+static void a_full_leader_evaluates_each_forwarded_write_separately(void **state)
 {
     static const char key[] = "gone";
     struct cluster *cluster =
@@ -275,7 +275,7 @@ static void on_handed_over(void *context)
 /* The leader must not transfer leadership to a follower that has lost its log, even though that
  * follower's last acknowledgement covered the whole log. Such a follower would not start an
  * election when asked to take over. */
-static void who_has_lost_its_log_is_not_handed_leadership(void **state)
+static void a_follower_that_lost_its_log_is_not_a_transfer_target(void **state)
 {
     struct cluster *cluster =
         cluster_new_as((struct cluster_plan){.servers = 3, .raft_multiplier = 3});
@@ -322,7 +322,7 @@ static void count_failures(void *context, const struct log_event *event)
 
 /* Regression test: a follower without disk space for the leader's snapshot logged an error every
  * second. */
-static void a_snapshot_that_cannot_be_received_is_told_of_once(void **state)
+static void a_snapshot_that_cannot_be_received_is_logged_once(void **state)
 {
     struct cluster *cluster = cluster_new(1);
     const struct message_snapshot piece = {.index = 9, .term = 1, .bytes = 1, .data = SLICE_EMPTY};
@@ -348,11 +348,11 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_leader_without_space_hands_over_to_a_server_that_has_it),
-        cmocka_unit_test(what_is_known_of_anothers_space_comes_right_again),
-        cmocka_unit_test(where_nobody_has_space_the_leader_stays_and_takes_writes_when_it_has_some),
-        cmocka_unit_test(a_full_leader_judges_what_is_forwarded_together_one_by_one),
-        cmocka_unit_test(who_has_lost_its_log_is_not_handed_leadership),
-        cmocka_unit_test(a_snapshot_that_cannot_be_received_is_told_of_once),
+        cmocka_unit_test(a_peers_space_status_is_corrected_after_a_reconnect),
+        cmocka_unit_test(the_leader_stays_if_all_disks_are_full_and_resumes_writes_later),
+        cmocka_unit_test(a_full_leader_evaluates_each_forwarded_write_separately),
+        cmocka_unit_test(a_follower_that_lost_its_log_is_not_a_transfer_target),
+        cmocka_unit_test(a_snapshot_that_cannot_be_received_is_logged_once),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -264,7 +264,7 @@ static void unknown_encode(const struct unknown *unknown, struct buffer *out)
     buffer_append(out, unknown->more, unknown->more_bytes);
 }
 
-static void a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_knows_it(void **state)
+static void a_server_stops_at_an_unknown_command_and_continues_after_an_upgrade(void **state)
 {
     static const struct unknown cases[] = {
         {"a type", "format=1 type=99", COMMAND_VERSION, 99, {0}, 0},
@@ -321,7 +321,7 @@ static void a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_kno
 
 /* A malformed command must not enter the Raft log. A server stops at any entry that it cannot
  * decode, so a single client could otherwise stop all servers permanently. */
-static void what_is_no_command_does_not_get_into_the_log(void **state)
+static void a_malformed_command_does_not_enter_the_log(void **state)
 {
     struct alone alone;
     struct buffer command = {0};
@@ -350,8 +350,8 @@ static void what_is_no_command_does_not_get_into_the_log(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_knows_it),
-        cmocka_unit_test(what_is_no_command_does_not_get_into_the_log),
+        cmocka_unit_test(a_server_stops_at_an_unknown_command_and_continues_after_an_upgrade),
+        cmocka_unit_test(a_malformed_command_does_not_enter_the_log),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

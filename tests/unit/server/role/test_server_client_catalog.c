@@ -180,7 +180,7 @@ static const char *write_service(struct fixture *fixture, const char *address)
     return fixture->said;
 }
 
-static void what_is_written_is_read_again(void **state)
+static void written_records_are_read_back(void **state)
 {
     struct fixture *fixture = *state;
     const struct agent_catalog catalog = client_catalog_of(&fixture->catalog);
@@ -200,7 +200,7 @@ static void what_is_written_is_read_again(void **state)
 /* The agent must be able to distinguish a catalog write that failed (for example without a leader)
  * from one that the servers refused as invalid. It resends a failed write, whereas after a refusal
  * it reads the catalog again. */
-static void a_refusal_is_no_failure(void **state)
+static void a_refusal_is_distinct_from_a_failure(void **state)
 {
     struct fixture *fixture = *state;
 
@@ -216,7 +216,7 @@ static void a_refusal_is_no_failure(void **state)
 
 /* Every pending call must complete at shutdown, because the agent frees the call's memory in its
  * callback. */
-static void all_is_answered_at_the_end(void **state)
+static void all_pending_calls_complete_at_shutdown(void **state)
 {
     struct fixture *fixture = *state;
     const struct agent_catalog catalog = client_catalog_of(&fixture->catalog);
@@ -358,14 +358,15 @@ static void the_watch_starts_again_on_a_new_connection(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(what_is_written_is_read_again, fixture_setup,
+        cmocka_unit_test_setup_teardown(written_records_are_read_back, fixture_setup,
                                         fixture_teardown),
         cmocka_unit_test_setup_teardown(the_watch_backs_off_only_from_repeated_repairs,
                                         fixture_setup, fixture_teardown),
         cmocka_unit_test_setup_teardown(the_watch_starts_again_on_a_new_connection, fixture_setup,
                                         fixture_teardown),
-        cmocka_unit_test_setup_teardown(a_refusal_is_no_failure, fixture_setup, fixture_teardown),
-        cmocka_unit_test_setup_teardown(all_is_answered_at_the_end, fixture_setup,
+        cmocka_unit_test_setup_teardown(a_refusal_is_distinct_from_a_failure, fixture_setup,
+                                        fixture_teardown),
+        cmocka_unit_test_setup_teardown(all_pending_calls_complete_at_shutdown, fixture_setup,
                                         fixture_teardown),
     };
 

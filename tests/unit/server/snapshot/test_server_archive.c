@@ -128,7 +128,7 @@ static void refused(const char *folder, struct slice bytes, uint64_t limit, cons
     }
 }
 
-static void what_is_no_whole_archive_is_refused_with_a_reason(void **state)
+static void an_incomplete_archive_is_refused_with_a_reason(void **state)
 {
     struct fixture fixture;
     struct buffer bytes = {0};
@@ -183,7 +183,7 @@ static void pack_with_tail(struct slice bytes, size_t tail, struct buffer *out)
     free(space);
 }
 
-static void little_may_follow_the_end(void **state)
+static void trailing_padding_is_limited(void **state)
 {
     struct fixture fixture;
     struct buffer bytes = {0}, packed = {0};
@@ -205,7 +205,7 @@ static void little_may_follow_the_end(void **state)
     fixture_close(&fixture);
 }
 
-static void what_a_crash_left_is_removed_and_nothing_else(void **state)
+static void only_the_leftovers_of_a_crash_are_removed(void **state)
 {
     char folder[] = "/tmp/proconsul-archive-XXXXXX";
     char path[128];
@@ -232,7 +232,7 @@ static void what_a_crash_left_is_removed_and_nothing_else(void **state)
     assert_int_equal(rmdir(folder), 0);
 }
 
-static void sha256_is_that_of_the_standard(void **state)
+static void sha256_matches_the_test_vectors(void **state)
 {
     static const struct {
         const char *text;
@@ -264,10 +264,10 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(saved_archives_can_be_read_back),
-        cmocka_unit_test(what_is_no_whole_archive_is_refused_with_a_reason),
-        cmocka_unit_test(little_may_follow_the_end),
-        cmocka_unit_test(what_a_crash_left_is_removed_and_nothing_else),
-        cmocka_unit_test(sha256_is_that_of_the_standard),
+        cmocka_unit_test(an_incomplete_archive_is_refused_with_a_reason),
+        cmocka_unit_test(trailing_padding_is_limited),
+        cmocka_unit_test(only_the_leftovers_of_a_crash_are_removed),
+        cmocka_unit_test(sha256_matches_the_test_vectors),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -59,7 +59,7 @@ static void check_same(const struct snapshot_meta *a, const struct snapshot_meta
 
 /* --- writing and loading --- */
 
-static void test_what_is_loaded_is_what_was_written(void **state)
+static void test_a_snapshot_round_trips(void **state)
 {
     (void)state;
     static const int counts[] = {0, 1, 5, 400};
@@ -153,7 +153,7 @@ static void test_equal_states_give_equal_bytes(void **state)
 
 /* The state keeps changing while the snapshot is written. The snapshot must contain the state from
  * when it began. */
-static void test_a_snapshot_is_of_the_moment_it_was_begun(void **state)
+static void test_a_snapshot_has_the_state_from_when_it_began(void **state)
 {
     (void)state;
     struct snapshot_writer *writer = NULL;
@@ -425,7 +425,7 @@ static void test_the_newest_two_are_kept_and_damaged_ones_never_removed(void **s
     check_same(&list[0], &metas[3]);
 }
 
-static void test_names_are_read_as_they_are_written(void **state)
+static void test_file_names_round_trip(void **state)
 {
     (void)state;
     static const struct {
@@ -510,9 +510,9 @@ static void test_every_error_has_a_text(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        TEST(test_what_is_loaded_is_what_was_written),
+        TEST(test_a_snapshot_round_trips),
         TEST(test_equal_states_give_equal_bytes),
-        TEST(test_a_snapshot_is_of_the_moment_it_was_begun),
+        TEST(test_a_snapshot_has_the_state_from_when_it_began),
         TEST(test_readers_keep_the_old_state_until_they_renew),
         TEST(test_workers_and_the_loop_do_not_disturb_each_other),
         TEST(test_a_full_store_can_still_be_replaced),
@@ -520,7 +520,7 @@ int main(int argc, char **argv)
         TEST(test_any_flipped_bit_is_noticed),
         TEST(test_a_newer_format_is_named_as_such),
         TEST(test_the_newest_two_are_kept_and_damaged_ones_never_removed),
-        TEST(test_names_are_read_as_they_are_written),
+        TEST(test_file_names_round_trip),
         TEST(test_cancelling_leaves_nothing_behind),
         TEST(test_a_snapshot_of_nothing_is_refused),
         TEST(test_every_error_has_a_text),

@@ -174,13 +174,13 @@ static void test_a_crash_at_any_step_leaves_a_sound_snapshot(void **state)
     every_step(EIO, true);
 }
 
-static void test_a_failure_at_any_step_leaves_the_snapshot_of_before(void **state)
+static void test_a_failure_at_any_step_leaves_the_previous_snapshot(void **state)
 {
     (void)state;
     every_step(EIO, false);
 }
 
-static void test_a_full_disk_is_told_as_such(void **state)
+static void test_a_full_disk_is_reported_as_such(void **state)
 {
     (void)state;
     every_step(ENOSPC, false);
@@ -224,7 +224,7 @@ static void feed(struct snapshot_receive *receive, const struct file_bytes *byte
     }
 }
 
-static void test_a_snapshot_in_pieces_arrives_whole_across_restarts(void **state)
+static void test_a_chunked_snapshot_arrives_whole_across_restarts(void **state)
 {
     (void)state;
     struct snapshot_meta offer;
@@ -273,7 +273,7 @@ static void test_a_snapshot_in_pieces_arrives_whole_across_restarts(void **state
 
 /* Each received chunk overlaps the previous one by 500 bytes. The receiver must store only the new
  * part, so that the result is a valid snapshot. */
-static void test_overlapping_pieces_are_joined(void **state)
+static void test_overlapping_chunks_are_joined(void **state)
 {
     (void)state;
     struct snapshot_meta offer;
@@ -293,7 +293,7 @@ static void test_overlapping_pieces_are_joined(void **state)
     free(bytes.data);
 }
 
-static void test_what_was_not_offered_replaces_nothing(void **state)
+static void test_a_snapshot_that_differs_from_the_offer_replaces_nothing(void **state)
 {
     (void)state;
     struct snapshot_meta offer;
@@ -350,7 +350,7 @@ static void test_impossible_offers_are_refused(void **state)
     assert_int_equal(snapshot_files(fixture.path, ".partial"), 0);
 }
 
-static void test_another_offer_takes_the_room_of_the_last_one(void **state)
+static void test_a_new_offer_replaces_the_partial_file(void **state)
 {
     (void)state;
     struct snapshot_meta offer;
@@ -368,7 +368,7 @@ static void test_another_offer_takes_the_room_of_the_last_one(void **state)
     free(bytes.data);
 }
 
-static void test_a_crash_at_any_step_of_receiving_leaves_nothing_half(void **state)
+static void test_a_crash_at_any_step_of_receiving_leaves_no_partial_snapshot(void **state)
 {
     (void)state;
     struct snapshot_meta offer;
@@ -467,7 +467,7 @@ static void check_says(const char *text, const char *words)
     }
 }
 
-static void test_inspecting_tells_sound_from_damaged(void **state)
+static void test_inspecting_distinguishes_sound_from_damaged(void **state)
 {
     (void)state;
     struct snapshot_meta meta;
@@ -505,16 +505,16 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         TEST(test_a_crash_at_any_step_leaves_a_sound_snapshot),
-        TEST(test_a_failure_at_any_step_leaves_the_snapshot_of_before),
-        TEST(test_a_full_disk_is_told_as_such),
-        TEST(test_a_snapshot_in_pieces_arrives_whole_across_restarts),
-        TEST(test_overlapping_pieces_are_joined),
-        TEST(test_what_was_not_offered_replaces_nothing),
+        TEST(test_a_failure_at_any_step_leaves_the_previous_snapshot),
+        TEST(test_a_full_disk_is_reported_as_such),
+        TEST(test_a_chunked_snapshot_arrives_whole_across_restarts),
+        TEST(test_overlapping_chunks_are_joined),
+        TEST(test_a_snapshot_that_differs_from_the_offer_replaces_nothing),
         TEST(test_impossible_offers_are_refused),
-        TEST(test_another_offer_takes_the_room_of_the_last_one),
-        TEST(test_a_crash_at_any_step_of_receiving_leaves_nothing_half),
+        TEST(test_a_new_offer_replaces_the_partial_file),
+        TEST(test_a_crash_at_any_step_of_receiving_leaves_no_partial_snapshot),
         TEST(test_an_open_snapshot_outlives_its_file),
-        TEST(test_inspecting_tells_sound_from_damaged),
+        TEST(test_inspecting_distinguishes_sound_from_damaged),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -25,7 +25,7 @@ static const struct {
     {"cas with the index", AUTOPILOT_SET_CAS, 4, 7, true, 7, 2, 7},
 };
 
-static void each_mode_sets_it_under_its_condition(void **state)
+static void each_mode_sets_the_configuration_under_its_condition(void **state)
 {
     struct fixture fixture;
     struct autopilot_config config;
@@ -62,7 +62,7 @@ static void each_mode_sets_it_under_its_condition(void **state)
     fixture_close(&fixture);
 }
 
-static void all_fields_come_back(void **state)
+static void all_fields_round_trip(void **state)
 {
     struct autopilot_config in;
     struct autopilot_config out;
@@ -85,7 +85,7 @@ static void all_fields_come_back(void **state)
     buffer_deinit(&bytes);
 }
 
-static void a_command_cut_short_or_with_another_mode_is_none(void **state)
+static void a_truncated_command_or_an_unknown_mode_is_invalid(void **state)
 {
     struct autopilot_config config;
     struct buffer command = {0};
@@ -107,9 +107,9 @@ static void a_command_cut_short_or_with_another_mode_is_none(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(each_mode_sets_it_under_its_condition),
-        cmocka_unit_test(all_fields_come_back),
-        cmocka_unit_test(a_command_cut_short_or_with_another_mode_is_none),
+        cmocka_unit_test(each_mode_sets_the_configuration_under_its_condition),
+        cmocka_unit_test(all_fields_round_trip),
+        cmocka_unit_test(a_truncated_command_or_an_unknown_mode_is_invalid),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

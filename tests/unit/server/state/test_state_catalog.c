@@ -397,7 +397,7 @@ static void test_service_metadata_is_checked(void **state)
 
 /* Names are embedded in store keys. A name that contains a NUL would run into the next part of the
  * key, and an overlong name would overflow the key. */
-static void test_names_that_no_key_can_hold_are_refused_and_not_found(void **state)
+static void test_names_that_do_not_fit_a_key_are_refused_and_not_found(void **state)
 {
     static char long_name[CATALOG_NAME_BYTES_MAX + 1];
     const struct slice bad[] = {slice_from("web\0n1", 6), slice_from(long_name, sizeof(long_name)),
@@ -554,7 +554,7 @@ static void test_checks_take_name_and_tags_when_they_are_registered(void **state
     fixture_close(&fixture);
 }
 
-static void test_a_renamed_node_keeps_its_age_and_loses_its_services(void **state)
+static void test_a_renamed_node_keeps_its_create_index_and_loses_its_services(void **state)
 {
     struct fixture fixture;
     struct catalog_node node;
@@ -626,7 +626,7 @@ static bool noted(const struct store_txn *txn, enum store_topic topic, const cha
     return false;
 }
 
-static void test_waiters_are_noted(void **state)
+static void test_changes_notify_the_right_watches(void **state)
 {
     static const struct {
         struct step step;
@@ -777,7 +777,7 @@ static void expect_ended(struct reader *it, uint8_t expected_id, const char *exp
  * sessions end in the order of their IDs, not that of their checks. Each must name its own check as
  * the cause, and sessions on other nodes must not end. Regression test: a command scanned the
  * sessions once per check, which took ten seconds for 255 checks and 10,000 sessions. */
-static void test_sessions_are_looked_at_once_for_all_checks(void **state)
+static void test_sessions_are_scanned_once_for_all_checks(void **state)
 {
     struct fixture fixture;
     struct buffer ended = {0};
@@ -812,7 +812,7 @@ static void test_sessions_are_looked_at_once_for_all_checks(void **state)
     fixture_close(&fixture);
 }
 
-static void test_sessions_are_not_made_on_what_is_missing_or_critical(void **state)
+static void test_sessions_need_existing_and_non_critical_checks(void **state)
 {
     static const struct {
         const char *node, *check;
@@ -873,7 +873,7 @@ static void test_equal_maps_have_equal_bytes(void **state)
     }
 }
 
-static void test_cut_records_do_not_decode(void **state)
+static void test_truncated_records_do_not_decode(void **state)
 {
     struct buffer bytes = {0}, tags = {0}, triples = {0};
     struct catalog_service service = {.id = SLICE_LITERAL("i"),
@@ -910,16 +910,16 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_node_ids_rename_and_conflict),
         cmocka_unit_test(test_refused_registrations_change_nothing),
         cmocka_unit_test(test_service_metadata_is_checked),
-        cmocka_unit_test(test_names_that_no_key_can_hold_are_refused_and_not_found),
+        cmocka_unit_test(test_names_that_do_not_fit_a_key_are_refused_and_not_found),
         cmocka_unit_test(test_instances_join_service_and_node_in_order),
         cmocka_unit_test(test_checks_take_name_and_tags_when_they_are_registered),
-        cmocka_unit_test(test_a_renamed_node_keeps_its_age_and_loses_its_services),
-        cmocka_unit_test(test_waiters_are_noted),
+        cmocka_unit_test(test_a_renamed_node_keeps_its_create_index_and_loses_its_services),
+        cmocka_unit_test(test_changes_notify_the_right_watches),
         cmocka_unit_test(test_sessions_end_with_what_they_depend_on),
-        cmocka_unit_test(test_sessions_are_looked_at_once_for_all_checks),
-        cmocka_unit_test(test_sessions_are_not_made_on_what_is_missing_or_critical),
+        cmocka_unit_test(test_sessions_are_scanned_once_for_all_checks),
+        cmocka_unit_test(test_sessions_need_existing_and_non_critical_checks),
         cmocka_unit_test(test_equal_maps_have_equal_bytes),
-        cmocka_unit_test(test_cut_records_do_not_decode),
+        cmocka_unit_test(test_truncated_records_do_not_decode),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

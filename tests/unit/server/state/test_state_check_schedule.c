@@ -5,7 +5,7 @@
 #include "server/state/check_schedule.h"
 #include "tests/unit/support/unit.h"
 
-static void a_schedule_is_read_back_and_no_damaged_one_is(void **state)
+static void a_schedule_round_trips_and_a_damaged_one_is_rejected(void **state)
 {
     char text[CHECK_SCHEDULE_BYTES];
     struct check_schedule schedule;
@@ -30,7 +30,7 @@ static void a_schedule_is_read_back_and_no_damaged_one_is(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_schedule_is_read_back_and_no_damaged_one_is),
+        cmocka_unit_test(a_schedule_round_trips_and_a_damaged_one_is_rejected),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

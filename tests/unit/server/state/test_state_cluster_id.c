@@ -45,7 +45,7 @@ static void expect_id(struct fixture *fixture, const struct uuid *id)
     assert_true(id == NULL || uuid_equal(&found, id));
 }
 
-static void who_is_first_sets_it(void **state)
+static void the_first_command_sets_the_id(void **state)
 {
     struct fixture fixture;
 
@@ -60,7 +60,7 @@ static void who_is_first_sets_it(void **state)
     fixture_close(&fixture);
 }
 
-static void a_restore_leaves_it(void **state)
+static void a_restore_keeps_the_id(void **state)
 {
     const struct uuid restore = {{9}};
     const struct restore_sum sum = {0};
@@ -83,7 +83,7 @@ static void a_restore_leaves_it(void **state)
     fixture_close(&fixture);
 }
 
-static void what_is_no_id_is_no_command(void **state)
+static void a_command_with_an_invalid_id_is_rejected(void **state)
 {
     static const struct uuid zero;
     struct buffer command = {0};
@@ -105,9 +105,9 @@ static void what_is_no_id_is_no_command(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(who_is_first_sets_it),
-        cmocka_unit_test(a_restore_leaves_it),
-        cmocka_unit_test(what_is_no_id_is_no_command),
+        cmocka_unit_test(the_first_command_sets_the_id),
+        cmocka_unit_test(a_restore_keeps_the_id),
+        cmocka_unit_test(a_command_with_an_invalid_id_is_rejected),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

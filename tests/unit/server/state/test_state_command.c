@@ -140,7 +140,7 @@ static void run_kv(struct runner *runner, enum command_kv_verb verb, const char 
     runner_apply(runner, name, ok, error, "");
 }
 
-static void test_each_command_does_its_work(void **state)
+static void test_each_command_has_its_effect(void **state)
 {
     struct runner r;
     struct kv_entry entry;
@@ -212,7 +212,7 @@ static void test_each_command_does_its_work(void **state)
 
 /* A lock-delay's deadline is measured on the leader's clock, and the clocks of two leaders cannot
  * be compared. A new leader therefore restarts every lock-delay at its full length. */
-static void test_leader_start_runs_lock_delays_anew(void **state)
+static void test_leader_start_restarts_lock_delays(void **state)
 {
     struct runner r;
     struct command_result result;
@@ -470,7 +470,7 @@ static void test_equal_logs_give_equal_states_and_results(void **state)
 
 /* When one byte of a command is corrupted, command_valid and command_apply must agree on whether it
  * is valid, and neither may crash. */
-static void test_flipped_commands_are_applied_or_unknown_as_announced(void **state)
+static void test_validation_and_apply_agree_on_corrupted_commands(void **state)
 {
     struct buffer commands[KIND_COUNT] = {{0}};
     struct fixture fixture;
@@ -503,12 +503,12 @@ static void test_flipped_commands_are_applied_or_unknown_as_announced(void **sta
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_each_command_does_its_work),
-        cmocka_unit_test(test_leader_start_runs_lock_delays_anew),
+        cmocka_unit_test(test_each_command_has_its_effect),
+        cmocka_unit_test(test_leader_start_restarts_lock_delays),
         cmocka_unit_test(test_truncated_commands_are_unknown),
         cmocka_unit_test(test_commands_beyond_their_bounds_are_refused),
         cmocka_unit_test(test_equal_logs_give_equal_states_and_results),
-        cmocka_unit_test(test_flipped_commands_are_applied_or_unknown_as_announced),
+        cmocka_unit_test(test_validation_and_apply_agree_on_corrupted_commands),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -32,7 +32,7 @@ static void register_check(struct store_txn *txn, const char *node, const char *
     buffer_deinit(&ended);
 }
 
-static void the_nodes_own_checks_come_first_then_the_services(void **state)
+static void node_checks_come_before_service_checks(void **state)
 {
     static const struct {
         const char *node, *service_id, *checks;
@@ -75,7 +75,7 @@ static void the_nodes_own_checks_come_first_then_the_services(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_nodes_own_checks_come_first_then_the_services),
+        cmocka_unit_test(node_checks_come_before_service_checks),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -50,7 +50,7 @@ static void the_pages_stay_within_the_bound_whatever_the_sizes(void **state)
     fixture_close(&fixture);
 }
 
-static void old_entries_go_but_a_leaping_clock_wipes_out_few(void **state)
+static void old_entries_expire_but_a_clock_jump_removes_few(void **state)
 {
     struct fixture fixture;
 
@@ -98,7 +98,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_pages_stay_within_the_bound_whatever_the_sizes),
-        cmocka_unit_test(old_entries_go_but_a_leaping_clock_wipes_out_few),
+        cmocka_unit_test(old_entries_expire_but_a_clock_jump_removes_few),
         cmocka_unit_test(evidence_is_not_nested_and_gets_the_leaders_time),
     };
 

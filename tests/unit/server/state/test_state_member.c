@@ -206,7 +206,7 @@ static void show(struct store_txn *txn, char *out)
     catalog_scan_end(&scan);
 }
 
-static void test_members_are_judged_by_their_id(void **state)
+static void test_members_are_matched_by_their_id(void **state)
 {
     (void)state;
     for (size_t i = 0; i < sizeof(stories) / sizeof(stories[0]); i++) {
@@ -242,7 +242,7 @@ static void test_members_are_judged_by_their_id(void **state)
 /* The leader keeps proposing a member's status until the catalog reflects it ("settled"). A status
  * must therefore be settled as soon as it is applied, or the leader would fill the log with
  * repeated commands. */
-static void test_what_was_said_once_is_settled(void **state)
+static void test_an_applied_status_is_not_proposed_again(void **state)
 {
     static const enum catalog_member_status statuses[] = {
         CATALOG_MEMBER_ALIVE, CATALOG_MEMBER_SILENT, CATALOG_MEMBER_ALIVE,   CATALOG_MEMBER_FAILED,
@@ -282,8 +282,8 @@ static void test_what_was_said_once_is_settled(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_members_are_judged_by_their_id),
-        cmocka_unit_test(test_what_was_said_once_is_settled),
+        cmocka_unit_test(test_members_are_matched_by_their_id),
+        cmocka_unit_test(test_an_applied_status_is_not_proposed_again),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -197,7 +197,7 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
     fixture_close(&fixture);
 }
 
-static void indexes_of_another_log_are_brought_down(void **state)
+static void indexes_from_another_log_are_lowered(void **state)
 {
     struct fixture from, to;
     struct buffer records = {0};
@@ -323,7 +323,7 @@ static void two_nodes_of_one_id_are_refused(void **state)
 
 /* Each command of a restore (begin, add, finish) must be idempotent. If the leader fails, the
  * outcome of the last command is unknown, so it is sent again. */
-static void steps_may_come_twice(void **state)
+static void restore_steps_are_idempotent(void **state)
 {
     struct fixture fixture;
     struct buffer records = {0};
@@ -352,7 +352,7 @@ static void steps_may_come_twice(void **state)
     fixture_close(&fixture);
 }
 
-static void given_up_restores_are_forgotten(void **state)
+static void abandoned_restores_are_discarded(void **state)
 {
     struct fixture fixture;
     struct buffer records = {0}, command = {0};
@@ -385,7 +385,7 @@ static void given_up_restores_are_forgotten(void **state)
     fixture_close(&fixture);
 }
 
-static void malformed_records_are_no_command(void **state)
+static void commands_with_malformed_records_are_invalid(void **state)
 {
     static const struct {
         enum store_table table;
@@ -414,7 +414,7 @@ static void malformed_records_are_no_command(void **state)
 /* Regression test: a restore rejected an archive in which a node check had an overlong service
  * name. Such a name is invalid only where it becomes part of a store key. The service name of a
  * node check never does, so any value must be allowed. */
-static void names_that_are_no_keys_can_be_restored(void **state)
+static void overlong_names_outside_keys_can_be_restored(void **state)
 {
     static char long_name[CATALOG_NAME_BYTES_MAX + 1];
     struct buffer record = {0}, checks = {0}, command = {0}, records = {0};
@@ -464,13 +464,13 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(restored_state_is_the_saved_one_and_indexes_rise),
-        cmocka_unit_test(indexes_of_another_log_are_brought_down),
+        cmocka_unit_test(indexes_from_another_log_are_lowered),
         cmocka_unit_test(incomplete_or_contradicting_restores_change_nothing),
         cmocka_unit_test(two_nodes_of_one_id_are_refused),
-        cmocka_unit_test(steps_may_come_twice),
-        cmocka_unit_test(given_up_restores_are_forgotten),
-        cmocka_unit_test(malformed_records_are_no_command),
-        cmocka_unit_test(names_that_are_no_keys_can_be_restored),
+        cmocka_unit_test(restore_steps_are_idempotent),
+        cmocka_unit_test(abandoned_restores_are_discarded),
+        cmocka_unit_test(commands_with_malformed_records_are_invalid),
+        cmocka_unit_test(overlong_names_outside_keys_can_be_restored),
         cmocka_unit_test(distances_are_those_of_serf),
     };
 

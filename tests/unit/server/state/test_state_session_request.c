@@ -29,7 +29,7 @@ static const struct {
      "Invalid Session TTL '90000000000000', must be between [10s=24h0m0s]"},
 };
 
-static void a_request_becomes_a_command_or_a_fault(void **state)
+static void a_request_becomes_a_command_or_an_error(void **state)
 {
     (void)state;
     for (size_t i = 0; i < sizeof(requests) / sizeof(requests[0]); i++) {
@@ -83,7 +83,7 @@ static void assert_list(struct strings list, const char *word)
     }
 }
 
-static void one_list_of_checks_counts(void **state)
+static void only_one_list_of_checks_is_used(void **state)
 {
     static const struct {
         const char *old, *new, *old_after, *new_after;
@@ -116,8 +116,8 @@ static void one_list_of_checks_counts(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_request_becomes_a_command_or_a_fault),
-        cmocka_unit_test(one_list_of_checks_counts),
+        cmocka_unit_test(a_request_becomes_a_command_or_an_error),
+        cmocka_unit_test(only_one_list_of_checks_is_used),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

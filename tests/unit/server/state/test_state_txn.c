@@ -244,7 +244,7 @@ static void an_undone_node_delete_ends_no_session(void **state)
 
 /* A list of operations must be rejected if it is truncated at any byte or has more than TXN_OPS_MAX
  * operations. */
-static void what_is_no_list_of_operations_is_refused(void **state)
+static void a_malformed_list_of_operations_is_refused(void **state)
 {
     const struct step step = {"set", "key", "value", 7, SID_TEXT};
     struct buffer ops = {0};
@@ -270,7 +270,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(keys_change_together_or_not_at_all),
         cmocka_unit_test(an_undone_node_delete_ends_no_session),
-        cmocka_unit_test(what_is_no_list_of_operations_is_refused),
+        cmocka_unit_test(a_malformed_list_of_operations_is_refused),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

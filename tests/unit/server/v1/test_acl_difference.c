@@ -194,7 +194,7 @@ static void a_local_token_is_never_replaced(void **state)
     assert_int_equal(writes(site, "other", false), -1);
 }
 
-static void another_source_changes_nothing(void **state)
+static void a_fetch_from_another_cluster_changes_nothing(void **state)
 {
     /* The first is a rebuilt Consul cluster, and the second is one that was migrated. */
     const struct acl_source others[] = {{.created_ms = 2}, {.cluster = {{1}}, .created_ms = 1}};
@@ -212,7 +212,7 @@ static void another_source_changes_nothing(void **state)
 }
 
 /* A datacenter that had ACLs of its own must not lose them by getting primary_datacenter. */
-static void own_records_are_not_replaced_unasked(void **state)
+static void own_records_are_replaced_only_on_request(void **state)
 {
     const struct acl_record master = {
         .kind = ACL_TOKEN, .id = text(ID(1)), .name = text("master"), .created_ms = 7};
@@ -239,8 +239,8 @@ int main(int argc, char **argv)
         TEST(an_invalid_policy_grants_nothing_new),
         TEST(only_global_tokens_with_a_secret_are_copied),
         TEST(a_local_token_is_never_replaced),
-        TEST(another_source_changes_nothing),
-        TEST(own_records_are_not_replaced_unasked),
+        TEST(a_fetch_from_another_cluster_changes_nothing),
+        TEST(own_records_are_replaced_only_on_request),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

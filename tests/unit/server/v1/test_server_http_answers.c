@@ -52,7 +52,7 @@ static void check_answers(struct http_fixture *fixture, const struct answer_case
 
 #define CHECK(fixture, cases) check_answers(fixture, cases, sizeof(cases) / sizeof((cases)[0]))
 
-static void what_is_left_out_says_so(void **state)
+static void unsupported_features_return_a_clear_error(void **state)
 {
     static const struct answer_case cases[] = {
         {"GET", "/v1/connect/ca/roots", "", 501, "Connect: not supported"},
@@ -81,7 +81,7 @@ static void what_is_left_out_says_so(void **state)
     fixture->config.acl.enabled = false;
 }
 
-static void coordinates_that_are_none_are_refused(void **state)
+static void invalid_coordinates_are_refused(void **state)
 {
     static const struct answer_case cases[] = {
         {"PUT", "/v1/coordinate/update", "{\"Node\":\"n\"}", 400, NULL},
@@ -108,7 +108,7 @@ static void coordinates_that_are_none_are_refused(void **state)
     CHECK(*state, cases);
 }
 
-static void what_operators_ask_is_checked(void **state)
+static void operator_requests_are_validated(void **state)
 {
     static const struct answer_case cases[] = {
         {"DELETE", "/v1/operator/raft/peer", "", 400, NULL},
@@ -143,7 +143,7 @@ static void what_operators_ask_is_checked(void **state)
     CHECK(*state, cases);
 }
 
-static void an_operator_hears_why_the_leader_did_not(void **state)
+static void the_leaders_error_reaches_the_operator(void **state)
 {
     static const struct answer_case cases[] = {
         {"DELETE", "/v1/operator/raft/peer?id=x", "", 500, "no such peer"},
@@ -208,10 +208,10 @@ static void the_servers_health_is_shown_as_the_leader_sees_it(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(what_is_left_out_says_so, setup, teardown),
-        cmocka_unit_test_setup_teardown(coordinates_that_are_none_are_refused, setup, teardown),
-        cmocka_unit_test_setup_teardown(what_operators_ask_is_checked, setup, teardown),
-        cmocka_unit_test_setup_teardown(an_operator_hears_why_the_leader_did_not, setup, teardown),
+        cmocka_unit_test_setup_teardown(unsupported_features_return_a_clear_error, setup, teardown),
+        cmocka_unit_test_setup_teardown(invalid_coordinates_are_refused, setup, teardown),
+        cmocka_unit_test_setup_teardown(operator_requests_are_validated, setup, teardown),
+        cmocka_unit_test_setup_teardown(the_leaders_error_reaches_the_operator, setup, teardown),
         cmocka_unit_test_setup_teardown(the_servers_health_is_shown_as_the_leader_sees_it, setup,
                                         teardown),
     };

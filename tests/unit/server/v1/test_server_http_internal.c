@@ -151,7 +151,7 @@ static void add_records(struct http_fixture *fixture)
 /* The internal read endpoints respond with registration commands. Applying those to another store
  * must reproduce the server's catalog records. Client agents rely on this for catalog sync and for
  * DNS. */
-static void registrations_rebuild_what_they_tell(void **state)
+static void returned_registrations_rebuild_the_catalog(void **state)
 {
     static const struct {
         const char *target;
@@ -188,7 +188,7 @@ static void registrations_rebuild_what_they_tell(void **state)
 
 /* The responses must be complete for a node that has more service instances than the server reads
  * from the store in one step. */
-static void a_large_node_comes_whole(void **state)
+static void a_large_node_is_returned_whole(void **state)
 {
     struct http_fixture *fixture = *state;
     struct buffer answer = {0};
@@ -278,7 +278,7 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
 
 /* The internal endpoints must be hidden on the HTTP port, which any process on the host can
  * reach. */
-static void others_find_nothing_there(void **state)
+static void internal_endpoints_are_hidden_on_the_http_port(void **state)
 {
     struct http_fixture *fixture = *state;
     static const struct http_route *const tables[] = {v1_routes_kv, v1_routes_internal, NULL};
@@ -293,13 +293,14 @@ static void others_find_nothing_there(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(registrations_rebuild_what_they_tell, agents_setup,
+        cmocka_unit_test_setup_teardown(returned_registrations_rebuild_the_catalog, agents_setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(a_large_node_comes_whole, agents_setup, teardown),
+        cmocka_unit_test_setup_teardown(a_large_node_is_returned_whole, agents_setup, teardown),
         cmocka_unit_test_setup_teardown(changes_of_a_node_end_the_wait, agents_setup, teardown),
         cmocka_unit_test_setup_teardown(writes_say_whether_they_were_refused_or_failed,
                                         agents_setup, teardown),
-        cmocka_unit_test_setup_teardown(others_find_nothing_there, agents_setup, teardown),
+        cmocka_unit_test_setup_teardown(internal_endpoints_are_hidden_on_the_http_port,
+                                        agents_setup, teardown),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -108,7 +108,7 @@ static void each_kind_of_body_has_consuls_status(void **state)
 }
 
 /* Invalid UTF-8 and unpaired surrogates in strings become U+FFFD, which is what Consul stores. */
-static void what_is_no_unicode_is_replaced_as_in_go(void **state)
+static void invalid_unicode_is_replaced_as_in_go(void **state)
 {
     static const struct {
         /* `out` is what json_repair() must make of `in`, or NULL if `in` needs no repair */
@@ -218,7 +218,7 @@ int main(int argc, char **argv)
         TEST(each_kind_of_body_has_consuls_status),
         TEST(depth_is_bounded),
         TEST(size_is_bounded_as_it_arrives),
-        cmocka_unit_test(what_is_no_unicode_is_replaced_as_in_go),
+        cmocka_unit_test(invalid_unicode_is_replaced_as_in_go),
         cmocka_unit_test(null_decodes_to_zero_values),
     };
 #undef TEST

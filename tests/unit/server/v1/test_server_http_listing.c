@@ -144,7 +144,7 @@ static void assert_nodes_in_order(const json_t *list, const char *member)
     }
 }
 
-static void listings_of_many_pieces_are_whole_and_in_order(void **state)
+static void listings_of_many_chunks_are_whole_and_in_order(void **state)
 {
     static const char *const targets[] = {
         "/v1/catalog/nodes",     "/v1/catalog/service/web", "/v1/health/state/any",
@@ -164,7 +164,7 @@ static void listings_of_many_pieces_are_whole_and_in_order(void **state)
     buffer_deinit(&body);
 }
 
-static void a_piece_in_which_nothing_is_listed_does_not_end_the_answer(void **state)
+static void an_empty_chunk_does_not_end_the_response(void **state)
 {
     struct http_fixture *fixture = *state;
     struct buffer body = {0};
@@ -234,7 +234,7 @@ static void store_coordinates(struct http_fixture *fixture, const struct buffer 
 
 /* Regression test: the list of all coordinates was built in one step, which blocked the event loop.
  * Any listing that grows with the catalog must be read and sent in chunks. */
-static void coordinates_come_in_pieces_and_in_order(void **state)
+static void coordinates_come_in_chunks_and_in_order(void **state)
 {
     struct http_fixture *fixture = *state;
     struct buffer batch = {0};
@@ -275,7 +275,7 @@ static void coordinates_come_in_pieces_and_in_order(void **state)
     buffer_deinit(&body);
 }
 
-static void nearest_nodes_come_first_over_all_pieces(void **state)
+static void nearest_nodes_come_first_across_chunks(void **state)
 {
     struct http_fixture *fixture = *state;
     struct buffer batch = {0};
@@ -354,7 +354,7 @@ static void assert_usage(struct http_fixture *fixture, const char *member, json_
 
 /* /v1/operator/usage reads the service instances from the store in chunks. A service whose
  * instances span two chunks must be counted only once. */
-static void usage_counts_each_name_once_over_all_pieces(void **state)
+static void usage_counts_each_name_once_across_chunks(void **state)
 {
     struct http_fixture *fixture = *state;
     struct buffer body = {0};
@@ -428,7 +428,7 @@ static struct http_conn *run_until(struct http_fixture *fixture, bool parked)
     return NULL;
 }
 
-static void a_long_listing_that_is_waited_for_comes_whole_when_it_changes(void **state)
+static void a_blocking_long_listing_is_returned_whole_after_a_change(void **state)
 {
     struct http_fixture *fixture = *state;
     struct buffer body = {0};
@@ -459,7 +459,7 @@ static void a_long_listing_that_is_waited_for_comes_whole_when_it_changes(void *
 /* One change wakes many blocking queries, and each must get the complete new listing. The two URLs
  * cover both ways of responding: the smaller listing (nodes) is encoded once and shared by its
  * clients, and the larger one (checks) is streamed to each client in chunks. */
-static void all_who_wait_for_a_listing_get_it_whole_and_new(void **state)
+static void all_waiters_get_the_whole_new_listing(void **state)
 {
     enum { WAITERS = 20 };
     static const char *const targets[] = {"/v1/catalog/nodes", "/v1/health/state/any"};
@@ -514,7 +514,7 @@ static void run_until_all_are_parked(struct http_fixture *fixture, size_t count)
 /* Identical blocking queries that wake together share one response body, but each must get its own
  * headers. Each header must appear only once, even if the request's handler ran several times.
  * Regression test: one query received the X-Cache header of another. */
-static void waiters_for_the_same_have_heads_of_their_own(void **state)
+static void identical_blocking_queries_get_their_own_headers(void **state)
 {
     enum { WAITERS = 3 };
     static const char *const expected[WAITERS] = {"X-Cache: MISS\r\n", "X-Cache: HIT\r\n",
@@ -560,7 +560,7 @@ static void waiters_for_the_same_have_heads_of_their_own(void **state)
     }
 }
 
-static void a_client_that_does_not_read_costs_a_piece_and_no_snapshot(void **state)
+static void a_stalled_client_holds_one_chunk_and_no_snapshot(void **state)
 {
     const int window = 64 * 1024;
     struct http_fixture *fixture = *state;
@@ -606,7 +606,7 @@ static void a_client_that_does_not_read_costs_a_piece_and_no_snapshot(void **sta
 
 /* A blocking query for one service or node must not be woken by unrelated changes. Regression test:
  * a change to any check woke such queries. */
-static void a_waiter_is_woken_by_what_it_asked_for(void **state)
+static void a_waiter_is_woken_only_by_relevant_changes(void **state)
 {
     static const struct {
         /* a change to `other_node` and `other_service` must not wake the query for `target` */
@@ -654,19 +654,19 @@ static void a_waiter_is_woken_by_what_it_asked_for(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        TEST(listings_of_many_pieces_are_whole_and_in_order),
-        TEST(a_piece_in_which_nothing_is_listed_does_not_end_the_answer),
+        TEST(listings_of_many_chunks_are_whole_and_in_order),
+        TEST(an_empty_chunk_does_not_end_the_response),
         TEST(a_filter_that_nothing_passes_leaves_an_empty_list),
-        TEST(coordinates_come_in_pieces_and_in_order),
-        TEST(nearest_nodes_come_first_over_all_pieces),
+        TEST(coordinates_come_in_chunks_and_in_order),
+        TEST(nearest_nodes_come_first_across_chunks),
         TEST(names_of_services_come_sorted_by_their_bytes),
-        TEST(usage_counts_each_name_once_over_all_pieces),
+        TEST(usage_counts_each_name_once_across_chunks),
         TEST(each_instance_of_a_node_has_its_own_checks),
-        TEST(a_long_listing_that_is_waited_for_comes_whole_when_it_changes),
-        TEST(all_who_wait_for_a_listing_get_it_whole_and_new),
-        TEST(waiters_for_the_same_have_heads_of_their_own),
-        TEST(a_client_that_does_not_read_costs_a_piece_and_no_snapshot),
-        TEST(a_waiter_is_woken_by_what_it_asked_for),
+        TEST(a_blocking_long_listing_is_returned_whole_after_a_change),
+        TEST(all_waiters_get_the_whole_new_listing),
+        TEST(identical_blocking_queries_get_their_own_headers),
+        TEST(a_stalled_client_holds_one_chunk_and_no_snapshot),
+        TEST(a_waiter_is_woken_only_by_relevant_changes),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -81,7 +81,7 @@ static void write_lines(void)
     }
 }
 
-static void who_does_not_read_is_cut_off_and_others_follow_on(void **state)
+static void a_stalled_monitor_is_closed_and_others_continue(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client reader, stalled;
@@ -117,7 +117,7 @@ static void who_does_not_read_is_cut_off_and_others_follow_on(void **state)
     wait_for_followers(fixture, 0);
 }
 
-static void clients_may_go_while_they_are_told(void **state)
+static void clients_may_disconnect_while_lines_are_sent(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client clients[8];
@@ -143,7 +143,7 @@ static void clients_may_go_while_they_are_told(void **state)
 /* A client pipelines a monitor request behind a large read, and closes its sending side while the
  * first response is still being sent. It must receive that response in full, and the server must
  * then close the connection instead of streaming the log to it. */
-static void who_has_ended_its_side_does_not_follow(void **state)
+static void a_half_closed_client_starts_no_monitor(void **state)
 {
     enum { BIG_BYTES = 16 * 1024 * 1024 }; /* more than the socket buffers hold */
     struct http_fixture *fixture = *state;
@@ -182,7 +182,7 @@ static void each_status_has_its_reason(void **state)
     client_close(&client);
 }
 
-static void the_log_of_a_server_without_token_is_nobodys(void **state)
+static void the_log_is_denied_without_a_token(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -195,7 +195,7 @@ static void the_log_of_a_server_without_token_is_nobodys(void **state)
     fixture->config.acl.enabled = false;
 }
 
-static void what_an_untrusted_peer_wrote_stays_within_its_line(void **state)
+static void untrusted_text_stays_within_its_line(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -212,7 +212,7 @@ static void what_an_untrusted_peer_wrote_stays_within_its_line(void **state)
 /* With ?logjson, the key=value fields at the end of a log call's format string become JSON members,
  * sorted by name, and the rest becomes "@message". Only the format string decides how the line is
  * split, so a value cannot forge a field. */
-static void in_json_fields_are_members_and_all_else_is_the_message(void **state)
+static void json_logs_separate_fields_from_the_message(void **state)
 {
     static const struct {
         /* `format` is passed to log_write() with two arguments: `value` and the number 7 */
@@ -346,7 +346,7 @@ static void each_interval_is_a_line_of_json(void **state)
     wait_for_streams(fixture, 0);
 }
 
-static void who_does_not_read_the_metrics_is_cut_off_and_others_get_all_of_them(void **state)
+static void a_stalled_metrics_reader_is_closed_and_others_continue(void **state)
 {
     enum { LINES_MAX = 1024 }; /* enough lines to overflow any socket buffer */
     struct http_fixture *fixture = *state;
@@ -372,7 +372,7 @@ static void who_does_not_read_the_metrics_is_cut_off_and_others_get_all_of_them(
     without_metrics(fixture);
 }
 
-static void only_so_many_may_follow_the_metrics(void **state)
+static void metrics_streams_are_limited(void **state)
 {
     enum { CLIENTS = 64 };
     struct http_fixture *fixture = *state;
@@ -397,7 +397,7 @@ static void on_drained(void *context)
     *(bool *)context = true;
 }
 
-static void metrics_end_in_order_when_the_server_stops(void **state)
+static void metrics_streams_end_gracefully_when_the_server_stops(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -437,17 +437,17 @@ int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, monitor_setup, monitor_teardown)
     const struct CMUnitTest tests[] = {
-        TEST(who_does_not_read_is_cut_off_and_others_follow_on),
-        TEST(clients_may_go_while_they_are_told),
-        TEST(who_has_ended_its_side_does_not_follow),
+        TEST(a_stalled_monitor_is_closed_and_others_continue),
+        TEST(clients_may_disconnect_while_lines_are_sent),
+        TEST(a_half_closed_client_starts_no_monitor),
         TEST(each_status_has_its_reason),
-        TEST(the_log_of_a_server_without_token_is_nobodys),
-        TEST(what_an_untrusted_peer_wrote_stays_within_its_line),
-        TEST(in_json_fields_are_members_and_all_else_is_the_message),
+        TEST(the_log_is_denied_without_a_token),
+        TEST(untrusted_text_stays_within_its_line),
+        TEST(json_logs_separate_fields_from_the_message),
         TEST(each_interval_is_a_line_of_json),
-        TEST(who_does_not_read_the_metrics_is_cut_off_and_others_get_all_of_them),
-        TEST(only_so_many_may_follow_the_metrics),
-        TEST(metrics_end_in_order_when_the_server_stops),
+        TEST(a_stalled_metrics_reader_is_closed_and_others_continue),
+        TEST(metrics_streams_are_limited),
+        TEST(metrics_streams_end_gracefully_when_the_server_stops),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -56,7 +56,7 @@ static void an_agent_cannot_store_an_invalid_record(void **state)
     assert_int_equal(records_write(fixture, RECORDS_AGENT, slice_from_text(VALID)), 200);
 }
 
-static void node_metadata_has_the_same_bounds_on_every_way_in(void **state)
+static void node_metadata_has_the_same_limits_on_every_endpoint(void **state)
 {
     for (int size = CATALOG_META_VALUE_BYTES_MAX; size <= CATALOG_META_VALUE_BYTES_MAX + 1;
          size++) {
@@ -121,7 +121,7 @@ int main(int argc, char **argv)
 #define TEST(name) cmocka_unit_test_setup_teardown(name, records_setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(an_agent_cannot_store_an_invalid_record),
-        TEST(node_metadata_has_the_same_bounds_on_every_way_in),
+        TEST(node_metadata_has_the_same_limits_on_every_endpoint),
         TEST(readers_survive_a_stored_record_and_a_restore_repairs_it),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -224,7 +224,7 @@ static const struct gossip_member *member(const struct story *story, const char 
     return gossip_find(story->core, slice_from_text(name));
 }
 
-static void test_incarnations_decide_whom_to_believe(void **state)
+static void test_the_higher_incarnation_wins(void **state)
 {
     static const struct {
         const char *name;
@@ -267,7 +267,7 @@ static void test_incarnations_decide_whom_to_believe(void **state)
     }
 }
 
-static void test_a_member_refutes_what_is_said_of_it(void **state)
+static void test_a_member_refutes_claims_about_itself(void **state)
 {
     struct story story;
 
@@ -284,7 +284,7 @@ static void test_a_member_refutes_what_is_said_of_it(void **state)
 /* Broadcasts must not be sent to dead members, because each broadcast is sent only a limited number
  * of times. Regression test: after many members had died, every copy was piggybacked on a probe of
  * a dead member, so new members took half a minute to learn of each other. */
-static void test_news_is_for_the_living(void **state)
+static void test_broadcasts_are_not_sent_to_dead_members(void **state)
 {
     struct story story;
     unsigned told = 0;
@@ -312,7 +312,7 @@ static void test_news_is_for_the_living(void **state)
 /* A member that is considered dead sends a ping. The ack tells that member that it is considered
  * down, so that it can refute this at once. In Consul 1.8.7 the member finds out only at its next
  * push/pull. */
-static void test_a_ping_of_the_dead_is_answered_with_what_is_said(void **state)
+static void test_a_ping_from_a_dead_member_is_acked_with_its_status(void **state)
 {
     struct story story;
 
@@ -362,7 +362,7 @@ static void test_one_forged_packet_does_no_lasting_harm(void **state)
     story_deinit(&story);
 }
 
-static void test_new_members_come_at_a_bounded_rate(void **state)
+static void test_new_members_are_admitted_at_a_bounded_rate(void **state)
 {
     struct story story;
     char name[16];
@@ -383,7 +383,7 @@ static void test_new_members_come_at_a_bounded_rate(void **state)
 
 /* A member that is refused admission, here because it is in another datacenter, causes at most one
  * "refused" event a minute, however many packets it sends. */
-static void test_refused_newcomers_are_told_of_once(void **state)
+static void test_a_refused_member_is_reported_once(void **state)
 {
     struct story story;
 
@@ -400,7 +400,7 @@ static void test_refused_newcomers_are_told_of_once(void **state)
     story_deinit(&story);
 }
 
-static void test_who_does_not_belong_here_is_refused(void **state)
+static void test_a_foreign_member_is_refused(void **state)
 {
     static const struct {
         const char *name, *node, *dc, *id;
@@ -452,7 +452,7 @@ static void test_a_silent_member_is_suspected_then_dead(void **state)
 /* A process that has been stalled must not declare other members dead, because their messages may
  * still be waiting in its socket. After a 40 s stall, Consul 1.8.7 considered a healthy member dead
  * until the agent had read the packets that arrived during the stall. */
-static void test_who_stood_still_reports_nobody(void **state)
+static void test_a_stalled_member_declares_no_others_dead(void **state)
 {
     struct story story;
 
@@ -477,7 +477,7 @@ static void test_who_stood_still_reports_nobody(void **state)
 
 /* A member that responds only to TCP pings must stay alive, because a firewall or a full queue may
  * drop UDP packets while TCP still works. */
-static void test_who_answers_over_tcp_is_alive(void **state)
+static void test_a_member_that_responds_over_tcp_stays_alive(void **state)
 {
     struct story story;
     struct message ping;
@@ -508,7 +508,7 @@ static void test_who_answers_over_tcp_is_alive(void **state)
  * the `observe` option) pings suspected members itself. It marks a member as `silent` after 2.5 s
  * without an ack, which is before the shortest suspicion timeout expires. The first ack from that
  * member clears the mark. */
-static void test_an_observer_asks_whoever_is_suspected(void **state)
+static void test_an_observer_pings_suspected_members(void **state)
 {
     struct story story;
 
@@ -587,7 +587,7 @@ static void test_confirmed_suspicions_are_shorter(void **state)
     }
 }
 
-static void test_leaving_is_told_before_the_death(void **state)
+static void test_a_leave_intent_is_sent_before_the_dead_message(void **state)
 {
     struct story story;
 
@@ -620,7 +620,7 @@ static void test_leaving_is_told_before_the_death(void **state)
     story_deinit(&story);
 }
 
-static void test_an_intent_makes_a_death_a_departure(void **state)
+static void test_a_leave_intent_makes_a_dead_member_count_as_left(void **state)
 {
     const struct message leave = {.node = SLICE_LITERAL("a"), .ltime = 9};
     struct story story;
@@ -644,7 +644,7 @@ static void test_an_intent_makes_a_death_a_departure(void **state)
     story_deinit(&story);
 }
 
-static void test_a_member_denies_that_it_leaves(void **state)
+static void test_a_member_refutes_a_false_leave_intent(void **state)
 {
     struct story story;
 
@@ -668,7 +668,7 @@ static void test_a_member_denies_that_it_leaves(void **state)
 /* A member that is cut off from the network marks all others as dead, and must not spread that
  * false view when it reconnects. It sends only pings until the first ack shows that it is connected
  * again. */
-static void test_who_was_cut_off_reports_nobody(void **state)
+static void test_an_isolated_member_does_not_spread_its_view(void **state)
 {
     struct story story;
 
@@ -695,7 +695,7 @@ static void test_who_was_cut_off_reports_nobody(void **state)
     story_deinit(&story);
 }
 
-static void test_a_user_event_is_told_once(void **state)
+static void test_a_user_event_is_delivered_once(void **state)
 {
     const struct message event = {
         .ltime = 3, .name = SLICE_LITERAL("deploy"), .payload = SLICE_LITERAL("now")};
@@ -716,7 +716,7 @@ static void test_a_user_event_is_told_once(void **state)
 /* Duplicate user events are detected with a list of the last RECENT_MAX events. When an event drops
  * out of that list, all events that are at least as old must count as seen, so that none is
  * delivered twice. */
-static void test_no_event_is_told_again_after_hundreds_of_others(void **state)
+static void test_no_event_is_redelivered_after_hundreds_of_others(void **state)
 {
     struct story story;
 
@@ -761,7 +761,7 @@ static void test_the_name_query_is_answered(void **state)
 /* A keyring query goes to hundreds of members over UDP, which may lose responses. If the query has
  * a relay factor, each member therefore also sends its response through other members. The querying
  * member must count the duplicates only once. */
-static void test_a_response_goes_through_others_and_counts_once(void **state)
+static void test_a_relayed_response_counts_once(void **state)
 {
     const struct gossip_address asker = address(9);
     const struct message query = {.ltime = 1,
@@ -809,7 +809,7 @@ static void test_a_response_goes_through_others_and_counts_once(void **state)
 
 /* Two members disagree on whether "a" is dead. After a push/pull, neither adopts the other's view.
  * The member that considered "a" alive now only suspects it, and the other member probes "a". */
-static void test_a_push_pull_buries_nobody(void **state)
+static void test_a_push_pull_marks_no_member_dead(void **state)
 {
     struct story story;
     struct story other;
@@ -841,7 +841,7 @@ static void test_a_push_pull_buries_nobody(void **state)
     story_deinit(&other);
 }
 
-static void test_a_push_pull_that_overtakes_a_goodbye_makes_no_failure_of_it(void **state)
+static void test_a_push_pull_that_overtakes_a_leave_is_not_a_failure(void **state)
 {
     const struct message leave = {.node = SLICE_LITERAL("a"), .ltime = 9};
     const struct gossip_address from = address(9);
@@ -872,7 +872,7 @@ static void test_a_push_pull_that_overtakes_a_goodbye_makes_no_failure_of_it(voi
     story_deinit(&other);
 }
 
-static void test_coordinates_learn_the_distance(void **state)
+static void test_coordinates_converge_to_the_distance(void **state)
 {
     struct story story;
     struct gossip_coordinate other;
@@ -899,30 +899,30 @@ static void test_coordinates_learn_the_distance(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_incarnations_decide_whom_to_believe),
-        cmocka_unit_test(test_a_member_refutes_what_is_said_of_it),
-        cmocka_unit_test(test_news_is_for_the_living),
-        cmocka_unit_test(test_a_ping_of_the_dead_is_answered_with_what_is_said),
+        cmocka_unit_test(test_the_higher_incarnation_wins),
+        cmocka_unit_test(test_a_member_refutes_claims_about_itself),
+        cmocka_unit_test(test_broadcasts_are_not_sent_to_dead_members),
+        cmocka_unit_test(test_a_ping_from_a_dead_member_is_acked_with_its_status),
         cmocka_unit_test(test_one_forged_packet_does_no_lasting_harm),
-        cmocka_unit_test(test_new_members_come_at_a_bounded_rate),
-        cmocka_unit_test(test_refused_newcomers_are_told_of_once),
-        cmocka_unit_test(test_who_does_not_belong_here_is_refused),
+        cmocka_unit_test(test_new_members_are_admitted_at_a_bounded_rate),
+        cmocka_unit_test(test_a_refused_member_is_reported_once),
+        cmocka_unit_test(test_a_foreign_member_is_refused),
         cmocka_unit_test(test_a_silent_member_is_suspected_then_dead),
-        cmocka_unit_test(test_who_stood_still_reports_nobody),
-        cmocka_unit_test(test_who_answers_over_tcp_is_alive),
-        cmocka_unit_test(test_an_observer_asks_whoever_is_suspected),
+        cmocka_unit_test(test_a_stalled_member_declares_no_others_dead),
+        cmocka_unit_test(test_a_member_that_responds_over_tcp_stays_alive),
+        cmocka_unit_test(test_an_observer_pings_suspected_members),
         cmocka_unit_test(test_confirmed_suspicions_are_shorter),
-        cmocka_unit_test(test_leaving_is_told_before_the_death),
-        cmocka_unit_test(test_an_intent_makes_a_death_a_departure),
-        cmocka_unit_test(test_a_member_denies_that_it_leaves),
-        cmocka_unit_test(test_who_was_cut_off_reports_nobody),
-        cmocka_unit_test(test_a_user_event_is_told_once),
-        cmocka_unit_test(test_no_event_is_told_again_after_hundreds_of_others),
+        cmocka_unit_test(test_a_leave_intent_is_sent_before_the_dead_message),
+        cmocka_unit_test(test_a_leave_intent_makes_a_dead_member_count_as_left),
+        cmocka_unit_test(test_a_member_refutes_a_false_leave_intent),
+        cmocka_unit_test(test_an_isolated_member_does_not_spread_its_view),
+        cmocka_unit_test(test_a_user_event_is_delivered_once),
+        cmocka_unit_test(test_no_event_is_redelivered_after_hundreds_of_others),
         cmocka_unit_test(test_the_name_query_is_answered),
-        cmocka_unit_test(test_a_response_goes_through_others_and_counts_once),
-        cmocka_unit_test(test_a_push_pull_buries_nobody),
-        cmocka_unit_test(test_a_push_pull_that_overtakes_a_goodbye_makes_no_failure_of_it),
-        cmocka_unit_test(test_coordinates_learn_the_distance),
+        cmocka_unit_test(test_a_relayed_response_counts_once),
+        cmocka_unit_test(test_a_push_pull_marks_no_member_dead),
+        cmocka_unit_test(test_a_push_pull_that_overtakes_a_leave_is_not_a_failure),
+        cmocka_unit_test(test_coordinates_converge_to_the_distance),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

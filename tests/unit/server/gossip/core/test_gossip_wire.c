@@ -233,7 +233,7 @@ static void test_values_of_all_forms_are_read(void **state)
     }
 }
 
-static void test_what_is_no_message_is_refused(void **state)
+static void test_malformed_messages_are_refused(void **state)
 {
     static const struct {
         const char *name, *hex;
@@ -266,7 +266,7 @@ static void test_what_is_no_message_is_refused(void **state)
 /* A small packet that decompresses to more than the size limit must be rejected. The test builds
  * the LZW codes for "aaaa...", the input with the greatest expansion: each code yields one byte
  * more than the previous one. */
-static void test_little_that_inflates_to_much_is_refused(void **state)
+static void test_a_decompression_bomb_is_refused(void **state)
 {
     char codes[4096];
     struct buffer inflated = {0};
@@ -318,8 +318,8 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_real_packets_are_read_and_written_again),
         cmocka_unit_test(test_values_of_all_forms_are_read),
-        cmocka_unit_test(test_what_is_no_message_is_refused),
-        cmocka_unit_test(test_little_that_inflates_to_much_is_refused),
+        cmocka_unit_test(test_malformed_messages_are_refused),
+        cmocka_unit_test(test_a_decompression_bomb_is_refused),
         cmocka_unit_test(test_keys_are_installed_used_and_removed),
     };
 

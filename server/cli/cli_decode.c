@@ -1,10 +1,13 @@
 /* The output of `snapshot decode`: one line of JSON for each record of a snapshot archive. */
 
 #include "kv/kv.h"
+#include "server/base/json.h"
 #include "server/cli/cli_inspect.h"
+#include "server/json/acl_json.h"
 #include "server/json/catalog_json.h"
+#include "server/json/record_json.h"
+#include "server/json/session_json.h"
 #include "server/snapshot/archive.h"
-#include "server/v1/v1.h"
 
 static void decode_begin(struct buffer *out, const char *type)
 {
@@ -36,10 +39,10 @@ static void decode_record(struct buffer *out, enum store_table table, struct sli
 
     if (table == STORE_KV && kv_entry_decode(key, value, &entry) == STORE_OK) {
         decode_begin(out, "KVS");
-        v1_put_kv_entry(out, &entry);
+        record_json_kv_entry(out, &entry);
     } else if (table == STORE_SESSION && session_decode(value, &session)) {
         decode_begin(out, "Session");
-        v1_put_session(out, &session);
+        session_json_put(out, &session);
     } else if (table == STORE_NODE && catalog_node_decode(value, &node)) {
         decode_begin(out, "Register");
         catalog_json_node(out, &node, "");
@@ -55,7 +58,7 @@ static void decode_record(struct buffer *out, enum store_table table, struct sli
         decode_begin(out, acl.kind == ACL_TOKEN  ? "ACLToken"
                           : acl.kind == ACL_ROLE ? "ACLRole"
                                                  : "ACLPolicy");
-        v1_put_acl_record(out, &acl);
+        acl_put_record(out, NULL, &acl, ACL_VIEW_WHOLE);
     }
 }
 

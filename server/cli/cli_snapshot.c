@@ -13,8 +13,8 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 #include "server/cli/cli_inspect.h"
+#include "server/consul/snapshot/consul_state.h"
 #include "server/snapshot/archive.h"
-#include "server/v1/consul_state.h"
 
 /* maximum uncompressed size of the state in a snapshot file that a command verifies or inspects */
 #define SNAPSHOT_STATE_BYTES_MAX ((uint64_t)64 << 30)

@@ -96,7 +96,8 @@ static void dns_tell_times(struct metrics *metrics, int metric, const struct dns
     *seen = *now;
 }
 
-void daemon_dns_denied(struct daemon_dns *dns)
+/* Warns that ACLs have blocked a lookup, at most once a minute. */
+static void daemon_dns_denied(struct daemon_dns *dns)
 {
     const struct acl_settings *acl = &dns->daemon->config->acl;
     const uint64_t now_ms = uv_now(dns->daemon->loop);
@@ -335,4 +336,30 @@ void daemon_dns_stop(struct daemon_dns *dns)
     dns->server = NULL;
     uv_close((uv_handle_t *)&dns->timer, dns_on_closed);
     uv_close((uv_handle_t *)&dns->async, dns_on_closed);
+}
+
+static struct dns_server *feed_responder(void *context)
+{
+    struct daemon_dns *const *dns = context;
+
+    return daemon_dns_server(*dns);
+}
+
+static void feed_on_denied(void *context)
+{
+    struct daemon_dns *const *dns = context;
+
+    if (*dns != NULL) {
+        daemon_dns_denied(*dns);
+    }
+}
+
+struct dns_feed_agent daemon_dns_feed_agent(const struct daemon *daemon, struct daemon_dns **dns)
+{
+    return (struct dns_feed_agent){.loop = daemon->loop,
+                                   .config = daemon->config,
+                                   .metrics = daemon->metrics,
+                                   .context = dns,
+                                   .responder = feed_responder,
+                                   .on_denied = feed_on_denied};
 }

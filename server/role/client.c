@@ -10,10 +10,11 @@
 #include "server/base/duration.h"
 #include "server/daemon/daemon.h"
 #include "server/forward/upstream.h"
-#include "server/role/client_catalog.h"
+#include "server/json/record_json.h"
 #include "server/role/client_certificate.h"
 #include "server/role/client_dns.h"
-#include "server/role/client_ties.h"
+#include "server/sync/client_catalog.h"
+#include "server/sync/client_ties.h"
 
 /* A gap this long between the one-second ticks means that the process was paused. */
 enum { CLIENT_PAUSE_MS = 3000 };
@@ -261,7 +262,7 @@ static void client_tell_coordinate(void *context)
     const struct coordinate own = v1_own_coordinate(&client->daemon.v1);
     struct buffer body = {0};
 
-    v1_put_coordinate(&body, &own);
+    record_json_coordinate(&body, &own);
     if (client->telling == NULL && !body.failed) {
         const struct upstream_request request = {
             .method = "PUT",

@@ -6,8 +6,8 @@
 #include <stdlib.h>
 
 #include "server/mirror/mirror.h"
-#include "server/role/dns_wants.h"
-#include "server/role/remote_dns.h"
+#include "server/mirror/mirror_queue.h"
+#include "server/mirror/remote_dns.h"
 
 /* The DNS responder is told the age of the mirrored data at least this often. client_dns_tick
  * normally comes first. */
@@ -16,7 +16,7 @@ enum { TICK_MS = 2000 };
 struct client_dns {
     struct daemon_dns *dns;
     struct dns_feed *feed; /* the mirror of this agent's own datacenter */
-    struct dns_wants *wants;
+    struct mirror_queue *queue;
     struct remote_dns *remotes;
     struct dns_mirror source;
 };
@@ -45,18 +45,18 @@ static void dns_want(void *context, enum dns_mirror_kind kind, struct slice name
 {
     const struct client_dns *dns = context;
 
-    dns_wants_add(dns->wants,
-                  &(struct dns_want){.datacenter = SLICE_EMPTY, .kind = kind, .name = name});
+    mirror_queue_add(dns->queue, &(struct mirror_request){
+                                     .datacenter = SLICE_EMPTY, .kind = kind, .name = name});
 }
 
-static void dns_on_wants(void *context, struct slice list)
+static void dns_on_requests(void *context, struct slice list)
 {
     const struct client_dns *dns = context;
     struct reader it = reader_from(list);
-    struct dns_want want;
+    struct mirror_request request;
 
-    while (dns_wants_next(&it, &want)) {
-        dns_feed_want(dns->feed, want.kind, want.name);
+    while (mirror_requests_next(&it, &request)) {
+        dns_feed_want(dns->feed, request.kind, request.name);
     }
     dns_feed_turn(dns->feed);
 }
@@ -93,17 +93,16 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     if (dns == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
-    const struct dns_feed_options options = {.daemon = daemon,
-                                             .dns = &dns->dns,
-                                             .path.upstream = upstream,
-                                             .context = dns,
-                                             .asked_s = dns_asked_s,
-                                             .on_confirmed = dns_on_confirmed};
+    struct dns_feed_agent agent = daemon_dns_feed_agent(daemon, &dns->dns);
+
+    agent.upstream = upstream;
+    const struct dns_feed_options options = {
+        .agent = agent, .context = dns, .asked_s = dns_asked_s, .on_confirmed = dns_on_confirmed};
 
     *out = dns;
-    dns->wants = dns_wants_new(daemon->loop, dns_on_wants, dns);
-    dns->remotes = remote_dns_new(daemon, &dns->dns, options.path);
-    if (dns->wants == NULL || dns->remotes == NULL) {
+    dns->queue = mirror_queue_new(daemon->loop, dns_on_requests, dns);
+    dns->remotes = remote_dns_new(&agent);
+    if (dns->queue == NULL || dns->remotes == NULL) {
         return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
     }
     if ((dns->feed = dns_feed_new(&options, err)) == NULL) {
@@ -159,6 +158,6 @@ void client_dns_stop(struct client_dns *dns)
     dns->dns = NULL;
     remote_dns_free(dns->remotes);
     dns_feed_free(dns->feed);
-    dns_wants_free(dns->wants);
+    mirror_queue_free(dns->queue);
     free(dns);
 }

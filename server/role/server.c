@@ -162,6 +162,11 @@ static int server_open_replica(struct server *server, struct errmsg *err)
         struct config *running = server->daemon.config;
 
         server->store = replica_store(server->replica);
+        server->acl_lookups.options = (struct acl_fetch_options){.config = config,
+                                                                 .store = server->store,
+                                                                 .replica = server->replica,
+                                                                 .router = server->router};
+        server->daemon.v1.acl_lookups = &server->acl_lookups;
         server->acl.adopts = !running->acl.enabled;
         acl_restrict(&running->acl, replica_acl_restrictions(server->replica));
         running->dns.restricted = running->acl.enabled;
@@ -222,11 +227,11 @@ static int server_start(void *context, struct errmsg *err)
                                                 .metrics = daemon->metrics,
                                                 .datacenter = daemon->config->datacenter,
                                                 .limits = server_reconcile_limits(daemon->config)});
-    server->agent = (struct server_agent){.loop = daemon->loop,
-                                          .config = daemon->config,
-                                          .replica = server->replica,
-                                          .v1 = &daemon->v1};
-    const struct agent_catalog catalog = server_agent_catalog(&server->agent);
+    server->catalog = (struct server_catalog){.loop = daemon->loop,
+                                              .config = daemon->config,
+                                              .replica = server->replica,
+                                              .lookups = &server->acl_lookups};
+    const struct agent_catalog catalog = server_catalog_of(&server->catalog);
 
     if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0 ||
         server_subscribe_start(server, err) != 0 || server_wan_start(server, err) != 0) {
@@ -261,7 +266,7 @@ static void server_stop(void *context)
     server_subscribe_stop(server);
     server_takeover_stop(server);
     server_acl_stop(&server->acl);
-    acl_secondary_stop(&daemon->v1);
+    acl_lookups_stop(&server->acl_lookups);
     server_ca_stop(&server->ca);
     server_ties_stop(&server->ties);
     daemon_stop_agent(daemon);
@@ -340,7 +345,7 @@ static void server_on_credentials(void *context, bool redial)
      * servers close any connection that they no longer accept. */
     (void)redial;
     remote_dns_refresh(server->dns.remotes);
-    server_replication_restart(&server->acl.replication);
+    acl_replicator_restart(&server->acl.replication);
     server_acl_refresh(&server->acl);
 }
 

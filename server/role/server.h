@@ -17,11 +17,11 @@
 #include "server/reconcile/reconcile.h"
 #include "server/replica/replica.h"
 #include "server/role/server_acl.h"
-#include "server/role/server_agent.h"
 #include "server/role/server_ca.h"
 #include "server/role/server_dns.h"
 #include "server/role/server_takeover.h"
-#include "server/role/server_ties.h"
+#include "server/sync/server_catalog.h"
+#include "server/sync/server_ties.h"
 
 struct server {
     struct daemon daemon;
@@ -42,9 +42,10 @@ struct server {
     } wan;
     unsigned leaves_pending; /* number of gossip pools that this server is still leaving */
     struct server_dns dns;
+    struct acl_lookups acl_lookups;
     struct server_acl acl;
     struct server_ca ca;
-    struct server_agent agent;
+    struct server_catalog catalog;
     struct server_ties ties;
     uint64_t leaderless_ms; /* how long this server has been without a leader */
     /* Controls how often the lack of a leader is logged. The next log line is due when

@@ -7,7 +7,6 @@
 
 #include "server/base/random.h"
 #include "server/base/wall.h"
-#include "server/v1/acl_secondary.h"
 
 enum {
     /* how often a secondary datacenter looks for the DNS token while that is unknown */
@@ -15,23 +14,6 @@ enum {
     ACL_REAP_MS = 60 * 1000,
     ACL_REAP_MAX = 512, /* maximum number of expired tokens that the leader removes per minute */
 };
-
-struct rights *server_acl_resolve(struct v1 *v1, struct store_txn *txn, struct slice secret,
-                                  struct caller *out)
-{
-    const struct config *config = v1->config;
-    struct rights *rights = NULL;
-
-    if (config->acl.enabled) { /* A token that cannot be read is treated as unknown. */
-        (void)acl_resolve(txn, secret, config->datacenter, config->acl.allow, wall_now_ms(),
-                          &rights);
-    }
-    if (rights == NULL) {
-        acl_secondary_look_up(v1, secret);
-    }
-    *out = (struct caller){.rights = rights, .unrestricted = !config->acl.enabled};
-    return rights;
-}
 
 void server_acl_refresh(struct server_acl *acl)
 {
@@ -46,8 +28,8 @@ void server_acl_refresh(struct server_acl *acl)
         return;
     }
     const struct config *config = acl->daemon->config;
-    struct rights *rights = server_acl_resolve(&acl->daemon->v1, &txn,
-                                               acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
+    struct rights *rights = acl_lookups_resolve(acl->daemon->v1.acl_lookups, &txn,
+                                                acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
 
     /* A server that was configured without ACLs has no token for DNS. Treat the token as unknown:
      * SERVFAIL makes resolvers try another server, whereas they would trust NXDOMAIN. */
@@ -191,7 +173,7 @@ void server_acl_turn(struct server_acl *acl)
     if (acl_is_expired(acl->dns_due_ms, wall_now_ms())) {
         server_acl_refresh(acl);
     }
-    server_replication_turn(&acl->replication);
+    acl_replicator_turn(&acl->replication);
     if (!replica_is_leader(acl->replica) || !acl->daemon->config->acl.enabled) {
         acl->initialized = false;
     } else if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->daemon->config)) {
@@ -213,7 +195,10 @@ void server_acl_start(struct server_acl *acl, struct daemon *daemon, struct repl
                                .replica = replica,
                                .watches = watches,
                                .dns = dns,
-                               .replication.v1 = &daemon->v1,
+                               .replication.options = {.fetch = daemon->v1.acl_lookups->options,
+                                                       .loop = daemon->loop,
+                                                       .metrics = daemon->metrics,
+                                                       .lookups = daemon->v1.acl_lookups},
                                .adopts = acl->adopts};
     server_acl_refresh(acl);
     server_acl_turn(acl);
@@ -224,6 +209,6 @@ void server_acl_stop(struct server_acl *acl)
     if (acl->watched) {
         watch_remove(acl->watches, &acl->watch);
     }
-    server_replication_stop(&acl->replication);
+    acl_replicator_stop(&acl->replication);
     acl->daemon = NULL;
 }

@@ -7,8 +7,8 @@
  * the records of the primary datacenter instead of creating any. */
 
 #include "kv/watch.h"
+#include "server/acl_replication/acl_replicator.h"
 #include "server/daemon/daemon.h"
-#include "server/role/server_replication.h"
 
 /* State of a server's background work for ACLs. A zeroed struct means that the work has not
  * started, and all functions accept that state. */
@@ -21,7 +21,7 @@ struct server_acl {
     uint64_t dns_due_ms;    /* Unix time at which to refresh the DNS permissions; 0 for never */
     uint64_t reap_due_ms;   /* when to look for expired tokens next (uv_now) */
     unsigned reaped;        /* expired tokens found in the current pass */
-    struct server_replication replication;
+    struct acl_replicator replication;
     bool watched, initializing;
     /* This server's own configuration disables ACLs, but those of the cluster may apply. Set it
      * before server_acl_start. */
@@ -40,12 +40,5 @@ void server_acl_turn(struct server_acl *acl);
 void server_acl_refresh(struct server_acl *acl);
 /* Stops the background work and removes the watch. */
 void server_acl_stop(struct server_acl *acl);
-
-/* Looks up the ACL token with this secret in `txn`, and fills `*out` so that it describes a caller
- * with that token. Returns the token's permissions. `*out` points to them, and they must be
- * released with free(). Returns NULL if ACLs are disabled or the token is unknown. A
- * secondary datacenter then looks the token up in the background. */
-struct rights *server_acl_resolve(struct v1 *v1, struct store_txn *txn, struct slice secret,
-                                  struct caller *out);
 
 #endif

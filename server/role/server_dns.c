@@ -16,7 +16,7 @@ static void dns_tick(void *context, struct dns_server *responder)
     const uint64_t now_ms = uv_hrtime() / 1000000; /* the DNS responder uses the same clock */
     struct replica_freshness freshness;
 
-    server_queries_refresh(&dns->queries);
+    query_dns_refresh(&dns->queries);
     remote_dns_metrics(dns->remotes);
     dns_server_set_absent(responder, dns->standby || !replica_has_state(dns->replica));
     replica_freshness(dns->replica, &freshness);
@@ -53,15 +53,20 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct serv
     if (daemon->config->dns_port < 0) {
         return 0;
     }
-    out->remotes =
-        remote_dns_new(daemon, &out->dns, (struct dns_path){.router = daemon->v1.router});
+    struct dns_feed_agent agent = daemon_dns_feed_agent(daemon, &out->dns);
+    const struct query_dns_options queries = {
+        .config = daemon->config, .router = daemon->v1.router, .lookups = daemon->v1.acl_lookups};
+
+    agent.router = daemon->v1.router;
+    agent.replica = replica;
+    agent.store = replica_store(replica);
+    out->remotes = remote_dns_new(&agent);
     if (out->remotes == NULL) {
         return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
     }
     const struct daemon_dns_source source = {.store = replica_store(replica),
                                              .absent = out->standby || !replica_has_state(replica),
-                                             .queries =
-                                                 server_queries_start(&out->queries, &daemon->v1),
+                                             .queries = query_dns_start(&out->queries, &queries),
                                              .remotes = remote_dns_source(out->remotes),
                                              .tick_ms = FRESH_MS,
                                              .context = out,
@@ -82,5 +87,5 @@ void server_dns_stop(struct server_dns *dns)
     dns->dns = NULL;
     remote_dns_free(dns->remotes);
     dns->remotes = NULL;
-    server_queries_stop(&dns->queries);
+    query_dns_stop(&dns->queries);
 }

@@ -6,9 +6,9 @@
  * that the store is up to date. */
 
 #include "server/daemon/daemon_dns.h"
+#include "server/mirror/remote_dns.h"
+#include "server/query/query_dns.h"
 #include "server/replica/replica.h"
-#include "server/role/remote_dns.h"
-#include "server/role/server_queries.h"
 
 struct server_dns {
     struct daemon_dns *dns;     /* NULL if DNS is off */
@@ -19,7 +19,7 @@ struct server_dns {
     struct replica_read read;
     bool standby; /* The store is only a copy of Consul's, so DNS must not use it. */
     bool reading;
-    struct server_queries queries;
+    struct query_dns queries;
 };
 
 /* Starts DNS unless ports.dns is off. `daemon` and `replica` are borrowed. Returns 0, or -1 with

@@ -2,7 +2,6 @@
 
 #include "server/net/port.h"
 #include "server/role/server.h"
-#include "server/v1/acl_secondary.h"
 
 static enum subscribe_service subscribe_service(void *context)
 {
@@ -18,7 +17,7 @@ static void subscribe_on_unknown_token(void *context, struct slice secret)
 {
     struct server *server = context;
 
-    acl_secondary_look_up(&server->daemon.v1, secret);
+    acl_lookups_add(&server->acl_lookups, secret);
 }
 
 static void subscribe_on_connection(void *context, struct stream *stream)

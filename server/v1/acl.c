@@ -473,13 +473,31 @@ static bool put_check_id(struct http_request *request, const struct acl_record *
     return false;
 }
 
+/* Decodes the request body into `form`. On failure, sends a 400 response and returns false. */
+static bool form_read(struct http_request *request, enum acl_kind kind, struct acl_form *form)
+{
+    struct errmsg err;
+    char prefix[64];
+
+    (void)snprintf(prefix, sizeof(prefix), "Bad request: %s decoding failed", acl_title(kind));
+    form->root = http_body_json(request, prefix);
+    if (form->root == NULL) {
+        return false;
+    }
+    if (!acl_form_read(form, kind, &err)) {
+        http_reply_error(request, 400, "%s: %s", prefix, err.text);
+        return false;
+    }
+    return true;
+}
+
 static void acl_put(struct http_request *request)
 {
     const enum acl_verb verb = request->rest.size == 0 ? ACL_CREATE : ACL_UPDATE;
     struct acl_form form = {0};
     struct errmsg err;
 
-    if (acl_form_read(request, kind_of(request), &form) && put_check_id(request, &form.record)) {
+    if (form_read(request, kind_of(request), &form) && put_check_id(request, &form.record)) {
         form.record.id = verb == ACL_UPDATE ? request->rest : form.record.id;
         if (acl_form_check(&form, verb, &err) == 0) {
             write_start(request, verb, form.record, write_on_done);
@@ -503,7 +521,7 @@ static void acl_clone(struct http_request *request)
     struct buffer bytes = {0};
     struct acl_record copy;
 
-    if (acl_form_read(request, ACL_TOKEN, &form) && check_path_id(request, "", "token") &&
+    if (form_read(request, ACL_TOKEN, &form) && check_path_id(request, "", "token") &&
         record_fetch(request, true, &bytes)) {
         /* record_fetch has just encoded these bytes, so decoding them cannot fail. */
         (void)acl_decode(buffer_slice(&bytes), &copy);

@@ -2,185 +2,99 @@
 
 #include "server/v1/acl_secondary.h"
 
-#include <openssl/crypto.h>
 #include <stdlib.h>
 
 #include "server/base/wall.h"
 #include "server/forward/router.h"
-#include "server/v1/acl_difference.h"
 
 #define ACL_LOG "agent.server.acl"
 
-static bool secret_equal(struct slice a, struct slice b)
-{
-    return a.size == b.size && CRYPTO_memcmp(a.data, b.data, a.size) == 0;
-}
-
 /* --- unknown tokens --- */
-
-/* The lookup of one secret, which all requests with that secret share. */
-struct acl_lookup {
-    LIST_ENTRY(acl_lookup) entry;
-    struct acl_fetch *fetch;
-    LIST_HEAD(, lookup_wait) waits;
-    size_t size;
-    char secret[];
-};
-
-struct lookup_wait {
-    LIST_ENTRY(lookup_wait) entry;
-    struct http_request *request;
-};
 
 static void lookup_on_cancel(struct http_request *request)
 {
-    struct lookup_wait *wait = request->state;
-
-    LIST_REMOVE(wait, entry);
-    free(wait);
+    acl_lookup_waiter_cancel(request->state);
+    free(request->state);
     request->state = NULL;
     request->on_cancel = NULL;
 }
 
-/* The result does not matter: the requests are authorized with whatever the store has now. */
-static void lookup_on_done(void *context, const struct acl_fetch_result *result)
+/* The request is authorized with whatever the store has now. */
+static void lookup_on_done(void *context, bool stopped)
 {
-    struct acl_lookup *lookup = context;
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
 
-    if (result != NULL && result->state != ACL_REPLICATION_HEALTHY) {
-        log_write(LOG_DEBUG, ACL_LOG, "cannot look up an unknown token: %s", result->error.text);
+    lookup_on_cancel(request);
+    if (stopped) {
+        http_conn_enter(conn);
+        http_reply_failure(request, 0, replica_strerror(REPLICA_ENOLEADER));
+        http_conn_leave(conn);
+    } else {
+        http_acl_resume(request);
     }
-    LIST_REMOVE(lookup, entry);
-    while (!LIST_EMPTY(&lookup->waits)) {
-        struct http_request *request = LIST_FIRST(&lookup->waits)->request;
-
-        lookup_on_cancel(request);
-        if (result != NULL) {
-            http_acl_resume(request);
-        } else {
-            struct http_conn *conn = request->conn;
-
-            http_conn_enter(conn);
-            http_reply_failure(request, 0, replica_strerror(REPLICA_ENOLEADER));
-            http_conn_leave(conn);
-        }
-    }
-    free(lookup);
-}
-
-static bool token_is_missing(const struct v1 *v1, struct slice secret)
-{
-    struct acl_record token;
-    struct store_txn txn;
-    int rc = store_read_begin(v1->store, &txn);
-
-    if (rc == STORE_OK) {
-        rc = acl_find(&txn, ACL_TOKEN, secret, &token);
-        store_read_end(&txn);
-    }
-    return rc == STORE_ENOTFOUND;
-}
-
-static struct acl_lookup *lookup_start(struct v1 *v1, struct slice secret)
-{
-    struct acl_lookup *lookup;
-    size_t count = 0;
-
-    if (v1->store == NULL || v1->acl_lookups_stopped || !acl_is_secondary(v1->config) ||
-        !acl_secret_usable(secret) || !token_is_missing(v1, secret)) {
-        return NULL;
-    }
-    LIST_FOREACH(lookup, &v1->acl_lookups, entry)
-    {
-        if (secret_equal(secret, slice_from(lookup->secret, lookup->size))) {
-            return lookup;
-        }
-        count++;
-    }
-    if (count == ACL_LOOKUPS_MAX || (lookup = calloc(1, sizeof(*lookup) + secret.size)) == NULL) {
-        return NULL;
-    }
-    lookup->size = secret.size;
-    memcpy(lookup->secret, secret.data, secret.size);
-    lookup->fetch = acl_fetch_token(v1, secret, lookup_on_done, lookup);
-    if (lookup->fetch == NULL) {
-        free(lookup);
-        return NULL;
-    }
-    LIST_INSERT_HEAD(&v1->acl_lookups, lookup, entry);
-    return lookup;
-}
-
-void acl_secondary_look_up(struct v1 *v1, struct slice secret)
-{
-    (void)lookup_start(v1, secret); /* The caller tries again while the token is unknown. */
 }
 
 bool acl_secondary_find_token(struct http_request *request)
 {
-    struct acl_lookup *lookup = lookup_start(v1_of(request), http_token_secret(request));
-    struct lookup_wait *wait = lookup == NULL ? NULL : malloc(sizeof(*wait));
+    struct acl_lookup_waiter *waiter = malloc(sizeof(*waiter));
 
-    if (wait != NULL) {
-        wait->request = request;
-        LIST_INSERT_HEAD(&lookup->waits, wait, entry);
-        request->state = wait;
-        request->on_cancel = lookup_on_cancel;
+    if (waiter == NULL || !acl_lookups_wait(v1_of(request)->acl_lookups, http_token_secret(request),
+                                            waiter, lookup_on_done, request)) {
+        free(waiter);
+        return false;
     }
-    return wait != NULL;
-}
-
-void acl_secondary_stop(struct v1 *v1)
-{
-    v1->acl_lookups_stopped = true;
-    for (struct acl_lookup *lookup = LIST_FIRST(&v1->acl_lookups), *next; lookup != NULL;
-         lookup = next) {
-        next = LIST_NEXT(lookup, entry);
-        acl_fetch_cancel(lookup->fetch);
-        lookup_on_done(lookup, NULL);
-    }
+    request->state = waiter;
+    request->on_cancel = lookup_on_cancel;
+    return true;
 }
 
 /* --- requests that wait for the primary datacenter --- */
 
-struct errand {
+struct primary_call {
     enum acl_table table;
     struct upstream_call *call;
     struct acl_fetch *fetch;
     struct buffer response; /* The primary datacenter's response to a write. */
 };
 
-static void errand_on_cancel(struct http_request *request)
+static struct acl_fetch_options fetch_options(const struct v1 *v1)
 {
-    struct errand *errand = request->state;
-
-    if (errand->call != NULL) {
-        upstream_cancel(errand->call);
-    }
-    acl_fetch_cancel(errand->fetch);
-    errand->call = NULL;
-    errand->fetch = NULL;
+    return (struct acl_fetch_options){
+        .config = v1->config, .store = v1->store, .replica = v1->replica, .router = v1->router};
 }
 
-static void errand_on_free(struct http_request *request)
+static void primary_call_on_cancel(struct http_request *request)
 {
-    struct errand *errand = request->state;
+    struct primary_call *pending = request->state;
 
-    errand_on_cancel(request);
-    buffer_deinit(&errand->response);
-    free(errand);
+    if (pending->call != NULL) {
+        upstream_cancel(pending->call);
+    }
+    acl_fetch_cancel(pending->fetch);
+    pending->call = NULL;
+    pending->fetch = NULL;
 }
 
-static struct errand *errand_new(struct http_request *request)
+static void primary_call_on_free(struct http_request *request)
 {
-    struct errand *errand = calloc(1, sizeof(*errand));
+    struct primary_call *pending = request->state;
 
-    if (errand != NULL) {
-        request->state = errand;
-        request->on_cancel = errand_on_cancel;
-        request->on_free = errand_on_free;
+    primary_call_on_cancel(request);
+    buffer_deinit(&pending->response);
+    free(pending);
+}
+
+static struct primary_call *primary_call_new(struct http_request *request)
+{
+    struct primary_call *pending = calloc(1, sizeof(*pending));
+
+    if (pending != NULL) {
+        request->state = pending;
+        request->on_cancel = primary_call_on_cancel;
+        request->on_free = primary_call_on_free;
     }
-    return errand;
+    return pending;
 }
 
 /* The write has succeeded even if it could not be copied. Replication then copies it later. */
@@ -188,15 +102,15 @@ static void write_on_copied(void *context, const struct acl_fetch_result *result
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
-    struct errand *errand = request->state;
+    struct primary_call *pending = request->state;
 
     (void)result;
-    errand->fetch = NULL;
+    pending->fetch = NULL;
     http_conn_enter(conn);
-    if (errand->response.failed) {
+    if (pending->response.failed) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
     } else {
-        http_reply_json(request, buffer_slice(&errand->response));
+        http_reply_json(request, buffer_slice(&pending->response));
     }
     http_conn_leave(conn);
 }
@@ -206,18 +120,19 @@ static void write_on_answer(void *context, const struct upstream_answer *answer)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
-    struct errand *errand = request->state;
+    struct primary_call *pending = request->state;
+    const struct acl_fetch_options options = fetch_options(v1_of(request));
     const bool deletes = request->method == HTTP_METHOD_DELETE;
 
-    errand->call = NULL;
+    pending->call = NULL;
     http_conn_enter(conn);
     /* As in acl_delete, a Consul agent is not told that the record was missing. */
     if (answer->status == 200 || (answer->status == 404 && deletes && http_is_call(request))) {
-        buffer_append_slice(&errand->response, deletes ? SLICE_LITERAL("true") : answer->body);
-        errand->fetch =
-            acl_fetch_written(v1_of(request), errand->table, request->rest,
+        buffer_append_slice(&pending->response, deletes ? SLICE_LITERAL("true") : answer->body);
+        pending->fetch =
+            acl_fetch_written(&options, pending->table, request->rest,
                               deletes ? SLICE_EMPTY : answer->body, write_on_copied, request);
-        if (errand->fetch == NULL) {
+        if (pending->fetch == NULL) {
             write_on_copied(request, NULL);
         }
     } else {
@@ -229,24 +144,24 @@ static void write_on_answer(void *context, const struct upstream_answer *answer)
 static void write_forward(struct http_request *request, enum acl_table table)
 {
     const struct v1 *v1 = v1_of(request);
-    struct errand *errand = errand_new(request);
+    struct primary_call *pending = primary_call_new(request);
     struct buffer target = {0};
 
     http_path_escape(&target, request->path);
     buffer_append_text(&target, "?" ACL_PRIMARY_PARAM);
-    if (errand != NULL && !target.failed) {
+    if (pending != NULL && !target.failed) {
         const struct upstream_request write = {
             .method = request->method == HTTP_METHOD_DELETE ? "DELETE" : "PUT",
             .target = buffer_slice(&target),
             .token = http_token_abroad(request),
             .body = request->body};
 
-        errand->table = table;
-        errand->call = router_call(v1->router, slice_from_text(v1->config->primary_datacenter),
-                                   &write, write_on_answer, request);
+        pending->table = table;
+        pending->call = router_call(v1->router, slice_from_text(v1->config->primary_datacenter),
+                                    &write, write_on_answer, request);
     }
     buffer_deinit(&target);
-    if (errand == NULL || errand->call == NULL) {
+    if (pending == NULL || pending->call == NULL) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
     }
 }
@@ -365,10 +280,10 @@ static void resume_on_done(void *context, const struct acl_fetch_result *result)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
-    struct errand *errand = request->state;
+    struct primary_call *pending = request->state;
     char json[64];
 
-    errand->fetch = NULL;
+    pending->fetch = NULL;
     http_conn_enter(conn);
     if (result->state != ACL_REPLICATION_HEALTHY) {
         http_reply_failure(request, 0, result->error.text);
@@ -393,7 +308,7 @@ void acl_replication_resume(struct http_request *request)
 
     /* No new token arrives while replication is stopped. The server's configuration is then the
      * only way to authorize an operator who has none of the old ones. */
-    if (!(management.size > 0 && secret_equal(management, http_token_sent(request))) &&
+    if (!(management.size > 0 && acl_secret_equal(management, http_token_sent(request))) &&
         !http_may(request, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE)) {
         return;
     }
@@ -402,14 +317,15 @@ void acl_replication_resume(struct http_request *request)
                          v1->config->datacenter);
         return;
     }
-    struct errand *errand = errand_new(request);
+    const struct acl_fetch_options options = fetch_options(v1);
+    struct primary_call *pending = primary_call_new(request);
 
-    if (errand != NULL) {
-        errand->fetch = acl_fetch_all(
-            v1, http_has_param(request, "dry-run") ? ACL_FETCH_PREVIEW : ACL_FETCH_ADOPT,
+    if (pending != NULL) {
+        pending->fetch = acl_fetch_all(
+            &options, http_has_param(request, "dry-run") ? ACL_FETCH_PREVIEW : ACL_FETCH_ADOPT,
             resume_on_done, request);
     }
-    if (errand == NULL || errand->fetch == NULL) {
+    if (pending == NULL || pending->fetch == NULL) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
     }
 }

@@ -5,21 +5,11 @@
  * changes of global records, reads of records that are not replicated, and tokens that are not
  * known yet. No other request waits for the primary datacenter. */
 
-#include "server/v1/acl_fetch.h"
+#include "server/acl_replication/acl_lookup.h"
+#include "server/v1/v1.h"
 
-enum {
-    /* Maximum number of unknown tokens that a server looks up in the primary datacenter at one
-     * time. Further ones are rejected. */
-    ACL_LOOKUPS_MAX = 256,
-};
-
-/* Looks up an unknown token in the primary datacenter in the background, and stores it if it
- * exists. Does nothing in the primary datacenter, or if the token is stored. Copies `secret`. */
-void acl_secondary_look_up(struct v1 *v1, struct slice secret);
 /* The callback for http_options.find_token. */
 bool acl_secondary_find_token(struct http_request *request);
-/* Ends all lookups. Call it before the replica stops. */
-void acl_secondary_stop(struct v1 *v1);
 
 /* Serves a request for tokens, policies or roles if this datacenter cannot serve it from its own
  * store. Returns false, and does nothing, if the caller must serve it. */

@@ -21,6 +21,7 @@
 #include "server/gossip/pool.h"
 #include "server/gossip/wan.h"
 #include "server/json/catalog_json.h"
+#include "server/json/record_json.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
@@ -307,7 +308,7 @@ static void agent_self(struct http_request *request)
     agent_put_self_config(&body, v1, request->session_ttl_refused);
     json_member(&body, "DebugConfig");
     v1_agent_put_config(&body, v1);
-    v1_put_coord(&body, &own);
+    record_json_coord(&body, &own);
     json_member(&body, "Member");
     agent_put_member(&body, membership_at(v1->membership, 0));
     agent_put_self_stats(&body, v1);

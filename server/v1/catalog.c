@@ -1,4 +1,4 @@
-/* Implements the read endpoints of /v1/catalog/. The write endpoints are in catalog_write.c. */
+/* Implements the read endpoints of /v1/catalog/. The write endpoints are in catalog_register.c. */
 
 #include <stdlib.h>
 #include <string.h>

@@ -15,6 +15,7 @@
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
 #include "server/json/catalog_json.h"
+#include "server/json/record_json.h"
 #include "server/state/coordinate.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
@@ -325,30 +326,6 @@ static void coordinate_update(struct http_request *request)
 
 /* --- Reading --- */
 
-void v1_put_coord(struct buffer *out, const struct coordinate *coordinate)
-{
-    json_member_open(out, "Coord", '{');
-    json_member_open(out, "Vec", '[');
-    for (size_t i = 0; i < COORDINATE_DIMENSIONS; i++) {
-        json_next(out);
-        json_put_double(out, coordinate->vec[i]);
-    }
-    buffer_append_char(out, ']');
-    json_member_double(out, "Error", coordinate->error);
-    json_member_double(out, "Adjustment", coordinate->adjustment);
-    json_member_double(out, "Height", coordinate->height);
-    buffer_append_char(out, '}');
-}
-
-void v1_put_coordinate(struct buffer *out, const struct coordinate *coordinate)
-{
-    json_open(out, '{');
-    json_member_string(out, "Node", coordinate->node);
-    json_member_text(out, "Segment", "");
-    v1_put_coord(out, coordinate);
-    buffer_append_char(out, '}');
-}
-
 /* Returns whether ?segment selects the default (empty) segment, which contains all nodes. */
 static bool segment_wanted(const struct http_request *request)
 {
@@ -377,7 +354,7 @@ static int coordinate_nodes_put(struct listing *listing)
     if (rc == STORE_OK && segment_wanted(listing->request) &&
         listing_admit(listing, coordinate.node, SLICE_EMPTY, NULL)) {
         listing_open(listing);
-        v1_put_coordinate(listing->out, &coordinate);
+        record_json_coordinate(listing->out, &coordinate);
     }
     return rc;
 }
@@ -411,7 +388,7 @@ static int coordinate_run_node(struct http_request *request, struct store_txn *t
     }
     if (rc == STORE_OK) {
         buffer_append_char(&result->body, '[');
-        v1_put_coordinate(&result->body, &coordinate);
+        record_json_coordinate(&result->body, &coordinate);
         buffer_append_char(&result->body, ']');
     }
     return rc;

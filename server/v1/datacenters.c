@@ -5,6 +5,7 @@
 #include "server/base/json.h"
 #include "server/forward/router.h"
 #include "server/gossip/wan.h"
+#include "server/json/record_json.h"
 #include "server/v1/v1.h"
 
 /* Stores the names of the known datacenters, nearest first, and returns their number. */
@@ -43,10 +44,10 @@ static void datacenters_put_coordinates(struct buffer *out, const struct v1 *v1,
 {
     if (v1->wan == NULL || wan_pool(v1->wan) == NULL) {
         if (strcmp(name, v1->config->datacenter) == 0) {
-            v1_put_coordinate(out,
-                              &(struct coordinate){.node = slice_from_text(v1->config->node_name),
-                                                   .error = 1.5,
-                                                   .height = 0.00001});
+            record_json_coordinate(
+                out, &(struct coordinate){.node = slice_from_text(v1->config->node_name),
+                                          .error = 1.5,
+                                          .height = 0.00001});
         }
         return;
     }
@@ -61,7 +62,7 @@ static void datacenters_put_coordinates(struct buffer *out, const struct v1 *v1,
             const struct coordinate coordinate = v1_coordinate_from(
                 slice_from(full.data, full.size - datacenter.size - 1), server.coordinate);
 
-            v1_put_coordinate(out, &coordinate);
+            record_json_coordinate(out, &coordinate);
         }
     }
 }

@@ -8,6 +8,7 @@
 #include "server/base/wall.h"
 #include "server/explain/explain.h"
 #include "server/explain/survey.h"
+#include "server/json/record_json.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
@@ -301,7 +302,7 @@ static int locks_item(const struct http_request *request, struct store_txn *txn,
     (void)value;
     (void)index;
     if (rc == STORE_OK && may_list(request, entry.key)) {
-        v1_put_kv_entry(item, &entry);
+        record_json_kv_entry(item, &entry);
     }
     return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }

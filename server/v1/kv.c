@@ -7,6 +7,7 @@
 #include "kv/kv.h"
 #include "kv/list.h"
 #include "server/config/config.h"
+#include "server/json/record_json.h"
 #include "server/state/authorize.h"
 #include "server/v1/v1.h"
 
@@ -88,25 +89,6 @@ static bool kv_check(struct http_request *request)
 
 /* --- Reading --- */
 
-void v1_put_kv_entry(struct buffer *out, const struct kv_entry *entry)
-{
-    char session[UUID_TEXT_BYTES + 1];
-
-    json_open(out, '{');
-    json_member_u64(out, "LockIndex", entry->lock_index);
-    json_member_string(out, "Key", entry->key);
-    json_member_u64(out, "Flags", entry->flags);
-    json_member(out, "Value");
-    json_put_base64(out, entry->value);
-    if (!uuid_is_zero(&entry->session)) {
-        uuid_format(&entry->session, session);
-        json_member_text(out, "Session", session);
-    }
-    json_member_u64(out, "CreateIndex", entry->create_index);
-    json_member_u64(out, "ModifyIndex", entry->modify_index);
-    buffer_append_char(out, '}');
-}
-
 static bool kv_may_read(const struct http_request *request, struct slice key)
 {
     return caller_may(&request->caller, RESOURCE_KEY, key, ACCESS_READ);
@@ -146,7 +128,7 @@ static int kv_run_get(struct http_request *request, struct store_txn *txn,
         return 0;
     }
     buffer_append_char(&result->body, '[');
-    v1_put_kv_entry(&result->body, &entry);
+    record_json_kv_entry(&result->body, &entry);
     buffer_append_char(&result->body, ']');
     return 0;
 }
@@ -190,7 +172,7 @@ static int kv_piece_list_entries(struct http_request *request, struct store_txn 
 
         if (seen && piece->out != NULL) {
             buffer_append_char(piece->out, piece->begun ? ',' : '[');
-            v1_put_kv_entry(piece->out, &entry);
+            record_json_kv_entry(piece->out, &entry);
         }
         piece->begun = piece->begun || seen;
         if (kv_piece_full(piece, &list, began_bytes)) {

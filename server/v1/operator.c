@@ -12,19 +12,12 @@
 #include "server/base/version.h"
 #include "server/config/config.h"
 #include "server/gossip/membership.h"
+#include "server/json/record_json.h"
 #include "server/state/autopilot.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
 enum { OPERATOR_NS_PER_MS = 1000000 };
-
-static void operator_put_duration(struct buffer *out, const char *name, int64_t ns)
-{
-    char text[64];
-
-    duration_format(ns, text, sizeof(text));
-    json_member_text(out, name, text);
-}
 
 static void operator_reply(struct http_request *request, int status, struct buffer *json)
 {
@@ -166,24 +159,8 @@ static int autopilot_run_configuration(struct http_request *request, struct stor
     } else if (rc != STORE_OK) {
         return rc;
     }
-    v1_put_autopilot(&result->body, config);
+    record_json_autopilot(&result->body, config);
     return 0;
-}
-
-void v1_put_autopilot(struct buffer *out, struct autopilot_config config)
-{
-    buffer_append_char(out, '{');
-    json_member_bool(out, "CleanupDeadServers", config.cleanup_dead_servers);
-    operator_put_duration(out, "LastContactThreshold", config.last_contact_threshold_ns);
-    json_member_u64(out, "MaxTrailingLogs", config.max_trailing_logs);
-    json_member_u64(out, "MinQuorum", config.min_quorum);
-    operator_put_duration(out, "ServerStabilizationTime", config.server_stabilization_time_ns);
-    json_member_text(out, "RedundancyZoneTag", config.redundancy_zone_tag);
-    json_member_bool(out, "DisableUpgradeMigration", config.disable_upgrade_migration);
-    json_member_text(out, "UpgradeVersionTag", config.upgrade_version_tag);
-    json_member_u64(out, "CreateIndex", config.create_index);
-    json_member_u64(out, "ModifyIndex", config.modify_index);
-    buffer_append_char(out, '}');
 }
 
 /* The body of PUT /v1/operator/autopilot/configuration. As in Consul, a missing member is 0 or
@@ -329,10 +306,10 @@ static const char *health_status(uint8_t status)
 
 static void health_put_contact(struct buffer *out, uint64_t last_contact_ms)
 {
-    operator_put_duration(out, "LastContact",
-                          last_contact_ms > INT64_MAX / OPERATOR_NS_PER_MS
-                              ? -1 /* Consul's value for "never" */
-                              : (int64_t)last_contact_ms * OPERATOR_NS_PER_MS);
+    json_member_duration(out, "LastContact",
+                         last_contact_ms > INT64_MAX / OPERATOR_NS_PER_MS
+                             ? -1 /* Consul's value for "never" */
+                             : (int64_t)last_contact_ms * OPERATOR_NS_PER_MS);
 }
 
 static void health_put_since(struct buffer *out, int64_t stable_s)

@@ -4,7 +4,6 @@
 
 #include "server/base/random.h"
 #include "server/state/authorize.h"
-#include "server/v1/acl_secondary.h"
 
 /* --- reading --- */
 
@@ -166,7 +165,7 @@ static void write_start(struct http_request *request, enum query_verb verb, stru
 {
     struct buffer *command = http_command(request);
 
-    acl_secondary_look_up(v1_of(request), query.token);
+    acl_lookups_add(v1_of(request)->acl_lookups, query.token);
     query.id = request->id;
     command_encode_query(command, verb, &query);
     if (command->failed) {
@@ -196,10 +195,6 @@ static void write_definition(struct http_request *request, enum query_verb verb)
     } else if (!query_form_check(&form, &err)) {
         http_reply_failure(request, 0, err.text);
     } else {
-        struct buffer token = {0};
-
-        buffer_append_slice(&token, form.query.token);
-        v1_query_seek_token(v1_of(request), &token);
         write_start(request, verb, form.query);
     }
     query_form_deinit(&form);

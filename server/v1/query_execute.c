@@ -364,10 +364,7 @@ static int execute(struct http_request *request, struct query_run *run, bool rem
 
     (void)http_shows(request, !run->hidden);
     if (rc == QUERY_ETOKEN) {
-        struct buffer token = {0};
-
-        buffer_append_slice(&token, run->query.token);
-        v1_query_seek_token(v1_of(request), &token);
+        acl_lookups_add(v1_of(request)->acl_lookups, run->query.token);
     }
     if (rc == STORE_OK && !remote && run->count == 0 && run->site->others.count > 0) {
         rc = failover_start(request, run, result);
@@ -379,7 +376,7 @@ static int run_execute(struct http_request *request, struct store_txn *txn,
                        struct http_read_result *result)
 {
     struct buffer names = {0};
-    const struct v1_query_site site = v1_query_site(v1_of(request), &names);
+    const struct query_site site = query_site_of(request, &names);
     struct query_run run = {.txn = txn, .site = &site};
     int rc = query_run_find(&run, request->rest);
 
@@ -410,7 +407,7 @@ static int run_remote(struct http_request *request, struct store_txn *txn,
 {
     json_t *root = json_loadb(request->body.data, request->body.size, JSON_ALLOW_NUL, NULL);
     struct buffer names = {0};
-    const struct v1_query_site site = v1_query_site(v1_of(request), &names);
+    const struct query_site site = query_site_of(request, &names);
     struct query_run run = {.txn = txn, .site = &site, .err = {"the body is not a query"}};
     struct query_form form = {0};
     int rc = QUERY_EFAILED;

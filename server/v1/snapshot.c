@@ -16,12 +16,12 @@
 #include <unistd.h>
 
 #include "kv/catalog/primary.h"
+#include "server/acl_replication/acl_fetch.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/config/config.h"
+#include "server/consul/snapshot/consul_state.h"
 #include "server/snapshot/archive.h"
-#include "server/v1/acl_fetch.h"
-#include "server/v1/consul_state.h"
 #include "server/v1/v1.h"
 
 #define SNAPSHOT_HTTP_LOG "agent.http.snapshot"

@@ -9,11 +9,12 @@
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
+#include "server/json/record_json.h"
+#include "server/json/registration_json.h"
 #include "server/json/service_json.h"
 #include "server/state/authorize.h"
 #include "server/state/session_check.h"
 #include "server/state/txn.h"
-#include "server/v1/catalog.h"
 #include "server/v1/v1.h"
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
@@ -247,15 +248,15 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
     bool ok = json_decode(json, "api.ServiceTxnOp", txn_service_fields, COUNT(txn_service_fields),
                           &input, &read->err) &&
               txn_text_fits(read, "Verb", input.verb) &&
-              v1_catalog_read_service(input.record != NULL ? input.record : none,
-                                      "api.AgentService", &buffers, &op.service, &read->err);
+              registration_json_read_service(input.record != NULL ? input.record : none,
+                                             "api.AgentService", &buffers, &op.service, &read->err);
 
     if (ok) {
         const json_t *id = json_find(input.record, "ID");
 
-        /* v1_catalog_read_service uses the service's name as its ID if the ID is missing. Undo that
-         * default here, because a "get" operation looks up a service by ID only and must see that
-         * the ID is missing. */
+        /* registration_json_read_service uses the service's name as its ID if the ID is missing.
+         * Undo that default here, because a "get" operation looks up a service by ID only and must
+         * see that the ID is missing. */
         if (!json_is_string(id) || json_string_length(id) == 0) {
             op.service.id = SLICE_EMPTY;
         }
@@ -265,7 +266,7 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
         read->ops.failed =
             read->ops.failed || buffers.tags.failed || buffers.meta.failed || buffers.tagged.failed;
     }
-    v1_catalog_service_deinit(&buffers);
+    catalog_service_buffers_deinit(&buffers);
     json_decref(none);
     return ok;
 }
@@ -279,8 +280,8 @@ static bool txn_read_check(struct txn_read *read, const json_t *json)
     bool ok = json_decode(json, "api.CheckTxnOp", txn_check_fields, COUNT(txn_check_fields), &input,
                           &read->err) &&
               txn_text_fits(read, "Verb", input.verb) &&
-              v1_catalog_read_check(input.record != NULL ? input.record : none, true, SLICE_EMPTY,
-                                    &record, &read->err);
+              registration_json_read_check(input.record != NULL ? input.record : none, true,
+                                           SLICE_EMPTY, &record, &read->err);
 
     if (ok && !record.failed) {
         struct reader it = reader_from(buffer_slice(&record));
@@ -381,7 +382,7 @@ static void txn_put_result(struct buffer *out, const struct txn_result *result,
     switch (result->kind) {
     case TXN_KV:
         json_member(out, "KV");
-        v1_put_kv_entry(out, &result->entry);
+        record_json_kv_entry(out, &result->entry);
         break;
     case TXN_NODE:
         json_member(out, "Node");

@@ -2,10 +2,7 @@
 #define SERVER_V1_V1_H
 
 /* Consul's HTTP API, with one source file per family of endpoints. The handlers reach the rest of
- * the server through struct v1, which is the context of every request.
- *
- * The v1_put_* functions append JSON to a buffer and report a failed allocation through
- * `out->failed`. */
+ * the server through struct v1, which is the context of every request. */
 
 #include <stdbool.h>
 #include <sys/queue.h>
@@ -21,7 +18,7 @@
 #include "server/state/coordinate.h"
 #include "server/state/restore_history.h"
 
-struct acl_lookup;
+struct acl_lookups;
 struct agent;
 struct coordinates;
 struct events;
@@ -59,9 +56,7 @@ struct v1 {
     LIST_HEAD(, metrics_stream) metrics_streams; /* clients that stream the metrics */
     /* keyring requests that wait for the gossip members' responses */
     LIST_HEAD(, keyring_request) keyring_requests;
-    /* unknown tokens that are being looked up in the primary datacenter */
-    LIST_HEAD(, acl_lookup) acl_lookups;
-    bool acl_lookups_stopped;
+    struct acl_lookups *acl_lookups; /* NULL on a client agent */
     struct restore_history restores;
     bool standby; /* This server waits for a migration from Consul to complete. */
     /* v1_routes_with_ui builds the web UI's route in `ui`, and the complete list of route tables in
@@ -160,62 +155,12 @@ struct coordinate v1_own_coordinate(const struct v1 *v1);
 /* Queues this server's own coordinate for the Raft log. The update is silently dropped when out of
  * memory. */
 void v1_tell_coordinate(struct v1 *v1);
-/* Appends the member "Coord":{...}. */
-void v1_put_coord(struct buffer *out, const struct coordinate *coordinate);
-/* Appends {"Node":...,"Segment":"","Coord":{...}}, which is also the body format of
- * /v1/coordinate/update. */
-void v1_put_coordinate(struct buffer *out, const struct coordinate *coordinate);
 
 /* Returns a hash of the settings that `proconsul migrate` checks, or 0 when out of memory. */
 uint64_t v1_takeover_digest(const struct v1 *v1);
 
 /* Sends the metrics to all streaming clients. Call it at the end of each metrics interval. */
 void v1_metrics_turned(struct v1 *v1);
-
-/* --- Prepared queries for DNS --- */
-
-/* What the execution of a prepared query depends on, besides the store. */
-struct v1_query_site {
-    const char *datacenter;
-    bool allow;            /* The default ACL policy is "allow". */
-    struct strings others; /* The other known datacenters, nearest first. */
-};
-/* Returns this server's site, which borrows from `names` and from the configuration. */
-struct v1_query_site v1_query_site(const struct v1 *v1, struct buffer *names);
-
-struct v1_query_client {
-    const struct caller *caller;
-    struct slice agent;   /* The node that "_agent" stands for. */
-    struct slice address; /* The client's address for "_ip". If empty, the result suits any. */
-    /* If set, receives the query's token if the store lacks it (v1_query_seek_token). */
-    struct buffer *unknown_token;
-};
-/* Appends the result of the prepared query `name` (kv/catalog/query_result.h), or nothing if there
- * is no such query. Any thread may call this function. Returns 0 or a store error. */
-int v1_query_result(struct store_txn *txn, const struct v1_query_site *site,
-                    const struct v1_query_client *client, struct slice name, struct buffer *out);
-
-/* Looks up the secret in `token` in the primary datacenter, unless it is empty, and frees the
- * buffer. A secondary datacenter without token replication learns a query's token only this way. */
-void v1_query_seek_token(struct v1 *v1, struct buffer *token);
-
-/* A request for the instances that a local query finds in one of its failover datacenters. */
-struct v1_query_want {
-    struct slice key;   /* The text of a query_failover_key. */
-    struct slice token; /* Applies if the query has no token. */
-    uint64_t index;     /* An index of the other datacenter to wait for, or 0. */
-    uint64_t wait_ms;
-    uint64_t answer_ms; /* As in upstream_request. */
-    bool stale;
-};
-/* The status with which such a request fails if the query has been changed or deleted. */
-enum { V1_QUERY_GONE = 410 };
-/* Sends the request, with the contract of upstream_call. The body of a response with status 200 is
- * a query_result. Returns NULL if this server does not have the query yet, or on an error. */
-struct v1_query_fetch *v1_query_fetch(struct v1 *v1, const struct v1_query_want *want,
-                                      upstream_done done, void *context);
-/* Cancels a pending request without invoking its callback. Accepts NULL. */
-void v1_query_fetch_cancel(struct v1_query_fetch *fetch);
 
 /* --- Functions shared between endpoint families --- */
 
@@ -247,22 +192,10 @@ bool v1_is_stored(const struct http_request *request, enum caller_resource resou
 uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
                        const struct uuid *session);
 
-/* Appends a KV entry as a JSON object in Consul's format. */
-void v1_put_kv_entry(struct buffer *out, const struct kv_entry *entry);
-
-/* Appends a token, policy or role as a JSON object, including a token's secret. Its links have an
- * ID but no name. */
-void v1_put_acl_record(struct buffer *out, const struct acl_record *record);
-
-/* Appends a session as a JSON object in Consul's format. */
-void v1_put_session(struct buffer *out, const struct session *session);
 /* Adds {"Node":...,"Service":...,"Checks":...} to a listing, unless the request's health filter,
  * such as ?passing, excludes the instance. Returns 0 or a store error. */
 int v1_put_health(struct listing *listing, const struct catalog_node *node,
                   const struct catalog_service *service);
-
-/* Appends the autopilot configuration as a JSON object in Consul's format. */
-void v1_put_autopilot(struct buffer *out, struct autopilot_config config);
 
 /* Appends one page of a node's records for a client agent, as described in client_node.c. Returns 0
  * or a store error. */

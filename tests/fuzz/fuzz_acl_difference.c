@@ -5,8 +5,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "server/acl_replication/acl_difference.h"
 #include "server/state/command.h"
-#include "server/v1/acl_difference.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -4,8 +4,8 @@
 #include <assert.h>
 #include <string.h>
 
+#include "server/query/query.h"
 #include "server/regex/regex.h"
-#include "server/v1/query.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

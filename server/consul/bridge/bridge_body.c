@@ -6,8 +6,8 @@
 #include "server/base/duration.h"
 #include "server/base/random.h"
 #include "server/consul/bridge/bridge_internal.h"
+#include "server/consul/records/record_pack.h"
 #include "server/gossip/events.h"
-#include "server/json/record_pack.h"
 
 #define NS_PER_S 1000000000LL
 

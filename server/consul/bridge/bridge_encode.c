@@ -5,7 +5,7 @@
 
 #include "server/base/duration.h"
 #include "server/consul/bridge/bridge_internal.h"
-#include "server/json/record_pack.h"
+#include "server/consul/records/record_pack.h"
 
 enum {
     NS_PER_MS = 1000000,

@@ -5,8 +5,8 @@
 #include <stdio.h>
 
 #include "server/consul/bridge/bridge_internal.h"
+#include "server/consul/records/record_pack.h"
 #include "server/gossip/events.h"
-#include "server/json/record_pack.h"
 
 enum {
     NS_PER_MS = 1000000,

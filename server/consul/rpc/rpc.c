@@ -9,8 +9,8 @@
 #include <stdlib.h>
 
 #include "server/base/pack.h"
+#include "server/consul/records/record_pack.h"
 #include "server/consul/rpc/rpc_internal.h"
-#include "server/json/record_pack.h"
 #include "server/net/http_response.h"
 
 /* The start of a harmless HTTP request that is issued in place of a rejected RPC call. The adapter

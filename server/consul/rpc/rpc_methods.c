@@ -3,10 +3,10 @@
 #include <inttypes.h>
 
 #include "server/base/pack.h"
+#include "server/consul/records/record_pack.h"
 #include "server/consul/rpc/rpc.h"
 #include "server/consul/rpc/rpc_internal.h"
 #include "server/http/http.h"
-#include "server/json/record_pack.h"
 
 /* clang-format off */
 #define READ(target, name) .request = "GET /v1/" target, .member = (name)

@@ -4,13 +4,15 @@
 /* Fixture that runs an agent on top of the fake replica of http_fixture.h. Include this file after
  * cmocka.h, in only one source file per test program. */
 
+#include "server/acl_replication/acl_lookup.h"
 #include "server/agent/agent_internal.h"
-#include "server/role/server_agent.h"
+#include "server/sync/server_catalog.h"
 #include "tests/unit/support/http_fixture.h"
 
 struct fixture {
     struct http_fixture http;
-    struct server_agent way;
+    struct acl_lookups lookups;
+    struct server_catalog catalog;
     struct agent *agent; /* NULL while the agent is stopped */
     char data_dir[64];   /* empty if the agent persists nothing */
 };
@@ -30,14 +32,15 @@ static inline struct fixture *fixture_new(void)
 
 static inline int agent_try_open(struct fixture *fixture, struct errmsg *err)
 {
-    fixture->way = (struct server_agent){.loop = &fixture->http.loop,
-                                         .config = &fixture->http.config,
-                                         .v1 = &fixture->http.server.v1,
-                                         .replica = &fixture->http.replica};
+    fixture->lookups.options.config = &fixture->http.config;
+    fixture->catalog = (struct server_catalog){.loop = &fixture->http.loop,
+                                               .config = &fixture->http.config,
+                                               .lookups = &fixture->lookups,
+                                               .replica = &fixture->http.replica};
     const struct agent_options options = {.loop = &fixture->http.loop,
                                           .config = &fixture->http.config,
                                           .node_id = "99999999-2222-3333-4444-555555555555",
-                                          .catalog = server_agent_catalog(&fixture->way)};
+                                          .catalog = server_catalog_of(&fixture->catalog)};
 
     return agent_new(&options, &fixture->agent, err);
 }

@@ -11,7 +11,7 @@
 #include <cmocka.h>
 
 #include "server/consul/bridge/bridge_internal.h"
-#include "server/json/record_pack.h"
+#include "server/consul/records/record_pack.h"
 #include "server/net/http_response.h"
 #include "server/state/command.h"
 #include "tests/unit/support/unit.h"

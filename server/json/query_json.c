@@ -1,0 +1,158 @@
+/* Reads and writes the definitions of prepared queries as JSON. */
+
+#include "server/json/query_json.h"
+
+#include "server/base/json.h"
+#include "server/base/json_decode.h"
+#include "server/json/catalog_json.h"
+
+struct members {
+    struct query query;
+    struct slice id, session, peer, sameness_group;
+    int64_t nearest_count;
+    const json_t *template, *dns, *service, *failover, *targets;
+    const json_t *tags, *ignored_checks, *node_meta, *service_meta, *datacenters;
+};
+
+#define FIELD(name, type, member) {name, JSON_FIELD_##type, offsetof(struct members, member)}
+#define DECODE(json, type_name, fields)                                                            \
+    ((json) == NULL || json_decode(json, "structs." type_name, fields,                             \
+                                   sizeof(fields) / sizeof((fields)[0]), out, err))
+
+/* Unknown members are ignored, because newer clients send empty ones such as Namespace. */
+static bool members_read(const json_t *json, struct members *out, struct errmsg *err)
+{
+    static const struct json_field top[] = {
+        FIELD("ID", STRING, id),
+        FIELD("Name", STRING, query.name),
+        FIELD("Session", STRING, session),
+        FIELD("Token", STRING, query.token),
+        FIELD("Template", OBJECT, template),
+        FIELD("Service", OBJECT, service),
+        FIELD("DNS", OBJECT, dns),
+        JSON_FIELD_OTHERS,
+    };
+    static const struct json_field template[] = {
+        FIELD("Type", STRING, query.template_type),
+        FIELD("Regexp", STRING, query.regexp),
+        FIELD("RemoveEmptyTags", BOOL, query.remove_empty_tags),
+        JSON_FIELD_OTHERS,
+    };
+    static const struct json_field service[] = {
+        FIELD("Service", STRING, query.service),
+        FIELD("Failover", OBJECT, failover),
+        FIELD("OnlyPassing", BOOL, query.only_passing),
+        FIELD("IgnoreCheckIDs", STRINGS, ignored_checks),
+        FIELD("Near", STRING, query.near),
+        FIELD("Tags", STRINGS, tags),
+        FIELD("NodeMeta", STRING_MAP, node_meta),
+        FIELD("ServiceMeta", STRING_MAP, service_meta),
+        FIELD("Connect", BOOL, query.connect),
+        FIELD("Peer", STRING, peer),
+        FIELD("SamenessGroup", STRING, sameness_group),
+        JSON_FIELD_OTHERS,
+    };
+    static const struct json_field failover[] = {
+        FIELD("NearestN", INT, nearest_count),
+        FIELD("Datacenters", STRINGS, datacenters),
+        FIELD("Targets", ARRAY, targets),
+        JSON_FIELD_OTHERS,
+    };
+    static const struct json_field dns[] = {FIELD("TTL", STRING, query.ttl), JSON_FIELD_OTHERS};
+
+    return DECODE(json, "PreparedQuery", top) &&
+           DECODE(out->template, "QueryTemplateOptions", template) &&
+           DECODE(out->service, "ServiceQuery", service) &&
+           DECODE(out->failover, "QueryDatacenterOptions", failover) &&
+           DECODE(out->dns, "QueryDNSOptions", dns);
+}
+
+bool query_form_read(struct query_form *form, const json_t *json, struct errmsg *err)
+{
+    struct query *query = &form->query;
+    struct members in = {.id = SLICE_EMPTY,
+                         .session = SLICE_EMPTY,
+                         .query = {.name = SLICE_EMPTY,
+                                   .token = SLICE_EMPTY,
+                                   .template_type = SLICE_EMPTY,
+                                   .regexp = SLICE_EMPTY,
+                                   .ttl = SLICE_EMPTY,
+                                   .service = SLICE_EMPTY,
+                                   .near = SLICE_EMPTY}};
+
+    if (!members_read(json, &in, err)) {
+        return false;
+    }
+    *query = in.query;
+    query->tags = catalog_json_pack_list(&form->lists[0], in.tags);
+    query->ignored_checks = catalog_json_pack_list(&form->lists[1], in.ignored_checks);
+    query->datacenters = catalog_json_pack_list(&form->lists[2], in.datacenters);
+    query->node_meta = catalog_json_pack_map(&form->lists[3], in.node_meta);
+    query->service_meta = catalog_json_pack_map(&form->lists[4], in.service_meta);
+    query->nearest_count = in.nearest_count > 0 ? (uint64_t)in.nearest_count : 0;
+    form->id = in.id;
+    form->session = in.session;
+    form->nearest_count = in.nearest_count;
+    form->node_meta = in.node_meta;
+    form->unsupported = json_array_size(in.targets) > 0 ? "Failover.Targets"
+                        : in.peer.size > 0              ? "Peer"
+                        : in.sameness_group.size > 0    ? "SamenessGroup"
+                                                        : NULL;
+    for (size_t i = 0; i < sizeof(form->lists) / sizeof(form->lists[0]); i++) {
+        if (form->lists[i].failed) {
+            return errmsg_set(err, false, "out of memory");
+        }
+    }
+    return true;
+}
+
+void query_form_deinit(struct query_form *form)
+{
+    for (size_t i = 0; i < sizeof(form->lists) / sizeof(form->lists[0]); i++) {
+        buffer_deinit(&form->lists[i]);
+    }
+}
+
+/* --- output --- */
+
+static void put_id(struct buffer *out, const char *name, const struct uuid *id)
+{
+    char text[UUID_TEXT_BYTES + 1];
+
+    uuid_format(id, text);
+    json_member_text(out, name, uuid_is_zero(id) ? "" : text);
+}
+
+void query_put_json(struct buffer *out, const struct query *query)
+{
+    json_open(out, '{');
+    put_id(out, "ID", &query->id);
+    json_member_string(out, "Name", query->name);
+    put_id(out, "Session", &query->session);
+    json_member_string(out, "Token", query->token);
+    json_member_open(out, "Template", '{');
+    json_member_string(out, "Type", query->template_type);
+    json_member_string(out, "Regexp", query->regexp);
+    json_member_bool(out, "RemoveEmptyTags", query->remove_empty_tags);
+    buffer_append_char(out, '}');
+    json_member_open(out, "Service", '{');
+    json_member_string(out, "Service", query->service);
+    json_member_open(out, "Failover", '{');
+    json_member_u64(out, "NearestN", query->nearest_count);
+    json_member_strings(out, "Datacenters", query->datacenters);
+    buffer_append_char(out, '}');
+    json_member_bool(out, "OnlyPassing", query->only_passing);
+    json_member_strings(out, "IgnoreCheckIDs", query->ignored_checks);
+    json_member_string(out, "Near", query->near);
+    json_member_strings(out, "Tags", query->tags);
+    json_member_map(out, "NodeMeta", query->node_meta);
+    json_member_map(out, "ServiceMeta", query->service_meta);
+    json_member_bool(out, "Connect", query->connect);
+    buffer_append_char(out, '}');
+    json_member_open(out, "DNS", '{');
+    json_member_string(out, "TTL", query->ttl);
+    buffer_append_char(out, '}');
+    json_member_u64(out, "CreateIndex", query->create_index);
+    json_member_u64(out, "ModifyIndex", query->modify_index);
+    buffer_append_char(out, '}');
+}

@@ -1,0 +1,513 @@
+/* Implements a client agent's catalog reads, writes and change notifications as requests to a
+ * server. */
+
+#include "server/sync/client_catalog.h"
+
+#include <assert.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/util/hash.h"
+#include "server/base/duration.h"
+#include "server/http/http.h"
+#include "server/state/command.h"
+
+enum {
+    CLIENT_EFAILED = -1, /* a catalog write failed; client_catalog.failure has the reason */
+    CLIENT_HTTP_REFUSED = 409,
+    /* ?wait= of the blocking query (the "watch") for this node's catalog records */
+    CLIENT_WATCH_MS = 5 * 60 * 1000,
+    CLIENT_WATCH_AGAIN_MS = 1000, /* delay before the watch's next query after a failed one */
+    /* delay before the watch's next query after this node's records changed */
+    CLIENT_WATCH_CHANGED_MS = 500,
+    /* A "repair" is the agent undoing someone else's change to this node's records. After this many
+     * repairs in quick succession, each further one doubles the delay before the watch's next
+     * query. */
+    CLIENT_WATCH_REPAIRS = 3,
+    /* longest delay before the watch's next query after repeated repairs */
+    CLIENT_WATCH_REST_MS = 60 * 1000,
+    /* The threshold for "quick". A response to the watch's query is quick if it arrives within this
+     * time. A repair follows the previous one quickly if it comes within this time plus twice the
+     * current delay. */
+    CLIENT_WATCH_SOON_MS = 3000,
+    /* After this many quick responses in a row that show no change to this node, the watch waits
+     * before its next query. */
+    CLIENT_WATCH_TRIES = 4,
+    /* That wait is CLIENT_WATCH_AGAIN_MS plus this many times the last response time, so that a
+     * slow server is polled less often. */
+    CLIENT_WATCH_SHARE = 10,
+    /* After a catalog write, the agent compares its records with the catalog again even if the
+     * watch shows no change, in case someone undid the write at once. This is the most such
+     * comparisons in a row. */
+    CLIENT_WATCH_RECHECKS = 2,
+};
+
+/* A read of one node's catalog records. */
+struct client_read {
+    LIST_ENTRY(client_read) entry;
+    struct upstream_call *call;
+    struct agent_catalog_reader reader;
+    struct buffer node;
+    struct upstream *upstream;
+    struct buffer token;
+    bool stale;
+};
+
+/* --- reads --- */
+
+/* Passes part of one registration to the reader. If `checks` is true, passes the registration's
+ * checks. Otherwise passes its service or node. Returns false if a check is malformed. */
+static bool client_tell(const struct agent_catalog_reader *reader,
+                        const struct catalog_registration *registration, bool checks)
+{
+    struct reader it = reader_from(registration->checks);
+
+    if (!checks && registration->has_service) {
+        reader->on_service(reader->context, &registration->service);
+    } else if (!checks && !registration->skip_node_update) {
+        reader->on_node(reader->context, &registration->node);
+    }
+    for (uint32_t i = 0; checks && i < registration->check_count; i++) {
+        struct catalog_check check;
+
+        if (!catalog_check_decode(reader_string(&it), &check)) {
+            return false;
+        }
+        reader->on_check(reader->context, &check);
+    }
+    return true;
+}
+
+/* Passes a server's response to the reader, first the node and services and then the checks.
+ * Sets `*cursor` if another page follows (server/v1/client_node.c). A server of version 0.3.0 sends
+ * everything at once. Returns NULL, or an error text. */
+static const char *client_tell_all(const struct client_read *read, struct slice body,
+                                   struct slice *cursor)
+{
+    for (int checks = 0; checks < 2; checks++) {
+        struct reader it = reader_from(body);
+
+        while (it.at < it.end) {
+            const struct slice command = reader_string(&it);
+            struct catalog_registration registration;
+
+            if (command.size == 0 && (*cursor = reader_string(&it)).size > 0) {
+                break;
+            }
+            if (!command_registration(command, &registration)) {
+                return "the server's response is malformed";
+            }
+            if (!slice_equal_nocase(registration.node.name, buffer_slice(&read->node))) {
+                /* The server matched our node name as a prefix of another node's ID. Our node is
+                 * not in the catalog. */
+                return NULL;
+            }
+            if (!client_tell(&read->reader, &registration, checks == 1)) {
+                return "the server's response is malformed";
+            }
+        }
+    }
+    return NULL;
+}
+
+static void client_read_end(struct client_read *read, const char *failure)
+{
+    const struct agent_catalog_reader reader = read->reader;
+
+    LIST_REMOVE(read, entry);
+    buffer_deinit(&read->node);
+    buffer_deinit(&read->token);
+    free(read);
+    reader.on_done(reader.context, failure);
+}
+
+static void client_put_target(struct buffer *out, struct slice node, struct slice cursor)
+{
+    buffer_append_text(out, "/v1/internal/node/");
+    http_path_escape(out, node);
+    buffer_append_text(out, "?page=");
+    http_query_escape(out, cursor);
+}
+
+static void client_on_read(void *context, const struct upstream_answer *answer);
+
+/* Requests the page at `cursor`. Ends the read if that is not possible. */
+static void client_read_page(struct client_read *read, struct slice cursor)
+{
+    struct buffer target = {0};
+
+    client_put_target(&target, buffer_slice(&read->node), cursor);
+    buffer_append_text(&target, read->stale ? "&stale" : "&restored");
+    read->call = NULL;
+    if (!target.failed && !read->node.failed && !read->token.failed) {
+        const struct upstream_request request = {
+            .method = "GET", .target = buffer_slice(&target), .token = buffer_slice(&read->token)};
+
+        read->call = upstream_call(read->upstream, &request, client_on_read, read);
+    }
+    buffer_deinit(&target);
+    if (read->call == NULL) {
+        client_read_end(read, "out of memory");
+    }
+}
+
+static void client_on_read(void *context, const struct upstream_answer *answer)
+{
+    struct client_read *read = context;
+    struct slice cursor = SLICE_EMPTY;
+    char text[256];
+
+    if (answer->status != 200) {
+        (void)snprintf(text, sizeof(text), "%.*s", (int)answer->body.size, answer->body.data);
+        client_read_end(read, text);
+        return;
+    }
+    const char *failure = client_tell_all(read, answer->body, &cursor);
+
+    if (failure == NULL && cursor.size > 0) {
+        client_read_page(read, cursor);
+    } else {
+        client_read_end(read, failure);
+    }
+}
+
+static void client_fetch(void *context, struct slice node, bool stale,
+                         const struct agent_catalog_reader *reader)
+{
+    struct client_catalog *catalog = context;
+    struct client_read *read = calloc(1, sizeof(*read));
+
+    if (read == NULL) {
+        reader->on_done(reader->context, "out of memory");
+        return;
+    }
+    LIST_INSERT_HEAD(&catalog->reads, read, entry);
+    read->reader = *reader;
+    read->upstream = catalog->upstream;
+    read->stale = stale;
+    buffer_append_slice(&read->node, node);
+    buffer_append_slice(&read->token, reader->token);
+    client_read_page(read, SLICE_EMPTY);
+}
+
+/* --- watching for changes --- */
+
+static void client_watch(struct client_catalog *catalog);
+
+static void client_on_again(uv_timer_t *timer);
+
+/* Sends the next query for this node's catalog records after `delay_ms`. That query uses index 0
+ * and so does not block, because the old index would be meaningless if the cluster were rebuilt in
+ * the meantime. */
+static void client_watch_after(struct client_catalog *catalog, uint64_t delay_ms)
+{
+    catalog->watched_index = 0;
+    catalog->unchanged = 0;
+    (void)uv_timer_start(&catalog->again, client_on_again, delay_ms, 0);
+}
+
+static uint64_t client_streak_rest_ms(unsigned streak)
+{
+    uint64_t rest_ms = CLIENT_WATCH_CHANGED_MS;
+
+    for (unsigned i = CLIENT_WATCH_REPAIRS; i < streak && rest_ms < CLIENT_WATCH_REST_MS; i++) {
+        rest_ms *= 2;
+    }
+    return rest_ms < CLIENT_WATCH_REST_MS ? rest_ms : CLIENT_WATCH_REST_MS;
+}
+
+/* Returns how long to wait before querying this node's catalog records again after they have
+ * changed. The delay grows only while the agent keeps undoing someone else's writes to them.
+ * Without it, two agents with the same node name would overwrite each other's records as fast as
+ * they can. */
+static uint64_t client_rest_ms(struct client_catalog *catalog, uint64_t now_ms)
+{
+    const uint64_t repairs = agent_repairs(catalog->watcher);
+
+    if (repairs == catalog->repairs) {
+        return CLIENT_WATCH_CHANGED_MS;
+    }
+    const bool soon = duration_since_ms(catalog->repaired_ms, now_ms) <
+                      2 * client_streak_rest_ms(catalog->repair_streak) + CLIENT_WATCH_SOON_MS;
+
+    catalog->repairs = repairs;
+    catalog->repaired_ms = now_ms;
+    catalog->repair_streak = soon ? catalog->repair_streak + 1 : 1;
+    return client_streak_rest_ms(catalog->repair_streak);
+}
+
+/* Called when the blocking query for this node's catalog records may have missed a change. Makes
+ * the agent compare its local records with the catalog now, and again after the query's next
+ * response. If no server can be reached, the comparison becomes overdue, and the agent then marks
+ * itself as unsynced in gossip. */
+static void client_watch_lost(struct client_catalog *catalog)
+{
+    catalog->watched_index = 0;
+    catalog->watched_hash = 0;
+    agent_catalog_changed(catalog->watcher);
+}
+
+static void client_on_watched(void *context, const struct upstream_answer *answer)
+{
+    struct client_catalog *catalog = context;
+    const uint64_t now_ms = uv_now(catalog->again.loop);
+    const uint64_t waited_ms = duration_since_ms(catalog->begun_ms, now_ms);
+
+    catalog->watch = NULL;
+    if (answer->status != 200) {
+        client_watch_lost(catalog);
+        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS);
+        return;
+    }
+    /* The response's index advances when any node changes, so compare a hash of the body to see
+     * whether this node's records changed. If ACLs denied our last write, treat a new index as a
+     * change too, because the ACLs may now allow the write. */
+    const uint64_t hash = hash_slice(HASH_INITIAL, answer->body);
+    const bool changed =
+        hash != catalog->watched_hash ||
+        (catalog->denied && catalog->watched_index != 0 && answer->index != catalog->watched_index);
+
+    catalog->rechecks = changed && hash == catalog->last_hash ? catalog->rechecks + 1 : 0;
+    catalog->last_hash = hash;
+    catalog->watched_hash = hash;
+    catalog->watched_index = answer->index;
+    if (changed) {
+        agent_catalog_changed(catalog->watcher);
+        client_watch_after(catalog, client_rest_ms(catalog, now_ms));
+        return;
+    }
+    /* This node's records are unchanged. The server blocks a query only if its index is still
+     * current on arrival, and changes to any node advance the index. In a busy cluster, every query
+     * may therefore return at once. After several quick responses in a row, wait before the next
+     * query to limit the load on the server. */
+    catalog->unchanged = waited_ms < CLIENT_WATCH_SOON_MS ? catalog->unchanged + 1 : 0;
+    if (catalog->unchanged < CLIENT_WATCH_TRIES) {
+        client_watch(catalog);
+    } else {
+        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS + CLIENT_WATCH_SHARE * waited_ms);
+    }
+}
+
+/* Returns a hash of the name of the server that this agent currently sends its requests to, or 0 if
+ * there is none. */
+static uint64_t client_server(const struct client_catalog *catalog)
+{
+    const char *name = upstream_server_name(catalog->upstream);
+
+    return name == NULL ? 0 : hash_slice(HASH_INITIAL, slice_from_text(name));
+}
+
+static void client_on_again(uv_timer_t *timer)
+{
+    client_watch(timer->data);
+}
+
+void client_catalog_tick(struct client_catalog *catalog)
+{
+    if (catalog->watch != NULL && client_server(catalog) != catalog->watched_server) {
+        upstream_cancel(catalog->watch);
+        catalog->watch = NULL;
+        client_watch_lost(catalog);
+        client_watch(catalog);
+    }
+}
+
+static void client_watch(struct client_catalog *catalog)
+{
+    struct buffer target = {0};
+
+    catalog->watched_server = client_server(catalog);
+    if (catalog->watched_server == 0) {
+        client_watch_lost(catalog);
+    }
+    catalog->begun_ms = uv_now(catalog->again.loop);
+    /* Only the first page is watched. The periodic comparison covers the rest of a large node. */
+    client_put_target(&target, slice_from_text(catalog->watched), SLICE_EMPTY);
+    buffer_printf(&target, "&index=%" PRIu64 "&wait=%dms", catalog->watched_index, CLIENT_WATCH_MS);
+    if (!target.failed) {
+        const struct upstream_request request = {
+            .method = "GET",
+            .target = buffer_slice(&target),
+            .token = acl_secret_for(catalog->acl, ACL_USE_AGENT),
+            .answer_ms = CLIENT_WATCH_MS + CLIENT_WATCH_MS / 8 + UPSTREAM_ANSWER_MS,
+            .once = true};
+
+        catalog->watch = upstream_call(catalog->upstream, &request, client_on_watched, catalog);
+    }
+    buffer_deinit(&target);
+    if (catalog->watch == NULL) { /* out of memory */
+        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS);
+    } else {
+        (void)uv_timer_stop(&catalog->again);
+    }
+}
+
+void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node)
+{
+    catalog->watcher = agent;
+    catalog->watched = node;
+    client_watch(catalog);
+}
+
+/* --- writes --- */
+
+static void client_write_end(struct client_write *write, int error,
+                             const struct command_result *result)
+{
+    const agent_catalog_done done = write->done;
+
+    write->done = NULL;
+    write->call = NULL;
+    done(write->context, error, result);
+}
+
+static void client_on_written(void *context, const struct upstream_answer *answer)
+{
+    struct client_write *write = context;
+    struct client_catalog *catalog = write->catalog;
+    struct command_result result = {.status = COMMAND_DONE, .ok = true};
+
+    catalog->denied = answer->status == 403;
+    if (answer->status == 200) {
+        /* The write succeeded. If someone undoes it before our blocking query sees it, the query's
+         * response looks unchanged. So reset watched_hash, which makes the next response trigger a
+         * comparison with the catalog anyway. Do this only a few times in a row: if the agent's
+         * token cannot read the records, each comparison would write them again, without end. */
+        if (catalog->rechecks < CLIENT_WATCH_RECHECKS) {
+            catalog->watched_hash = 0;
+        }
+        client_write_end(write, 0, &result);
+    } else if (answer->status == CLIENT_HTTP_REFUSED || answer->status == 413 ||
+               answer->status == 403) {
+        result.status = answer->status == 403 ? COMMAND_DENIED : COMMAND_REFUSED;
+        (void)errmsg_set(&result.error, 0, "%.*s", (int)answer->body.size, answer->body.data);
+        client_write_end(write, 0, &result);
+    } else {
+        (void)snprintf(catalog->failure, sizeof(catalog->failure), "%.*s", (int)answer->body.size,
+                       answer->body.data);
+        client_write_end(write, CLIENT_EFAILED, NULL);
+    }
+}
+
+/* Fails the writes that could not be sent, or all writes if `all` is true. */
+static void client_fail_writes(struct client_catalog *catalog, bool all, const char *failure)
+{
+    for (size_t i = 0; i < AGENT_PROPOSALS_MAX; i++) {
+        struct client_write *write = &catalog->writes[i];
+
+        if (write->done == NULL || (write->call != NULL && !all)) {
+            continue;
+        }
+        if (write->call != NULL) {
+            upstream_cancel(write->call);
+        }
+        (void)snprintf(catalog->failure, sizeof(catalog->failure), "%s", failure);
+        client_write_end(write, CLIENT_EFAILED, NULL);
+    }
+}
+
+static void client_on_unsent(uv_timer_t *timer)
+{
+    client_fail_writes(timer->data, false, "out of memory");
+}
+
+/* Sends a catalog write to a server. The request is marked repeatable, so that it may be resent
+ * after a connection failure, because writing the same record twice is harmless. */
+static void client_send(struct client_catalog *catalog, struct slice token,
+                        const struct buffer *command, agent_catalog_done done, void *context)
+{
+    const struct upstream_request request = {.method = "PUT",
+                                             .target = SLICE_LITERAL("/v1/internal/catalog"),
+                                             .token = token,
+                                             .body = buffer_slice(command),
+                                             .repeatable = true};
+    struct client_write *write = catalog->writes;
+
+    while (write->done != NULL) {
+        write++;
+        /* The agent never has more than AGENT_PROPOSALS_MAX writes in progress. */
+        assert(write < catalog->writes + AGENT_PROPOSALS_MAX);
+    }
+    *write = (struct client_write){.catalog = catalog, .done = done, .context = context};
+    if (!command->failed) {
+        write->call = upstream_call(catalog->upstream, &request, client_on_written, write);
+    }
+    if (write->call == NULL) {
+        (void)uv_timer_start(&catalog->unsent, client_on_unsent, 0, 0);
+    }
+}
+
+static void client_register(void *owner, struct slice token,
+                            const struct catalog_registration *registration,
+                            agent_catalog_done done, void *context)
+{
+    struct buffer command = {0};
+
+    command_encode_register(&command, registration);
+    client_send(owner, token, &command, done, context);
+    buffer_deinit(&command);
+}
+
+static void client_deregister(void *owner, struct slice token, struct slice node,
+                              struct slice service_id, struct slice check_id,
+                              agent_catalog_done done, void *context)
+{
+    struct buffer command = {0};
+
+    command_encode_deregister(&command, node, service_id, check_id);
+    client_send(owner, token, &command, done, context);
+    buffer_deinit(&command);
+}
+
+static const char *client_strerror(void *context, int error)
+{
+    const struct client_catalog *catalog = context;
+
+    (void)error;
+    return catalog->failure;
+}
+
+/* --- life cycle --- */
+
+void client_catalog_init(struct client_catalog *catalog, uv_loop_t *loop, struct upstream *upstream,
+                         const struct acl_settings *acl)
+{
+    memset(catalog, 0, sizeof(*catalog));
+    catalog->upstream = upstream;
+    catalog->acl = acl;
+    LIST_INIT(&catalog->reads);
+    (void)uv_timer_init(loop, &catalog->unsent); /* cannot fail */
+    (void)uv_timer_init(loop, &catalog->again);
+    catalog->unsent.data = catalog;
+    catalog->again.data = catalog;
+}
+
+struct agent_catalog client_catalog_of(struct client_catalog *catalog)
+{
+    return (struct agent_catalog){.context = catalog,
+                                  .fetch = client_fetch,
+                                  .send_register = client_register,
+                                  .send_deregister = client_deregister,
+                                  .strerror = client_strerror};
+}
+
+void client_catalog_deinit(struct client_catalog *catalog)
+{
+    if (catalog->upstream == NULL) {
+        return;
+    }
+    for (struct client_read *read = LIST_FIRST(&catalog->reads), *next; read != NULL; read = next) {
+        next = LIST_NEXT(read, entry);
+        upstream_cancel(read->call);
+        client_read_end(read, "the agent is shutting down");
+    }
+    client_fail_writes(catalog, true, "the agent is shutting down");
+    if (catalog->watch != NULL) {
+        upstream_cancel(catalog->watch);
+    }
+    uv_close((uv_handle_t *)&catalog->unsent, NULL);
+    uv_close((uv_handle_t *)&catalog->again, NULL);
+    catalog->upstream = NULL;
+}

@@ -1,0 +1,229 @@
+/* Implements the catalog reads and writes of a server's own agent, including their ACL checks. */
+
+#include "server/sync/server_catalog.h"
+
+#include <stdlib.h>
+
+#include "server/acl_replication/acl_lookup.h"
+#include "server/replica/replica.h"
+#include "server/state/authorize.h"
+#include "server/state/validate.h"
+
+/* A read of one node's catalog records that waits for the store to be recent enough. */
+struct server_catalog_fetch {
+    struct server_catalog *catalog;
+    char token[ACL_SECRET_BYTES_MAX + 1];
+    struct caller caller;
+    struct replica_read read;
+    struct agent_catalog_reader reader;
+    struct buffer node;
+};
+
+static int server_catalog_report_services(const struct server_catalog_fetch *fetch,
+                                          struct store_txn *txn)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_scan scan;
+    struct catalog_service service;
+    int rc = catalog_services_begin(&scan, txn, buffer_slice(&fetch->node));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_services_next(&scan, &service)) == STORE_OK &&
+           (rc = restore_history_mark(&fetch->catalog->restores, txn, &service)) == STORE_OK) {
+        if (caller_sees(&fetch->caller, service.node, service.name)) {
+            reader->on_service(reader->context, &service);
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static int server_catalog_report_checks(const struct server_catalog_fetch *fetch,
+                                        struct store_txn *txn)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_scan scan;
+    struct catalog_check check;
+    int rc = catalog_checks_begin(&scan, txn, buffer_slice(&fetch->node));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+        if (caller_sees_check(&fetch->caller, &check)) {
+            reader->on_check(reader->context, &check);
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static int server_catalog_report(struct server_catalog_fetch *fetch)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_node node;
+    struct store_txn txn;
+    int rc = store_read_begin(replica_store(fetch->catalog->replica), &txn);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    struct rights *rights = acl_lookups_resolve(fetch->catalog->lookups, &txn,
+                                                slice_from_text(fetch->token), &fetch->caller);
+
+    rc = catalog_node_get(&txn, buffer_slice(&fetch->node), &node);
+    if (rc == STORE_OK && !caller_sees(&fetch->caller, node.name, SLICE_EMPTY)) {
+        rc = STORE_ENOTFOUND;
+    }
+    if (rc == STORE_OK) {
+        reader->on_node(reader->context, &node);
+        rc = server_catalog_report_services(fetch, &txn);
+    }
+    if (rc == STORE_OK) {
+        rc = server_catalog_report_checks(fetch, &txn);
+    }
+    free(rights);
+    store_read_end(&txn);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static void server_catalog_end(struct server_catalog_fetch *fetch, const char *failure)
+{
+    fetch->reader.on_done(fetch->reader.context, failure);
+    buffer_deinit(&fetch->node);
+    free(fetch);
+}
+
+static void server_catalog_on_read(void *context, enum replica_error error,
+                                   const struct replica_freshness *freshness)
+{
+    struct server_catalog_fetch *fetch = context;
+    const char *failure = error == REPLICA_OK ? NULL : replica_strerror(error);
+
+    (void)freshness;
+    if (failure == NULL && server_catalog_report(fetch) != STORE_OK) {
+        failure = "the local store cannot be read";
+    }
+    server_catalog_end(fetch, failure);
+}
+
+static void server_catalog_fetch(void *context, struct slice node, bool stale,
+                                 const struct agent_catalog_reader *reader)
+{
+    struct server_catalog *catalog = context;
+    struct server_catalog_fetch *fetch = calloc(1, sizeof(*fetch));
+
+    if (fetch == NULL) {
+        reader->on_done(reader->context, "out of memory");
+        return;
+    }
+    fetch->catalog = catalog;
+    /* The buffer is large enough for every valid secret. */
+    (void)slice_copy_text(reader->token, fetch->token, sizeof(fetch->token));
+    fetch->reader = *reader;
+    buffer_append_slice(&fetch->node, node);
+    if (fetch->node.failed) {
+        server_catalog_end(fetch, "out of memory");
+        return;
+    }
+    replica_read(catalog->replica, &fetch->read, stale ? REPLICA_STALE : REPLICA_DEFAULT,
+                 server_catalog_on_read, fetch);
+}
+
+/* A catalog write that was denied or is invalid, and whose `done` callback has not run yet. The
+ * callback must not run before the function that started the write has returned. To defer it,
+ * `handle` is closed immediately, and its libuv close callback calls `done`. */
+struct server_catalog_denial {
+    uv_idle_t handle;
+    struct command_result result;
+    agent_catalog_done done;
+    void *context;
+};
+
+static void server_catalog_on_denied(uv_handle_t *handle)
+{
+    struct server_catalog_denial *denial = handle->data;
+
+    denial->done(denial->context, 0, &denial->result);
+    free(denial);
+}
+
+static void server_catalog_send(const struct server_catalog *catalog, struct slice token,
+                                struct slice command, agent_catalog_done done, void *context)
+{
+    struct command_result result = {.status = COMMAND_DENIED};
+    struct store_txn txn;
+    struct caller caller;
+    int rc = store_read_begin(replica_store(catalog->replica), &txn);
+
+    if (rc == STORE_OK) {
+        struct rights *rights = acl_lookups_resolve(catalog->lookups, &txn, token, &caller);
+
+        rc = command_authorize(&txn, &caller, command, &result.error);
+        free(rights);
+        store_read_end(&txn);
+    }
+    if (rc == 0 && (rc = validate_command(command, &result.error)) != 0) {
+        result.status = COMMAND_REFUSED;
+    }
+    struct server_catalog_denial *denial =
+        rc == CALLER_EDENIED || rc == CALLER_EMISSING || rc == VALIDATE_EINVAL
+            ? malloc(sizeof(*denial))
+            : NULL;
+
+    /* The write was not denied, so propose it. If the permission check could not be completed,
+     * propose an empty command instead. The replica rejects that as malformed, which reports a
+     * failure to the agent, and the agent retries the write later. */
+    if (denial == NULL) {
+        const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
+                                                   slice_from_text(catalog->config->node_name)};
+
+        replica_attest(catalog->replica, rc == 0 ? command : SLICE_EMPTY, &evidence, done, context);
+        return;
+    }
+    *denial = (struct server_catalog_denial){.result = result, .done = done, .context = context};
+    (void)uv_idle_init(catalog->loop, &denial->handle); /* Cannot fail. */
+    denial->handle.data = denial;
+    uv_close((uv_handle_t *)&denial->handle, server_catalog_on_denied);
+}
+
+/* Encodes a registration and submits it. Running out of memory needs no check here: the encoded
+ * command is then truncated, and the replica rejects it as malformed. */
+static void server_catalog_register(void *owner, struct slice token,
+                                    const struct catalog_registration *registration,
+                                    agent_catalog_done done, void *context)
+{
+    struct buffer command = {0};
+
+    command_encode_register(&command, registration);
+    server_catalog_send(owner, token, buffer_slice(&command), done, context);
+    buffer_deinit(&command);
+}
+
+static void server_catalog_deregister(void *owner, struct slice token, struct slice node,
+                                      struct slice service_id, struct slice check_id,
+                                      agent_catalog_done done, void *context)
+{
+    struct buffer command = {0};
+
+    command_encode_deregister(&command, node, service_id, check_id);
+    server_catalog_send(owner, token, buffer_slice(&command), done, context);
+    buffer_deinit(&command);
+}
+
+static const char *server_catalog_strerror(void *context, int error)
+{
+    (void)context;
+    return replica_strerror((enum replica_error)error);
+}
+
+struct agent_catalog server_catalog_of(struct server_catalog *catalog)
+{
+    return (struct agent_catalog){.context = catalog,
+                                  .fetch = server_catalog_fetch,
+                                  .send_register = server_catalog_register,
+                                  .send_deregister = server_catalog_deregister,
+                                  .strerror = server_catalog_strerror};
+}

@@ -1,0 +1,138 @@
+/* Supplies DNS mirrors with the results of prepared queries (kv/catalog/query_result.h). Each entry
+ * of a mirror holds the instances of one datacenter, and a blocking query keeps it current. */
+
+#include <stdlib.h>
+
+#include "server/query/query_fetch.h"
+#include "server/v1/query.h"
+
+/* --- the local result --- */
+
+/* The position of the watch for the query's service, which is known only after the read. */
+enum { WATCH_SERVICE = 2 };
+
+/* Gets the index of the result for `service`, and makes a blocking query wait for that service. */
+static int result_index(struct http_request *request, struct store_txn *txn, struct slice service,
+                        uint64_t *index)
+{
+    char *key = request->state;
+    const size_t size = service.size <= CATALOG_NAME_BYTES_MAX ? service.size : 0;
+    uint64_t indexes[3] = {0};
+    int rc = store_index_get(txn, QUERY_INDEX, &indexes[0]);
+
+    rc = rc != STORE_OK ? rc : acl_index(txn, &indexes[1]);
+    if (rc == STORE_OK && size > 0) {
+        rc = catalog_index_service(txn, service, &indexes[2]);
+    }
+    for (size_t i = 0; i < sizeof(indexes) / sizeof(indexes[0]); i++) {
+        *index = indexes[i] > *index ? indexes[i] : *index;
+    }
+    for (size_t i = 0; i < size; i++) {
+        key[i] = slice_lower(service.data[i]);
+    }
+    http_read_set_watch(request, WATCH_SERVICE, slice_from(key, size));
+    return rc;
+}
+
+static int run_name(struct http_request *request, struct store_txn *txn,
+                    struct http_read_result *result)
+{
+    struct buffer names = {0}, unknown = {0};
+    const struct query_site site = query_site_of(request, &names);
+    /* The agent is a parameter, because requests with equal parameters share their response. */
+    const struct query_client client = {.caller = &request->caller,
+                                        .agent = http_param_value(request, "agent"),
+                                        .unknown_token = &unknown};
+    struct query_run run = {.txn = txn, .site = &site};
+    const bool found = query_run_find(&run, request->rest) == STORE_OK;
+    int rc = result_index(request, txn, found ? run.query.service : SLICE_EMPTY, &result->index);
+
+    result->content_type = "application/octet-stream";
+    if (rc == STORE_OK && !http_read_blocks(request, result->index)) {
+        rc = found ? query_run_put_result(&run, &client, &result->body)
+                   : query_select(txn, &site, &client, request->rest, &result->body);
+    }
+    query_run_deinit(&run);
+    acl_lookups_add(v1_of(request)->acl_lookups, buffer_slice(&unknown));
+    buffer_deinit(&unknown);
+    buffer_deinit(&names);
+    return rc;
+}
+
+static void free_state(struct http_request *request)
+{
+    free(request->state);
+}
+
+void query_mirror_name(struct http_request *request)
+{
+    request->state = malloc(CATALOG_NAME_BYTES_MAX);
+    request->on_free = free_state;
+    if (request->state == NULL) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+        return;
+    }
+    http_read_start(request, &(struct http_read_spec){.flags = QUERY_READ_FLAGS,
+                                                      .watches = {{.topic = STORE_TOPIC_QUERY},
+                                                                  {.topic = STORE_TOPIC_ACL},
+                                                                  {.topic = STORE_TOPIC_SERVICE}},
+                                                      .watch_count = WATCH_SERVICE + 1,
+                                                      .run = run_name});
+}
+
+/* --- the instances of another datacenter --- */
+
+static void failover_on_answer(void *context, const struct upstream_answer *answer)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+    struct http_meta meta = {.index = true, .index_value = answer->index};
+    int status =
+        answer->status == 200 || answer->status == QUERY_FETCH_GONE ? (int)answer->status : 500;
+    struct buffer body = {0};
+
+    request->state = NULL;
+    /* Another datacenter would take an error for an outage of this one, not of the third. */
+    if (status == 500 && http_is_remote(request)) {
+        query_result_put_head(&body, &(struct query_result){.failed = true});
+        status = 200;
+        meta.index_value = 1;
+    } else {
+        buffer_append_slice(&body, answer->body);
+    }
+    http_conn_enter(conn);
+    http_reply_buffer(request, status, "application/octet-stream", &meta, &body);
+    http_conn_leave(conn);
+    buffer_deinit(&body);
+}
+
+static void failover_stop(struct http_request *request)
+{
+    query_fetch_cancel(request->state);
+    request->state = NULL;
+}
+
+void query_mirror_failover(struct http_request *request)
+{
+    if (!http_check_common(request, 0)) {
+        return;
+    }
+    const struct v1 *v1 = v1_of(request);
+    const struct query_fetch_options options = {
+        .config = v1->config, .store = v1->store, .replica = v1->replica, .router = v1->router};
+    const uint64_t wait_ms = http_wait_ms(request);
+    const struct query_fetch_request want = {.key = request->rest,
+                                             .token = http_token_abroad(request),
+                                             .index = http_wait_index(request),
+                                             .wait_ms =
+                                                 wait_ms * 7 / 8, /* The other side adds jitter. */
+                                             .answer_ms = wait_ms + UPSTREAM_ANSWER_MS,
+                                             .stale = http_has_param(request, "stale")};
+
+    request->state = query_fetch_start(&options, &want, failover_on_answer, request);
+    request->on_free = request->on_cancel = failover_stop;
+    request->sleeps = true;
+    if (request->state == NULL) {
+        http_reply_failure(request, 0, "this server cannot read the prepared query");
+    }
+}

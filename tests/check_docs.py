@@ -58,7 +58,7 @@ def config_rows():
     for table, prefix in KEY_TABLES.items():
         body = re.search(r"%s\[\] = \{(.*?)\n\};" % table, text, re.S)[1]
         for path, kind, use, note in re.findall(
-                r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+),\s*(\w+|%s)\}' % STRING_LITERALS, body):
+                r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)(?:,\s*(note_\w+|%s))?' % STRING_LITERALS, body):
             rows.append(("`%s%s`" % (prefix, path), kind.lower(), KEY_STATUS[use], concatenate(notes.get(note, note))))
     return rows
 

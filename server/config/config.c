@@ -333,7 +333,15 @@ void config_list_files(const struct config *config, struct buffer *out)
 void config_list_unapplied(const struct config *running, const struct config *reloaded,
                            struct buffer *out)
 {
-    config_settings_compare(&running->sources->settings, &reloaded->sources->settings, out);
+    for (const struct config_key *key = config_keys; key < config_keys + config_key_count; key++) {
+        const json_t *before = json_object_get(running->sources->settings.values, key->path);
+        const json_t *after = json_object_get(reloaded->sources->settings.values, key->path);
+
+        if (key->use == CONFIG_HONOURED && !key->reloads && before != after &&
+            !json_equal(before, after)) {
+            buffer_printf(out, " %s", key->path);
+        }
+    }
 }
 
 static void config_free_strings(char **strings, size_t count)
@@ -365,7 +373,6 @@ void config_free(struct config *config)
     json_decref(config->node_meta);
     free(config->data_dir);
     free(config->pid_file);
-    free(config->metrics_prefix);
     free(config->ui_path);
     config_free_strings(config->metrics_filters, config->metrics_filter_count);
     free(config->bind_addr);

@@ -185,9 +185,9 @@ struct config {
     /* limits.state_max_size, a Proconsul extension: the maximum size of the state on disk; default
      * 16 GiB */
     uint64_t state_bytes_max;
-    char *pid_file;         /* NULL if not set */
-    char *metrics_prefix;   /* telemetry.metrics_prefix; default "consul" */
-    char **metrics_filters; /* telemetry.prefix_filter; each entry starts with '+' or '-' */
+    char *pid_file;             /* NULL if not set */
+    const char *metrics_prefix; /* telemetry.metrics_prefix; default "consul" */
+    char **metrics_filters;     /* telemetry.prefix_filter; each entry starts with '+' or '-' */
     size_t metrics_filter_count;
     bool metrics_filter_default;   /* telemetry.filter_default; default true */
     bool metrics_disable_hostname; /* telemetry.disable_hostname */
@@ -278,6 +278,10 @@ int config_reload(const struct config *old, struct config **out, struct errmsg *
  * does not apply. Each path is preceded by a space. Sets out->failed if memory runs out. */
 void config_list_unapplied(const struct config *running, const struct config *reloaded,
                            struct buffer *out);
+/* Adds the plain keys that have a reported name to `debug`, the object "DebugConfig" of
+ * /v1/agent/self. The sections that these names refer to must exist. Returns 0, or -1 if memory
+ * runs out. */
+int config_report(const struct config *config, json_t *debug);
 /* Appends the paths of the configuration files and directories and of the TLS files, each followed
  * by a NUL. Sets out->failed if memory runs out. */
 void config_list_files(const struct config *config, struct buffer *out);

@@ -2,24 +2,20 @@
  * Consul has an error message for a problem, the same message is used. Each string in the struct
  * config is either owned by that struct or points into config->sources.
  *
- * This file handles the settings that have no config_build_*.c file of their own. */
+ * config_fields.c reads the plain keys. The config_build*.c files handle the keys that need code,
+ * and the rules that involve several keys. This file has those that fit into none of the others. */
 
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/kv.h"
 #include "server/base/metrics.h"
 #include "server/config/config_builder.h"
 
 enum {
-    /* The largest allowed performance.raft_multiplier. */
-    CONFIG_RAFT_MULTIPLIER_MAX = 10,
     /* limits.request_limits allows a burst of this many seconds' worth of requests */
     CONFIG_REQUEST_BURST_S = 10,
     CONFIG_HEAD_BYTES_LIMIT = 16 * 1024 * 1024, /* largest allowed http_config.max_header_bytes */
-    CONFIG_KV_VALUE_BYTES_LIMIT = 32 * 1024 * 1024, /* largest allowed limits.kv_max_value_size */
-    CONFIG_CHECK_OUTPUT_BYTES_LIMIT = 64 * 1024,    /* largest allowed check_output_max_size */
     /* largest allowed bootstrap_expect, which is the maximum number of servers in Raft */
     CONFIG_BOOTSTRAP_EXPECT_MAX = 16,
 };
@@ -132,23 +128,6 @@ static void build_ui(struct config_builder *builder)
     }
 }
 
-static void build_autopilot(struct config_builder *builder)
-{
-    struct autopilot_config *autopilot = &builder->config->autopilot;
-
-    autopilot_config_init(autopilot);
-    autopilot->cleanup_dead_servers =
-        builder_bool(builder, "autopilot.cleanup_dead_servers", autopilot->cleanup_dead_servers);
-    autopilot->last_contact_threshold_ns = builder_duration(
-        builder, "autopilot.last_contact_threshold", autopilot->last_contact_threshold_ns);
-    autopilot->max_trailing_logs =
-        (uint64_t)builder_int(builder, "autopilot.max_trailing_logs",
-                              (int64_t)autopilot->max_trailing_logs, 0, INT64_MAX);
-    autopilot->min_quorum = (uint64_t)builder_int(builder, "autopilot.min_quorum", 0, 0, INT64_MAX);
-    autopilot->server_stabilization_time_ns = builder_duration(
-        builder, "autopilot.server_stabilization_time", autopilot->server_stabilization_time_ns);
-}
-
 /* Reads a rate limit. As in Consul, a negative rate means no limit. */
 static struct rate build_rate(const struct config_builder *builder, const char *path)
 {
@@ -199,30 +178,10 @@ static void build_limits(struct config_builder *builder)
 {
     struct config *config = builder->config;
 
-    config->raft_multiplier = (uint32_t)builder_int(builder, "performance.raft_multiplier", 1, 1,
-                                                    CONFIG_RAFT_MULTIPLIER_MAX);
-    config->rpc_hold_timeout_ms =
-        builder_ms(builder, "performance.rpc_hold_timeout", 7 * CONFIG_SECOND_NS);
     /* A leader whose disk stalls for this long transfers leadership. The default equals the
      * election timeout, which is how long followers wait for a silent leader. */
     config->disk_stall_timeout_ms = builder_ms(builder, "performance.disk_stall_timeout",
                                                (int64_t)config->raft_multiplier * CONFIG_SECOND_NS);
-    config->reloadable.raft_snapshot_threshold =
-        (uint64_t)builder_int(builder, "raft_snapshot_threshold", 16384, 1, INT64_MAX);
-    config->reloadable.raft_snapshot_interval_ms =
-        builder_ms(builder, "raft_snapshot_interval", 30 * CONFIG_SECOND_NS);
-    config->reloadable.raft_trailing_logs =
-        (uint64_t)builder_int(builder, "raft_trailing_logs", 10240, 1, INT64_MAX);
-    config->session_ttl_min_ns =
-        (uint64_t)builder_duration(builder, "session_ttl_min", 10 * CONFIG_SECOND_NS);
-    config->reloadable.session_check_grace_ms = builder_ms(builder, "session_check_grace", 0);
-    config->reloadable.leave_ends_sessions = builder_bool(builder, "leave_ends_sessions", false);
-    config->reloadable.kv_value_bytes_max =
-        (uint64_t)builder_int(builder, "limits.kv_max_value_size", KV_VALUE_BYTES_MAX_DEFAULT, 1,
-                              CONFIG_KV_VALUE_BYTES_LIMIT);
-    config->reloadable.txn_request_bytes_max =
-        (uint64_t)builder_int(builder, "limits.txn_max_req_len", KV_VALUE_BYTES_MAX_DEFAULT, 1,
-                              CONFIG_KV_VALUE_BYTES_LIMIT);
     if (config->reloadable.txn_request_bytes_max < config->reloadable.kv_value_bytes_max) {
         /* As in Consul, the limit for a transaction is never below the limit for one value. */
         config->reloadable.txn_request_bytes_max = config->reloadable.kv_value_bytes_max;
@@ -234,23 +193,10 @@ static void build_limits(struct config_builder *builder)
     const int64_t agents =
         builder_int(builder, "limits.rpc_max_conns_per_client", 100, INT32_MIN, UINT32_MAX);
     config->reloadable.rpc_conns_per_client_max = agents <= 0 ? 0 : (uint32_t)agents;
-    config->state_bytes_max = (uint64_t)builder_int(builder, "limits.state_max_size",
-                                                    INT64_C(16) << 30, 1 << 20, INT64_C(1) << 46);
     build_rates(builder);
-    config->reloadable.check_update_interval_ms =
-        builder_ms(builder, "check_update_interval", 300 * CONFIG_SECOND_NS);
-    config->reloadable.check_output_bytes_max = (uint32_t)builder_int(
-        builder, "check_output_max_size", 4096, 1, CONFIG_CHECK_OUTPUT_BYTES_LIMIT);
-    config->disable_journal = builder_bool(builder, "disable_journal", false);
-    config->takeover = builder_bool(builder, "takeover", false);
-    config->primary_follows_lock = builder_bool(builder, "primary_follows_lock", true);
     build_ui(builder);
-    config->http_unprintable = builder_bool(builder, "disable_http_unprintable_char_filter", false);
-    config->reloadable.discard_check_output = builder_bool(builder, "discard_check_output", false);
-    config->reloadable.script_checks = builder_bool(builder, "enable_script_checks", false);
     config->reloadable.local_script_checks =
-        config->reloadable.script_checks ||
-        builder_bool(builder, "enable_local_script_checks", false);
+        config->reloadable.local_script_checks || config->reloadable.script_checks;
 }
 
 /* Reads telemetry.prefix_filter. As in Consul, invalid rules are logged and dropped. */
@@ -282,21 +228,14 @@ static void build_metrics_filters(struct config_builder *builder)
 static void build_telemetry(struct config_builder *builder)
 {
     struct config *config = builder->config;
-    const char *prefix = builder_text(builder, "telemetry.metrics_prefix", "consul");
 
-    config->metrics_prefix = builder_copy(builder, prefix);
-    if (strlen(prefix) > METRICS_NAME_BYTES_MAX) {
+    if (strlen(config->metrics_prefix) > METRICS_NAME_BYTES_MAX) {
         builder_fail(builder, "telemetry.metrics_prefix cannot be longer than %d bytes",
                      METRICS_NAME_BYTES_MAX);
     }
-    config->metrics_filter_default = builder_bool(builder, "telemetry.filter_default", true);
     config->metrics_disable_hostname =
         builder_bool(builder, "telemetry.disable_hostname", builder->dev);
-    config->prometheus_retention_ns =
-        builder_duration(builder, "telemetry.prometheus_retention_time", 0);
     build_metrics_filters(builder);
-    config->statsd_addresses[0] = builder_text(builder, "telemetry.statsd_address", "");
-    config->statsd_addresses[1] = builder_text(builder, "telemetry.dogstatsd_addr", "");
     config->statsd_tags = builder_get(builder, "telemetry.dogstatsd_tags");
 }
 
@@ -344,8 +283,6 @@ static void build_process(struct config_builder *builder)
     if (pid_file[0] != '\0') {
         config->pid_file = builder_copy(builder, pid_file);
     }
-    config->auto_reload = builder_bool(builder, "auto_reload_config", false);
-    config->leave_on_terminate = builder_bool(builder, "leave_on_terminate", false);
     config->skip_leave_on_interrupt =
         builder_bool(builder, "skip_leave_on_interrupt", config->server);
     builder_strings(builder, "http_config.block_endpoints", &config->http_blocked_prefixes,
@@ -353,40 +290,23 @@ static void build_process(struct config_builder *builder)
     build_response_headers(builder);
 }
 
-/* Reads a duration that is either 0 or at least one second. Returns milliseconds. */
-static uint32_t build_timeout_ms(struct config_builder *builder, const char *path)
-{
-    const int64_t ns = builder_duration(builder, path, 0);
-
-    if (ns != 0 && ns < CONFIG_SECOND_NS) {
-        builder_fail(builder, "%s must be at least 1s", path);
-    }
-    return builder_ms(builder, path, 0);
-}
-
-static void build_http_limits(struct config_builder *builder)
+static void build_header_limit(struct config_builder *builder)
 {
     struct config_reloadable *out = &builder->config->reloadable;
     const int64_t bytes =
         builder_int(builder, "http_config.max_header_bytes", 0, INT64_MIN, CONFIG_HEAD_BYTES_LIMIT);
 
-    out->http_header_ms = build_timeout_ms(builder, "http_config.read_header_timeout");
-    out->http_body_ms = build_timeout_ms(builder, "http_config.read_timeout");
-    out->http_write_ms = build_timeout_ms(builder, "http_config.write_timeout");
-    out->http_idle_ms = build_timeout_ms(builder, "http_config.idle_timeout");
     /* Go's HTTP server allows 4096 bytes more than the setting. */
     out->http_head_bytes_max = bytes <= 0 ? 0 : (uint32_t)bytes + 4096;
 }
 
-static void build_rejoin(struct config_builder *builder)
+static void build_check_rejoin(struct config_builder *builder)
 {
-    struct config *config = builder->config;
+    const struct config *config = builder->config;
 
-    config->rejoin_age_max_s = builder_seconds(builder, "server_rejoin_age_max", 0);
     if (config->rejoin_age_max_s != 0 && config->rejoin_age_max_s < 6 * 3600) {
         builder_fail(builder, "server_rejoin_age_max must be at least 6h");
     }
-    config->advertised_reconnect_s = builder_seconds(builder, "advertise_reconnect_timeout", 0);
     if (config->advertised_reconnect_s != 0 && config->server) {
         builder_fail(builder, "advertise_reconnect_timeout can only be used on a client");
     }
@@ -425,12 +345,12 @@ void config_build(struct config_settings *settings, bool dev, struct config *con
     }
     build_role(&builder);
     config_build_node(&builder);
+    config_build_fields(settings, config);
     build_process(&builder);
     build_log_level(&builder);
     build_limits(&builder);
-    build_http_limits(&builder);
-    build_rejoin(&builder);
-    build_autopilot(&builder);
+    build_header_limit(&builder);
+    build_check_rejoin(&builder);
     build_telemetry(&builder);
     config_build_network(&builder);
     config_build_dns(&builder);

@@ -206,25 +206,7 @@ void config_build_dns(struct config_builder *builder)
     dns->domain = config->dns_domain;
     dns->alt_domain = config->dns_alt_domain;
     dns->datacenter = config->datacenter;
-    dns->node_ttl_s = builder_seconds(builder, "dns_config.node_ttl", 0);
     build_service_ttls(builder, dns);
-    dns->udp_answer_limit =
-        (uint32_t)builder_int(builder, "dns_config.udp_answer_limit", 3, 0, INT32_MAX);
-    dns->a_record_limit =
-        (uint32_t)builder_int(builder, "dns_config.a_record_limit", 0, 0, INT32_MAX);
-    dns->enable_truncate = builder_bool(builder, "dns_config.enable_truncate", false);
-    dns->only_passing = builder_bool(builder, "dns_config.only_passing", false);
-    dns->disable_compression = builder_bool(builder, "dns_config.disable_compression", false);
-    dns->node_meta_txt = builder_bool(builder, "dns_config.enable_additional_node_meta_txt", true);
-    dns->soa.refresh_s =
-        (uint32_t)builder_int(builder, "dns_config.soa.refresh", 3600, 0, UINT32_MAX);
-    dns->soa.retry_s = (uint32_t)builder_int(builder, "dns_config.soa.retry", 600, 0, UINT32_MAX);
-    dns->soa.expire_s =
-        (uint32_t)builder_int(builder, "dns_config.soa.expire", 86400, 0, UINT32_MAX);
-    dns->soa.min_ttl_s = (uint32_t)builder_int(builder, "dns_config.soa.min_ttl", 0, 0, UINT32_MAX);
-    dns->soa.use_query_name = builder_bool(builder, "dns_config.soa.use_query_name", false);
-    dns->negative_ns = builder_bool(builder, "dns_config.negative_ns", false);
-    dns->advertise_ra = builder_bool(builder, "dns_config.advertise_ra", false);
     build_recursors(builder, dns);
     dns->recursor_timeout_ms =
         builder_ms(builder, "dns_config.recursor_timeout", 2 * CONFIG_SECOND_NS);
@@ -232,8 +214,6 @@ void config_build_dns(struct config_builder *builder)
         dns->recursor_timeout_ms = (uint32_t)(2 * CONFIG_SECOND_NS / 1000000);
     }
     build_recursor_strategy(builder, dns);
-    config->dns_threads =
-        (unsigned)builder_int(builder, "dns_config.threads", 1, 1, DNS_THREADS_MAX);
     dns->confirm_always = !builder_bool(builder, "dns_config.allow_stale", true);
     const int64_t max_stale_ns =
         builder_duration(builder, "dns_config.max_stale", CONFIG_STALE_UNBOUNDED_NS);

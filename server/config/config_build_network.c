@@ -235,41 +235,17 @@ static void build_join(struct config_builder *builder)
 
     build_join_list(builder, "start_join", &config->retry_join, &config->retry_join_count);
     build_join_list(builder, "retry_join", &config->retry_join, &config->retry_join_count);
-    config->retry_interval_ms = builder_ms(builder, "retry_interval", 30 * CONFIG_SECOND_NS);
     if (config->retry_interval_ms == 0) {
         builder_fail(builder, "retry_interval cannot be 0s. Must be positive");
     }
-    config->retry_max = (uint32_t)builder_int(builder, "retry_max", 0, 0, UINT32_MAX);
-    config->rejoin_after_leave = builder_bool(builder, "rejoin_after_leave", false);
-}
-
-/* Reads a duration that must be at least 1 ms. The default and the result are in milliseconds. */
-static uint32_t build_gossip_ms(struct config_builder *builder, const char *path, int64_t otherwise)
-{
-    const uint32_t ms = builder_ms(builder, path, otherwise * (CONFIG_SECOND_NS / 1000));
-
-    if (ms == 0) {
-        builder_fail(builder, "%s must be at least 1ms", path);
-    }
-    return ms;
 }
 
 static void build_gossip(struct config_builder *builder)
 {
     struct config *config = builder->config;
-    struct config_gossip *lan = &config->gossip_lan;
     const char *encrypt = builder_text(builder, "encrypt", "");
     struct buffer key = {0};
     struct errmsg reason;
-
-    lan->probe_interval_ms = build_gossip_ms(builder, "gossip_lan.probe_interval", 1000);
-    lan->probe_timeout_ms = build_gossip_ms(builder, "gossip_lan.probe_timeout", 500);
-    lan->gossip_interval_ms = build_gossip_ms(builder, "gossip_lan.gossip_interval", 200);
-    lan->gossip_nodes = (uint32_t)builder_int(builder, "gossip_lan.gossip_nodes", 3, 1, 16);
-    lan->suspicion_mult = (uint32_t)builder_int(builder, "gossip_lan.suspicion_mult", 4, 1, 100);
-    lan->retransmit_mult = (uint32_t)builder_int(builder, "gossip_lan.retransmit_mult", 4, 1, 100);
-    config->reconnect_timeout_s =
-        builder_seconds(builder, "reconnect_timeout", 72 * 3600 * CONFIG_SECOND_NS);
 
     builder_strings(builder, "serf_lan_allowed_cidrs", &config->serf_lan_allowed,
                     &config->serf_lan_allowed_count, CONFIG_ADDRESSES_MAX);
@@ -290,10 +266,6 @@ static void build_gossip(struct config_builder *builder)
         }
         buffer_deinit(&key);
     }
-    config->encrypt_verify_incoming = builder_bool(builder, "encrypt_verify_incoming", true);
-    config->encrypt_verify_outgoing = builder_bool(builder, "encrypt_verify_outgoing", true);
-    config->disable_coordinates = builder_bool(builder, "disable_coordinates", false);
-    config->disable_keyring_file = builder_bool(builder, "disable_keyring_file", false);
 }
 
 static void build_wan_advertise(struct config_builder *builder)
@@ -335,7 +307,6 @@ static void build_wan(struct config_builder *builder)
 {
     struct config *config = builder->config;
     struct config_wan *wan = &config->wan;
-    struct config_gossip *gossip = &wan->gossip;
 
     wan->bind_addr = build_one_address(builder, "serf_wan", config->bind_addr);
     build_wan_advertise(builder);
@@ -348,22 +319,10 @@ static void build_wan(struct config_builder *builder)
         build_lan_uses_wan_port(config)) {
         config->serf_wan_port = -1;
     }
-    wan->retry_interval_ms = builder_ms(builder, "retry_interval_wan", 30 * CONFIG_SECOND_NS);
     if (wan->retry_interval_ms == 0) {
         builder_fail(builder, "retry_interval_wan cannot be 0s. Must be positive");
     }
-    wan->retry_max = (uint32_t)builder_int(builder, "retry_max_wan", 0, 0, UINT32_MAX);
-    wan->reconnect_timeout_s =
-        builder_seconds(builder, "reconnect_timeout_wan", 72 * 3600 * CONFIG_SECOND_NS);
     builder_cidrs(builder, "serf_wan_allowed_cidrs", &wan->allowed);
-    gossip->probe_interval_ms = build_gossip_ms(builder, "gossip_wan.probe_interval", 5000);
-    gossip->probe_timeout_ms = build_gossip_ms(builder, "gossip_wan.probe_timeout", 3000);
-    gossip->gossip_interval_ms = build_gossip_ms(builder, "gossip_wan.gossip_interval", 500);
-    gossip->gossip_nodes = (uint32_t)builder_int(builder, "gossip_wan.gossip_nodes", 3, 1, 16);
-    gossip->suspicion_mult = (uint32_t)builder_int(builder, "gossip_wan.suspicion_mult", 6, 1, 100);
-    gossip->retransmit_mult =
-        (uint32_t)builder_int(builder, "gossip_wan.retransmit_mult", 4, 1, 100);
-    config->translate_wan_addrs = builder_bool(builder, "translate_wan_addrs", false);
 }
 
 static void build_unix_sockets(struct config_builder *builder)
@@ -376,8 +335,6 @@ static void build_unix_sockets(struct config_builder *builder)
         builder_fail(builder, "unix_sockets.mode must be an octal number such as \"0660\"");
     }
     config->unix_socket_mode = mode[0] == '\0' ? -1 : (int)(bits & 0777);
-    config->unix_socket_user = builder_text(builder, "unix_sockets.user", "");
-    config->unix_socket_group = builder_text(builder, "unix_sockets.group", "");
 }
 
 void config_build_network(struct config_builder *builder)

@@ -54,7 +54,6 @@ static void build_acl(struct config_builder *builder)
     acl->allow = strcmp(policy, "allow") == 0;
     acl->key_list = builder_bool(builder, "acl.enable_key_list_policy",
                                  builder_bool(builder, "acl_enable_key_list_policy", false));
-    acl->persist = builder_bool(builder, "acl.enable_token_persistence", false);
     acl->token_replication =
         builder_bool(builder, "acl.enable_token_replication",
                      builder_bool(builder, "enable_acl_replication",
@@ -167,8 +166,6 @@ static void build_auto_encrypt(struct config_builder *builder)
     unsigned char address[sizeof(struct in6_addr)];
     struct errmsg err;
 
-    wanted->tls = builder_bool(builder, "auto_encrypt.tls", false);
-    wanted->allow_tls = builder_bool(builder, "auto_encrypt.allow_tls", false);
     if (builder->config->server ? wanted->tls : wanted->allow_tls) {
         builder_fail(builder, "%s",
                      builder->config->server
@@ -216,10 +213,7 @@ static void build_tls_ports(struct config_builder *builder)
         (rpc->cert_file == NULL || (rpc->ca_file == NULL && rpc->ca_path == NULL))) {
         builder_fail(builder, "auto_encrypt.allow_tls needs a CA, cert_file and key_file");
     }
-    config->tls_for_checks = builder_bool(builder, "enable_agent_tls_for_checks", false);
     config->tls_server_name = tls_copy(builder, builder_get(builder, "server_name"));
-    config->https_handshake_ms =
-        builder_ms(builder, "limits.https_handshake_timeout", 5 * CONFIG_SECOND_NS);
 }
 
 /* --- Network allow lists --- */

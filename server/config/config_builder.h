@@ -58,6 +58,10 @@ char *builder_copy(struct config_builder *builder, const char *text);
 
 /* --- Build steps. Each fills its fields of `builder->config` and reports errors with builder_fail.
  * --- */
+/* Stores the value or the default of every plain key. The steps below rely on it, except for
+ * config_build_node. An invalid value is added to `settings->problems` and replaced by a valid one,
+ * so that the other steps can still report their errors. */
+void config_build_fields(struct config_settings *settings, struct config *config);
 /* Builds the datacenter and the node's name, ID and metadata. */
 void config_build_node(struct config_builder *builder);
 /* Builds the addresses, ports, join list and gossip settings. */

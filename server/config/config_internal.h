@@ -51,12 +51,41 @@ enum config_use {
     CONFIG_REFUSED, /* Setting the key is an error, unless the value disables the key's feature. */
 };
 
+enum config_field_type {
+    CONFIG_FIELD_BOOL,
+    CONFIG_FIELD_U32,
+    CONFIG_FIELD_U64,
+    CONFIG_FIELD_I64,
+    CONFIG_FIELD_TEXT, /* The string is borrowed from the settings, so it must not be reloadable. */
+};
+
+/* A member of struct config. */
+struct config_field {
+    /* For a duration, the end of the name selects the unit: "_ns", "_ms" or "_s". */
+    const char *name;
+    size_t offset;
+    enum config_field_type type;
+};
+
 struct config_key {
     const char *path;
     enum config_kind kind;
     enum config_use use;
     /* for a key that Proconsul ignores or rejects: the reason, or what to use instead */
     const char *note;
+    /* Whether daemon_reload applies a change. Otherwise it warns that a restart is needed. */
+    bool reloads;
+
+    /* The other columns describe a plain key: a boolean, integer, duration or string that is stored
+     * as it is. For any other key, field.name is NULL. */
+    struct config_field field;
+    int64_t initial;          /* the default of a boolean, an integer or a duration */
+    const char *initial_text; /* the default of a string; NULL stands for "" */
+    /* An integer must be between `min` and `max`. A duration must be at least `min` and has no
+     * maximum. The default need not be in that range, so that 0 can mean "not set". */
+    int64_t min, max;
+    /* the name in DebugConfig of /v1/agent/self, as "Name" or "Section.Name"; NULL to omit it */
+    const char *reported;
 };
 
 /* The key tables, in the same order as in docs/reference/configuration.md. */
@@ -111,10 +140,6 @@ int config_settings_read(struct config_settings *settings, const char *name, str
 /* Merges one value as if it came from the file `name`. Takes ownership of `value`. */
 int config_settings_set(struct config_settings *settings, const char *name,
                         const struct config_key *key, json_t *value, struct errmsg *err);
-
-/* Implements config_list_unapplied for the settings of the two configurations. */
-void config_settings_compare(const struct config_settings *running,
-                             const struct config_settings *reloaded, struct buffer *out);
 
 /* The parsed command-line flags. Values are grouped by whether they are merged before or after the
  * configuration files. */

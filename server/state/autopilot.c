@@ -5,10 +5,6 @@
 #include <assert.h>
 #include <string.h>
 
-static const int64_t AUTOPILOT_LAST_CONTACT_NS = INT64_C(200000000);
-static const int64_t AUTOPILOT_STABILIZATION_NS = INT64_C(10000000000);
-static const uint64_t AUTOPILOT_TRAILING_LOGS = 250;
-
 static const struct slice autopilot_key = {"autopilot", sizeof("autopilot") - 1};
 
 void autopilot_config_init(struct autopilot_config *config)

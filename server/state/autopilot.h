@@ -32,6 +32,11 @@ struct autopilot_config {
     uint64_t modify_index;
 };
 
+/* Consul's defaults for last_contact_threshold, server_stabilization_time and max_trailing_logs. */
+#define AUTOPILOT_LAST_CONTACT_NS INT64_C(200000000)
+#define AUTOPILOT_STABILIZATION_NS INT64_C(10000000000)
+enum { AUTOPILOT_TRAILING_LOGS = 250 };
+
 /* Initializes `config` with Consul's defaults and zero indexes. */
 void autopilot_config_init(struct autopilot_config *config);
 

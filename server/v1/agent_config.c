@@ -1,6 +1,8 @@
 /* Builds "DebugConfig" for /v1/agent/self, which shows this agent's configuration under Consul's
  * field names. Monitoring tools and clients read the ports, addresses, domain and metrics prefix
- * from it. */
+ * from it.
+ *
+ * A plain key is reported by its row in config_keys.c. This file adds the computed values. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -58,13 +60,13 @@ static json_t *debug_identity(const struct v1 *v1)
     const struct config *config = v1->config;
 
     return json_pack(
-        "{s:s, s:s, s:s, s:s, s:s, s:b, s:i, s:b, s:b, s:s, s:s, s:b, s:b, s:b, s:o}", "Datacenter",
+        "{s:s, s:s, s:s, s:s, s:s, s:b, s:i, s:b, s:b, s:s, s:s, s:b, s:b, s:o}", "Datacenter",
         config->datacenter, "PrimaryDatacenter", config->primary_datacenter, "NodeName",
         config->node_name, "NodeID", v1->node_id, "Version", PROCONSUL_CONSUL_VERSION, "Bootstrap",
         config->bootstrap, "BootstrapExpect", (int)config->bootstrap_expect, "ServerMode",
         config->server, "DevMode", config->dev, "DataDir", debug_text(config->data_dir), "PidFile",
-        debug_text(config->pid_file), "LeaveOnTerm", config->leave_on_terminate, "SkipLeaveOnInt",
-        config->skip_leave_on_interrupt, "ACLsEnabled", config->acl.enabled, "NodeMeta",
+        debug_text(config->pid_file), "SkipLeaveOnInt", config->skip_leave_on_interrupt,
+        "ACLsEnabled", config->acl.enabled, "NodeMeta",
         config->node_meta == NULL ? json_object() : json_incref(config->node_meta));
 }
 
@@ -83,7 +85,7 @@ static json_t *debug_network(const struct config *config)
         (void)json_array_append_new(joins, json_string(config->retry_join[i]));
     }
     return json_pack(
-        "{s:s, s:s, s:o, s:o, s:o, s:i, s:i, s:i, s:i, s:o, s:o, s:o, s:o, s:o, s:o}",
+        "{s:s, s:s, s:o, s:o, s:o, s:i, s:i, s:i, s:i, s:o, s:o, s:o, s:o, s:o}",
         "AdvertiseAddrLAN", config->advertise_addr, "BindAddr", config->bind_addr, "ClientAddrs",
         clients, "HTTPAddrs", https, "DNSAddrs", names, "HTTPPort", config->http_port, "DNSPort",
         config->dns_port, "ServerPort", config->server_port, "SerfPortLAN", config->serf_lan_port,
@@ -91,8 +93,7 @@ static json_t *debug_network(const struct config *config)
         "RPCBindAddr", debug_address("tcp", config->bind_addr, config->server_port),
         "SerfAdvertiseAddrLAN", debug_address("tcp", config->advertise_addr, config->serf_lan_port),
         "SerfBindAddrLAN", debug_address("tcp", config->bind_addr, config->serf_lan_port),
-        "RetryJoinLAN", joins, "RetryJoinIntervalLAN",
-        debug_duration(config->retry_interval_ms * MS_NS));
+        "RetryJoinLAN", joins);
 }
 
 static json_t *debug_wan(const struct config *config)
@@ -103,13 +104,10 @@ static json_t *debug_wan(const struct config *config)
     for (size_t i = 0; i < wan->join_count; i++) {
         (void)json_array_append_new(joins, json_string(wan->join[i]));
     }
-    return json_pack("{s:s, s:o, s:o, s:o, s:o, s:b}", "AdvertiseAddrWAN", wan->advertise_addr,
-                     "SerfAdvertiseAddrWAN",
-                     debug_address("tcp", wan->advertise_addr, config->serf_wan_port),
-                     "SerfBindAddrWAN", debug_address("tcp", wan->bind_addr, config->serf_wan_port),
-                     "RetryJoinWAN", joins, "RetryJoinIntervalWAN",
-                     debug_duration(wan->retry_interval_ms * MS_NS), "TranslateWANAddrs",
-                     config->translate_wan_addrs);
+    return json_pack(
+        "{s:s, s:o, s:o, s:o}", "AdvertiseAddrWAN", wan->advertise_addr, "SerfAdvertiseAddrWAN",
+        debug_address("tcp", wan->advertise_addr, config->serf_wan_port), "SerfBindAddrWAN",
+        debug_address("tcp", wan->bind_addr, config->serf_wan_port), "RetryJoinWAN", joins);
 }
 
 static json_t *debug_dns(const struct config *config)
@@ -120,37 +118,22 @@ static json_t *debug_dns(const struct config *config)
     for (size_t i = 0; i < dns->recursor_count; i++) {
         (void)json_array_append_new(recursors, json_string(dns->recursors[i]));
     }
-    return json_pack("{s:o, s:o, s:o, s:b, s:o, s:b, s:b, s:b, s:b, s:i, s:i, s:o, s:o}",
-                     "DNSDomain", json_sprintf("%s.", dns->domain), "DNSAltDomain",
-                     json_string(debug_text(dns->alt_domain)), "DNSNodeTTL",
-                     debug_duration(dns->node_ttl_s * SECOND_NS), "DNSAllowStale",
+    return json_pack("{s:o, s:o, s:b, s:o, s:o, s:o}", "DNSDomain",
+                     json_sprintf("%s.", dns->domain), "DNSAltDomain",
+                     json_string(debug_text(dns->alt_domain)), "DNSAllowStale",
                      !dns->confirm_always, "DNSMaxStale",
                      debug_duration(dns->stale_bounded ? (int64_t)dns->max_stale_ms * MS_NS
                                                        : 87600 * 3600 * SECOND_NS),
-                     "DNSEnableTruncate", dns->enable_truncate, "DNSOnlyPassing", dns->only_passing,
-                     "DNSDisableCompression", dns->disable_compression, "DNSNodeMetaTXT",
-                     dns->node_meta_txt, "DNSUDPAnswerLimit", (int)dns->udp_answer_limit,
-                     "DNSARecordLimit", (int)dns->a_record_limit, "DNSRecursors", recursors,
-                     "DNSRecursorTimeout", debug_duration(dns->recursor_timeout_ms * MS_NS));
+                     "DNSRecursors", recursors, "DNSRecursorTimeout",
+                     debug_duration(dns->recursor_timeout_ms * MS_NS));
 }
 
 static json_t *debug_limits(const struct config *config)
 {
-    return json_pack("{s:I, s:I, s:I, s:I, s:b, s:b, s:b, s:o, s:o, s:o, s:o, s:o}",
-                     "HTTPMaxConnsPerClient",
-                     (json_int_t)config->reloadable.http_conns_per_client_max, "KVMaxValueSize",
-                     (json_int_t)config->reloadable.kv_value_bytes_max, "TxnMaxReqLen",
-                     (json_int_t)config->reloadable.txn_request_bytes_max, "CheckOutputMaxSize",
-                     (json_int_t)config->reloadable.check_output_bytes_max, "DiscardCheckOutput",
-                     config->reloadable.discard_check_output, "EnableRemoteScriptChecks",
-                     config->reloadable.script_checks, "EnableLocalScriptChecks",
-                     config->reloadable.script_checks || config->reloadable.local_script_checks,
-                     "CheckUpdateInterval",
-                     debug_duration((int64_t)config->reloadable.check_update_interval_ms * MS_NS),
-                     "DefaultQueryTime", debug_duration(300 * SECOND_NS), "MaxQueryTime",
-                     debug_duration(600 * SECOND_NS), "RPCHoldTimeout",
-                     debug_duration(config->rpc_hold_timeout_ms * MS_NS), "SessionTTLMin",
-                     debug_duration((int64_t)config->session_ttl_min_ns));
+    return json_pack("{s:I, s:o, s:o}", "HTTPMaxConnsPerClient",
+                     (json_int_t)config->reloadable.http_conns_per_client_max, "DefaultQueryTime",
+                     debug_duration(300 * SECOND_NS), "MaxQueryTime",
+                     debug_duration(600 * SECOND_NS));
 }
 
 static json_t *debug_telemetry(const struct config *config)
@@ -163,13 +146,10 @@ static json_t *debug_telemetry(const struct config *config)
         (void)json_array_append_new(filter[0] == '+' ? allowed : blocked, json_string(filter + 1));
     }
     /* Consul 1.9 and later report the retention time in "PrometheusOpts". */
-    return json_pack("{s:{s:s, s:b, s:b, s:b, s:o, s:o, s:o, s:{s:o}}}", "Telemetry",
-                     "MetricsPrefix", config->metrics_prefix, "Disable", 0, "DisableHostname",
-                     config->metrics_disable_hostname, "FilterDefault",
-                     config->metrics_filter_default, "AllowedPrefixes", allowed, "BlockedPrefixes",
-                     blocked, "PrometheusRetentionTime",
-                     debug_duration(config->prometheus_retention_ns), "PrometheusOpts",
-                     "Expiration", debug_duration(config->prometheus_retention_ns));
+    return json_pack("{s:{s:b, s:b, s:o, s:o, s:{s:o}}}", "Telemetry", "Disable", 0,
+                     "DisableHostname", config->metrics_disable_hostname, "AllowedPrefixes",
+                     allowed, "BlockedPrefixes", blocked, "PrometheusOpts", "Expiration",
+                     debug_duration(config->prometheus_retention_ns));
 }
 
 /* Reports the security settings as they were at startup. As in Consul, secrets are shown as
@@ -182,9 +162,8 @@ static json_t *debug_security(const struct config *config)
     debug_addresses(addresses, "tcp",
                     config->https_address != NULL ? config->https_address : config->client_addr,
                     config->https_port);
-    return json_pack("{s:b, s:i, s:o, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b, s:b}",
-                     "AutoEncryptAllowTLS", config->auto_encrypt.allow_tls, "HTTPSPort",
-                     config->https_port, "HTTPSAddrs", addresses, "ACLDefaultPolicy",
+    return json_pack("{s:i, s:o, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b, s:b}",
+                     "HTTPSPort", config->https_port, "HTTPSAddrs", addresses, "ACLDefaultPolicy",
                      config->acl.allow ? "allow" : "deny", "ACLMasterToken", "hidden", "EncryptKey",
                      "hidden", "KeyFile", "hidden", "CAFile", debug_text(rpc->ca_file), "CertFile",
                      debug_text(rpc->cert_file), "VerifyIncoming",
@@ -229,6 +208,7 @@ void v1_agent_put_config(struct buffer *out, const struct v1 *v1)
     for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++) {
         out->failed = out->failed || json_object_update_new(debug, parts[i]) != 0;
     }
+    out->failed = out->failed || config_report(v1->config, debug) != 0;
     char *text = json_dumps(debug, JSON_COMPACT | JSON_SORT_KEYS);
 
     if (text == NULL) {

@@ -15,7 +15,7 @@ from test_acl import MASTER, lookup, put, settings, status
 from test_tls import KEY, Authority, https
 
 with open(os.path.join(ROOT, "server", "config", "config_keys.c"), encoding="utf-8") as source:
-    KEYS = re.findall(r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+),', source.read().partition("config_key_count")[0])
+    KEYS = re.findall(r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)', source.read().partition("config_key_count")[0])
 
 # A reload applies these keys, which do not control access. Other tests check their effect.
 NOT_SECURITY = (r"services?|checks?|watches|recursors|log_level|dns_config\..*|limits\..*|raft_snapshot_.*|raft_trailing_logs"

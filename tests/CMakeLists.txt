@@ -37,7 +37,7 @@ foreach(path IN LISTS UNIT_TESTS)
   # Tests that wait on sockets can time out on a busy machine. tests/tally.py retries a failed test
   # once, but only if it has this label.
   file(STRINGS ${source} sockets LIMIT_COUNT 1
-       REGEX "uv_run|<sys/socket.h>|(http|agent|records|replica|tls)_(fixture|client)[.]h|dns_recursors[.]h")
+       REGEX "uv_run|<sys/socket.h>|(http|agent|records|relay|replica|tls)_(fixture|client)[.]h|dns_recursors[.]h")
   if(sockets)
     set_tests_properties(${name} PROPERTIES LABELS sockets)
   endif()

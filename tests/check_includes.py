@@ -42,7 +42,7 @@ MODULES = (
     ("server/gossip/core", "gossip.h gossip_message.h keyring.h", BASE),
     ("server/gossip", "membership.h pool.h events.h wan.h", BASE + " server/net server/gossip/core"),
     ("server/consul/bridge", "bridge.h", BASE + " server/net server/state server/json server/consul/records server/gossip/events.h"),
-    ("server/forward", "upstream.h router.h", BASE + " server/net server/consul/bridge"),
+    ("server/forward", "upstream.h router.h blocking_query.h", BASE + " server/net server/consul/bridge"),
     ("server/check", "probe.h script.h", BASE + " server/net"),
     ("server/replica", "replica.h", BASE + " raft session server/net server/state server/snapshot server/gossip"),
     ("server/reconcile", "reconcile.h reconcile_rules.h", BASE + " server/state server/gossip server/replica"),
@@ -57,7 +57,7 @@ MODULES = (
     ("server/mirror", "mirror.h mirror_queue.h dns_feed.h remote_dns.h",
      BASE + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h server/forward server/query/query_fetch.h"),
     ("server/sync", "*",
-     BASE + " server/state server/config/config.h server/forward/upstream.h server/replica server/agent server/http"
+     BASE + " server/state server/config/config.h server/forward server/replica server/agent server/http"
      " server/acl_replication/acl_lookup.h"),
     ("server/consul/snapshot", "consul_state.h", BASE + " server/snapshot/archive.h server/json server/consul/records server/query/query.h"),
     ("server/consul/rpc", "rpc.h", BASE + " server/net server/consul/records server/http"),

@@ -2,8 +2,6 @@
 
 #include "server/acl_replication/acl_replicator.h"
 
-#include <inttypes.h>
-
 #include "kv/catalog/query.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
@@ -52,15 +50,11 @@ static void watch_start(struct acl_replicator *replication, size_t slot, const c
 {
     struct replication_watch *watch = &replication->watches[slot];
     const struct acl_fetch_options *server = &replication->options.fetch;
-    char text[128];
-
-    (void)snprintf(text, sizeof(text), "%s&index=%" PRIu64 "&wait=%" PRIu64 "ms", target, index,
-                   wait_ms);
     const struct upstream_request request = {.method = "GET",
-                                             .target = slice_from_text(text),
+                                             .target = slice_from_text(target),
                                              .token = slice_from_text(token),
-                                             .answer_ms =
-                                                 wait_ms + wait_ms / 16 + UPSTREAM_ANSWER_MS,
+                                             .index = index,
+                                             .wait_ms = wait_ms,
                                              .once = true};
 
     watch->replication = replication;

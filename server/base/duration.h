@@ -27,4 +27,18 @@ static inline uint64_t duration_since_ms(uint64_t then_ms, uint64_t now_ms)
     return now_ms > then_ms ? now_ms - then_ms : 0;
 }
 
+/* Returns the milliseconds from `now_ms` to `due_ms`, or 0 if `due_ms` has passed. The current time
+ * is the last argument of both functions, and tests/run.sh checks that. */
+static inline uint64_t duration_until_ms(uint64_t due_ms, uint64_t now_ms)
+{
+    return due_ms > now_ms ? due_ms - now_ms : 0;
+}
+
+/* Returns the most jitter that a server adds to the ?wait of a blocking query. Proconsul uses
+ * Consul's fraction (JitterFraction). */
+static inline uint64_t duration_wait_jitter_ms(uint64_t wait_ms)
+{
+    return wait_ms / 16;
+}
+
 #endif

@@ -42,6 +42,8 @@ enum {
      * fails, even if rpc_hold_timeout is shorter. Clients repeat a blocking query as soon as it
      * ends, so failing at once would put them in a busy loop. */
     UPSTREAM_HOLD_MS_MIN = 1000,
+    /* A blocking query times out this long after the latest time at which the server responds. */
+    UPSTREAM_WAIT_MARGIN_MS = 5000,
 };
 
 /* Why a request to another datacenter fails. The first two are Consul's texts. */
@@ -170,8 +172,12 @@ struct upstream_request {
     /* ACL token secret, which must be a valid header value. Empty for no token. */
     struct slice token;
     struct slice body;
-    /* Timeout for the response, or 0 for UPSTREAM_ANSWER_MS. For a blocking query, use its ?wait
-     * plus one sixteenth plus a few seconds. */
+    /* If both are set, the request is a blocking query that waits for up to `wait_ms` for a result
+     * newer than `index`. upstream_call adds ?index and ?wait to the target, and derives the
+     * timeout from `wait_ms`. */
+    uint64_t index;
+    uint64_t wait_ms;
+    /* Timeout for the response to any other request, or 0 for UPSTREAM_ANSWER_MS. */
     uint64_t answer_ms;
     /* Maximum size of the response. The call fails if the response is larger. 0 selects
      * UPSTREAM_ANSWER_BYTES_MAX. */

@@ -1,8 +1,10 @@
 /* Composes the agent's own requests, and collects and parses their responses. */
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/forward/upstream_internal.h"
 #include "server/net/http_response.h"
 
@@ -108,29 +110,51 @@ static void call_on_timer(uv_timer_t *timer)
     call_fail(timer->data, "timed out waiting for the server's response");
 }
 
+static bool request_blocks(const struct upstream_request *request)
+{
+    return request->index > 0 && request->wait_ms > 0;
+}
+
+static uint64_t request_timeout_ms(const struct upstream_request *request)
+{
+    if (request_blocks(request)) {
+        return request->wait_ms + duration_wait_jitter_ms(request->wait_ms) +
+               UPSTREAM_WAIT_MARGIN_MS;
+    }
+    return request->answer_ms == 0 ? UPSTREAM_ANSWER_MS : request->answer_ms;
+}
+
+static void request_put_target(struct buffer *out, const struct upstream_request *request)
+{
+    buffer_append_slice(out, request->target);
+    if (request_blocks(request)) {
+        const bool has_query = memchr(request->target.data, '?', request->target.size) != NULL;
+
+        buffer_printf(out, "%cindex=%" PRIu64 "&wait=%" PRIu64 "ms", has_query ? '&' : '?',
+                      request->index, request->wait_ms);
+    }
+}
+
 struct upstream_call *upstream_call(struct upstream *upstream,
                                     const struct upstream_request *request, upstream_done done,
                                     void *context)
 {
     static const unsigned char localhost[4] = {127, 0, 0, 1};
     const bool reads = strcmp(request->method, "GET") == 0;
-    /* A request to another datacenter must fail at once during an outage, unless it blocks. */
-    const bool waits = reads && request->answer_ms > 0 &&
-                       (!upstream_is_remote(upstream) ||
-                        memmem(request->target.data, request->target.size, "index=", 6) != NULL);
     const struct upstream_terms terms = {.client = localhost,
                                          .client_bytes = sizeof(localhost),
                                          .repeatable =
                                              !request->once && (reads || request->repeatable),
-                                         .waits = waits};
+                                         .waits = request_blocks(request)};
     struct upstream_call *call = calloc(1, sizeof(*call));
     struct buffer bytes = {0};
 
     if (call == NULL) {
         return NULL;
     }
-    buffer_printf(&bytes, "%s %.*s HTTP/1.1\r\nHost: consul\r\nContent-Length: %zu\r\n",
-                  request->method, (int)request->target.size, request->target.data,
+    buffer_printf(&bytes, "%s ", request->method);
+    request_put_target(&bytes, request);
+    buffer_printf(&bytes, " HTTP/1.1\r\nHost: consul\r\nContent-Length: %zu\r\n",
                   request->body.size);
     if (request->token.size > 0) {
         buffer_printf(&bytes, "X-Consul-Token: %.*s\r\n", (int)request->token.size,
@@ -154,7 +178,6 @@ struct upstream_call *upstream_call(struct upstream *upstream,
         upstream_cancel(call);
         return NULL;
     }
-    (void)uv_timer_start(&call->timer, call_on_timer,
-                         request->answer_ms == 0 ? UPSTREAM_ANSWER_MS : request->answer_ms, 0);
+    (void)uv_timer_start(&call->timer, call_on_timer, request_timeout_ms(request), 0);
     return call;
 }

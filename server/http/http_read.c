@@ -24,7 +24,7 @@ enum {
     WAIT_DEFAULT_MS = 5 * 60 * 1000,
     /* Maximum wait time of a blocking query. A longer ?wait is reduced to this. */
     WAIT_MS_MAX = 10 * 60 * 1000,
-    WAIT_JITTER_FRACTION = 16, /* Up to one sixteenth of the wait time is added as jitter. */
+
     BODY_KEEP_BYTES = 1024 * 1024,
 };
 
@@ -159,7 +159,7 @@ uint64_t http_wait_ms(struct http_request *request)
     /* A blocking query from a Consul agent's RPC call gets only half of the usual jitter. Consul
      * agents from 1.14 on time out as soon as the wait time plus the full jitter has passed, so the
      * response must come earlier. */
-    const uint64_t most_ms = wait_ms / WAIT_JITTER_FRACTION / (http_is_call(request) ? 2 : 1);
+    const uint64_t most_ms = duration_wait_jitter_ms(wait_ms) / (http_is_call(request) ? 2 : 1);
 
     return wait_ms + http_random(request->conn->http) % (most_ms + 1);
 }

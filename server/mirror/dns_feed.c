@@ -21,9 +21,7 @@
 enum {
     /* The ?wait= time of the blocking queries that keep the cached DNS data up to date. If the
      * queried server loses its leader, the agent finds out only when this wait ends. */
-    WAIT_S = 60,
-    /* timeout of such a query; the server adds up to 1/16 of jitter to the wait */
-    ANSWER_MS = WAIT_S * 1000 * 17 / 16 + 5000,
+    WAIT_MS = 60 * 1000,
     /* delay before changed DNS data is saved to disk, so that changes are saved together */
     SAVE_MS = 2000,
     /* A blocking query to another datacenter fails at most this long after the link has failed. */
@@ -78,7 +76,7 @@ void dns_feed_turn(struct dns_feed *feed)
         const bool current =
             feed->options.datacenter != NULL && dns_feed_fresh_ms(feed) == DNS_FRESH_NOW;
 
-        (void)uv_timer_start(&feed->timer, feed_on_timer, duration_since_ms(now_ms, next_ms), 0);
+        (void)uv_timer_start(&feed->timer, feed_on_timer, duration_until_ms(next_ms, now_ms), 0);
         /* The start of an outage is saved too, because the age of the data counts from there. */
         feed->unsaved = feed->unsaved || feed->version != mirror_version(feed->mirror) ||
                         (feed->current && !current);
@@ -219,13 +217,13 @@ static bool fetch_failover(struct feed_fetch *fetch, const struct mirror_fetch *
                                                 .store = agent->store,
                                                 .replica = agent->replica,
                                                 .router = agent->router};
-    const struct query_fetch_request want = {
-        .key = what->name,
-        .token = acl_secret_for(&agent->config->acl, ACL_USE_DNS),
-        .index = what->index,
-        .wait_ms = (uint64_t)WAIT_S * 1000,
-        .answer_ms = what->index != 0 ? ANSWER_MS : what->answer_ms,
-        .stale = what->stale};
+    const struct query_fetch_request want = {.key = what->name,
+                                             .token =
+                                                 acl_secret_for(&agent->config->acl, ACL_USE_DNS),
+                                             .index = what->index,
+                                             .wait_ms = WAIT_MS,
+                                             .answer_ms = what->answer_ms,
+                                             .stale = what->stale};
 
     fetch->query = query_fetch_start(&options, &want, fetch_on_answer, fetch);
     return fetch->query != NULL;
@@ -239,6 +237,8 @@ static bool feed_send(void *context, unsigned place, const struct mirror_fetch *
     struct feed_fetch *fetch = &feed->fetches[place];
     struct buffer target = {0};
     struct upstream_request request = {.method = "GET",
+                                       .index = what->index,
+                                       .wait_ms = WAIT_MS,
                                        .answer_ms = what->answer_ms,
                                        .answer_bytes_max = STORE_BYTES,
                                        .repeatable = true};
@@ -254,14 +254,11 @@ static bool feed_send(void *context, unsigned place, const struct mirror_fetch *
     if (what->kind != DNS_MIRROR_ADDRESS) {
         fetch_put_name(&target, what->name);
     }
-    if (what->index != 0) {
-        buffer_printf(&target, "?index=%llu&wait=%ds", (unsigned long long)what->index, WAIT_S);
-        request.answer_ms = ANSWER_MS;
-    } else if (what->stale) {
+    if (what->stale) {
         buffer_append_text(&target, "?stale");
     }
     if (what->kind == DNS_MIRROR_QUERY && at_home) {
-        buffer_append_text(&target, what->index != 0 || what->stale ? "&agent=" : "?agent=");
+        buffer_append_text(&target, what->stale ? "&agent=" : "?agent=");
         fetch_put_name(&target, slice_from_text(feed->options.agent.config->node_name));
     }
     fetch->call = fetch_send(fetch, &request, &target, at_home);

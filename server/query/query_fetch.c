@@ -2,7 +2,6 @@
 
 #include "server/query/query_fetch.h"
 
-#include <inttypes.h>
 #include <stdlib.h>
 
 #include "kv/catalog/primary.h"
@@ -92,6 +91,8 @@ static void fetch_send(struct query_fetch *fetch, const struct query_fetch_optio
 {
     struct upstream_request request = {.method = "GET",
                                        .token = query_run_token(run, want->token),
+                                       .index = want->index,
+                                       .wait_ms = want->wait_ms,
                                        .answer_ms = want->answer_ms,
                                        .answer_bytes_max = FETCH_ANSWER_BYTES_MAX,
                                        .repeatable = true};
@@ -101,8 +102,7 @@ static void fetch_send(struct query_fetch *fetch, const struct query_fetch_optio
     query_result_put_head(&fetch->result, &(struct query_result){.datacenter = datacenter});
     buffer_append_text(&target, "/v1/internal/service/");
     http_path_escape(&target, run->query.service);
-    buffer_printf(&target, "?index=%" PRIu64 "&wait=%" PRIu64 "ms%s", want->index, want->wait_ms,
-                  want->stale ? "&stale" : "");
+    buffer_append_text(&target, want->stale ? "?stale" : "");
     request.target = buffer_slice(&target);
     if (!target.failed && !fetch->query.failed) {
         fetch->call = router_call(options->router, datacenter, &request, fetch_on_answer, fetch);

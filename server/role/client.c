@@ -289,6 +289,7 @@ static void client_tick(void *context, uint64_t elapsed_ms)
 
     upstream_tick(client->upstream);
     client_catalog_tick(&client->catalog);
+    client_ties_tick(&client->ties);
     client_dns_tick(client->dns);
     client_certificate_turn(&client->certificate, upstream_server_name(client->upstream) != NULL);
     if (elapsed_ms >= CLIENT_PAUSE_MS && elapsed_ms > client->paused_ms) {

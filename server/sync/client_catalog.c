@@ -4,7 +4,6 @@
 #include "server/sync/client_catalog.h"
 
 #include <assert.h>
-#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,7 +18,6 @@ enum {
     CLIENT_HTTP_REFUSED = 409,
     /* ?wait= of the blocking query (the "watch") for this node's catalog records */
     CLIENT_WATCH_MS = 5 * 60 * 1000,
-    CLIENT_WATCH_AGAIN_MS = 1000, /* delay before the watch's next query after a failed one */
     /* delay before the watch's next query after this node's records changed */
     CLIENT_WATCH_CHANGED_MS = 500,
     /* A "repair" is the agent undoing someone else's change to this node's records. After this many
@@ -28,16 +26,9 @@ enum {
     CLIENT_WATCH_REPAIRS = 3,
     /* longest delay before the watch's next query after repeated repairs */
     CLIENT_WATCH_REST_MS = 60 * 1000,
-    /* The threshold for "quick". A response to the watch's query is quick if it arrives within this
-     * time. A repair follows the previous one quickly if it comes within this time plus twice the
-     * current delay. */
+    /* A repair follows the previous one quickly if it comes within this time plus twice the current
+     * delay. */
     CLIENT_WATCH_SOON_MS = 3000,
-    /* After this many quick responses in a row that show no change to this node, the watch waits
-     * before its next query. */
-    CLIENT_WATCH_TRIES = 4,
-    /* That wait is CLIENT_WATCH_AGAIN_MS plus this many times the last response time, so that a
-     * slow server is polled less often. */
-    CLIENT_WATCH_SHARE = 10,
     /* After a catalog write, the agent compares its records with the catalog again even if the
      * watch shows no change, in case someone undid the write at once. This is the most such
      * comparisons in a row. */
@@ -194,20 +185,6 @@ static void client_fetch(void *context, struct slice node, bool stale,
 
 /* --- watching for changes --- */
 
-static void client_watch(struct client_catalog *catalog);
-
-static void client_on_again(uv_timer_t *timer);
-
-/* Sends the next query for this node's catalog records after `delay_ms`. That query uses index 0
- * and so does not block, because the old index would be meaningless if the cluster were rebuilt in
- * the meantime. */
-static void client_watch_after(struct client_catalog *catalog, uint64_t delay_ms)
-{
-    catalog->watched_index = 0;
-    catalog->unchanged = 0;
-    (void)uv_timer_start(&catalog->again, client_on_again, delay_ms, 0);
-}
-
 static uint64_t client_streak_rest_ms(unsigned streak)
 {
     uint64_t rest_ms = CLIENT_WATCH_CHANGED_MS;
@@ -242,9 +219,10 @@ static uint64_t client_rest_ms(struct client_catalog *catalog, uint64_t now_ms)
  * the agent compare its local records with the catalog now, and again after the query's next
  * response. If no server can be reached, the comparison becomes overdue, and the agent then marks
  * itself as unsynced in gossip. */
-static void client_watch_lost(struct client_catalog *catalog)
+static void client_watch_lost(void *context)
 {
-    catalog->watched_index = 0;
+    struct client_catalog *catalog = context;
+
     catalog->watched_hash = 0;
     agent_catalog_changed(catalog->watcher);
 }
@@ -252,103 +230,57 @@ static void client_watch_lost(struct client_catalog *catalog)
 static void client_on_watched(void *context, const struct upstream_answer *answer)
 {
     struct client_catalog *catalog = context;
-    const uint64_t now_ms = uv_now(catalog->again.loop);
-    const uint64_t waited_ms = duration_since_ms(catalog->begun_ms, now_ms);
+    const uint64_t sent_index = catalog->watch.sent_index;
 
-    catalog->watch = NULL;
     if (answer->status != 200) {
         client_watch_lost(catalog);
-        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS);
         return;
     }
     /* The response's index advances when any node changes, so compare a hash of the body to see
      * whether this node's records changed. If ACLs denied our last write, treat a new index as a
      * change too, because the ACLs may now allow the write. */
     const uint64_t hash = hash_slice(HASH_INITIAL, answer->body);
-    const bool changed =
-        hash != catalog->watched_hash ||
-        (catalog->denied && catalog->watched_index != 0 && answer->index != catalog->watched_index);
+    const bool changed = hash != catalog->watched_hash ||
+                         (catalog->denied && sent_index != 0 && answer->index != sent_index);
 
     catalog->rechecks = changed && hash == catalog->last_hash ? catalog->rechecks + 1 : 0;
     catalog->last_hash = hash;
     catalog->watched_hash = hash;
-    catalog->watched_index = answer->index;
     if (changed) {
         agent_catalog_changed(catalog->watcher);
-        client_watch_after(catalog, client_rest_ms(catalog, now_ms));
-        return;
-    }
-    /* This node's records are unchanged. The server blocks a query only if its index is still
-     * current on arrival, and changes to any node advance the index. In a busy cluster, every query
-     * may therefore return at once. After several quick responses in a row, wait before the next
-     * query to limit the load on the server. */
-    catalog->unchanged = waited_ms < CLIENT_WATCH_SOON_MS ? catalog->unchanged + 1 : 0;
-    if (catalog->unchanged < CLIENT_WATCH_TRIES) {
-        client_watch(catalog);
+        blocking_query_restart(&catalog->watch, client_rest_ms(catalog, uv_now(catalog->loop)));
     } else {
-        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS + CLIENT_WATCH_SHARE * waited_ms);
+        blocking_query_throttle(&catalog->watch);
     }
 }
 
-/* Returns a hash of the name of the server that this agent currently sends its requests to, or 0 if
- * there is none. */
-static uint64_t client_server(const struct client_catalog *catalog)
+static struct slice client_watch_prepare(void *context, struct buffer *target)
 {
-    const char *name = upstream_server_name(catalog->upstream);
+    const struct client_catalog *catalog = context;
 
-    return name == NULL ? 0 : hash_slice(HASH_INITIAL, slice_from_text(name));
-}
-
-static void client_on_again(uv_timer_t *timer)
-{
-    client_watch(timer->data);
-}
-
-void client_catalog_tick(struct client_catalog *catalog)
-{
-    if (catalog->watch != NULL && client_server(catalog) != catalog->watched_server) {
-        upstream_cancel(catalog->watch);
-        catalog->watch = NULL;
-        client_watch_lost(catalog);
-        client_watch(catalog);
-    }
-}
-
-static void client_watch(struct client_catalog *catalog)
-{
-    struct buffer target = {0};
-
-    catalog->watched_server = client_server(catalog);
-    if (catalog->watched_server == 0) {
-        client_watch_lost(catalog);
-    }
-    catalog->begun_ms = uv_now(catalog->again.loop);
     /* Only the first page is watched. The periodic comparison covers the rest of a large node. */
-    client_put_target(&target, slice_from_text(catalog->watched), SLICE_EMPTY);
-    buffer_printf(&target, "&index=%" PRIu64 "&wait=%dms", catalog->watched_index, CLIENT_WATCH_MS);
-    if (!target.failed) {
-        const struct upstream_request request = {
-            .method = "GET",
-            .target = buffer_slice(&target),
-            .token = acl_secret_for(catalog->acl, ACL_USE_AGENT),
-            .answer_ms = CLIENT_WATCH_MS + CLIENT_WATCH_MS / 8 + UPSTREAM_ANSWER_MS,
-            .once = true};
-
-        catalog->watch = upstream_call(catalog->upstream, &request, client_on_watched, catalog);
-    }
-    buffer_deinit(&target);
-    if (catalog->watch == NULL) { /* out of memory */
-        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS);
-    } else {
-        (void)uv_timer_stop(&catalog->again);
-    }
+    client_put_target(target, slice_from_text(catalog->watched), SLICE_EMPTY);
+    return acl_secret_for(catalog->acl, ACL_USE_AGENT);
 }
 
 void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node)
 {
+    const struct blocking_query_options options = {.loop = catalog->loop,
+                                                   .upstream = catalog->upstream,
+                                                   .wait_ms = CLIENT_WATCH_MS,
+                                                   .context = catalog,
+                                                   .prepare = client_watch_prepare,
+                                                   .on_response = client_on_watched,
+                                                   .on_interrupted = client_watch_lost};
+
     catalog->watcher = agent;
     catalog->watched = node;
-    client_watch(catalog);
+    blocking_query_start(&catalog->watch, &options);
+}
+
+void client_catalog_tick(struct client_catalog *catalog)
+{
+    blocking_query_tick(&catalog->watch);
 }
 
 /* --- writes --- */
@@ -475,13 +407,12 @@ void client_catalog_init(struct client_catalog *catalog, uv_loop_t *loop, struct
                          const struct acl_settings *acl)
 {
     memset(catalog, 0, sizeof(*catalog));
+    catalog->loop = loop;
     catalog->upstream = upstream;
     catalog->acl = acl;
     LIST_INIT(&catalog->reads);
     (void)uv_timer_init(loop, &catalog->unsent); /* cannot fail */
-    (void)uv_timer_init(loop, &catalog->again);
     catalog->unsent.data = catalog;
-    catalog->again.data = catalog;
 }
 
 struct agent_catalog client_catalog_of(struct client_catalog *catalog)
@@ -504,10 +435,7 @@ void client_catalog_deinit(struct client_catalog *catalog)
         client_read_end(read, "the agent is shutting down");
     }
     client_fail_writes(catalog, true, "the agent is shutting down");
-    if (catalog->watch != NULL) {
-        upstream_cancel(catalog->watch);
-    }
+    blocking_query_stop(&catalog->watch);
     uv_close((uv_handle_t *)&catalog->unsent, NULL);
-    uv_close((uv_handle_t *)&catalog->again, NULL);
     catalog->upstream = NULL;
 }

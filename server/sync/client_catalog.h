@@ -8,7 +8,7 @@
 #include <uv.h>
 
 #include "server/agent/agent.h"
-#include "server/forward/upstream.h"
+#include "server/forward/blocking_query.h"
 
 /* A catalog write in progress. */
 struct client_write {
@@ -19,18 +19,17 @@ struct client_write {
 };
 
 struct client_catalog {
+    uv_loop_t *loop;
     struct upstream *upstream;
     const struct acl_settings *acl;
     char failure[256]; /* why the last write failed */
     struct client_write writes[AGENT_PROPOSALS_MAX];
     LIST_HEAD(, client_read) reads;
-    /* The pending blocking query that waits for changes to this node's catalog records, or NULL.
-     * The fields from here to `repair_streak` belong to this "watch". */
-    struct upstream_call *watch;
+    /* The blocking query that waits for changes to this node's catalog records. The fields from
+     * here to `repair_streak` belong to this "watch". */
+    struct blocking_query watch;
     struct agent *watcher; /* the agent to notify; NULL before client_catalog_watch */
     const char *watched;   /* name of the watched node */
-    /* ?index= of the watch's next query; 0 makes the query return immediately */
-    uint64_t watched_index;
     /* Hash of this node's records in the watch's last response, used to detect a change. Setting it
      * to 0 makes the next response count as a change. */
     uint64_t watched_hash;
@@ -39,13 +38,7 @@ struct client_catalog {
     /* Number of consecutive responses that were treated as a change although their content was the
      * same as before. */
     unsigned rechecks;
-    /* hash of the name of the server to which the blocking query was sent, or 0 */
-    uint64_t watched_server;
-    /* consecutive responses that came quickly and showed no change to this node */
-    unsigned unchanged;
-    bool denied;       /* ACLs denied the agent's last catalog write. */
-    uv_timer_t again;  /* sends the watch's next query after a pause */
-    uint64_t begun_ms; /* when the blocking query was sent */
+    bool denied; /* ACLs denied the agent's last catalog write. */
     /* How often the agent has had to undo someone else's changes to this node's records
      * (agent_repairs), as of the last change that the watch saw. */
     uint64_t repairs;

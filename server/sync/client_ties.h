@@ -10,17 +10,14 @@
 
 #include "server/agent/agent.h"
 #include "server/config/config.h"
-#include "server/forward/upstream.h"
+#include "server/forward/blocking_query.h"
 
 /* State of the blocking query for this node's ties. A zeroed struct means that client_ties_start
  * has not been called, and the other functions then do nothing. */
 struct client_ties {
     struct agent *agent;
-    struct upstream *upstream;
     const struct config *config;
-    struct upstream_call *call; /* the query in progress, or NULL */
-    uv_timer_t timer;           /* fires when the next query is due */
-    uint64_t index; /* ?index= for the next query, from the last response; 0 if it must not block */
+    struct blocking_query query;
 };
 
 /* Starts a blocking query that follows which of this node's services are tied to a Patroni cluster,
@@ -31,6 +28,9 @@ void client_ties_start(struct client_ties *ties, uv_loop_t *loop, struct agent *
 /* Replaces the pending blocking query with one that returns the node's current ties at once. Call
  * it after a reconnection or a change of the ACL token. */
 void client_ties_refresh(struct client_ties *ties);
+/* Moves the query to the current server if the agent has switched. Call it about once per
+ * second. */
+void client_ties_tick(struct client_ties *ties);
 /* Cancels the query. Call it before the agent and the upstream are freed. `ties` must stay valid
  * until the event loop has run once more. */
 void client_ties_stop(struct client_ties *ties);

@@ -126,7 +126,6 @@ void query_mirror_failover(struct http_request *request)
                                              .index = http_wait_index(request),
                                              .wait_ms =
                                                  wait_ms * 7 / 8, /* The other side adds jitter. */
-                                             .answer_ms = wait_ms + UPSTREAM_ANSWER_MS,
                                              .stale = http_has_param(request, "stale")};
 
     request->state = query_fetch_start(&options, &want, failover_on_answer, request);

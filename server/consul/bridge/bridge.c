@@ -6,6 +6,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "server/base/duration.h"
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/net/port.h"
 
@@ -50,10 +51,10 @@ static void bridge_progress(struct bridge *bridge)
 {
     const uint64_t wait_ms = bridge->call.wait_ms;
 
-    /* Consul adds up to a sixteenth to the wait. */
     bridge->deadline_ms =
         uv_now(bridge->target.loop) +
-        (bridge->socket != NULL ? BRIDGE_SNAPSHOT_MS : BRIDGE_REPLY_MS + wait_ms + wait_ms / 16);
+        (bridge->socket != NULL ? BRIDGE_SNAPSHOT_MS
+                                : BRIDGE_REPLY_MS + wait_ms + duration_wait_jitter_ms(wait_ms));
     bridge_schedule(bridge, 0);
 }
 

@@ -4,15 +4,12 @@
 #include <stdlib.h>
 
 #include "server/consul/subscribe/subscribe_internal.h"
+#include "server/forward/blocking_query.h"
 
-enum {
-    REMOTE_WAIT_S = 60,
-    REMOTE_ANSWER_MS = REMOTE_WAIT_S * 1000 * 17 / 16 + 5000,
-};
+enum { REMOTE_WAIT_MS = 60 * 1000 };
 
 struct remote_watch {
-    struct router *router;
-    struct upstream_call *call;
+    struct blocking_query query;
     remote_watch_handler on_change;
     void *context;
     struct view *view; /* NULL before the first response. */
@@ -20,26 +17,22 @@ struct remote_watch {
     char datacenter[ROUTER_NAME_BYTES_MAX + 1];
 };
 
-static void watch_on_answer(void *context, const struct upstream_answer *answer);
-
-/* Returns false if memory runs out. */
-static bool watch_ask(struct remote_watch *watch)
+static struct slice watch_prepare(void *context, struct buffer *target)
 {
-    struct upstream_request request = {.method = "GET", .token = buffer_slice(&watch->token)};
-    struct buffer target = {0};
+    const struct remote_watch *watch = context;
 
-    buffer_append_slice(&target, buffer_slice(&watch->path));
-    if (watch->view != NULL) {
-        buffer_printf(&target, "?index=%llu&wait=%ds", (unsigned long long)watch->view->index,
-                      REMOTE_WAIT_S);
-        request.answer_ms = REMOTE_ANSWER_MS;
-    }
-    request.target = buffer_slice(&target);
-    watch->call = target.failed ? NULL
-                                : router_call(watch->router, slice_from_text(watch->datacenter),
-                                              &request, watch_on_answer, watch);
-    buffer_deinit(&target);
-    return watch->call != NULL;
+    buffer_append_slice(target, buffer_slice(&watch->path));
+    return buffer_slice(&watch->token);
+}
+
+static void watch_destroy(void *context)
+{
+    struct remote_watch *watch = context;
+
+    view_unref(watch->view);
+    buffer_deinit(&watch->path);
+    buffer_deinit(&watch->token);
+    free(watch);
 }
 
 static void watch_on_answer(void *context, const struct upstream_answer *answer)
@@ -48,16 +41,14 @@ static void watch_on_answer(void *context, const struct upstream_answer *answer)
     char problem[256] = "the other datacenter sent an invalid response, or memory ran out";
     struct view *view;
 
-    watch->call = NULL;
     if (answer->status == 200 &&
         view_decode(answer->body, answer->index, watch->datacenter, watch->view, &view) == 0) {
         view_unref(watch->view);
         watch->view = view;
-        if (watch_ask(watch)) {
-            watch->on_change(watch->context, view, answer->body.size, NULL);
-            return;
-        }
-    } else if (answer->status != 200 && answer->body.size > 0) {
+        watch->on_change(watch->context, view, answer->body.size, NULL);
+        return;
+    }
+    if (answer->status != 200 && answer->body.size > 0) {
         const size_t size = answer->body.size < sizeof(problem) ? answer->body.size : 0;
 
         (void)slice_copy_text(slice_from(answer->body.data, size), problem, sizeof(problem));
@@ -74,7 +65,6 @@ struct remote_watch *remote_watch_new(const struct subscribe_options *options,
     if (watch == NULL) {
         return NULL;
     }
-    watch->router = options->router;
     watch->on_change = on_change;
     watch->context = context;
     /* A name that does not fit is no known datacenter's, and neither is the empty one. */
@@ -86,23 +76,26 @@ struct remote_watch *remote_watch_new(const struct subscribe_options *options,
     if (acl_secret_valid(request->token) && acl_may_travel(options->store, request->token)) {
         buffer_append_slice(&watch->token, request->token);
     }
-    if (watch->path.failed || watch->token.failed || !watch_ask(watch)) {
-        remote_watch_free(watch);
+    if (watch->path.failed || watch->token.failed) {
+        watch_destroy(watch);
         return NULL;
     }
+    const struct blocking_query_options query = {.loop = options->loop,
+                                                 .router = options->router,
+                                                 .datacenter = watch->datacenter,
+                                                 .wait_ms = REMOTE_WAIT_MS,
+                                                 .context = watch,
+                                                 .prepare = watch_prepare,
+                                                 .on_response = watch_on_answer,
+                                                 .on_stopped = watch_destroy};
+
+    blocking_query_start(&watch->query, &query);
     return watch;
 }
 
 void remote_watch_free(struct remote_watch *watch)
 {
-    if (watch == NULL) {
-        return;
+    if (watch != NULL) {
+        blocking_query_stop(&watch->query);
     }
-    if (watch->call != NULL) {
-        upstream_cancel(watch->call);
-    }
-    view_unref(watch->view);
-    buffer_deinit(&watch->path);
-    buffer_deinit(&watch->token);
-    free(watch);
 }

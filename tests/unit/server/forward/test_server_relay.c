@@ -633,9 +633,7 @@ static void test_the_agent_can_make_its_own_calls(void **state)
     const struct upstream_request requests[] = {
         {.method = "PUT", .target = SLICE_LITERAL("/v1/kv/a"), .body = SLICE_LITERAL("hello")},
         {.method = "GET", .target = SLICE_LITERAL("/v1/kv/a?raw")},
-        {.method = "GET",
-         .target = SLICE_LITERAL("/v1/kv/a?raw&index=5000&wait=60s"),
-         .answer_ms = 65000},
+        {.method = "GET", .target = SLICE_LITERAL("/v1/kv/a?raw"), .index = 5000, .wait_ms = 60000},
         {.method = "GET",
          .target = SLICE_LITERAL("/v1/kv/a?raw&index=9000&wait=60s"),
          .answer_ms = 100},

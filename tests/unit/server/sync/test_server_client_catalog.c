@@ -265,14 +265,19 @@ static bool is_repaired(struct fixture *fixture)
  * the loop until such a pause begins, and returns its length in milliseconds. */
 static uint64_t await_pause(struct fixture *fixture)
 {
-    turn_until(&fixture->http, fixture->catalog.watch == NULL);
-    return uv_timer_get_due_in(&fixture->catalog.again);
+    const struct blocking_query *watch = &fixture->catalog.watch;
+
+    turn_until(&fixture->http, watch->call == NULL && watch->index == 0);
+    return uv_timer_get_due_in(&watch->timer);
 }
 
 static void end_pause(struct fixture *fixture)
 {
-    if (fixture->catalog.watch == NULL) {
-        fixture->catalog.again.timer_cb(&fixture->catalog.again);
+    if (fixture->catalog.watch.call == NULL) {
+        uv_timer_t *timer = &fixture->catalog.watch.timer;
+
+        (void)uv_timer_stop(timer);
+        timer->timer_cb(timer);
     }
 }
 
@@ -281,7 +286,7 @@ static void end_pause(struct fixture *fixture)
 static bool watch_waits(struct fixture *fixture)
 {
     end_pause(fixture);
-    return fixture->catalog.watched_index != 0 && fixture->catalog.watched_hash != 0;
+    return fixture->catalog.watch.index != 0 && fixture->catalog.watched_hash != 0;
 }
 
 static void start_agent(struct fixture *fixture)
@@ -344,9 +349,9 @@ static void the_watch_starts_again_on_a_new_connection(void **state)
     start_agent(fixture);
     turns(&fixture->http, 50);
     end_pause(fixture);
-    upstream_cancel(fixture->catalog.watch);
-    fixture->catalog.watch = NULL;
-    fixture->catalog.watched_index = 1000000;
+    upstream_cancel(fixture->catalog.watch.call);
+    fixture->catalog.watch.call = NULL;
+    fixture->catalog.watch.index = 1000000;
     end_pause(fixture);
     turns(&fixture->http, 50);
     catalog_write(fixture, "node1", 1);

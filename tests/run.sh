@@ -90,9 +90,14 @@ check_format() {
     [ -n "$files" ] && $clang_format --dry-run -Werror $files
 }
 
-# Subtracting timestamps directly can wrap around; see duration_since_ms.
+# Subtracting timestamps directly can wrap around; see duration_since_ms. If its arguments are
+# swapped, that function always returns 0.
 check_ages() {
-    ! grep -rnE '\bnow_ms - \w+->' server | sed 's/^/FAIL use duration_since_ms: /' | grep .
+    ! {
+        grep -rnE '\bnow_ms - \w+->' server | sed 's/^/FAIL use duration_since_ms: /'
+        grep -rnE '\bduration_(since|until)_ms\((\w+(->|\.))*(\w*now\w*|uv_hrtime)\b' server |
+            sed 's/^/FAIL the current time must be the last argument: /'
+    } | grep .
 }
 
 # The compile commands are gcc's, so the options that only clang needs are added here.

@@ -186,19 +186,24 @@ static void query_tokens_look_up(const struct acl_replicator_options *options)
     store_read_end(&txn);
 }
 
+static uint64_t round_pause_ms(uint64_t took_ms, bool complete)
+{
+    if (!complete || took_ms > REPLICATION_PAUSE_MS_MAX) {
+        return REPLICATION_PAUSE_MS_MAX;
+    }
+    return took_ms < REPLICATION_PAUSE_MS_MIN ? REPLICATION_PAUSE_MS_MIN : took_ms;
+}
+
 static void round_on_done(void *context, const struct acl_fetch_result *result)
 {
     struct acl_replicator *replication = context;
     const uint64_t now_ms = uv_now(replication->options.loop);
-    const uint64_t took_ms = duration_since_ms(now_ms, replication->began_ms);
+    const uint64_t took_ms = duration_since_ms(replication->began_ms, now_ms);
 
     replication->fetch = NULL;
     replication->local_index = result->local_index;
     replication->due |= !result->complete || result->outdated;
-    replication->pause_end_ms =
-        now_ms + (!result->complete || took_ms > REPLICATION_PAUSE_MS_MAX ? REPLICATION_PAUSE_MS_MAX
-                  : took_ms < REPLICATION_PAUSE_MS_MIN                    ? REPLICATION_PAUSE_MS_MIN
-                                                                          : took_ms);
+    replication->pause_end_ms = now_ms + round_pause_ms(took_ms, result->complete);
     status_update(replication, result, now_ms);
     if (result->complete) {
         query_tokens_look_up(&replication->options);

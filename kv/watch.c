@@ -7,6 +7,8 @@
 #include <stdlib.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/hash_table.h"
+#include "kv/util/macros.h"
 
 /* A slot holds all waiters for one key, or for one key prefix, of a topic. A slot stays in the hash
  * table as long as it has waiters. When a key changes, the table is searched for the key itself and
@@ -17,8 +19,6 @@
  * called twice. watch_remove works on both the table and the list, so a callback may remove any
  * waiter. */
 
-enum { WATCH_BUCKETS_MIN = 64 }; /* Initial size of the hash table; must be a power of two. */
-
 /* A circular list of waiters, oldest first. */
 struct watch_list {
     struct watch *first;
@@ -28,8 +28,7 @@ struct watch_slot {
     /* The waiters for this key or prefix; never empty. It must be the first member, because
      * watch_remove casts a pointer to the list into a pointer to the slot. */
     struct watch_list list;
-    struct watch_slot *next; /* The next slot in the same bucket. */
-    uint64_t hash;
+    struct hash_link link;
     enum store_topic topic;
     bool prefix;
     size_t key_size;
@@ -52,9 +51,7 @@ struct watch_lengths {
 };
 
 struct watch_table {
-    struct watch_slot **buckets;
-    size_t bucket_count;
-    size_t slot_count;
+    struct hash_table slots;
     size_t watch_count; /* Includes the waiters in `waking`. */
     struct watch_lengths lengths[STORE_TOPIC_COUNT];
     struct watch_list waking; /* Waiters that have been woken but not yet called. */
@@ -105,10 +102,10 @@ static uint64_t watch_hash_begin(const struct watch_table *table)
     return HASH_INITIAL ^ (uint64_t)(uintptr_t)table;
 }
 
-static uint64_t watch_hash_end(uint64_t hash, enum store_topic topic, bool prefix)
+static uint32_t watch_hash_end(uint64_t hash, enum store_topic topic, bool prefix)
 {
     hash = (hash ^ (uint64_t)topic << 1 ^ (prefix ? 1 : 0)) * UINT64_C(0x9e3779b97f4a7c15);
-    return hash ^ hash >> 32;
+    return (uint32_t)(hash ^ hash >> 32);
 }
 
 /* --- prefix lengths --- */
@@ -169,53 +166,26 @@ static void watch_lengths_remove(struct watch_lengths *lengths, size_t size)
 
 /* --- slots --- */
 
-/* Returns the link that points to the matching slot, or the NULL link at the end of the bucket if
- * there is no such slot. */
-static struct watch_slot **watch_slot_find(struct watch_table *table, uint64_t hash,
-                                           enum store_topic topic, bool prefix, struct slice key)
+static struct watch_slot *watch_slot_find(const struct watch_table *table, uint32_t hash,
+                                          enum store_topic topic, bool prefix, struct slice key)
 {
-    struct watch_slot **link = &table->buckets[hash & (table->bucket_count - 1)];
+    for (struct hash_link *link = hash_table_find(&table->slots, hash); link != NULL;
+         link = hash_table_find_next(link)) {
+        struct watch_slot *slot = CONTAINER_OF(link, struct watch_slot, link);
 
-    while (*link != NULL) {
-        const struct watch_slot *slot = *link;
-        if (slot->hash == hash && slot->topic == topic && slot->prefix == prefix &&
+        if (slot->topic == topic && slot->prefix == prefix &&
             slice_equal(slice_from(slot->key, slot->key_size), key)) {
-            break;
-        }
-        link = &(*link)->next;
-    }
-    return link;
-}
-
-/* Doubles the number of buckets. If the allocation fails, the table still works, with longer
- * chains. */
-static void watch_table_grow(struct watch_table *table)
-{
-    const size_t bucket_count = table->bucket_count * 2;
-    struct watch_slot **buckets = calloc(bucket_count, sizeof(struct watch_slot *));
-
-    if (buckets == NULL) {
-        return;
-    }
-    for (size_t i = 0; i < table->bucket_count; i++) {
-        struct watch_slot *slot = table->buckets[i];
-        while (slot != NULL) {
-            struct watch_slot *next = slot->next;
-            struct watch_slot **bucket = &buckets[slot->hash & (bucket_count - 1)];
-            slot->next = *bucket;
-            *bucket = slot;
-            slot = next;
+            return slot;
         }
     }
-    free(table->buckets);
-    table->buckets = buckets;
-    table->bucket_count = bucket_count;
+    return NULL;
 }
 
-static struct watch_slot *watch_slot_new(struct watch_table *table, uint64_t hash,
+static struct watch_slot *watch_slot_new(struct watch_table *table, uint32_t hash,
                                          enum store_topic topic, bool prefix, struct slice key)
 {
-    struct watch_slot *slot = malloc(sizeof(*slot) + key.size);
+    struct watch_slot *slot =
+        hash_table_reserve(&table->slots) ? malloc(sizeof(*slot) + key.size) : NULL;
 
     if (slot == NULL) {
         return NULL;
@@ -224,35 +194,21 @@ static struct watch_slot *watch_slot_new(struct watch_table *table, uint64_t has
         free(slot);
         return NULL;
     }
-    *slot =
-        (struct watch_slot){.hash = hash, .topic = topic, .prefix = prefix, .key_size = key.size};
+    *slot = (struct watch_slot){.topic = topic, .prefix = prefix, .key_size = key.size};
     if (key.size > 0) {
         memcpy(slot->key, key.data, key.size);
     }
-    if (table->slot_count >= table->bucket_count) {
-        watch_table_grow(table);
-    }
-    struct watch_slot **bucket = &table->buckets[hash & (table->bucket_count - 1)];
-    slot->next = *bucket;
-    *bucket = slot;
-    table->slot_count++;
+    hash_table_insert(&table->slots, &slot->link, hash);
     return slot;
 }
 
 static void watch_slot_free(struct watch_table *table, struct watch_slot *slot)
 {
-    struct watch_slot **link = &table->buckets[slot->hash & (table->bucket_count - 1)];
-
     assert(slot->list.first == NULL);
-    while (*link != slot) {
-        assert(*link != NULL);
-        link = &(*link)->next;
-    }
-    *link = slot->next;
+    hash_table_remove(&table->slots, &slot->link);
     if (slot->prefix) {
         watch_lengths_remove(&table->lengths[slot->topic], slot->key_size);
     }
-    table->slot_count--;
     free(slot);
 }
 
@@ -265,12 +221,6 @@ int watch_table_new(struct watch_table **out)
     if (table == NULL) {
         return STORE_ENOMEM;
     }
-    table->bucket_count = WATCH_BUCKETS_MIN;
-    table->buckets = calloc(table->bucket_count, sizeof(struct watch_slot *));
-    if (table->buckets == NULL) {
-        free(table);
-        return STORE_ENOMEM;
-    }
     *out = table;
     return STORE_OK;
 }
@@ -281,11 +231,11 @@ void watch_table_free(struct watch_table *table)
         return;
     }
     assert(table->watch_count == 0);
-    assert(table->slot_count == 0);
+    assert(table->slots.count == 0);
     for (size_t i = 0; i < STORE_TOPIC_COUNT; i++) {
         free(table->lengths[i].items);
     }
-    free(table->buckets);
+    hash_table_deinit(&table->slots);
     free(table);
 }
 
@@ -299,12 +249,11 @@ size_t watch_table_count(const struct watch_table *table)
 static int watch_add(struct watch_table *table, struct watch *watch, enum store_topic topic,
                      bool prefix, struct slice key)
 {
-    uint64_t hash = watch_hash_begin(table);
+    const uint32_t hash = watch_hash_end(hash_slice(watch_hash_begin(table), key), topic, prefix);
 
     assert(watch->slot == NULL);
     assert(topic < STORE_TOPIC_COUNT);
-    hash = watch_hash_end(hash_bytes(hash, key.data, key.size), topic, prefix);
-    struct watch_slot *slot = *watch_slot_find(table, hash, topic, prefix, key);
+    struct watch_slot *slot = watch_slot_find(table, hash, topic, prefix, key);
     if (slot == NULL) {
         slot = watch_slot_new(table, hash, topic, prefix, key);
         if (slot == NULL) {
@@ -359,8 +308,9 @@ static void watch_slot_wake(struct watch_table *table, struct watch_slot *slot)
 static void watch_table_wake_slot(struct watch_table *table, uint64_t hash, enum store_topic topic,
                                   bool prefix, struct slice key)
 {
-    hash = watch_hash_end(hash, topic, prefix);
-    struct watch_slot *slot = *watch_slot_find(table, hash, topic, prefix, key);
+    struct watch_slot *slot =
+        watch_slot_find(table, watch_hash_end(hash, topic, prefix), topic, prefix, key);
+
     if (slot != NULL) {
         watch_slot_wake(table, slot);
     }
@@ -407,7 +357,7 @@ void watch_table_wake(struct watch_table *table, const struct store_txn *committ
     enum store_topic topic;
     struct slice key;
 
-    while (table->slot_count > 0 && store_changes_next(&it, &topic, &key)) {
+    while (table->slots.count > 0 && store_changes_next(&it, &topic, &key)) {
         watch_table_wake_key(table, topic, key);
     }
     watch_table_call(table);
@@ -415,14 +365,12 @@ void watch_table_wake(struct watch_table *table, const struct store_txn *committ
 
 void watch_table_wake_all(struct watch_table *table)
 {
-    for (size_t i = 0; i < table->bucket_count; i++) {
-        struct watch_slot *slot = table->buckets[i];
-        while (slot != NULL) {
-            struct watch_slot *next = slot->next;
-            watch_slot_wake(table, slot);
-            slot = next;
-        }
+    struct hash_link *link;
+    size_t position = 0;
+
+    while ((link = hash_table_first_from(&table->slots, &position)) != NULL) {
+        watch_slot_wake(table, CONTAINER_OF(link, struct watch_slot, link));
     }
-    assert(table->slot_count == 0);
+    assert(table->slots.count == 0);
     watch_table_call(table);
 }

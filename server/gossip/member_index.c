@@ -8,19 +8,20 @@
 #include <string.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
 
-enum { BUCKETS_MIN = 16 };
+enum { SHOWN_CAPACITY_MIN = 16 };
 
 /* --- hash tables --- */
 
-static uint64_t key_hash(const struct member *member, enum member_index_key key)
+static uint32_t key_hash(const struct member *member, enum member_index_key key)
 {
     const struct slice bytes[MEMBER_INDEX_KEYS] = {
         [MEMBER_INDEX_NAME] = slice_from_text(member->name),
         [MEMBER_INDEX_ID] = slice_from((const char *)member->id.bytes, UUID_BYTES),
         [MEMBER_INDEX_ADDRESS] = slice_from_text(member->address),
     };
-    const uint64_t hash = hash_slice(HASH_INITIAL, bytes[key]);
+    const uint32_t hash = (uint32_t)hash_slice(HASH_INITIAL, bytes[key]);
 
     return key == MEMBER_INDEX_ADDRESS ? hash ^ member->serf_port : hash;
 }
@@ -40,58 +41,57 @@ static bool key_equal(const struct member *a, const struct member *b, enum membe
     return false;
 }
 
-static struct entry **bucket_of(const struct member_index *member_index,
-                                const struct member *member, enum member_index_key key)
+static struct entry *entry_of(struct hash_link *link, enum member_index_key key)
 {
-    return &member_index->buckets[key_hash(member, key) & (member_index->bucket_count - 1)][key];
+    return link == NULL ? NULL : CONTAINER_OF(link - key, struct entry, links);
+}
+
+/* Returns the first entry whose key has the same hash as that of `like`, or NULL. */
+static struct entry *table_first(const struct member_index *member_index, const struct member *like,
+                                 enum member_index_key key)
+{
+    return entry_of(hash_table_find(&member_index->tables[key], key_hash(like, key)), key);
+}
+
+static struct entry *table_next(const struct entry *entry, enum member_index_key key)
+{
+    return entry_of(hash_table_find_next(&entry->links[key]), key);
 }
 
 static void table_link(struct member_index *member_index, struct entry *entry)
 {
     for (enum member_index_key key = 0; key < MEMBER_INDEX_KEYS; key++) {
-        struct entry **bucket = bucket_of(member_index, &entry->member, key);
-
-        entry->next[key] = *bucket;
-        *bucket = entry;
+        hash_table_insert(&member_index->tables[key], &entry->links[key],
+                          key_hash(&entry->member, key));
     }
 }
 
 static void table_unlink(struct member_index *member_index, struct entry *entry)
 {
     for (enum member_index_key key = 0; key < MEMBER_INDEX_KEYS; key++) {
-        struct entry **at = bucket_of(member_index, &entry->member, key);
-
-        while (*at != entry) {
-            at = &(*at)->next[key];
-        }
-        *at = entry->next[key];
+        hash_table_remove(&member_index->tables[key], &entry->links[key]);
     }
 }
 
 /* Ensures that there is capacity for one more entry. Returns false if memory runs out. */
 static bool table_grow(struct member_index *member_index)
 {
-    if (member_index->entry_count < member_index->bucket_count) {
-        return true;
-    }
-    const size_t count =
-        member_index->bucket_count == 0 ? BUCKETS_MIN : 2 * member_index->bucket_count;
-    struct entry *(*buckets)[MEMBER_INDEX_KEYS] = calloc(count, sizeof(*buckets));
-    struct entry *(*old)[MEMBER_INDEX_KEYS] = member_index->buckets;
-    const size_t old_count = member_index->bucket_count;
-
-    if (buckets == NULL) {
-        return false;
-    }
-    member_index->buckets = buckets;
-    member_index->bucket_count = count;
-    for (size_t i = 0; i < old_count; i++) {
-        for (struct entry *entry = old[i][MEMBER_INDEX_NAME], *next; entry != NULL; entry = next) {
-            next = entry->next[MEMBER_INDEX_NAME];
-            table_link(member_index, entry);
+    for (enum member_index_key key = 0; key < MEMBER_INDEX_KEYS; key++) {
+        if (!hash_table_reserve(&member_index->tables[key])) {
+            return false;
         }
     }
-    free(old);
+    if (member_index->tables[MEMBER_INDEX_NAME].count < member_index->shown_capacity) {
+        return true;
+    }
+    const size_t capacity = 2 * member_index->shown_capacity + SHOWN_CAPACITY_MIN;
+    struct entry **shown = realloc(member_index->shown, capacity * sizeof(struct entry *));
+
+    if (shown == NULL) {
+        return false;
+    }
+    member_index->shown = shown;
+    member_index->shown_capacity = capacity;
     return true;
 }
 
@@ -102,9 +102,9 @@ struct entry *member_index_find(const struct member_index *member_index, struct 
     if (!slice_copy_text(name, wanted.name, sizeof(wanted.name))) {
         return NULL;
     }
-    struct entry *entry = *bucket_of(member_index, &wanted, MEMBER_INDEX_NAME);
+    struct entry *entry = table_first(member_index, &wanted, MEMBER_INDEX_NAME);
     while (entry != NULL && !key_equal(&entry->member, &wanted, MEMBER_INDEX_NAME)) {
-        entry = entry->next[MEMBER_INDEX_NAME];
+        entry = table_next(entry, MEMBER_INDEX_NAME);
     }
     return entry;
 }
@@ -180,9 +180,9 @@ static bool is_replaced_by(const struct entry *entry, const struct entry *other)
 static bool is_hidden(const struct member_index *member_index, const struct entry *entry)
 {
     for (enum member_index_key key = MEMBER_INDEX_ID; key < MEMBER_INDEX_KEYS; key++) {
-        const struct entry *other = *bucket_of(member_index, &entry->member, key);
+        const struct entry *other = table_first(member_index, &entry->member, key);
 
-        for (; other != NULL; other = other->next[key]) {
+        for (; other != NULL; other = table_next(other, key)) {
             if (other != entry && key_equal(&other->member, &entry->member, key) &&
                 is_replaced_by(entry, other)) {
                 return true;
@@ -204,9 +204,9 @@ static void note_change(struct member_index *member_index, struct entry *entry)
 static void show_again(struct member_index *member_index, const struct member *like)
 {
     for (enum member_index_key key = MEMBER_INDEX_ID; key < MEMBER_INDEX_KEYS; key++) {
-        struct entry *entry = *bucket_of(member_index, like, key);
+        struct entry *entry = table_first(member_index, like, key);
 
-        for (; entry != NULL; entry = entry->next[key]) {
+        for (; entry != NULL; entry = table_next(entry, key)) {
             const bool hidden = entry->position == SIZE_MAX;
 
             if (!key_equal(&entry->member, like, key) || hidden == is_hidden(member_index, entry)) {
@@ -228,24 +228,12 @@ struct entry *member_index_add(struct member_index *member_index, struct slice n
 {
     struct entry *entry = calloc(1, sizeof(*entry));
 
-    if (member_index->entry_count == member_index->shown_capacity) {
-        const size_t capacity =
-            member_index->shown_capacity + BUCKETS_MIN + member_index->entry_count;
-        struct entry **shown = realloc(member_index->shown, capacity * sizeof(struct entry *));
-
-        if (shown != NULL) {
-            member_index->shown = shown;
-            member_index->shown_capacity = capacity;
-        }
-    }
-    if (entry == NULL || member_index->entry_count == member_index->shown_capacity ||
-        !table_grow(member_index) ||
+    if (entry == NULL || !table_grow(member_index) ||
         !slice_copy_text(name, entry->member.name, sizeof(entry->member.name))) {
         free(entry);
         return NULL;
     }
     entry->position = SIZE_MAX;
-    member_index->entry_count++;
     table_link(member_index, entry);
     return entry;
 }
@@ -261,7 +249,6 @@ void member_index_remove(struct member_index *member_index, struct entry *entry)
     entry->gone = true;
     shown_remove(member_index, entry);
     table_unlink(member_index, entry);
-    member_index->entry_count--;
     show_again(member_index, &entry->member);
     note_change(member_index, entry);
 }
@@ -307,11 +294,11 @@ const struct member *member_index_find_id(const struct member_index *member_inde
                                           const struct uuid *id)
 {
     const struct member wanted = {.id = *id};
-    const struct entry *entry = *bucket_of(member_index, &wanted, MEMBER_INDEX_ID);
+    const struct entry *entry = table_first(member_index, &wanted, MEMBER_INDEX_ID);
 
     while (entry != NULL &&
            (entry->position == SIZE_MAX || !key_equal(&entry->member, &wanted, MEMBER_INDEX_ID))) {
-        entry = entry->next[MEMBER_INDEX_ID];
+        entry = table_next(entry, MEMBER_INDEX_ID);
     }
     return entry == NULL ? NULL : &entry->member;
 }
@@ -320,13 +307,16 @@ const struct member *member_index_find_id(const struct member_index *member_inde
 
 void member_index_init(struct member_index *member_index)
 {
-    *member_index = (struct member_index){.bucket_count = 0};
+    *member_index = (struct member_index){.shown_count = 0};
     TAILQ_INIT(&member_index->changes);
 }
 
 void member_index_deinit(struct member_index *member_index)
 {
+    struct hash_table *names = &member_index->tables[MEMBER_INDEX_NAME];
+    struct hash_link *link;
     struct entry *entry;
+    size_t position = 0;
 
     while ((entry = TAILQ_FIRST(&member_index->changes)) != NULL) {
         TAILQ_REMOVE(&member_index->changes, entry, change);
@@ -334,12 +324,12 @@ void member_index_deinit(struct member_index *member_index)
             member_index_free(entry);
         }
     }
-    for (size_t i = 0; i < member_index->bucket_count; i++) {
-        while ((entry = member_index->buckets[i][MEMBER_INDEX_NAME]) != NULL) {
-            member_index->buckets[i][MEMBER_INDEX_NAME] = entry->next[MEMBER_INDEX_NAME];
-            member_index_free(entry);
-        }
+    while ((link = hash_table_first_from(names, &position)) != NULL) {
+        hash_table_remove(names, link);
+        member_index_free(entry_of(link, MEMBER_INDEX_NAME));
     }
-    free(member_index->buckets);
+    for (enum member_index_key key = 0; key < MEMBER_INDEX_KEYS; key++) {
+        hash_table_deinit(&member_index->tables[key]);
+    }
     free(member_index->shown);
 }

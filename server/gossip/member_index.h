@@ -7,6 +7,7 @@
 
 #include <sys/queue.h>
 
+#include "kv/util/hash_table.h"
 #include "server/gossip/membership.h"
 
 enum member_index_key {
@@ -17,8 +18,8 @@ enum member_index_key {
 };
 
 struct entry {
-    struct member member;                  /* The entry owns member.tags. */
-    struct entry *next[MEMBER_INDEX_KEYS]; /* next entry in the bucket, for each key */
+    struct member member;                      /* The entry owns member.tags. */
+    struct hash_link links[MEMBER_INDEX_KEYS]; /* links in member_index.tables */
     TAILQ_ENTRY(entry) change; /* link in member_index.changes, used while `changed` is set */
     bool changed;
     /* Gossip has forgotten the member, and the entry has been removed from the index. It remains
@@ -37,10 +38,7 @@ struct entry {
 TAILQ_HEAD(entries, entry);
 
 struct member_index {
-    /* Hash buckets, each with one chain per kind of key. bucket_count is 0 or a power of two. */
-    struct entry *(*buckets)[MEMBER_INDEX_KEYS];
-    size_t bucket_count;
-    size_t entry_count;
+    struct hash_table tables[MEMBER_INDEX_KEYS]; /* Each table holds all entries, by its key. */
     struct entry **shown; /* visible entries: this member, then other servers, then clients */
     size_t shown_count;
     size_t shown_capacity;
@@ -49,8 +47,7 @@ struct member_index {
     struct entries changes;
 };
 
-/* Initializes an empty index. Cannot fail. The lookup functions require at least one earlier
- * successful member_index_add(). */
+/* Initializes an empty index. Cannot fail. */
 void member_index_init(struct member_index *member_index);
 /* Frees all entries, including removed ones that are still in the list of changes. */
 void member_index_deinit(struct member_index *member_index);

@@ -3,8 +3,9 @@
 #include "server/net/mux.h"
 
 #include <assert.h>
-#include <stdlib.h>
 #include <string.h>
+
+#include "kv/util/macros.h"
 
 enum frame_type {
     FRAME_DATA = 0,
@@ -21,7 +22,6 @@ enum frame_flags {
 };
 
 enum {
-    BUCKETS_MIN = 16,
     /* This must stay well below 256, the number of unacknowledged channels at which Consul's agents
      * stop opening more. */
     DEFERRED_FRAMES_MAX = 16,
@@ -76,76 +76,40 @@ static unsigned char *mux_last_frame(struct mux *mux, const struct mux_channel *
 
 /* --- channels --- */
 
-static struct mux_channel **mux_bucket(const struct mux *mux, uint32_t id)
+/* The peer chooses the IDs, so the hash is seeded. Only the high bits of the product depend on all
+ * bits of the ID, so they are folded into the low bits, which select the bucket. The seed is odd,
+ * so different IDs have different hashes. */
+static uint32_t mux_hash(const struct mux *mux, uint32_t id)
 {
-    const uint64_t hash = (uint64_t)(uint32_t)(id * mux->seed);
+    const uint32_t product = id * mux->seed;
 
-    return &mux->buckets[(hash * mux->bucket_count) >> 32];
+    return product ^ product >> 16;
+}
+
+static struct mux_channel *mux_channel_of(struct hash_link *link)
+{
+    return link == NULL ? NULL : CONTAINER_OF(link, struct mux_channel, link);
 }
 
 static struct mux_channel *mux_find(const struct mux *mux, uint32_t id)
 {
-    struct mux_channel *channel = mux->bucket_count == 0 ? NULL : *mux_bucket(mux, id);
+    struct mux_channel *channel =
+        mux_channel_of(hash_table_find(&mux->channels, mux_hash(mux, id)));
 
-    while (channel != NULL && channel->id != id) {
-        channel = channel->next;
-    }
+    assert(channel == NULL || channel->id == id);
     return channel;
-}
-
-/* Grows the hash table if one more channel requires it. Returns false if memory runs out. */
-static bool mux_grow(struct mux *mux)
-{
-    struct mux_channel **old = mux->buckets;
-    const size_t old_count = mux->bucket_count;
-    const size_t count = old_count == 0 ? BUCKETS_MIN : old_count * 2;
-
-    if (mux->channel_count < old_count) {
-        return true;
-    }
-    mux->buckets = calloc(count, sizeof(struct mux_channel *));
-    if (mux->buckets == NULL) {
-        mux->buckets = old;
-        return false;
-    }
-    mux->bucket_count = count;
-    for (size_t i = 0; i < old_count; i++) {
-        struct mux_channel *next;
-
-        for (struct mux_channel *channel = old[i]; channel != NULL; channel = next) {
-            struct mux_channel **bucket = mux_bucket(mux, channel->id);
-
-            next = channel->next;
-            channel->next = *bucket;
-            *bucket = channel;
-        }
-    }
-    free(old);
-    return true;
 }
 
 static void mux_add(struct mux *mux, struct mux_channel *channel, uint32_t id)
 {
-    struct mux_channel **bucket = mux_bucket(mux, id);
-
-    *channel = (struct mux_channel){.next = *bucket,
-                                    .id = id,
-                                    .send_bytes = MUX_WINDOW_BYTES,
-                                    .receive_bytes = MUX_WINDOW_BYTES};
-    *bucket = channel;
-    mux->channel_count++;
+    *channel = (struct mux_channel){
+        .id = id, .send_bytes = MUX_WINDOW_BYTES, .receive_bytes = MUX_WINDOW_BYTES};
+    hash_table_insert(&mux->channels, &channel->link, mux_hash(mux, id));
 }
 
 static void mux_forget(struct mux *mux, struct mux_channel *channel)
 {
-    struct mux_channel **at = mux_bucket(mux, channel->id);
-
-    while (*at != channel) {
-        assert(*at != NULL);
-        at = &(*at)->next;
-    }
-    *at = channel->next;
-    mux->channel_count--;
+    hash_table_remove(&mux->channels, &channel->link);
     if (mux->receiver == channel) {
         mux->receiver = NULL;
     }
@@ -161,11 +125,9 @@ void mux_init(struct mux *mux, bool opens, uint32_t seed, const struct mux_handl
 
 void mux_deinit(struct mux *mux)
 {
-    assert(mux->channel_count == 0);
+    assert(mux->channels.count == 0);
     buffer_deinit(&mux->out);
-    free(mux->buckets);
-    mux->buckets = NULL;
-    mux->bucket_count = 0;
+    hash_table_deinit(&mux->channels);
 }
 
 void mux_sent(struct mux *mux)
@@ -177,8 +139,8 @@ void mux_sent(struct mux *mux)
 bool mux_open(struct mux *mux, struct mux_channel *channel)
 {
     assert(mux->opens);
-    if (mux->leaves || mux->channel_count >= MUX_CHANNELS_MAX || mux->next_id >= ID_LAST ||
-        !mux_grow(mux)) {
+    if (mux->leaves || mux->channels.count >= MUX_CHANNELS_MAX || mux->next_id >= ID_LAST ||
+        !hash_table_reserve(&mux->channels)) {
         return false;
     }
     mux_add(mux, channel, mux->next_id);
@@ -296,15 +258,16 @@ static void mux_end(struct mux *mux, struct mux_channel *channel, enum mux_end e
 
 void mux_break(struct mux *mux)
 {
-    for (size_t i = 0; i < mux->bucket_count; i++) {
-        while (mux->buckets[i] != NULL) {
-            struct mux_channel *channel = mux->buckets[i];
-            const uint32_t id = channel->id;
+    struct mux_channel *channel;
+    size_t position = 0;
 
-            mux_end(mux, channel, MUX_RESET);
-            if (mux->buckets[i] == channel && channel->id == id) {
-                mux_forget(mux, channel);
-            }
+    while ((channel = mux_channel_of(hash_table_first_from(&mux->channels, &position))) != NULL) {
+        const uint32_t id = channel->id;
+
+        mux_end(mux, channel, MUX_RESET);
+        channel = mux_find(mux, id); /* The handler may have closed the channel. */
+        if (channel != NULL) {
+            mux_forget(mux, channel);
         }
     }
 }
@@ -326,7 +289,8 @@ static bool mux_accept(struct mux *mux, uint32_t id)
     if (mux->opens || id % 2 == 0 || mux_find(mux, id) != NULL) {
         return false;
     }
-    if (!mux->stopping && mux->channel_count < MUX_CHANNELS_MAX && mux_grow(mux)) {
+    if (!mux->stopping && mux->channels.count < MUX_CHANNELS_MAX &&
+        hash_table_reserve(&mux->channels)) {
         channel = mux->handlers->on_open(mux->context);
     }
     if (channel == NULL) {

@@ -14,6 +14,7 @@
 #include <stdint.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/hash_table.h"
 #include "kv/util/slice.h"
 
 enum {
@@ -45,10 +46,10 @@ enum mux_end {
 /* A channel. The caller embeds it in its own memory, which must stay valid from mux_open or on_open
  * until mux_close. All members except `send_bytes` are private. */
 struct mux_channel {
-    struct mux_channel *next; /* Next channel in the hash bucket. */
-    uint32_t id;              /* 0 if the channel is not open. */
-    uint32_t send_bytes;      /* Send window: bytes that the peer accepts now. */
-    uint32_t receive_bytes;   /* Receive window: bytes that the peer may send. */
+    struct hash_link link;  /* Link in mux.channels. */
+    uint32_t id;            /* 0 if the channel is not open. */
+    uint32_t send_bytes;    /* Send window: bytes that the peer accepts now. */
+    uint32_t receive_bytes; /* Receive window: bytes that the peer may send. */
     /* Received bytes that the caller has consumed (mux_taken), but for which the peer has not been
      * sent a window update yet. */
     uint32_t taken_bytes;
@@ -85,10 +86,8 @@ struct mux {
     uint32_t last_id;
     size_t deferrable_bytes; /* How much of `out` can wait; see mux_out_can_wait. */
 
-    struct mux_channel **buckets; /* Hash table of channels by ID. */
-    size_t bucket_count;          /* A power of two, or 0. */
+    struct hash_table channels; /* The open channels, by ID. */
     uint32_t seed;
-    size_t channel_count;
     uint32_t next_id; /* ID for the next channel that this side opens. */
     bool opens;       /* This side is the one that opens channels. The peer may only accept them. */
     bool leaves;      /* The peer has sent a go-away frame, so it accepts no new channels. */

@@ -439,7 +439,7 @@ const struct stream *mux_conn_socket(const struct mux_conn *conn)
 
 size_t mux_conn_channel_count(const struct mux_conn *conn)
 {
-    return conn->mux.channel_count;
+    return conn->mux.channels.count;
 }
 
 uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn)
@@ -478,7 +478,7 @@ void mux_conn_end(struct mux_conn *conn)
  * socket. */
 static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
 {
-    const uint64_t silent_ms = conn->mux.channel_count > 0 ? MUX_CONN_SILENT_MS : MUX_CONN_IDLE_MS;
+    const uint64_t silent_ms = conn->mux.channels.count > 0 ? MUX_CONN_SILENT_MS : MUX_CONN_IDLE_MS;
 
     if (!conn->wrote && conn->mux.out.size == 0 && conn->mux.out.capacity > MUX_CONN_KEEP_BYTES) {
         buffer_deinit(&conn->mux.out);

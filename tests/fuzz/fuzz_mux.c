@@ -98,7 +98,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                       slice_from((const char *)data + at, left < piece ? left : piece))) {
             break;
         }
-        assert(context->mux.channel_count <= CHANNELS);
+        assert(context->mux.channels.count <= CHANNELS);
     }
     mux_break(&context->mux);
     mux_deinit(&context->mux);

@@ -17,6 +17,7 @@
 
 #include <sys/queue.h>
 
+#include "kv/util/hash_table.h"
 #include "server/gossip/core/gossip.h"
 #include "server/gossip/core/gossip_message.h"
 
@@ -78,7 +79,7 @@ struct suspicion {
 
 struct gossip_peer {
     struct gossip_member shown; /* public view of the member; owns the name and the tags */
-    struct gossip_peer *next;   /* next member in the same hash bucket */
+    struct hash_link link;      /* link in gossip->by_name */
     size_t position;            /* index in gossip->members */
     enum state state;
     uint64_t ltime; /* Lamport time of the newest join or leave intent for this member */
@@ -206,8 +207,7 @@ struct gossip {
     struct gossip_peer **members;
     size_t member_count;
     size_t member_capacity;
-    struct gossip_peer **buckets; /* hash table by name; bucket_count is 0 or a power of two */
-    size_t bucket_count;
+    struct hash_table by_name; /* the same members, by the low 32 bits of gossip_hash */
     /* Number of alive or suspected members, including this one. All formulas use this as the size
      * of the pool. */
     size_t alive_count;

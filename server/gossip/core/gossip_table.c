@@ -3,35 +3,29 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/gossip/core/gossip_internal.h"
 
-enum { BUCKETS_MIN = 16 };
-
-static struct gossip_peer **bucket_of(const struct gossip *gossip, struct slice name)
-{
-    return &gossip->buckets[gossip_hash(name) & (gossip->bucket_count - 1)];
-}
+enum { MEMBER_CAPACITY_MIN = 16 };
 
 struct gossip_peer *gossip_member_find(const struct gossip *gossip, struct slice name)
 {
-    if (gossip->bucket_count == 0) {
-        return NULL;
+    for (struct hash_link *link = hash_table_find(&gossip->by_name, (uint32_t)gossip_hash(name));
+         link != NULL; link = hash_table_find_next(link)) {
+        struct gossip_peer *member = CONTAINER_OF(link, struct gossip_peer, link);
+
+        if (slice_equal(member->shown.name, name)) {
+            return member;
+        }
     }
-    struct gossip_peer *member = *bucket_of(gossip, name);
-    while (member != NULL && !slice_equal(member->shown.name, name)) {
-        member = member->next;
-    }
-    return member;
+    return NULL;
 }
 
 struct gossip_peer *gossip_member_find_hash(const struct gossip *gossip, uint32_t hash)
 {
-    struct gossip_peer *member = gossip->buckets[hash & (gossip->bucket_count - 1)];
+    struct hash_link *link = hash_table_find(&gossip->by_name, hash);
 
-    while (member != NULL && (uint32_t)gossip_hash(member->shown.name) != hash) {
-        member = member->next;
-    }
-    return member;
+    return link == NULL ? NULL : CONTAINER_OF(link, struct gossip_peer, link);
 }
 
 bool gossip_member_is_at(const struct gossip *gossip, struct slice name,
@@ -50,27 +44,15 @@ static bool table_grow(struct gossip *gossip)
         return true;
     }
     const size_t capacity =
-        gossip->member_capacity == 0 ? BUCKETS_MIN : 2 * gossip->member_capacity;
-    struct gossip_peer **buckets = calloc(capacity, sizeof(struct gossip_peer *));
+        gossip->member_capacity == 0 ? MEMBER_CAPACITY_MIN : 2 * gossip->member_capacity;
     struct gossip_peer **members =
         realloc(gossip->members, capacity * sizeof(struct gossip_peer *));
-    if (members != NULL) {
-        gossip->members = members;
-    }
-    if (buckets == NULL || members == NULL) {
-        free(buckets);
+
+    if (members == NULL) {
         return false;
     }
-    free(gossip->buckets);
-    gossip->buckets = buckets;
-    gossip->bucket_count = capacity;
+    gossip->members = members;
     gossip->member_capacity = capacity;
-    for (size_t i = 0; i < gossip->member_count; i++) {
-        struct gossip_peer **bucket = bucket_of(gossip, members[i]->shown.name);
-
-        members[i]->next = *bucket;
-        *bucket = members[i];
-    }
     return true;
 }
 
@@ -88,7 +70,8 @@ struct gossip_peer *gossip_member_add(struct gossip *gossip, struct slice name)
 {
     assert(gossip_member_find(gossip, name) == NULL);
     if (name.size == 0 || name.size > GOSSIP_NAME_BYTES_MAX ||
-        gossip->member_count >= GOSSIP_MEMBERS_MAX || !table_grow(gossip)) {
+        gossip->member_count >= GOSSIP_MEMBERS_MAX || !table_grow(gossip) ||
+        !hash_table_reserve(&gossip->by_name)) {
         return NULL;
     }
     struct gossip_peer *member = calloc(1, sizeof(*member));
@@ -104,9 +87,7 @@ struct gossip_peer *gossip_member_add(struct gossip *gossip, struct slice name)
     member->state = STATE_UNKNOWN;
     gossip->unknown_count++;
 
-    struct gossip_peer **bucket = bucket_of(gossip, name);
-    member->next = *bucket;
-    *bucket = member;
+    hash_table_insert(&gossip->by_name, &member->link, (uint32_t)gossip_hash(name));
     member->position = gossip->member_count;
     gossip->members[gossip->member_count++] = member;
     /* Insert the member at a random position in the probe order. Otherwise all members would probe
@@ -125,13 +106,8 @@ static void member_free(struct gossip_peer *member)
 
 void gossip_member_remove(struct gossip *gossip, struct gossip_peer *member)
 {
-    struct gossip_peer **at = bucket_of(gossip, member->shown.name);
-
     assert(member != gossip->self);
-    while (*at != member) {
-        at = &(*at)->next;
-    }
-    *at = member->next;
+    hash_table_remove(&gossip->by_name, &member->link);
     members_swap(gossip, member->position, gossip->member_count - 1);
     gossip->member_count--;
     gossip->unknown_count -= member->state == STATE_UNKNOWN;
@@ -178,5 +154,5 @@ void gossip_table_deinit(struct gossip *gossip)
         member_free(gossip->members[i]);
     }
     free(gossip->members);
-    free(gossip->buckets);
+    hash_table_deinit(&gossip->by_name);
 }

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
+#include "kv/util/decimal.h"
 
 enum {
     IP_TEXT_BYTES_MAX = 64, /* Buffer size for an IP address as text. */
@@ -236,29 +237,21 @@ void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *n
 
 static bool ip_parse_v4(struct slice text, uint8_t out[4])
 {
-    size_t at = 0;
-
     for (size_t i = 0; i < 4; i++) {
-        unsigned value = 0;
-        const size_t begin = at;
+        uint64_t value;
 
-        if (i > 0 && (at == text.size || text.data[at++] != '.')) {
-            return false;
-        }
-        const size_t digits = i > 0 ? begin + 1 : begin;
-
-        while (at < text.size && text.data[at] >= '0' && text.data[at] <= '9') {
-            value = value * 10 + (unsigned)(text.data[at++] - '0');
-            if (value > 255) {
+        if (i > 0) {
+            if (!slice_starts_with(text, SLICE_LITERAL("."))) {
                 return false;
             }
+            text = slice_from(text.data + 1, text.size - 1);
         }
-        if (at == digits) {
+        if (!decimal_take(&text, UINT8_MAX, &value)) {
             return false;
         }
         out[i] = (uint8_t)value;
     }
-    return at == text.size;
+    return text.size == 0;
 }
 
 bool dns_ip_parse(struct slice text, struct dns_ip *out)
@@ -302,15 +295,10 @@ bool dns_ip_from_reverse(const struct dns_name_text *name, struct dns_ip *out)
         out->size = 4;
         for (size_t i = 0; i < 4; i++) {
             const struct slice label = label_at(name->wire, name, 3 - i);
-            unsigned value = 0;
+            uint64_t value;
 
-            for (size_t j = 0; j < label.size; j++) {
-                if (label.size > 3 || label.data[j] < '0' || label.data[j] > '9') {
-                    return false;
-                }
-                value = value * 10 + (unsigned)(label.data[j] - '0');
-            }
-            if (value > 255 || (label.size > 1 && label.data[0] == '0')) {
+            if (!decimal_parse(label, UINT8_MAX, &value) ||
+                (label.size > 1 && label.data[0] == '0')) {
                 return false;
             }
             out->bytes[i] = (uint8_t)value;

@@ -2,6 +2,8 @@
 
 #include "kv/catalog/catalog_wan.h"
 
+#include "kv/util/decimal.h"
+
 /* Returns the string at `position` in the entry that starts with `tag`, or an empty slice. */
 static struct slice tagged_field(struct strings tagged, size_t width, struct slice tag,
                                  size_t position)
@@ -52,14 +54,11 @@ struct catalog_service catalog_translate_service(const struct catalog_service *s
 {
     const struct slice digits = tagged_field(service->tagged_addresses, 3, SLICE_LITERAL("wan"), 2);
     struct catalog_service out = *service;
-    uint32_t port = 0;
+    uint64_t port;
 
-    for (size_t i = 0; i < digits.size && port <= UINT16_MAX; i++) {
-        const bool is_digit = digits.data[i] >= '0' && digits.data[i] <= '9';
-
-        port = is_digit ? port * 10 + (uint32_t)(digits.data[i] - '0') : UINT32_MAX;
-    }
     out.address = wan_address(service->address, service->tagged_addresses, 3);
-    out.port = port > 0 && port <= UINT16_MAX ? port : service->port;
+    if (decimal_parse(digits, UINT16_MAX, &port) && port > 0) {
+        out.port = (uint32_t)port;
+    }
     return out;
 }

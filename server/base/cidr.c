@@ -3,25 +3,27 @@
 #include "server/base/cidr.h"
 
 #include <arpa/inet.h>
-#include <stdlib.h>
 #include <string.h>
+
+#include "kv/util/decimal.h"
 
 bool cidr_parse(const char *text, struct cidr *out)
 {
     char ip[INET6_ADDRSTRLEN];
     const char *slash = strchr(text, '/');
-    char *end;
+    uint64_t bits;
 
-    if (slash == NULL || (size_t)(slash - text) >= sizeof(ip) || slash[1] < '0' || slash[1] > '9') {
+    if (slash == NULL || (size_t)(slash - text) >= sizeof(ip)) {
         return false;
     }
     memcpy(ip, text, (size_t)(slash - text));
     ip[slash - text] = '\0';
     *out = (struct cidr){.ip_size = strchr(ip, ':') == NULL ? 4 : 16};
-    const unsigned long bits = strtoul(slash + 1, &end, 10);
+    if (!decimal_parse(slice_from_text(slash + 1), 8UL * out->ip_size, &bits)) {
+        return false;
+    }
     out->bits = (uint8_t)bits;
-    return *end == '\0' && bits <= 8UL * out->ip_size &&
-           inet_pton(out->ip_size == 4 ? AF_INET : AF_INET6, ip, out->ip) == 1;
+    return inet_pton(out->ip_size == 4 ? AF_INET : AF_INET6, ip, out->ip) == 1;
 }
 
 bool cidr_has(const struct cidr *cidr, const uint8_t *ip, uint8_t ip_size)

@@ -6,22 +6,14 @@
 #include <stdint.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
 #include "server/net/address.h"
 
 bool probe_port_is_valid(struct slice port)
 {
-    unsigned long value = 0;
+    uint64_t value;
 
-    if (port.size == 0 || port.size > PROBE_PORT_BYTES_MAX) {
-        return false;
-    }
-    for (size_t i = 0; i < port.size; i++) {
-        if (port.data[i] < '0' || port.data[i] > '9') {
-            return false;
-        }
-        value = value * 10 + (unsigned long)(port.data[i] - '0');
-    }
-    return value <= UINT16_MAX;
+    return port.size <= PROBE_PORT_BYTES_MAX && decimal_parse(port, UINT16_MAX, &value);
 }
 
 /* Returns whether `text` contains control characters. They are invalid in a URL, and a line break

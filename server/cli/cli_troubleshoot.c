@@ -4,6 +4,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "kv/util/decimal.h"
 #include "server/cli/cli.h"
 
 #define TROUBLESHOOT_PORTS "8600,8500,8501,8502,8503,8301,8302,8300" /* Consul's default ports */
@@ -32,14 +33,11 @@ static bool port_is_open(const struct addrinfo *address)
  * Returns the port, or 0 if it is invalid. */
 static unsigned port_take(const char **list)
 {
-    const char *at = *list;
-    unsigned port = 0;
+    const struct slice text = slice_from(*list, strcspn(*list, ","));
+    uint64_t port;
 
-    for (; *at >= '0' && *at <= '9' && port <= UINT16_MAX; at++) {
-        port = port * 10 + (unsigned)(*at - '0');
-    }
-    *list = *at == ',' ? at + 1 : NULL;
-    return port <= UINT16_MAX && (*at == ',' || *at == '\0') ? port : 0;
+    *list = text.data[text.size] == ',' ? text.data + text.size + 1 : NULL;
+    return decimal_parse(text, UINT16_MAX, &port) ? (unsigned)port : 0;
 }
 
 int cli_troubleshoot_ports(const struct cli_call *call)

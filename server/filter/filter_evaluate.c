@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
 #include "server/filter/filter_internal.h"
 
 /* The value of a field. A field that the record lacks is all zero. */
@@ -50,14 +51,13 @@ static struct value value_of_entry(struct strings entry, size_t position)
 {
     struct reader it = strings_begin(entry);
     struct value value = {0};
+    uint64_t port;
 
     for (size_t i = 0; i <= position; i++) {
         (void)strings_next(&it, &value.text);
     }
-    for (size_t i = 0;
-         i < value.text.size && filter_is_digit(value.text.data[i]) && value.number <= UINT16_MAX;
-         i++) {
-        value.number = value.number * 10 + (value.text.data[i] - '0');
+    if (decimal_parse(value.text, INT64_MAX, &port)) {
+        value.number = (int64_t)port;
     }
     return value;
 }

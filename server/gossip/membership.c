@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
 #include "server/base/cidr.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
@@ -96,19 +97,9 @@ bool member_is_consul_server(const struct member *member)
 
 uint32_t member_tag_number(const struct member *member, const char *key, uint32_t most)
 {
-    const struct slice text = member_tag(member, key);
-    uint64_t number = 0;
+    uint64_t number;
 
-    for (size_t i = 0; i < text.size; i++) {
-        if (text.data[i] < '0' || text.data[i] > '9') {
-            return 0;
-        }
-        number = number * 10 + (uint64_t)(text.data[i] - '0');
-        if (number > most) {
-            return 0;
-        }
-    }
-    return (uint32_t)number;
+    return decimal_parse(member_tag(member, key), most, &number) ? (uint32_t)number : 0;
 }
 
 /* This member's tags, in the form that Consul agents use. */

@@ -3,6 +3,7 @@
 
 #include <stdio.h>
 
+#include "kv/util/decimal.h"
 #include "server/query/query.h"
 #include "server/regex/regex.h"
 
@@ -48,13 +49,12 @@ static bool evaluate(const struct fill *fill, struct slice expression, struct sl
     } else if (take(&it, "agent.segment")) {
         *value = SLICE_EMPTY;
     } else if (take(&it, "match") && take(&it, "(") && take(&it, "")) {
-        const char *digits = it.at;
-        size_t number = 0;
+        const struct slice rest = slice_from(it.at, (size_t)(it.end - it.at));
+        uint64_t number;
 
-        while (it.at < it.end && *it.at >= '0' && *it.at <= '9' && number < TEMPLATE_GROUPS_MAX) {
-            number = number * 10 + (size_t)(*it.at++ - '0');
-        }
-        if (it.at == digits || number >= TEMPLATE_GROUPS_MAX || !take(&it, ")")) {
+        if (!decimal_parse(reader_bytes(&it, decimal_span(rest)), TEMPLATE_GROUPS_MAX - 1,
+                           &number) ||
+            !take(&it, ")")) {
             return false;
         }
         *value = fill->groups[number];

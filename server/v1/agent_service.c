@@ -268,23 +268,14 @@ void v1_agent_service_deregister(struct http_request *request)
  * false. */
 static bool agent_parse_enable(struct http_request *request, bool *enable)
 {
-    static const char *const yes[] = {"1", "t", "T", "true", "TRUE", "True"};
-    static const char *const no[] = {"0", "f", "F", "false", "FALSE", "False"};
     const struct http_param *param = http_param(request, "enable");
 
     if (param == NULL) {
         http_reply_error(request, 400, "Missing value for enable");
         return false;
     }
-    for (size_t i = 0; i < sizeof(yes) / sizeof(yes[0]); i++) {
-        if (slice_equal(param->value, slice_from_text(yes[i]))) {
-            *enable = true;
-            return true;
-        }
-        if (slice_equal(param->value, slice_from_text(no[i]))) {
-            *enable = false;
-            return true;
-        }
+    if (slice_parse_bool(param->value, enable)) {
+        return true;
     }
     http_reply_error(request, 400, "Invalid value for enable: \"%.*s\"", (int)param->value.size,
                      param->value.data);

@@ -285,27 +285,10 @@ static int health_piece_service(struct http_request *request, struct store_txn *
 /* Parses ?passing, which is empty (true) or a Go boolean. Returns false if the value is invalid. */
 static bool health_parse_passing(const struct http_request *request, bool *passing)
 {
-    static const struct {
-        const char *text;
-        bool value;
-    } words[] = {
-        {"", true},       {"1", true},      {"t", true},      {"T", true},  {"true", true},
-        {"TRUE", true},   {"True", true},   {"0", false},     {"f", false}, {"F", false},
-        {"false", false}, {"FALSE", false}, {"False", false},
-    };
     const struct http_param *param = http_param(request, "passing");
 
-    *passing = false;
-    if (param == NULL) {
-        return true;
-    }
-    for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
-        if (slice_equal(param->value, slice_from_text(words[i].text))) {
-            *passing = words[i].value;
-            return true;
-        }
-    }
-    return false;
+    *passing = param != NULL && param->value.size == 0;
+    return param == NULL || param->value.size == 0 || slice_parse_bool(param->value, passing);
 }
 
 /* Validates the parameters shared by all service health listings. On failure, sends an error

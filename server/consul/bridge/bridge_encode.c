@@ -3,6 +3,7 @@
 #include <endian.h>
 #include <stdlib.h>
 
+#include "kv/util/decimal.h"
 #include "server/base/duration.h"
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/consul/records/record_pack.h"
@@ -85,15 +86,11 @@ static struct group group_nested(struct group *map, struct slice name, bool is_m
 static bool param_number(struct bridge_call *call, const char *name, uint64_t *out)
 {
     const struct slice text = bridge_param(call, name);
-    bool valid = text.data == NULL || text.size > 0 || strcmp(name, "index") == 0;
+    const bool missing = text.data == NULL || (text.size == 0 && strcmp(name, "index") == 0);
 
     *out = 0;
-    for (size_t i = 0; valid && i < text.size; i++) {
-        valid = text.data[i] >= '0' && text.data[i] <= '9' &&
-                !__builtin_mul_overflow(*out, 10, out) &&
-                !__builtin_add_overflow(*out, (uint64_t)(text.data[i] - '0'), out);
-    }
-    return valid || bridge_fail(call, 400, "Invalid %s", name);
+    return missing || decimal_parse(text, UINT64_MAX, out) ||
+           bridge_fail(call, 400, "Invalid %s", name);
 }
 
 static bool param_flag(const struct bridge_call *call, const char *name)

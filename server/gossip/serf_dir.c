@@ -12,6 +12,7 @@
 #include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
+#include "server/gossip/serf_snapshot.h"
 
 #define LOG_MODULE "agent.gossip"
 
@@ -64,30 +65,6 @@ void serf_dir_read_snapshot(const struct serf_dir *dir, struct buffer *out)
     (void)file_load(dir, SERF_FILE_MEMBERS, SERF_DIR_MEMBERS_BYTES_MAX, out);
 }
 
-/* Returns the address in a line of the form "alive: NAME IP:PORT". The name may contain spaces, so
- * the address is taken from after the last space. */
-static struct slice line_address(struct slice line)
-{
-    const char *blank = line.size == 0 ? NULL : memrchr(line.data, ' ', line.size);
-
-    return blank == NULL ? SLICE_EMPTY
-                         : slice_from(blank + 1, (size_t)(line.data + line.size - blank - 1));
-}
-
-/* Parses a decimal number. Returns 0 if the text is not a number or is too large. */
-static uint64_t number_of(struct slice text)
-{
-    uint64_t number = 0;
-
-    for (size_t i = 0; i < text.size; i++) {
-        if (text.data[i] < '0' || text.data[i] > '9' || number > INT64_MAX / 20) {
-            return 0;
-        }
-        number = 10 * number + (uint64_t)(text.data[i] - '0');
-    }
-    return number;
-}
-
 /* serf/local.snapshot may have been written by Consul, which appends a line each time a member
  * becomes alive. An address can therefore appear several times. Duplicates are harmless and are not
  * removed. */
@@ -95,28 +72,20 @@ size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struc
                              uint64_t *event_clock)
 {
     struct buffer text = {0};
+    struct serf_record record;
     size_t count = 0;
 
     serf_dir_read_snapshot(dir, &text);
-    struct reader reader = reader_from(buffer_slice(&text));
-    while (reader.at < reader.end) {
-        const char *end = memchr(reader.at, '\n', (size_t)(reader.end - reader.at));
-        const size_t size = (size_t)((end == NULL ? reader.end : end) - reader.at);
-        const struct slice line = reader_bytes(&reader, size);
-        const struct slice address = line_address(line);
-
-        (void)reader_u8(&reader);
-        if (slice_equal(line, SLICE_LITERAL("leave")) && !after_leave) {
+    for (struct slice rest = buffer_slice(&text); serf_snapshot_next(&rest, &record);) {
+        if (record.kind == SERF_RECORD_LEAVE && !after_leave) {
             buffer_clear(out);
             count = 0;
-        } else if (slice_starts_with(line, SLICE_LITERAL("alive: ")) && address.size > 0) {
-            buffer_append_slice(out, address);
+        } else if (record.kind == SERF_RECORD_ALIVE && record.address.size > 0) {
+            buffer_append_slice(out, record.address);
             buffer_append_char(out, '\0');
             count++;
-        } else if (slice_starts_with(line, SLICE_LITERAL("event-clock: "))) {
-            /* The file stores the Lamport time of the last user event, and the caller wants the
-             * time of the next one. Here `address` is simply the last word of the line. */
-            *event_clock = number_of(address) + 1;
+        } else if (record.kind == SERF_RECORD_EVENT_CLOCK) {
+            *event_clock = record.time + 1; /* The caller wants the time of the next event. */
         }
     }
     buffer_deinit(&text);

@@ -4,6 +4,7 @@
 
 #include <string.h>
 
+#include "server/gossip/serf_snapshot.h"
 #include "server/net/address.h"
 
 struct slice wan_datacenter(struct slice name)
@@ -42,57 +43,32 @@ static size_t snapshot_remove(struct wan_remembered *servers, size_t count, stru
     return count;
 }
 
-/* Parses "NAME IP:PORT". The name may contain spaces. */
-static bool snapshot_parse_server(struct slice text, struct wan_remembered *out)
+static bool snapshot_parse_server(const struct serf_record *record, struct wan_remembered *out)
 {
-    const char *blank = text.size == 0 ? NULL : memrchr(text.data, ' ', text.size);
     char endpoint[96];
 
-    if (blank == NULL) {
-        return false;
-    }
-    const size_t name_size = (size_t)(blank - text.data);
-
-    return slice_copy_text(slice_from(text.data, name_size), out->name, sizeof(out->name)) &&
-           slice_copy_text(slice_from(blank + 1, text.size - name_size - 1), endpoint,
-                           sizeof(endpoint)) &&
+    return slice_copy_text(record->name, out->name, sizeof(out->name)) &&
+           slice_copy_text(record->address, endpoint, sizeof(endpoint)) &&
            address_parse(endpoint, 0, out->address, sizeof(out->address), &out->port) &&
            out->port != 0;
-}
-
-static bool snapshot_take_prefix(struct slice *line, struct slice prefix)
-{
-    if (!slice_starts_with(*line, prefix)) {
-        return false;
-    }
-    *line = slice_from(line->data + prefix.size, line->size - prefix.size);
-    return true;
 }
 
 size_t wan_parse_snapshot(struct slice text, struct slice datacenter, bool after_leave,
                           struct wan_remembered out[static WAN_REMEMBERED_MAX])
 {
-    struct reader reader = reader_from(text);
+    struct serf_record record;
     struct wan_remembered server;
     size_t count = 0;
 
-    while (reader.at < reader.end) {
-        const char *end = memchr(reader.at, '\n', (size_t)(reader.end - reader.at));
-        struct slice line =
-            reader_bytes(&reader, (size_t)((end == NULL ? reader.end : end) - reader.at));
-
-        (void)reader_u8(&reader);
-        if (slice_equal(line, SLICE_LITERAL("leave")) && !after_leave) {
+    while (serf_snapshot_next(&text, &record)) {
+        if (record.kind == SERF_RECORD_LEAVE && !after_leave) {
             count = 0;
-        } else if (snapshot_take_prefix(&line, SLICE_LITERAL("not-alive: "))) {
-            count = snapshot_remove(out, count, line);
-        } else if (snapshot_take_prefix(&line, SLICE_LITERAL("alive: ")) &&
-                   snapshot_parse_server(line, &server)) {
-            const struct slice name = slice_from_text(server.name);
-            const struct slice other = wan_datacenter(name);
-
-            count = snapshot_remove(out, count, name);
-            if (wan_name_is_valid(name) && !slice_equal(other, datacenter) &&
+        } else if (record.kind == SERF_RECORD_NOT_ALIVE) {
+            count = snapshot_remove(out, count, record.name);
+        } else if (record.kind == SERF_RECORD_ALIVE && snapshot_parse_server(&record, &server)) {
+            count = snapshot_remove(out, count, record.name);
+            if (wan_name_is_valid(record.name) &&
+                !slice_equal(wan_datacenter(record.name), datacenter) &&
                 count < WAN_REMEMBERED_MAX) {
                 out[count++] = server;
             }

@@ -1,0 +1,61 @@
+/* Parses the lines of Serf's snapshot files. */
+
+#include "server/gossip/serf_snapshot.h"
+
+#include "kv/util/decimal.h"
+
+static bool take_prefix(struct slice *line, struct slice prefix)
+{
+    if (!slice_starts_with(*line, prefix)) {
+        return false;
+    }
+    *line = slice_from(line->data + prefix.size, line->size - prefix.size);
+    return true;
+}
+
+/* Parses "NAME IP:PORT". The address follows the last space. */
+static struct serf_record parse_alive(struct slice text)
+{
+    const char *space = memrchr(text.data, ' ', text.size);
+    const char *address = space == NULL ? text.data : space + 1;
+
+    return (struct serf_record){
+        .kind = SERF_RECORD_ALIVE,
+        .name = slice_from(text.data, space == NULL ? 0 : (size_t)(space - text.data)),
+        .address = slice_from(address, (size_t)(text.data + text.size - address))};
+}
+
+static struct serf_record parse_line(struct slice line)
+{
+    uint64_t time;
+
+    if (slice_equal(line, SLICE_LITERAL("leave"))) {
+        return (struct serf_record){.kind = SERF_RECORD_LEAVE};
+    }
+    if (take_prefix(&line, SLICE_LITERAL("alive: "))) {
+        return parse_alive(line);
+    }
+    if (take_prefix(&line, SLICE_LITERAL("not-alive: "))) {
+        return (struct serf_record){.kind = SERF_RECORD_NOT_ALIVE, .name = line};
+    }
+    /* The limit leaves the clock enough range to keep counting. */
+    if (take_prefix(&line, SLICE_LITERAL("event-clock: ")) &&
+        decimal_parse(line, INT64_MAX / 2, &time)) {
+        return (struct serf_record){.kind = SERF_RECORD_EVENT_CLOCK, .time = time};
+    }
+    return (struct serf_record){.kind = SERF_RECORD_OTHER};
+}
+
+bool serf_snapshot_next(struct slice *text, struct serf_record *out)
+{
+    if (text->size == 0) {
+        return false;
+    }
+    const char *newline = memchr(text->data, '\n', text->size);
+    const size_t size = newline == NULL ? text->size : (size_t)(newline - text->data);
+    const size_t taken = newline == NULL ? size : size + 1;
+
+    *out = parse_line(slice_from(text->data, size));
+    *text = slice_from(text->data + taken, text->size - taken);
+    return true;
+}

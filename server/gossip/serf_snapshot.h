@@ -1,0 +1,31 @@
+#ifndef SERVER_GOSSIP_SERF_SNAPSHOT_H
+#define SERVER_GOSSIP_SERF_SNAPSHOT_H
+
+/* Parses the format of serf/local.snapshot and serf/remote.snapshot. Each line records one event.
+ * Consul appends to the file, so a member can appear several times. */
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "kv/util/slice.h"
+
+enum serf_record_kind {
+    SERF_RECORD_OTHER,       /* An unknown or invalid line. */
+    SERF_RECORD_ALIVE,       /* "alive: NAME IP:PORT" */
+    SERF_RECORD_NOT_ALIVE,   /* "not-alive: NAME" */
+    SERF_RECORD_LEAVE,       /* "leave": this node has left the pool. */
+    SERF_RECORD_EVENT_CLOCK, /* "event-clock: TIME": the Lamport time of the last user event. */
+};
+
+/* One line. The slices borrow from the text, and are not validated. */
+struct serf_record {
+    enum serf_record_kind kind;
+    struct slice name; /* It may contain spaces. */
+    struct slice address;
+    uint64_t time;
+};
+
+/* Removes the first line from `*text` and parses it. Returns false if `*text` is empty. */
+bool serf_snapshot_next(struct slice *text, struct serf_record *out);
+
+#endif

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Replays the cases recorded from Consul 1.8.7 against Proconsul:
 #   sh tests/conformance/run.sh [-v] [--quick] build/release/proconsul
-# The script starts and stops its own servers on free loopback ports. The last line of its output
+# Each runner starts and stops its own servers with launcher.py. The last line of the output
 # is the total, "N passed, M failed".
 set -u
 
@@ -18,119 +18,60 @@ while [ $# -gt 1 ]; do
 done
 binary=${1:?usage: run.sh [-v] [--quick] BINARY}
 
-work=$(mktemp -d "${TMPDIR:-/tmp}/conformance.XXXXXX")
-server_pid=
-stop_server() {
-    if [ -n "$server_pid" ]; then
-        kill "$server_pid" 2>/dev/null
-        wait "$server_pid" 2>/dev/null
-        server_pid=
-    fi
-}
-clean_up() {
-    stop_server
-    rm -rf "$work"
-}
-trap clean_up EXIT
+output=$(mktemp "${TMPDIR:-/tmp}/conformance.XXXXXX")
+trap 'rm -rf "$output" "$output".*' EXIT
 trap 'exit 130' INT TERM
-
-# start_server NAME JSON: starts a server with the extra configuration JSON, and sets $addr.
-start_server() {
-    addr=$(python3 - "$work" "$1" "$2" <<'PY'
-import json, random, socket, sys
-work, name, extra = sys.argv[1:]
-
-def free_port():
-    """Returns a free port below the ephemeral range, so that no client socket can take it first."""
-    while True:
-        port = random.randint(20000, 28000)
-        tcp, udp = socket.socket(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        try:
-            tcp.bind(("127.0.0.1", port))
-            udp.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        sockets.append((tcp, udp))
-        return port
-
-sockets = []
-http, dns, server, serf = (free_port() for _ in range(4))
-config = {"server": True, "bootstrap": True, "bind_addr": "127.0.0.1", "log_level": "debug",
-          "data_dir": "%s/%s" % (work, name),
-          "ports": {"http": http, "dns": dns, "server": server, "serf_lan": serf}}
-config.update(json.loads(extra))
-with open("%s/%s.json" % (work, name), "w") as f:
-    json.dump(config, f)
-print("127.0.0.1:%d" % http)
-PY
-    )
-    "$binary" agent -config-file "$work/$1.json" >"$work/$1.log" 2>&1 &
-    server_pid=$!
-}
 
 passed=0
 failed=0
-# replay RUNNER ARGUMENT...: runs a runner, prints its output and adds its counts to the totals.
+# count ARGUMENT...: runs tests/tally.py, prints its output and adds its counts to the totals.
 # A failed case is retried once, alone.
-replay() {
-    python3 "$here/../tally.py" cases "$@" $verbose >"$work/out" 2>&1
-    cat "$work/out"
-    set -- $(tail -n 1 "$work/out")
+count() {
+    /usr/bin/python3 "$here/../tally.py" "$@" $verbose >"$output" 2>&1
+    cat "$output"
+    set -- $(tail -n 1 "$output")
     passed=$((passed + $1))
     failed=$((failed + $3))
 }
 
-# check_server NAME: if the server has died, counts a failure and prints the end of its log.
-check_server() {
-    if ! kill -0 "$server_pid" 2>/dev/null; then
-        echo "FAIL the server exited unexpectedly:"
-        tail -n 20 "$work/$1.log"
-        failed=$((failed + 1))
-    fi
+# replay RUNNER ARGUMENT...
+replay() {
+    runner=$1
+    shift
+    count cases "$here/$runner" --binary "$binary" "$@"
 }
 
-# replay_acl NAME MEMBERS ARGUMENT...: runs the ACL cases on a server whose "acl" block has MEMBERS.
+# replay_acl MEMBERS ARGUMENT...: runs the ACL cases on a server whose "acl" block has MEMBERS.
 replay_acl() {
-    name=$1
-    start_server "$name" '{"session_ttl_min": "5s", "acl": {"enabled": true, '"$2"'}}'
-    shift 2
-    replay "$here/run-http" --addr "$addr" --wait 60 -j 1 "$@" "$here/http-acl"
-    check_server "$name"
-    stop_server
+    config='{"session_ttl_min": "5s", "acl": {"enabled": true, '"$1"'}}'
+    shift
+    replay run-http --config "$config" --wait 60 -j 1 "$@" "$here/http-acl"
 }
 
-# --- HTTP ---
-start_server main '{"session_ttl_min": "5s"}'
-replay "$here/run-http" --addr "$addr" --wait 60 -j 8 "$here/http" "$here/http-query"
-check_server main
-stop_server
+replay run-http --config '{"session_ttl_min": "5s"}' --wait 60 -j 8 "$here/http" "$here/http-query"
 
-if [ $quick = no ]; then
+if [ $quick = yes ]; then
+    echo "NOT TESTED: other settings, ACLs, DNS, datacenters and the command line, because of --quick"
+else
     # The cases that need other settings share one server.
     profile=$(python3 -c 'import json, sys; print(json.dumps(json.load(open(sys.argv[1]))["config"]))' \
         "$here/http/kv/config-kv-limit.json")
-    start_server profile "$profile"
-    replay "$here/run-http" --config-cases --addr "$addr" --wait 60 "$here/http"
-    check_server profile
-    stop_server
+    replay run-http --config "$profile" --config-cases --wait 60 "$here/http"
 
-    # --- with ACLs ---
     token=00000000-0000-4000-8000-0000000000aa
     tokens='"tokens": {"master": "'$token'", "agent": "'$token'", "agent_master": "'${token%aa}bb'"}'
-    replay_acl deny '"default_policy": "deny", '"$tokens" --token $token "$here/http-query-acl"
-    replay_acl allow '"enable_key_list_policy": true, '"$tokens" --token $token --config-cases --section allow
-    replay_acl bootstrap '"default_policy": "deny"' --config-cases --section bootstrap
-    replay "$here/run-dns" --binary "$binary" --dir "$here/dns-acl"
+    replay_acl '"default_policy": "deny", '"$tokens" --token $token "$here/http-query-acl"
+    replay_acl '"enable_key_list_policy": true, '"$tokens" --token $token --config-cases --section allow
+    replay_acl '"default_policy": "deny"' --config-cases --section bootstrap
 
-    # --- DNS: the runner starts its servers itself ---
-    replay "$here/run-dns" --binary "$binary"
-    replay "$here/run-dns" --binary "$binary" --dir "$here/dns-query"
+    replay run-dns --dir "$here/dns-acl"
+    replay run-dns
+    replay run-dns --dir "$here/dns-query"
+    replay run-cli
 
-    # --- several datacenters ---
-    replay "$here/run-datacenters" --binary "$binary"
-
-    # --- command line ---
-    replay "$here/run-cli" --binary "$binary"
+    # The tests mostly wait, so every class gets a process of its own.
+    export PROCONSUL_BINARY="$binary"
+    count pytest "$output.xml" -n 8 --dist loadscope "$here/test_datacenters.py"
 fi
 
 echo "$passed passed, $failed failed"

@@ -1,5 +1,5 @@
 """Tests requests and DNS names for other datacenters, above all while the link has failed. The conformance suite
-run-datacenters has the endpoints themselves."""
+tests/conformance/test_datacenters.py tests the endpoints themselves."""
 import concurrent.futures
 import contextlib
 import http.client

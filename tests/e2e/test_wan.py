@@ -1,5 +1,5 @@
 """Tests the WAN gossip pool: joining, the list of datacenters, outages, keys, metrics and the web UI.
-tests/conformance/run-datacenters covers what Consul does in the same way."""
+tests/conformance/test_datacenters.py covers what Consul does in the same way."""
 import base64
 import json
 import os

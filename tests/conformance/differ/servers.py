@@ -6,36 +6,20 @@ import gzip
 import http.client
 import json
 import os
-import random
 import re
 import shutil
-import socket
 import subprocess
-import tempfile
 import time
 import urllib.parse
 
+import launcher
 import normalise
 import sequences
 
-WAIT_SECONDS = 30
 DNS_PORT = 8600
 ANSWER_SECONDS = 10
 JOIN_SECONDS = 0.3  # time allowed for a woken blocking query to respond
 WAITING_MAX = 64
-
-
-def free_address():
-    for _ in range(100):
-        address = "127.%d.%d.1" % (random.randint(100, 250), random.randint(1, 250))
-        try:
-            for port in (8500, 8300):
-                with socket.socket() as probe:
-                    probe.bind((address, port))
-            return address
-        except OSError:
-            continue
-    raise RuntimeError("no free loopback address")
 
 
 def is_consul(path):
@@ -56,76 +40,44 @@ class Ended(Exception):
     """A server exited unexpectedly."""
 
 
-class Server:
-    def __init__(self, binary, folder, settings=None, dns=False):
-        self.binary = binary
-        self.folder = folder
-        self.address = free_address()
-        self.config = os.path.join(folder, "config.json")
-        self.dns = dns
-        self.configure(settings or {})
-        self.start()
-
-    def start(self):
-        with open(os.path.join(self.folder, "log"), "wb") as log:
-            self.process = subprocess.Popen([self.binary, "agent", "-config-file", self.config],
-                                            stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+class Server(launcher.Agent):
+    def __init__(self, binary, settings, dns):
+        self.address = launcher.free_address()
+        super().__init__(binary, {"server": True, "bootstrap": True, "node_name": "node1",
+                                  "bind_addr": self.address, "client_addr": self.address,
+                                  "ports": {"http": 8500, "dns": DNS_PORT if dns else -1, "server": 8300,
+                                            "serf_lan": 8301, "serf_wan": -1}})
+        self.base_config = self.config
+        self.configure(settings)
 
     def anew(self):
-        """Starts the server again with an empty data directory."""
-        shutil.rmtree(os.path.join(self.folder, "data"), ignore_errors=True)
-        self.start()
-        self.wait()
+        """Starts the server again with an empty data directory and log."""
+        shutil.rmtree(self.config["data_dir"], ignore_errors=True)
+        os.remove(self.log_path)
+        self.start().wait_ready()
 
     def last_words(self):
-        with open(os.path.join(self.folder, "log"), errors="replace") as log:
-            lines = log.read().splitlines()
+        lines = self.log_lines()
         return next((line for line in lines if line.startswith("panic:")), (lines or [""])[-1])
 
     def configure(self, settings):
-        """Writes the configuration file. A running server needs a reload to apply it."""
-        with open(self.config, "w", encoding="utf-8") as file:
-            json.dump({"server": True, "bootstrap": True, "node_name": "node1",
-                       "bind_addr": self.address, "client_addr": self.address,
-                       "data_dir": os.path.join(self.folder, "data"), "disable_update_check": True,
-                       "performance": {"raft_multiplier": 1},
-                       "ports": {"http": 8500, "dns": DNS_PORT if self.dns else -1, "server": 8300,
-                                 "serf_lan": 8301, "serf_wan": -1}, **settings}, file)
-
-    def wait(self):
-        deadline = time.monotonic() + WAIT_SECONDS
-        while time.monotonic() < deadline:
-            try:
-                status, _, raw = self.ask("GET", "/v1/health/node/node1", None)
-                if status == 200 and b"passing" in raw:
-                    return
-            except OSError:
-                pass
-            time.sleep(0.1)
-        raise RuntimeError("the server did not start, see %s/log" % self.folder)
-
-    def stop(self):
-        self.process.kill()
-        self.process.wait(10)
+        """Replaces the earlier settings. A running server needs a reload to apply them."""
+        self.config = {**self.base_config, **settings}
+        self.reconfigure({})
 
     def ask(self, method, target, data, headers=()):
-        connection = http.client.HTTPConnection(self.address, 8500, timeout=ANSWER_SECONDS)
         try:
-            connection.request(method, target, body=data,
-                               headers={name: value.encode() for name, value in headers})
-            answer = connection.getresponse()
-            raw = answer.read()
-            if raw and answer.headers["Content-Encoding"] == "gzip":
+            status, received, raw = self.request(method, target, data, {name: value.encode() for name, value in headers},
+                                                 ANSWER_SECONDS)
+            if raw and received["Content-Encoding"] == "gzip":
                 raw = gzip.decompress(raw)
-            return answer.status, answer.headers, raw
+            return status, received, raw
         except TimeoutError:
             return -1, {}, b"no answer in time"
         except (http.client.HTTPException, ConnectionError) as error:
             if self.process.poll() is not None:
                 raise Ended(self.last_words()) from error
             return 0, {}, b"connection closed"
-        finally:
-            connection.close()
 
     def run(self, steps, prefix):
         """Runs the steps, removes the data that they created, and returns the normalized
@@ -232,16 +184,15 @@ def capture(raw, headers, where):
 @contextlib.contextmanager
 def pair(ours, theirs, settings=None, dns=False):
     """Starts Proconsul and Consul with `settings`. On exit, stops both and removes their files."""
-    folder = tempfile.mkdtemp(prefix="differ-")
     started = []
     try:
-        for name, binary in (("ours", ours), ("theirs", theirs)):
-            os.mkdir(os.path.join(folder, name))
-            started.append(Server(binary, os.path.join(folder, name), settings, dns))
+        for binary in (ours, theirs):
+            started.append(Server(binary, settings or {}, dns))
+            started[-1].start()
         for server in started:
-            server.wait()
+            server.wait_ready()
         yield started
     finally:
         for server in started:
-            server.stop()
-        shutil.rmtree(folder, ignore_errors=True)
+            server.kill()
+            server.close()

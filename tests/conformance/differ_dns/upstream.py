@@ -9,7 +9,7 @@ import dns.message
 import dns.rcode
 import dns.rrset
 
-import servers
+import launcher
 
 PORT = 5300
 ANSWERS = [
@@ -45,7 +45,7 @@ class Upstream:
     """Serves DNS over UDP and TCP until close() is called."""
 
     def __init__(self):
-        address = servers.free_address()
+        address = launcher.free_address()
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.socket.bind((address, PORT))
         self.listener = socket.create_server((address, PORT))

@@ -2,9 +2,11 @@
 # Installs what the tests need (Debian 12 or 13), then builds and runs them:
 #   sh tests/run.sh           everything; needs root and about 35 minutes on two cores
 #   sh tests/run.sh --quick   static checks, unit tests and simulator; two minutes once built
+#   sh tests/run.sh --release everything, and also the tests against real Consul 1.8.7
 # Each step prints its name, time and result, and writes a log to build/test-logs. A failed test
 # that uses sockets or processes is run again alone. If it passes then, it is listed as unsteady
-# at the end. The last line is "N passed, M failed", and the exit status agrees with it.
+# at the end, and so is whatever was NOT TESTED. The last line is "N passed, M failed", and the
+# exit status agrees with it.
 set -u
 
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -16,10 +18,12 @@ fail() {
     exit 1
 }
 
+quick=no for_release=no
 case $* in
-'') quick=no ;;
+'') ;;
 --quick) quick=yes ;;
-*) fail "usage: run.sh [--quick]" ;;
+--release) for_release=yes ;;
+*) fail "usage: run.sh [--quick | --release]" ;;
 esac
 logs=$root/build/test-logs
 jobs=$(nproc)
@@ -63,6 +67,15 @@ prepare_machine() {
     # A fresh debootstrap root has no /etc/hosts, and tests resolve localhost.
     [ -e /etc/hosts ] || echo "127.0.0.1 localhost" >/etc/hosts || exit 1
     [ $quick = yes ] || unpack_packages
+    if [ $for_release = yes ]; then
+        has_last_release || fail "--release needs the last release in this copy's git history"
+        CONSUL_BINARY=$(sh tests/get_consul.sh build/consul) || fail "--release needs Consul 1.8.7"
+        export CONSUL_BINARY
+    fi
+}
+
+has_last_release() {
+    git cat-file -e "$(cat tests/last-release)" 2>/dev/null
 }
 
 unpack_packages() {
@@ -123,6 +136,12 @@ unit_tests() {
 in_other_release() {
     sh tests/root.sh create "build/$other_release" $other_release &&
         sh tests/root.sh run "build/$other_release" sh tests/other_release.sh "$1"
+}
+
+# mixed_datacenters NAME PRIMARY SECONDARY: a step that federates datacenters of the two programs.
+mixed_datacenters() {
+    step "$1" runner env PROCONSUL_BINARY="$2" DC2_BINARY="$3" /usr/bin/python3 tests/tally.py \
+        pytest "$logs/$1.xml" -n 8 --dist loadscope tests/conformance/test_datacenters.py
 }
 
 # fuzz_one TARGET: runs a fuzzer over its corpus, then on generated input for $fuzz_seconds.
@@ -194,16 +213,26 @@ if [ $quick = no ]; then
     background computing_steps
 fi
 suite unit-release ctest build/release
-if [ $quick = no ]; then
+if [ $quick = yes ]; then
+    not_tested "conformance, end-to-end tests, mutants, sanitizers, fuzzers and clang-tidy" \
+        "--quick leaves them out"
+else
     step conformance runner sh tests/conformance/run.sh build/release/proconsul
-    suite differ pytest tests/conformance/differ tests/conformance/differ_dns
+    suite differ pytest tests/conformance/differ tests/conformance/differ_dns \
+        tests/conformance/test_recording.py
     suite bench pytest tests/bench
     left_out=
-    if ! git cat-file -e "$(cat tests/last-release)" 2>/dev/null; then
-        echo "=== NOT TESTED: upgrades, because this copy's git history lacks the last release"
+    if ! has_last_release; then
+        not_tested upgrades "this copy's git history lacks the last release"
         left_out=--ignore=tests/e2e/test_upgrade.py
     fi
     suite e2e pytest -n $((jobs + 2)) --dist loadfile $left_out tests/e2e
+    if [ -n "${CONSUL_BINARY:-}" ]; then
+        mixed_datacenters consul-secondary build/release/proconsul "$CONSUL_BINARY"
+        mixed_datacenters consul-primary "$CONSUL_BINARY" build/release/proconsul
+    else
+        not_tested "federation with datacenters that run Consul" "CONSUL_BINARY is not set; use --release"
+    fi
     await $other_release-build
     step $other_release-unit runner in_other_release unit
     step $other_release-e2e runner in_other_release e2e

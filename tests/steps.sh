@@ -6,7 +6,7 @@
 
 progress_interval=30 # seconds
 background_pids=
-rm -rf "$logs/results" "$logs/unsteady"
+rm -rf "$logs/results" "$logs/unsteady" "$logs/not-tested"
 mkdir -p "$logs/results"
 
 # minutes SECONDS: prints M:SS.
@@ -67,11 +67,17 @@ step() {
     printf '=== %-24s %4ds  %s\n' "$name" $(($(date +%s) - started)) \
         "$1 passed, $3 failed${in_background:+ (in the background)}"
     sed -n "s/^UNSTEADY /$name: /p" "$log" >>"$logs/unsteady"
+    grep -a '^NOT TESTED: ' "$log" | tee -a "$logs/not-tested"
     if [ "$3" -ne 0 ]; then
         grep -a '^FAIL ' "$log" | cut -c1-400 | head -n 60
         grep -aq '^FAIL ' "$log" || tail -n 15 "$log" | cut -c1-400 | sed 's/^/    | /'
     fi
     echo "$1 $3" >"$logs/results/$name"
+}
+
+# not_tested WHAT WHY: reports tests that do not run. A step reports its own by printing such a line.
+not_tested() {
+    echo "NOT TESTED: $1, because $2" | tee -a "$logs/not-tested"
 }
 
 # suite NAME KIND ARGUMENT...: a step that tests/tally.py runs with ctest or pytest.
@@ -129,14 +135,18 @@ stop_descendants() {
 }
 trap 'stop_descendants $$; exit 130' INT TERM HUP
 
-# Ends the run: lists the tests that needed a retry and prints "N passed, M failed" as the last
-# line. Returns 0 if something passed and nothing failed.
+# Ends the run: lists the tests that needed a retry and those that did not run, and prints
+# "N passed, M failed" as the last line. Returns 0 if something passed and nothing failed.
 conclude() {
     join_background
     wait # No progress line may follow the last line.
     if [ -s "$logs/unsteady" ]; then
         echo "=== unsteady: these tests failed, then passed when run alone"
         cut -c1-400 "$logs/unsteady"
+    fi
+    if [ -s "$logs/not-tested" ]; then
+        echo "=== these tests did not run"
+        sort -u "$logs/not-tested"
     fi
     cat "$logs"/results/* | awk '{ passed += $1; failed += $2 }
         END { printf "%d passed, %d failed\n", passed, failed; exit failed > 0 || passed == 0 }'

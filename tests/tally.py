@@ -2,7 +2,7 @@
 """Runs tests, retries the ones that failed, and counts the results.
 
     tally.py ctest RESULTS DIRECTORY [ARGUMENT...]  the tests built in DIRECTORY; each case of a cmocka program counts
-    tally.py pytest RESULTS [ARGUMENT...]           a skipped test counts as failed
+    tally.py pytest RESULTS [ARGUMENT...]           a skipped test counts as failed, unless its reason begins with "because "
     tally.py cases RUNNER [ARGUMENT...]             a runner of tests/conformance, which accepts `--only NAME`
 
 RESULTS is the JUnit file to write. The retry writes RESULTS.again.
@@ -10,6 +10,9 @@ RESULTS is the JUnit file to write. The retry writes RESULTS.again.
 A busy machine can fail a test that waits for sockets or processes, so such a test is run again alone. If it passes then,
 it counts as passed and is reported as "UNSTEADY name: why". ctest retries only tests with the label "sockets", because
 the others are deterministic. A sanitizer report or a failed assertion in the program is never retried.
+
+A test that cannot run here is reported as "NOT TESTED: name, because why", and counts neither as passed nor as failed. A
+cmocka case says why with SKIP_BECAUSE.
 
 Each failure is reported as "FAIL name: why". The last line is "N passed, M failed".
 """
@@ -24,7 +27,8 @@ AGAIN_MAX = 10  # More failures than this point to the program, not to a busy ma
 NO_ACCIDENT = "Sanitizer|Assertion `"  # These messages always mean a bug, however rarely they appear.
 TEST_SECONDS_MAX = 900
 
-Outcome = collections.namedtuple("Outcome", "passed failed why")  # why: None if all passed
+# why: None if nothing failed. not_tested: a text "name, because why" for each case that did not run.
+Outcome = collections.namedtuple("Outcome", "passed failed why not_tested", defaults=[()])
 
 
 # run_ctest, run_pytest and run_cases run all tests, or only those named in `again`. They return an exit status and the
@@ -57,11 +61,13 @@ def run_ctest(arguments, again=None):
         output = case.findtext("system-out") or ""
         passed = sum(int(count) for count in re.findall(r"\[  PASSED  \] (\d+) test", output))
         failed = sum(int(count) for count in re.findall(r"\[  FAILED  \] (\d+) test", output))
+        not_tested = ["%s %s" % (case.get("name"), text) for text in re.findall(r"^NOT TESTED: (.*)", output, re.M)]
         if case.get("status") == "run" and not failed:
-            outcomes[case.get("name")] = Outcome(passed or 1, 0, None)
+            # A program that does not use cmocka counts as one test.
+            outcomes[case.get("name")] = Outcome(passed or int(not not_tested), 0, None, not_tested)
         else:
             why = "\n".join(re.findall(r"^.*(?:FAILED|ERROR|error:|Assertion|Sanitizer).*", output, re.M)) or output[-300:]
-            outcomes[case.get("name")] = Outcome(passed, failed or 1, why)
+            outcomes[case.get("name")] = Outcome(passed, failed or 1, why, not_tested)
     return status, outcomes
 
 
@@ -76,7 +82,9 @@ def run_pytest(arguments, again=None):
     for case in cases:
         name = "%s.%s" % (case.get("classname"), case.get("name"))
         faults = [fault for kind in ("failure", "error", "skipped") for fault in case.findall(kind)]
-        if faults:
+        if [fault.tag for fault in faults] == ["skipped"] and faults[0].get("message", "").startswith("because "):
+            outcomes.setdefault(name, Outcome(0, 0, None, ["%s, %s" % (name, faults[0].get("message"))]))
+        elif faults:
             outcomes[name] = Outcome(0, 1, faults[0].get("message") or faults[0].tag)
         else:
             # A test that passed and then failed in its teardown is listed twice.
@@ -119,6 +127,8 @@ def tally(kind, arguments):
             elif name in again and again[name].why != outcomes[name].why:
                 report("FAIL", name + ", alone", again[name])
     for name, outcome in outcomes.items():
+        for text in outcome.not_tested:
+            print("NOT TESTED: " + text)
         if outcome.failed:
             report("FAIL", name, outcome)
     broken = status != 0 or not outcomes

@@ -1,4 +1,4 @@
-"""Tests of the scripts that run the tests: tally.py, steps.sh and run.sh."""
+"""Tests of the scripts that run the tests: tally.py, steps.sh, get_consul.sh and run.sh."""
 import ast
 import os
 import pathlib
@@ -36,7 +36,7 @@ def tally(folder, *arguments):
     done = subprocess.run([sys.executable, os.path.join(HERE, "tally.py"), *arguments], cwd=folder, text=True,
                           stdout=subprocess.PIPE, check=False)
     lines = done.stdout.splitlines()
-    return done.returncode, [line for line in lines if line.startswith(("UNSTEADY ", "FAIL "))] + lines[-1:]
+    return done.returncode, [line for line in lines if line.startswith(("UNSTEADY ", "FAIL ", "NOT TESTED: "))] + lines[-1:]
 
 
 def ctest_folder(folder, **commands):
@@ -118,6 +118,65 @@ def test_an_aborted_run_is_a_failure(tmp_path):
     assert status == 1 and lines[0].startswith("FAIL no result") and lines[1] == "0 passed, 1 failed"
 
 
+def test_pytest_reports_a_test_that_says_why_it_cannot_run(tmp_path):
+    (tmp_path / "test_made_up.py").write_text("""
+import pytest
+def test_good(): pass
+@pytest.mark.skipif(True, reason="because there is no Consul")
+def test_marked(): pass
+def test_late(): pytest.skip("because there is no IPv6")
+""", encoding="utf-8")
+    assert tally(tmp_path, "pytest", "results.xml", "test_made_up.py") == (0, [
+        "NOT TESTED: test_made_up.test_marked, because there is no Consul",
+        "NOT TESTED: test_made_up.test_late, because there is no IPv6", "1 passed, 0 failed"])
+
+
+@pytest.fixture(scope="module")
+def unit_program(tmp_path_factory):
+    """A unit test program with two cases that pass and one that cannot run."""
+    path = tmp_path_factory.mktemp("unit") / "test_made_up"
+    subprocess.run(["cc", "-I", os.path.dirname(HERE), "-o", path, "-x", "c", "-", "-lcmocka"], check=True, text=True, input="""
+#include "tests/unit/support/unit.h"
+static void good_one(void **state) {}
+static void good_two(void **state) {}
+static void absent(void **state) { SKIP_BECAUSE("there is no IPv6"); }
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(good_one), cmocka_unit_test(good_two), cmocka_unit_test(absent)};
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}
+""")
+    return str(path)
+
+
+def test_ctest_reports_a_case_that_cannot_run(tmp_path, unit_program):
+    ctest_folder(tmp_path, whole=unit_program, part=unit_program + " absent")
+    assert tally(tmp_path, "ctest", "results.xml", ".") == (0, [
+        "NOT TESTED: whole absent, because there is no IPv6", "NOT TESTED: part absent, because there is no IPv6",
+        "2 passed, 0 failed"])
+
+
+@pytest.mark.parametrize("name, cases", [("good_two", ["good_two"]), ("g*", ["good_one", "good_two"]), ("good", [])])
+def test_a_unit_program_runs_the_named_cases_and_fails_without_any(unit_program, name, cases):
+    done = subprocess.run([unit_program, name], text=True, capture_output=True, check=False)
+    assert re.findall(r"\[ RUN +\] (\w+)", done.stdout) == cases
+    assert (done.returncode == 0) == bool(cases)
+
+
+@pytest.mark.parametrize("version, error", [("Consul v1.8.7", None), ("Consul v1.9.0", "is not Consul 1.8.7"),
+                                            ("Consul v1.8.7; Proconsul v0.4.0", "is Proconsul")])
+def test_only_real_consul_is_accepted_for_a_release(tmp_path, version, error):
+    program = tmp_path / "consul"
+    program.write_text("#!/bin/sh\necho '%s'\n" % version, encoding="utf-8")
+    program.chmod(0o755)
+    done = subprocess.run(["sh", os.path.join(HERE, "get_consul.sh"), tmp_path / "unused"], text=True, capture_output=True,
+                          env={**os.environ, "CONSUL_BINARY": str(program)}, check=False)
+    if error:
+        assert (done.returncode, done.stdout) == (1, "") and error in done.stderr
+    else:
+        assert (done.returncode, done.stdout) == (0, "%s\n" % program.resolve())
+
+
 STEPS = """
 logs=.
 . %s/steps.sh
@@ -150,6 +209,16 @@ def start_steps(directory, script):
     return subprocess.Popen(["sh", "-c", "logs=.; . %s/steps.sh; %s" % (HERE, script)], cwd=directory, text=True,
                             stdout=subprocess.PIPE, start_new_session=True,
                             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL))
+
+
+def test_what_did_not_run_is_reported_at_once_and_before_the_last_line(tmp_path):
+    run = start_steps(tmp_path, "step some runner printf 'NOT TESTED: a, because b\\n2 passed, 0 failed\\n';"
+                                "not_tested c d; step later status true; conclude")
+    lines = run.communicate(timeout=60)[0].splitlines()
+    reports = ["NOT TESTED: a, because b", "NOT TESTED: c, because d"]
+    assert lines[1:3] == reports
+    assert lines[-3:] == reports + ["3 passed, 0 failed"] and len(lines) == 8
+    assert run.returncode == 0
 
 
 def test_await_returns_after_the_background_step(tmp_path):

@@ -51,7 +51,7 @@ replay_acl() {
 replay run-http --config '{"session_ttl_min": "5s"}' --wait 60 -j 8 "$here/http" "$here/http-query"
 
 if [ $quick = yes ]; then
-    echo "NOT TESTED: other settings, ACLs, DNS, datacenters and the command line, because of --quick"
+    echo "NOT TESTED: other settings, ACLs, DNS, datacenters and the command line, because --quick leaves them out"
 else
     # The cases that need other settings share one server.
     profile=$(python3 -c 'import json, sys; print(json.dumps(json.load(open(sys.argv[1]))["config"]))' \

@@ -17,6 +17,9 @@ MEMBER = os.path.join(os.path.dirname(BINARY), "tests", "gossip_member")
 TOOL = os.path.join(ROOT, "tests", "gossip", "gossip-tool")
 # Do not fall back to `consul` in the PATH, which may be Proconsul.
 CONSUL = os.environ.get("CONSUL_BINARY")
+needs_consul = pytest.mark.skipif(not CONSUL, reason="because CONSUL_BINARY is not set; use tests/run.sh --release")
+# Runs a test with each of the two programs.
+BOTH_PROGRAMS = [pytest.param(BINARY, id="proconsul"), pytest.param(CONSUL, id="consul", marks=needs_consul)]
 KEY = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
 
 
@@ -96,7 +99,7 @@ def test_a_member_without_the_key_is_refused_on_both_sides(pool):
     pool.wait("b", "Remote state is encrypted and encryption is not configured")
 
 
-@pytest.mark.parametrize("program", [BINARY] + ([CONSUL] if CONSUL else []), ids=os.path.basename)
+@pytest.mark.parametrize("program", BOTH_PROGRAMS)
 def test_membership_commands_work_with_foreign_members(program, tmp_path):
     """Runs the membership commands against a Proconsul server and client agent. Consul's own CLI is
     tested too if it is available."""
@@ -144,6 +147,7 @@ def test_membership_commands_work_with_foreign_members(program, tmp_path):
         wait_for("the agent's leave", lambda: members(server)[-1] == [agent.name, "left", "client"], 60)
 
 
+@needs_consul
 def test_gossip_works_with_consul_agents(pool):
     def consul(*command):
         return subprocess.run([CONSUL, command[0], "-http-addr", pool.prefix + "1:8500", *command[1:]],
@@ -168,6 +172,7 @@ def test_gossip_works_with_consul_agents(pool):
     assert shown("a", "left")
 
 
+@needs_consul
 def test_consul_clients_and_proconsul_servers_see_the_same_members(pool):
     def shown(number):
         """Returns the output lines of Consul's `consul members` for the agent with this address
@@ -198,6 +203,7 @@ def test_consul_clients_and_proconsul_servers_see_the_same_members(pool):
         wait_for("one failed", lambda: all(sum(" failed " in line for line in shown(one)) == 1 for one in everybody), 60)
 
 
+@needs_consul
 def test_a_mixed_pool_agrees_for_ten_minutes_of_kills():
     with Cluster(3, {"encrypt": KEY}) as cluster:
         programs = dict.fromkeys(cluster.servers, BINARY)
@@ -217,9 +223,3 @@ def test_a_mixed_pool_agrees_for_ten_minutes_of_kills():
             cluster.binary = programs[victim]
             victim.start()
         print(kills, "kills;", sum(one.log().count("EventMemberFailed") for one in programs), "lines tell of a failure")
-
-
-# Consul cannot be installed from the distribution's packages. Without it, remove these tests
-# instead of skipping them, because the suite counts a skip as a failure.
-if CONSUL is None:
-    del test_gossip_works_with_consul_agents, test_consul_clients_and_proconsul_servers_see_the_same_members, test_a_mixed_pool_agrees_for_ten_minutes_of_kills

@@ -10,6 +10,8 @@ import random
 import threading
 import time
 
+import pytest
+
 from cluster import wait_for
 from linearizable import Operation, check
 from network import NetworkCluster
@@ -189,3 +191,6 @@ def test_responses_stay_linearizable_under_link_faults_kills_and_pauses():
         assert_never_held_twice(lockers)
         print("faults: %s; answered: %d; registers: %d, undecided: %d; progress after healing: %.2f s" % (
             counts, answered, len(histories), undecided, healed))
+        unsupported = {"lossy", "slow"} - cluster.faults
+        if unsupported:
+            pytest.skip("because the kernel cannot make a link %s; the other faults passed" % " or ".join(sorted(unsupported)))

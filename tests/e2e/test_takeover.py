@@ -14,7 +14,7 @@ import pytest
 
 from cluster import BINARY, HTTP_PORT, Cluster, Server, blocks, wait_for
 from patroni_nodes import Group, Inserter
-from test_gossip import CONSUL, KEY
+from test_gossip import BOTH_PROGRAMS, CONSUL, KEY, needs_consul
 from wire import WIRE, archive, vector
 
 ARCHIVES = sorted(path.stem for path in WIRE.glob("snapshot-vectors/*.snap"))
@@ -63,9 +63,10 @@ def assert_answers(server, name, paths):
 
 
 @pytest.mark.parametrize("name", ARCHIVES)
-def test_recorded_consul_archives_are_imported_and_exported(name):
+@pytest.mark.parametrize("reader", BOTH_PROGRAMS)
+def test_recorded_consul_archives_are_imported_and_exported(name, reader):
     data, settings = saved(name), settings_for(name)
-    for turn, binary in enumerate((BINARY, CONSUL or BINARY)):
+    for turn, binary in enumerate((BINARY, reader)):
         with Cluster(1, {**settings, "autopilot": {}}, binary) as cluster:
             server = cluster.servers[0]
             cluster.token = settings and settings["acl"]["tokens"]["master"]
@@ -239,19 +240,19 @@ def take_over(cluster, group, holder):
     inserter.check(heir)
 
 
-if CONSUL:
-    def test_real_servers_are_replaced_under_real_agents_and_patroni():
-        token = "aaaaaaaa-0000-0000-0000-000000000001"
-        with Cluster(3, {"encrypt": KEY, "acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": token, "default": token}}}, CONSUL) as cluster:
-            cluster.token = token
-            agents = [cluster.start_agent() for _ in range(5)]
-            for agent in agents:
-                wait_for("its node", lambda: agent.get_json("/v1/health/node/" + agent.name), 60)
-            group = Group(cluster, agents[:3], agents[3:])
-            holder = subprocess.Popen([CONSUL, "lock", "-http-addr", agents[3].address + ":8500", "-shell=false", "job", "sleep", "900"])
-            try:
-                group.start()
-                take_over(cluster, group, holder)
-            finally:
-                holder.terminate()
-                group.close(True)
+@needs_consul
+def test_real_servers_are_replaced_under_real_agents_and_patroni():
+    token = "aaaaaaaa-0000-0000-0000-000000000001"
+    with Cluster(3, {"encrypt": KEY, "acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": token, "default": token}}}, CONSUL) as cluster:
+        cluster.token = token
+        agents = [cluster.start_agent() for _ in range(5)]
+        for agent in agents:
+            wait_for("its node", lambda: agent.get_json("/v1/health/node/" + agent.name), 60)
+        group = Group(cluster, agents[:3], agents[3:])
+        holder = subprocess.Popen([CONSUL, "lock", "-http-addr", agents[3].address + ":8500", "-shell=false", "job", "sleep", "900"])
+        try:
+            group.start()
+            take_over(cluster, group, holder)
+        finally:
+            holder.terminate()
+            group.close(True)

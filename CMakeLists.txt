@@ -97,6 +97,9 @@ else()
                                     ${LLHTTP_SOURCES}/llhttp.c)
   target_include_directories(llhttp_sources SYSTEM PUBLIC ${LLHTTP_INCLUDE})
   target_compile_options(llhttp_sources PRIVATE -w)
+  # Otherwise, version 8 accepts any two bytes in place of the CR LF after a chunk. Version 9 is
+  # always strict.
+  target_compile_definitions(llhttp_sources PRIVATE LLHTTP_STRICT_MODE=1)
   add_library(llhttp ALIAS llhttp_sources)
 endif()
 

@@ -79,11 +79,11 @@ MODULES = (
 PUBLIC = {name: public.split() for name, public, _ in MODULES}
 ALLOWED = {name: allowed.split() for name, _, allowed in MODULES}
 
-# The header of a library, and the directories in or below which it may be used.
+# The header of a library, and the starts of the paths of the files that may use it.
 LIBRARIES = {
     "lmdb.h": ("kv/",),
     "uv.h": ("server/",),
-    "llhttp.h": ("server/http/", "server/net/"),
+    "llhttp.h": ("server/net/http_parser.",),
     "nghttp2/nghttp2.h": ("server/net/",),
     "openssl/ssl.h": ("server/net/",),
     "jansson.h": ("server/",),

@@ -4,19 +4,8 @@
 
 #include <string.h>
 
-#include "server/base/json.h"
-
-/* Returns whether `text` is an HTTP token (RFC 9110, section 5.6.2). */
-static bool probe_token_is_valid(struct slice text)
-{
-    for (size_t i = 0; i < text.size; i++) {
-        if (text.data[i] <= 0x20 || text.data[i] >= 0x7f ||
-            strchr("()<>@,;:\\\"/[]?={}", text.data[i]) != NULL) {
-            return false;
-        }
-    }
-    return text.size > 0;
-}
+#include "server/net/http_head.h"
+#include "server/net/http_writer.h"
 
 static bool probe_value_is_valid(struct slice text)
 {
@@ -49,7 +38,7 @@ static void probe_request_add(struct probe_request *request, const char *name, s
     static const char *const ours[] = {"Connection", "Content-Length", "Transfer-Encoding"};
     const struct slice key = slice_from_text(name);
 
-    if (!probe_token_is_valid(key) || !probe_value_is_valid(value)) {
+    if (!http_is_token(key) || !probe_value_is_valid(value)) {
         return;
     }
     for (size_t i = 0; i < sizeof(ours) / sizeof(ours[0]); i++) {
@@ -64,12 +53,7 @@ static void probe_request_add(struct probe_request *request, const char *name, s
     }
     request->authorized =
         request->authorized || slice_equal_nocase(key, SLICE_LITERAL("authorization"));
-    struct buffer *lines = probe_header_is_secret(key) ? &request->secret : &request->header;
-
-    buffer_append_text(lines, name);
-    buffer_append_text(lines, ": ");
-    buffer_append_slice(lines, value);
-    buffer_append_text(lines, "\r\n");
+    http_put_header(probe_header_is_secret(key) ? &request->secret : &request->header, key, value);
 }
 
 static void probe_request_add_all(struct probe_request *request, const json_t *header)
@@ -109,8 +93,7 @@ void probe_request_init(struct probe_request *request, struct slice method, cons
                         struct slice body)
 {
     *request = (struct probe_request){0};
-    buffer_append_slice(&request->method,
-                        probe_token_is_valid(method) ? method : SLICE_LITERAL("GET"));
+    buffer_append_slice(&request->method, http_is_token(method) ? method : SLICE_LITERAL("GET"));
     buffer_append_slice(&request->body, body);
     probe_request_add_all(request, header);
 }
@@ -145,21 +128,14 @@ static void probe_request_authorize(const struct probe_request *request,
                                     const struct probe_url *url, struct buffer *out)
 {
     struct buffer user = {0};
-    struct buffer quoted = {0};
 
     if (url->user.size == 0 || request->authorized) {
         return;
     }
     probe_url_put_user(&user, url);
-    json_put_base64(&quoted, buffer_slice(&user));
-    out->failed = out->failed || user.failed || quoted.failed;
-    if (!out->failed) {
-        buffer_append_text(out, "Authorization: Basic ");
-        buffer_append(out, quoted.data + 1, quoted.size - 2);
-        buffer_append_text(out, "\r\n");
-    }
+    out->failed = out->failed || user.failed;
+    http_put_basic_authorization(out, buffer_slice(&user));
     buffer_deinit(&user);
-    buffer_deinit(&quoted);
 }
 
 void probe_request_write(const struct probe_request *request, const struct probe_url *url,
@@ -179,17 +155,17 @@ void probe_request_write(const struct probe_request *request, const struct probe
             buffer_append_char(out, url->path.data[i]);
         }
     }
-    buffer_append_text(out, " HTTP/1.1\r\nHost: ");
-    buffer_append_slice(out,
-                        request->host.size > 0 ? buffer_slice(&request->host) : url->authority);
-    buffer_append_text(out, "\r\n");
+    http_put_request_line_end(out, false);
+    http_put_header(out, SLICE_LITERAL("Host"),
+                    request->host.size > 0 ? buffer_slice(&request->host) : url->authority);
     buffer_append_slice(out, buffer_slice(&request->header));
     buffer_append_slice(out, buffer_slice(&request->secret));
     probe_request_authorize(request, url, out);
     if (body.size > 0) {
-        buffer_printf(out, "Content-Length: %zu\r\n", body.size);
+        http_put_header_number(out, "Content-Length", body.size);
     }
-    buffer_append_text(out, "Connection: close\r\n\r\n");
+    http_put_header_text(out, "Connection", "close");
+    http_put_head_end(out);
     buffer_append_slice(out, body);
     out->failed = out->failed || request->method.failed || request->header.failed ||
                   request->secret.failed || request->host.failed || request->body.failed;

@@ -2,11 +2,11 @@
 
 #include "server/check/probe_url.h"
 
-#include <assert.h>
 #include <stdint.h>
 #include <string.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/percent.h"
 #include "server/net/address.h"
 
 bool probe_port_is_valid(struct slice port)
@@ -154,19 +154,8 @@ void probe_url_put_user(struct buffer *out, const struct probe_url *url)
 {
     const struct slice user = url->user;
 
-    for (size_t i = 0; i < user.size; i++) {
-        if (user.data[i] == '%') {
-            const int high = slice_hex(user.data[i + 1]);
-            const int low = slice_hex(user.data[i + 2]);
-
-            assert(high >= 0); /* probe_user_is_valid() has checked both digits. */
-            assert(low >= 0);
-            buffer_append_char(out, (char)(high << 4 | low));
-            i += 2;
-        } else {
-            buffer_append_char(out, user.data[i]);
-        }
-    }
+    /* probe_user_is_valid() has checked the escapes. */
+    (void)percent_decode_append(out, user, PERCENT_PLUS_IS_LITERAL);
     if (memchr(user.data, ':', user.size) == NULL) {
         buffer_append_char(out, ':');
     }

@@ -9,11 +9,13 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/percent.h"
 #include "kv/util/slice.h"
 #include "server/base/json.h"
 #include "server/base/rune.h"
 #include "server/cli/cli_exchange.h"
 #include "server/net/address.h"
+#include "server/net/http_writer.h"
 
 const struct cli_option cli_client_options[] = {
     {"http-addr", CLI_TEXT, "address",
@@ -178,16 +180,7 @@ static int client_token(const struct cli_call *call, char *out, struct errmsg *e
 
 void cli_put_escaped(struct buffer *out, const char *text)
 {
-    for (; *text != 0; text++) {
-        const char c = *text;
-
-        if ((c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') ||
-            strchr("-_.~", c) != NULL) {
-            buffer_append_char(out, c);
-        } else {
-            buffer_printf(out, "%%%02X", (unsigned)(unsigned char)c);
-        }
-    }
+    percent_encode(out, slice_from_text(text), PERCENT_UNRESERVED);
 }
 
 static void client_put_target(struct buffer *out, const struct cli_call *call, const char *method,
@@ -238,35 +231,31 @@ static int client_fail(struct errmsg *err, const char *method, const struct cli_
 static void client_put_auth(struct buffer *out)
 {
     const char *auth = getenv("CONSUL_HTTP_AUTH");
-    struct buffer pair = {0}, quoted = {0};
+    struct buffer pair = {0};
 
     if (auth != NULL && auth[0] != 0) {
         buffer_printf(&pair, "%s%s", auth, strchr(auth, ':') == NULL ? ":" : "");
-        json_put_base64(&quoted, buffer_slice(&pair));
-    }
-    if (quoted.size > 2) {
-        buffer_printf(out, "Authorization: Basic %.*s\r\n", (int)quoted.size - 2, quoted.data + 1);
+        out->failed |= pair.failed;
+        http_put_basic_authorization(out, buffer_slice(&pair));
     }
     buffer_deinit(&pair);
-    buffer_deinit(&quoted);
 }
 
 static void client_put_head(struct buffer *out, const struct cli_place *place,
                             const struct cli_request *request, const struct buffer *target,
                             const char *token)
 {
-    buffer_printf(out, "%s ", request->method);
-    buffer_append_slice(out, buffer_slice(target));
-    buffer_printf(out, " HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n",
-                  place->local ? "localhost" : place->text);
+    http_put_request_line(out, slice_from_text(request->method), buffer_slice(target));
+    http_put_header_text(out, "Host", place->local ? "localhost" : place->text);
+    http_put_header_text(out, "Connection", "close");
     if (token[0] != 0) {
-        buffer_printf(out, "X-Consul-Token: %s\r\n", token);
+        http_put_header_text(out, "X-Consul-Token", token);
     }
     client_put_auth(out);
     if (request->body_fd >= 0) {
-        buffer_append_text(out, "Transfer-Encoding: chunked\r\n\r\n");
+        http_put_head_end_streamed(out, true);
     } else {
-        buffer_printf(out, "Content-Length: %zu\r\n\r\n", request->body.size);
+        http_put_head_end_sized(out, request->body.size);
     }
 }
 

@@ -12,14 +12,10 @@
 #include <unistd.h>
 
 #include "server/net/http_response.h"
+#include "server/net/http_writer.h"
 #include "server/net/stream.h"
 
-enum {
-    EXCHANGE_PIECE_BYTES = 256 * 1024,
-    /* size of a chunk header in HTTP's chunked encoding: eight hex digits and CRLF */
-    EXCHANGE_CHUNK_HEAD_BYTES = 10,
-    EXCHANGE_CHUNK_TAIL_BYTES = 2,
-};
+enum { EXCHANGE_PIECE_BYTES = 256 * 1024 };
 
 struct exchange {
     uint64_t file_bytes; /* bytes transferred from or to a file, for the progress line */
@@ -37,7 +33,7 @@ struct exchange {
     int status; /* libuv error that ended the request, or 0 */
     struct errmsg *err;
     char room[EXCHANGE_PIECE_BYTES];
-    char chunk[EXCHANGE_CHUNK_HEAD_BYTES + EXCHANGE_PIECE_BYTES + EXCHANGE_CHUNK_TAIL_BYTES];
+    char chunk[HTTP_CHUNK_BEFORE_BYTES + EXCHANGE_PIECE_BYTES + HTTP_CHUNK_AFTER_BYTES];
 };
 
 /* --- event loop callbacks --- */
@@ -248,7 +244,7 @@ static void exchange_write(struct exchange *exchange, struct slice bytes)
 /* Sends the file with chunked encoding, so that its size need not be known in advance. */
 static int exchange_write_file(struct exchange *exchange, int fd)
 {
-    char *piece = exchange->chunk + EXCHANGE_CHUNK_HEAD_BYTES;
+    char *piece = exchange->chunk + HTTP_CHUNK_BEFORE_BYTES;
     ssize_t count = 1;
 
     while (count > 0 && exchange->status == 0 && !exchange->answered) {
@@ -259,16 +255,7 @@ static int exchange_write_file(struct exchange *exchange, int fd)
             return errmsg_set_errno(exchange->err, -1, "read");
         }
         cli_progress((exchange->file_bytes += (uint64_t)count) / 1024, exchange->request->progress);
-        /* Save the first data byte, because snprintf overwrites it with the NUL that ends the chunk
-         * header. */
-        const char first = piece[0];
-
-        (void)snprintf(exchange->chunk, EXCHANGE_CHUNK_HEAD_BYTES + 1, "%08x\r\n", (unsigned)count);
-        piece[0] = first;
-        memcpy(piece + count, "\r\n", EXCHANGE_CHUNK_TAIL_BYTES);
-        exchange_write(exchange,
-                       slice_from(exchange->chunk, EXCHANGE_CHUNK_HEAD_BYTES + (size_t)count +
-                                                       EXCHANGE_CHUNK_TAIL_BYTES));
+        exchange_write(exchange, http_chunk_frame(exchange->chunk, (uint32_t)count));
     }
     return 0;
 }

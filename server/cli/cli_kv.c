@@ -10,6 +10,7 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
+#include "server/net/http_writer.h"
 
 /* maximum size of the data that a command reads from a file or stdin */
 enum { KV_DATA_BYTES_MAX = 256 * 1024 * 1024 };
@@ -18,17 +19,8 @@ enum { KV_DATA_BYTES_MAX = 256 * 1024 * 1024 };
 
 void cli_put_key(struct buffer *out, const char *key)
 {
-    char part[2] = "";
-
     buffer_append_text(out, "/v1/kv/");
-    for (; *key != 0; key++) {
-        if (strchr("/$&+,:;=@", *key) != NULL) {
-            buffer_append_char(out, *key);
-        } else {
-            part[0] = *key;
-            cli_put_escaped(out, part);
-        }
-    }
+    http_path_escape(out, slice_from_text(key));
 }
 
 /* Appends the rest of the file to `out`. Returns false if reading fails, memory runs out, or the

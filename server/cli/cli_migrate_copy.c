@@ -6,6 +6,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "kv/util/percent.h"
 #include "server/base/json.h"
 #include "server/cli/cli_migrate.h"
 
@@ -178,9 +179,7 @@ bool migration_compare(struct migration *migration)
     {
         buffer_clear(&path);
         buffer_append_text(&path, "/v1/catalog/service/");
-        for (const char *c = name; *c != '\0'; c++) {
-            buffer_printf(&path, *c >= 'a' && *c <= 'z' ? "%c" : "%%%02X", (unsigned char)*c);
-        }
+        percent_encode(&path, slice_from_text(name), PERCENT_LOWER_CASE);
         buffer_append(&path, "?stale&takeover", sizeof("?stale&takeover"));
         ok = ok && !path.failed &&
              (strcmp(name, "consul") == 0 ||

@@ -7,6 +7,7 @@
 #include "server/base/duration.h"
 #include "server/forward/upstream_internal.h"
 #include "server/net/http_response.h"
+#include "server/net/http_writer.h"
 
 struct upstream_call {
     LIST_ENTRY(upstream_call) entry;
@@ -47,19 +48,6 @@ static void call_fail(struct upstream_call *call, const char *problem)
     call_end(call, &(struct upstream_answer){.body = slice_from_text(problem)});
 }
 
-/* Returns the value of X-Consul-Index in a response head, or 0. */
-static uint64_t call_index(struct slice head)
-{
-    static const struct slice name = SLICE_LITERAL("\nX-Consul-Index: ");
-    const char *at = memmem(head.data, head.size, name.data, name.size);
-    uint64_t index = 0;
-
-    for (at = at == NULL ? "" : at + name.size; *at >= '0' && *at <= '9'; at++) {
-        index = index * 10 + (uint64_t)(*at - '0');
-    }
-    return index;
-}
-
 static void call_on_answer(void *context, struct slice bytes)
 {
     struct upstream_call *call = context;
@@ -82,20 +70,18 @@ static void call_on_end(void *context, const char *problem)
         call_fail(call, problem);
         return;
     }
-    const struct slice all = buffer_slice(&call->answer);
-    const char *body = memmem(all.data, all.size, "\r\n\r\n", 4);
-
     answer_begin(&parsed, false, call->answer_bytes_max, UINT64_MAX);
-    if ((!answer_feed(&parsed, all, &problem) && !answer_end(&parsed)) || problem != NULL ||
-        !answer_has_status(&parsed) || body == NULL) {
+    (void)answer_feed(&parsed, buffer_slice(&call->answer), &problem);
+    if (!answer_end(&parsed)) {
         call_fail(call, problem != NULL ? problem : "the server's response is malformed");
+    } else if (parsed.body.failed) {
+        call_fail(call, "out of memory");
     } else {
-        call_end(call, &(struct upstream_answer){
-                           .status = answer_status(&parsed),
-                           .index = call_index(slice_from(all.data, (size_t)(body - all.data) + 2)),
-                           .body = answer_body(&parsed),
-                           .hidden = parsed.filtered,
-                           .server = server});
+        call_end(call, &(struct upstream_answer){.status = answer_status(&parsed),
+                                                 .index = answer_index(&parsed),
+                                                 .body = answer_body(&parsed),
+                                                 .hidden = parsed.filtered,
+                                                 .server = server});
     }
     answer_deinit(&parsed);
 }
@@ -154,16 +140,16 @@ struct upstream_call *upstream_call(struct upstream *upstream,
     }
     buffer_printf(&bytes, "%s ", request->method);
     request_put_target(&bytes, request);
-    buffer_printf(&bytes, " HTTP/1.1\r\nHost: consul\r\nContent-Length: %zu\r\n",
-                  request->body.size);
+    http_put_request_line_end(&bytes, false);
+    http_put_header_text(&bytes, "Host", "consul");
+    http_put_header_number(&bytes, "Content-Length", request->body.size);
     if (request->token.size > 0) {
-        buffer_printf(&bytes, "X-Consul-Token: %.*s\r\n", (int)request->token.size,
-                      request->token.data);
+        http_put_header(&bytes, SLICE_LITERAL("X-Consul-Token"), request->token);
     }
     if (request->translates) {
-        buffer_append_text(&bytes, UPSTREAM_TRANSLATE_HEADER ": 1\r\n");
+        http_put_header_text(&bytes, UPSTREAM_TRANSLATE_HEADER, "1");
     }
-    buffer_append_text(&bytes, "\r\n");
+    http_put_head_end(&bytes);
     buffer_append_slice(&bytes, request->body);
     (void)uv_timer_init(upstream->options.loop, &call->timer); /* Cannot fail. */
     call->timer.data = call;

@@ -8,6 +8,7 @@
 #include "server/base/duration.h"
 #include "server/consul/bridge/bridge.h"
 #include "server/forward/upstream_internal.h"
+#include "server/net/http_head.h"
 
 #define NS_PER_MS 1000000
 
@@ -113,35 +114,31 @@ static void exchange_put_wait(struct upstream_exchange *exchange, const char *at
 static void exchange_shorten_wait(struct upstream_exchange *exchange)
 {
     const struct buffer *request = &exchange->request;
-    const char *line = request->data + exchange->request_at;
-    const size_t left = request->size - exchange->request_at;
-    const char *line_end = memchr(line, '\n', left);
-    const char *at = memchr(line, '?', left);
+    struct slice query = http_head_query(
+        slice_from(request->data + exchange->request_at, request->size - exchange->request_at));
     const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
     const uint64_t passed_ms = duration_since_ms(exchange->begin_ms, now_ms);
+    struct http_query_pair pair;
     struct errmsg err;
     int64_t ns;
 
-    if (exchange->hurried && at != NULL && line_end != NULL && at < line_end) {
+    if (exchange->hurried && query.data != NULL) {
         /* The first ?wait counts, so this one overrides the client's own and the default. */
-        exchange_put_wait(exchange, at + 1, 0, "wait=", 1, "&");
+        exchange_put_wait(exchange, query.data, 0, "wait=", 1, "&");
         return;
     }
-    while (at != NULL && line_end != NULL && at + 6 < line_end && memcmp(at + 1, "wait=", 5) != 0) {
-        at = memchr(at + 1, '&', (size_t)(line_end - at - 1));
-    }
-    if (at == NULL || line_end == NULL || at + 6 >= line_end) {
-        return;
-    }
-    at += 6;
-    const size_t size = strcspn(at, "&; \r\n"); /* This stops at the line's LF at the latest. */
-
-    if (!duration_parse(slice_from(at, size), &ns, &err) || ns <= 0) {
+    do {
+        if (!http_query_next(&query, &pair)) {
+            return;
+        }
+    } while (!slice_equal(pair.name, SLICE_LITERAL("wait")));
+    if (!duration_parse(pair.value, &ns, &err) || ns <= 0) {
         return;
     }
     const uint64_t wait_ms = (uint64_t)ns / NS_PER_MS;
 
-    exchange_put_wait(exchange, at, size, "", wait_ms > passed_ms ? wait_ms - passed_ms : 1, "");
+    exchange_put_wait(exchange, pair.value.data, pair.value.size, "",
+                      wait_ms > passed_ms ? wait_ms - passed_ms : 1, "");
 }
 
 /* Handles a channel that ended without a complete response, by retrying or failing the request. */

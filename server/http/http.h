@@ -30,6 +30,7 @@
 #include "server/base/json.h"
 #include "server/base/metrics.h"
 #include "server/base/rate.h"
+#include "server/net/http_writer.h"
 #include "server/net/unix_socket.h"
 #include "server/replica/replica.h"
 #include "server/state/acl.h"
@@ -349,10 +350,6 @@ struct slice http_header(const struct http_request *request, const char *name);
 /* Appends all query parameters to `out`, sorted by name and escaped as by Go's
  * url.Values.Encode. */
 void http_params_encode(struct buffer *out, const struct http_request *request);
-/* Appends `text` to `out`, escaped as by Go's url.QueryEscape. */
-void http_query_escape(struct buffer *out, struct slice text);
-/* Appends `path` to `out`, escaped as by Go's URL.EscapedPath. */
-void http_path_escape(struct buffer *out, struct slice path);
 /* Parses a decimal number like Go's strconv.ParseUint(text, 10, 64). On failure, returns false and
  * puts Go's error text in `err`. */
 bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err);

@@ -327,12 +327,11 @@ bool http_may(struct http_request *request, enum caller_resource resource, struc
 
 void http_note_hidden(const struct http_request *request)
 {
-    static const struct slice header = SLICE_LITERAL("X-Consul-Results-Filtered-By-Acls: true\r\n");
+    static const struct slice name = SLICE_LITERAL("X-Consul-Results-Filtered-By-Acls");
     struct buffer *headers = &request->private->headers;
 
-    if (headers->size == 0 ||
-        memmem(headers->data, headers->size, header.data, header.size) == NULL) {
-        buffer_append_slice(headers, header);
+    if (headers->size == 0 || memmem(headers->data, headers->size, name.data, name.size) == NULL) {
+        http_put_header(headers, name, SLICE_LITERAL("true"));
     }
 }
 

@@ -3,7 +3,6 @@
 
 #include <assert.h>
 #include <stdlib.h>
-#include <time.h>
 
 #include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
@@ -35,21 +34,18 @@ static void follow_put_head(const struct http_follow *follow, const char *conten
                             struct buffer *out)
 {
     const struct http_conn *conn = follow->request->conn;
-    const time_t now = time(NULL);
-    struct tm parts;
-    char date[64] = "";
 
-    if (gmtime_r(&now, &parts) != NULL) {
-        (void)strftime(date, sizeof(date), "%a, %d %b %Y %H:%M:%S GMT", &parts);
-    }
-    buffer_append_text(out, conn->http_1_0 ? "HTTP/1.0 200 OK\r\n" : "HTTP/1.1 200 OK\r\n");
+    http_put_status_line(out, conn->http_1_0, 200);
     if (content_type != NULL) {
-        buffer_printf(out, "Content-Type: %s\r\n", content_type);
+        http_put_header_text(out, "Content-Type", content_type);
     }
-    buffer_append_text(out, "Vary: Accept-Encoding\r\n");
+    http_put_header_text(out, "Vary", "Accept-Encoding");
     buffer_append_slice(out, buffer_slice(&conn->http->response_headers));
-    buffer_printf(out, "Date: %s\r\n%s\r\n\r\n", date,
-                  follow->chunked ? "Transfer-Encoding: chunked" : "Connection: close");
+    http_put_header_text(out, "Date", http_reply_date(conn->http));
+    if (!follow->chunked) {
+        http_put_header_text(out, "Connection", "close");
+    }
+    http_put_head_end_streamed(out, follow->chunked);
 }
 
 bool http_follow_begin(struct http_follow *follow, struct http_request *request,
@@ -76,11 +72,9 @@ bool http_follow_send(struct http_follow *follow, struct slice bytes)
         return true; /* An empty chunk would end the response. */
     }
     if (follow->chunked) {
-        buffer_printf(&out, "%zx\r\n", bytes.size);
-    }
-    buffer_append_slice(&out, bytes);
-    if (follow->chunked) {
-        buffer_append(&out, "\r\n", 2);
+        http_put_chunk(&out, bytes);
+    } else {
+        buffer_append_slice(&out, bytes);
     }
     return follow_write(follow, &out);
 }
@@ -110,7 +104,7 @@ void http_follow_end_all(struct http_server *http)
 void http_follow_end(struct http_follow *follow)
 {
     struct http_conn *conn = follow->request->conn;
-    const uv_buf_t end = stream_part(SLICE_LITERAL("0\r\n\r\n"));
+    const uv_buf_t end = stream_part(HTTP_LAST_CHUNK);
 
     if (follow->chunked) {
         /* Send the empty chunk that ends the response. If this write fails, the client still sees

@@ -38,7 +38,6 @@ struct exchange {
     bool chunked;         /* The request body has no Content-Length. */
     bool head_only;
 
-    struct buffer head;    /* The response head, while it is incomplete. */
     struct answer *answer; /* Removes the framing from the response. NULL before its first byte. */
     bool responded;        /* The response headers have been sent. */
     bool complete;         /* The whole response has been queued. */
@@ -80,31 +79,23 @@ static bool header_is_hop_by_hop(struct slice name)
     return false;
 }
 
-/* Sends the headers from exchange->head, which llhttp has accepted. Returns false if memory runs
- * out. */
+/* Sends the headers of the response. Returns false if memory runs out. */
 static bool exchange_respond(struct exchange *exchange)
 {
-    const char *end = exchange->head.data + exchange->head.size;
-    const char *line = memchr(exchange->head.data, '\n', exchange->head.size);
-    const char *line_end;
+    struct slice lines = answer_head(exchange->answer);
+    struct http_header line;
     struct buffer headers = {0};
     char status[16];
     const int size = snprintf(status, sizeof(status), "%u", answer_status(exchange->answer));
     struct h2_header header = {SLICE_LITERAL(":status"), slice_from(status, (size_t)size)};
 
     buffer_append(&headers, &header, sizeof(header));
-    while (line != NULL && (line_end = memmem(line, (size_t)(end - line), "\r\n", 2)) != NULL) {
-        const char *colon = memchr(line, ':', (size_t)(line_end - line));
-
-        if (colon == NULL) {
-            break; /* This is the empty line that ends the head. */
-        }
-        header.name = slice_from(line + 1, (size_t)(colon - line - 1));
-        header.value = http_trim(slice_from(colon + 1, (size_t)(line_end - colon - 1)));
-        if (!header_is_hop_by_hop(header.name)) {
+    (void)http_line_next(&lines);
+    while (http_header_next(&lines, &line)) {
+        if (!header_is_hop_by_hop(line.name)) {
+            header = (struct h2_header){line.name, line.value};
             buffer_append(&headers, &header, sizeof(header));
         }
-        line = line_end + 1;
     }
     if (!headers.failed) {
         exchange->responded = true;
@@ -113,7 +104,6 @@ static bool exchange_respond(struct exchange *exchange)
                    exchange->complete);
     }
     buffer_deinit(&headers);
-    buffer_deinit(&exchange->head);
     return exchange->responded;
 }
 
@@ -131,10 +121,7 @@ static bool exchange_translate(struct exchange *exchange, struct slice bytes)
     struct answer *answer = exchange->answer;
     const bool stopped = answer_feed(answer, bytes, &problem);
 
-    if (!exchange->responded) {
-        buffer_append_slice(&exchange->head, bytes);
-    }
-    if ((stopped && !answer->complete) || answer->body.failed || exchange->head.failed) {
+    if ((stopped && !answer->complete) || answer->body.failed) {
         return false;
     }
     if (!exchange->responded && answer_has_status(answer) && !exchange_respond(exchange)) {
@@ -329,7 +316,6 @@ static void exchange_on_closed(uv_handle_t *handle)
         free(exchange->answer);
     }
     buffer_deinit(&exchange->in);
-    buffer_deinit(&exchange->head);
     free(exchange);
     stream->closing = false;
     stream->handlers->on_close(stream);
@@ -364,14 +350,6 @@ static const struct stream_carrier exchange_carrier = {
 
 /* --- the request --- */
 
-static void put_line(struct buffer *out, struct slice name, struct slice value)
-{
-    buffer_append_slice(out, name);
-    buffer_append_text(out, ": ");
-    buffer_append_slice(out, value);
-    buffer_append_text(out, "\r\n");
-}
-
 static void exchange_put_head(struct exchange *exchange, struct strings headers, bool last)
 {
     const struct slice method = h2_header_find(headers, ":method");
@@ -382,12 +360,9 @@ static void exchange_put_head(struct exchange *exchange, struct strings headers,
 
     exchange->head_only = slice_equal(method, SLICE_LITERAL("HEAD"));
     exchange->chunked = !last && h2_header_find(headers, "content-length").size == 0;
-    buffer_append_slice(out, method);
-    buffer_append_char(out, ' ');
-    buffer_append_slice(out, h2_header_find(headers, ":path"));
-    buffer_append_text(out, " HTTP/1.1\r\n");
-    put_line(out, SLICE_LITERAL("Host"),
-             authority.size > 0 ? authority : h2_header_find(headers, "host"));
+    http_put_request_line(out, method, h2_header_find(headers, ":path"));
+    http_put_header(out, SLICE_LITERAL("Host"),
+                    authority.size > 0 ? authority : h2_header_find(headers, "host"));
     while (strings_next(&it, &name) && strings_next(&it, &value)) {
         if (slice_equal(name, SLICE_LITERAL("expect")) &&
             slice_equal_nocase(value, SLICE_LITERAL("100-continue"))) {
@@ -395,10 +370,10 @@ static void exchange_put_head(struct exchange *exchange, struct strings headers,
             h2_continue(exchange->h2);
         } else if (!slice_starts_with(name, SLICE_LITERAL(":")) &&
                    !slice_equal(name, SLICE_LITERAL("host"))) {
-            put_line(out, name, value);
+            http_put_header(out, name, value);
         }
     }
-    buffer_append_text(out, exchange->chunked ? "Transfer-Encoding: chunked\r\n\r\n" : "\r\n");
+    http_put_head_end_streamed(out, exchange->chunked);
 }
 
 static void exchange_on_headers(struct h2_stream *h2, struct strings headers, bool last)
@@ -440,10 +415,10 @@ static void exchange_on_data(struct h2_stream *h2, struct slice bytes)
         return; /* An empty chunk would end the body. */
     }
     if (exchange->chunked) {
-        buffer_printf(&exchange->in, "%zx\r\n", bytes.size);
+        http_put_chunk(&exchange->in, bytes);
+    } else {
+        buffer_append_slice(&exchange->in, bytes);
     }
-    buffer_append_slice(&exchange->in, bytes);
-    buffer_append_text(&exchange->in, exchange->chunked ? "\r\n" : "");
     exchange->in_body_bytes += bytes.size;
     exchange_deliver(exchange);
 }
@@ -453,7 +428,7 @@ static void exchange_on_end(struct h2_stream *h2)
     struct exchange *exchange = h2_stream_context(h2);
 
     if (exchange->chunked) {
-        buffer_append_text(&exchange->in, "0\r\n\r\n");
+        buffer_append_slice(&exchange->in, HTTP_LAST_CHUNK);
         exchange_deliver(exchange);
     }
 }

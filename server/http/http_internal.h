@@ -7,18 +7,16 @@
  * responded to the previous one, which keeps pipelined responses in order. The "head" of a message
  * is its first line and its headers. */
 
-#include <llhttp.h>
-
 #include "server/http/http.h"
 #include "server/http/http_gzip.h"
 #include "server/net/budget.h"
+#include "server/net/http_parser.h"
 #include "server/net/mux_conn.h"
 #include "server/net/stream.h"
 
 enum {
     HTTP_READ_BYTES = 16 * 1024, /* Size of one socket read and of a pooled read buffer. */
     HTTP_SPARE_BUFFERS_MAX = 64, /* Maximum number of idle read buffers in the pool. */
-    HTTP_METHOD_BYTES_MAX = 32,  /* Maximum length of a method name. */
     /* Maximum request body size for endpoints that set no limit of their own. */
     HTTP_BODY_BYTES_MAX = 1024 * 1024,
     /* Maximum compressed size of a snapshot archive to restore. */
@@ -273,7 +271,7 @@ struct http_conn {
     /* When the snapshot upload into `spool` or download from `file` began (uv_now). Used to detect
      * slow transfers. */
     uint64_t slot_ms;
-    llhttp_t parser;
+    struct http_parser parser;
     bool complete; /* The whole request has been read. */
     bool eof;      /* The client has closed its write side. */
     bool paused;   /* Reading is paused, for example because `ahead` is full. */
@@ -603,28 +601,6 @@ void http_spare_give(struct http_server *http, struct buffer *buffer);
 void http_spare_take(struct http_server *http, struct buffer *buffer);
 
 /* --- http_request.c --- */
-/* The header information that http_head_check extracts independently of llhttp. */
-struct http_head {
-    unsigned hosts;
-    unsigned headers;
-    unsigned content_lengths;
-    uint64_t content_length;
-    unsigned transfer_encodings;
-    bool chunked;
-    struct slice expect;
-    bool has_expect;
-    bool close, keep_alive; /* Tokens found in the Connection header. */
-    bool bare_lf;           /* At least one line ends in LF without CR. */
-    bool has_scope_header;  /* There is an X-Consul-Namespace or X-Consul-Partition header. */
-    bool has_accept_encoding;
-    bool gzip; /* The first Accept-Encoding header accepts gzip. */
-};
-/* Validates a complete head, including the request line, more strictly than llhttp does. It rejects
- * bare CRs, NULs, folded lines and spaces before a colon, so that a proxy cannot parse the same
- * bytes as a different request. Returns 0, or an error status with its message in `*text`. */
-int http_head_check(struct slice lines, struct http_head *out, const char **text);
-/* Returns `text` without leading and trailing spaces and tabs. */
-struct slice http_trim(struct slice text);
 /* Decodes the request target into path and parameters. Returns 0, 400 if the path is missing or
  * malformed, or 500 if memory runs out. A malformed query only sets private->bad_query. */
 int http_request_parse_target(struct http_request *request, struct slice target);
@@ -674,6 +650,8 @@ void http_archive_release(struct http_conn *conn);
 void http_reply_too_large(struct http_request *request, uint64_t bytes);
 
 /* --- http_reply.c --- */
+/* Returns the value of the Date header, which is formatted at most once per second. */
+const char *http_reply_date(struct http_server *http);
 /* Like http_reply_buffer, with a body that several responses may share. `body` may be NULL. The
  * caller keeps its reference. */
 void http_reply_body(struct http_request *request, int status, const char *content_type,

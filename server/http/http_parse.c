@@ -1,8 +1,7 @@
 /* Splits a connection's input into requests.
  *
- * The complete head of a request (the request line and headers) is buffered and checked strictly
- * before llhttp sees it. The check rejects input that two parsers could interpret differently.
- * Buffering also lets all parts of a request be slices of one buffer. */
+ * The complete head of a request (the request line and headers) is buffered before it is parsed, so
+ * that all parts of a request can be slices of one buffer. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -23,77 +22,54 @@ enum {
     CHUNK_OVERHEAD_MAX = 8,
 };
 
-static int parser_on_url(llhttp_t *parser, const char *at, size_t size)
-{
-    struct http_conn *conn = parser->data;
+/* The headers that affect how the server treats a request. */
+struct request_headers {
+    unsigned hosts;
+    struct slice expect;
+    bool has_expect;
+    bool has_scope_header; /* There is an X-Consul-Namespace or X-Consul-Partition header. */
+    bool has_accept_encoding;
+    bool gzip; /* The first Accept-Encoding header accepts gzip. */
+};
 
-    conn->url = conn->url.size == 0 ? (struct slice){at, size}
-                                    : (struct slice){conn->url.data, conn->url.size + size};
-    return 0;
+static void parser_on_header(void *context, struct slice name, struct slice value)
+{
+    struct request_headers *headers = context;
+
+    if (slice_equal_nocase(name, SLICE_LITERAL("host"))) {
+        headers->hosts++;
+    } else if (slice_equal_nocase(name, SLICE_LITERAL("expect"))) {
+        headers->has_expect = true;
+        headers->expect = value;
+    } else if (slice_equal_nocase(name, SLICE_LITERAL("x-consul-namespace")) ||
+               slice_equal_nocase(name, SLICE_LITERAL("x-consul-partition"))) {
+        headers->has_scope_header = true;
+    } else if (slice_equal_nocase(name, SLICE_LITERAL("accept-encoding")) &&
+               !headers->has_accept_encoding) {
+        headers->has_accept_encoding = true;
+        headers->gzip = http_gzip_accepted(value);
+    }
 }
 
-static int parser_on_headers_complete(llhttp_t *parser)
+static void parser_on_body(void *context, struct slice bytes)
 {
-    parser->upgrade = 0; /* Ignore any Upgrade header. This server never switches protocols. */
-    return 0;
-}
-
-static int parser_on_body(llhttp_t *parser, const char *at, size_t size)
-{
-    struct http_conn *conn = parser->data;
+    struct http_conn *conn = context;
 
     if (conn->private.relay != NULL && conn->state == HTTP_CONN_BODY) {
-        http_relay_add(conn, at, size);
-        conn->body_bytes += size;
+        http_relay_add(conn, bytes.data, bytes.size);
+        conn->body_bytes += bytes.size;
     } else if (conn->spool != NULL) {
-        http_spool_add(conn->spool, at, size);
-        conn->body_bytes += size;
+        http_spool_add(conn->spool, bytes.data, bytes.size);
+        conn->body_bytes += bytes.size;
     } else if (conn->state == HTTP_CONN_BODY) {
         /* Remove the chunk headers in place. The decoded body is never longer than the raw input,
          * so this cannot overwrite unparsed bytes. */
         char *to = conn->in.data + conn->head_bytes + conn->body_bytes;
 
-        assert(to <= at);
-        memmove(to, at, size);
-        conn->body_bytes += size;
+        assert(to <= bytes.data);
+        memmove(to, bytes.data, bytes.size);
+        conn->body_bytes += bytes.size;
     }
-    return 0;
-}
-
-static int parser_on_message_complete(llhttp_t *parser)
-{
-    struct http_conn *conn = parser->data;
-
-    conn->complete = true;
-    return HPE_PAUSED;
-}
-
-static const llhttp_settings_t parser_settings = {
-    .on_url = parser_on_url,
-    .on_headers_complete = parser_on_headers_complete,
-    .on_body = parser_on_body,
-    .on_message_complete = parser_on_message_complete,
-};
-
-/* Copies the method name to conn->method. Returns NULL, or an error text if the request line is
- * malformed. */
-static const char *conn_take_method(struct http_conn *conn, size_t *size)
-{
-    const char *data = conn->in.data;
-    size_t at = 0;
-
-    while (at < conn->head_bytes && at < HTTP_METHOD_BYTES_MAX &&
-           ((data[at] >= 'A' && data[at] <= 'Z') || (data[at] >= 'a' && data[at] <= 'z') ||
-            data[at] == '-' || data[at] == '_')) {
-        at++;
-    }
-    if (at == 0 || at + 1 >= conn->head_bytes || data[at] != ' ' || data[at + 1] == ' ') {
-        return "400 Bad Request: malformed request line";
-    }
-    memcpy(conn->method, data, at);
-    conn->method[at] = '\0';
-    *size = at;
-    return NULL;
 }
 
 static enum http_method method_from(const char *name)
@@ -115,64 +91,6 @@ static enum http_method method_from(const char *name)
     return HTTP_METHOD_OTHER;
 }
 
-/* Passes one line of the head to llhttp, with its line ending replaced by CR LF. */
-static enum llhttp_errno conn_parse_line(struct http_conn *conn, const char *line, size_t size)
-{
-    enum llhttp_errno rc;
-
-    if (size > 0 && line[size - 1] == '\r') {
-        size--;
-    }
-    rc = size == 0 ? HPE_OK : llhttp_execute(&conn->parser, line, size);
-    return rc == HPE_OK ? llhttp_execute(&conn->parser, "\r\n", 2) : rc;
-}
-
-/* Passes the head to llhttp line by line, converting bare LFs to CR LF. Go accepts bare LFs, and
- * llhttp's lenient flag for them would also accept other invalid input. */
-static enum llhttp_errno conn_parse_lines(struct http_conn *conn, const char *at, const char *end)
-{
-    enum llhttp_errno rc = HPE_OK;
-
-    while (at < end && rc == HPE_OK) {
-        const char *lf = memchr(at, '\n', (size_t)(end - at));
-
-        assert(lf != NULL); /* A complete head ends with LF. */
-        rc = conn_parse_line(conn, at, (size_t)(lf - at));
-        at = lf + 1;
-    }
-    return at == end ? rc
-                     /* llhttp stopped before the end of the head, so the head is ambiguous. */
-                     : HPE_INTERNAL;
-}
-
-/* Runs llhttp over the request line and headers. llhttp rejects unknown methods, which would cause
- * a 400 where Consul sends a 405. The parser is therefore always given GET as the method. The
- * method does not affect the rest of the parsing. */
-static bool conn_parse(struct http_conn *conn, size_t method_size, bool bare_lf)
-{
-    const char *at = conn->in.data + method_size;
-    const char *end = conn->in.data + conn->head_bytes;
-    enum llhttp_errno rc;
-
-    llhttp_init(&conn->parser, HTTP_REQUEST, &parser_settings);
-    conn->parser.data = conn;
-    conn->url = SLICE_EMPTY;
-    conn->complete = false;
-    rc = llhttp_execute(&conn->parser, "GET", 3);
-    if (rc != HPE_OK) {
-        return false;
-    }
-    if (bare_lf) {
-        rc = conn_parse_lines(conn, at, end);
-        return conn->complete ? rc == HPE_PAUSED : rc == HPE_OK;
-    }
-    rc = llhttp_execute(&conn->parser, at, (size_t)(end - at));
-    if (conn->complete) {
-        return rc == HPE_PAUSED && llhttp_get_error_pos(&conn->parser) == end;
-    }
-    return rc == HPE_OK;
-}
-
 void http_conn_refuse(struct http_conn *conn, int status, const char *text)
 {
     conn->state = HTTP_CONN_BUSY;
@@ -182,59 +100,55 @@ void http_conn_refuse(struct http_conn *conn, int status, const char *text)
 }
 
 /* Fills the request from a complete head. Returns 0, or the status with which to reject it. */
-static int conn_parse_head(struct http_conn *conn, struct http_head *head, const char **text)
+static int conn_parse_head(struct http_conn *conn, struct request_headers *headers,
+                           const char **text)
 {
+    const struct http_request_options options = {
+        .line_bytes_max = HTTP_TARGET_BYTES_MAX + HTTP_METHOD_BYTES_MAX,
+        .headers_max = HTTP_HEADERS_COUNT_MAX,
+        .on_header = parser_on_header,
+        .context = headers,
+    };
     struct http_request *request = &conn->request;
-    const char *line_end = memchr(conn->in.data, '\n', conn->head_bytes);
-    size_t method_size = 0;
-    int status;
+    struct http_request_head head;
+    const int status = http_parser_begin_request(
+        &conn->parser, slice_from(conn->in.data, conn->head_bytes), &options, &head, text);
 
-    assert(line_end != NULL);
-    const size_t line_size = (size_t)(line_end - conn->in.data) + 1;
-
-    *text = conn_take_method(conn, &method_size);
-    if (*text != NULL) {
-        return 400;
-    }
-    if (line_size > HTTP_TARGET_BYTES_MAX + HTTP_METHOD_BYTES_MAX) {
-        *text = "414 URI Too Long";
-        return 414;
-    }
-    status = http_head_check((struct slice){conn->in.data, conn->head_bytes}, head, text);
     if (status != 0) {
         return status;
     }
+    assert(head.method.size < sizeof(conn->method));
+    memcpy(conn->method, head.method.data, head.method.size);
+    conn->method[head.method.size] = '\0';
+    conn->url = head.target;
+    conn->complete = head.complete;
+    conn->http_1_0 = head.http_1_0;
+    conn->keep_alive = head.keep_alive;
+    if (!conn->http_1_0 && headers->hosts != 1) {
+        *text = headers->hosts == 0 ? "400 Bad Request: missing required Host header"
+                                    : "400 Bad Request: too many Host headers";
+        return 400;
+    }
     *text = "400 Bad Request";
-    if (!conn_parse(conn, method_size, head->bare_lf) || conn->parser.http_major != 1 ||
-        conn->parser.http_minor > 1) {
+    if (conn->http_1_0 && head.chunked) {
         return 400;
     }
-    conn->http_1_0 = conn->parser.http_minor == 0;
-    conn->keep_alive = !head->close && (!conn->http_1_0 || head->keep_alive);
-    if (!conn->http_1_0 && head->hosts != 1) {
-        *text = head->hosts == 0 ? "400 Bad Request: missing required Host header"
-                                 : "400 Bad Request: too many Host headers";
-        return 400;
-    }
-    if (conn->http_1_0 && head->chunked) {
-        return 400;
-    }
-    conn->expects_continue = head->has_expect && !conn->http_1_0;
+    conn->expects_continue = headers->has_expect && !conn->http_1_0;
     if (conn->expects_continue &&
-        !slice_equal_nocase(head->expect, SLICE_LITERAL("100-continue"))) {
+        !slice_equal_nocase(headers->expect, SLICE_LITERAL("100-continue"))) {
         *text = NULL;
         return 417;
     }
     request->method = method_from(conn->method);
     conn->no_body = request->method == HTTP_METHOD_HEAD;
-    if (conn->no_body && head->content_length > 0) {
+    if (conn->no_body && head.content_length > 0) {
         /* Reject a HEAD request with a body, as Go does. A proxy might treat the body as the next
          * request. */
         return 400;
     }
-    request->has_content_length = head->content_lengths > 0;
-    request->content_length = head->content_length;
-    request->chunked = head->chunked;
+    request->has_content_length = head.has_content_length;
+    request->content_length = head.content_length;
+    request->chunked = head.chunked;
     return http_request_parse_target(request, conn->url);
 }
 
@@ -262,11 +176,11 @@ static void conn_begin_request(struct http_conn *conn)
 static void conn_take_request(struct http_conn *conn)
 {
     struct http_request *request = &conn->request;
-    struct http_head head;
+    struct request_headers headers = {0};
     const char *text = NULL;
 
     conn->private.bad_query = false;
-    const int status = conn_parse_head(conn, &head, &text);
+    const int status = conn_parse_head(conn, &headers, &text);
 
     if (status != 0) {
         http_conn_refuse(conn, status, text);
@@ -277,8 +191,8 @@ static void conn_take_request(struct http_conn *conn)
     }
     conn->end = conn->head_bytes;
     conn_begin_request(conn);
-    conn->private.gzip = head.gzip;
-    conn->private.has_scope_header = head.has_scope_header;
+    conn->private.gzip = headers.gzip;
+    conn->private.has_scope_header = headers.has_scope_header;
     if (!http_route_check(request)) {
         return;
     }
@@ -318,7 +232,7 @@ static void conn_take_request(struct http_conn *conn)
         /* If this client agent forwards the request, the "100 Continue" comes from the server that
          * receives it. */
         conn->private.relay == NULL) {
-        const uv_buf_t interim = stream_part(SLICE_LITERAL("HTTP/1.1 100 Continue\r\n\r\n"));
+        const uv_buf_t interim = stream_part(HTTP_CONTINUE);
 
         /* These 25 bytes fit in an empty socket buffer. If the write fails anyway, the client sends
          * the body after its own timeout or disconnects. */
@@ -326,49 +240,12 @@ static void conn_take_request(struct http_conn *conn)
     }
 }
 
-/* Searches for the blank line that ends the head. Returns false if it has not arrived yet. */
-static bool conn_find_head(struct http_conn *conn)
-{
-    const char *data = conn->in.data;
-    size_t at = conn->scanned;
-
-    while (at < conn->in.size) {
-        const char *lf = memchr(data + at, '\n', conn->in.size - at);
-
-        if (lf == NULL) {
-            conn->scanned = conn->in.size;
-            return false;
-        }
-        at = (size_t)(lf - data) + 1;
-        if (at < conn->in.size && data[at] == '\n') {
-            conn->head_bytes = at + 1;
-            return true;
-        }
-        if (at + 1 < conn->in.size && data[at] == '\r' && data[at + 1] == '\n') {
-            conn->head_bytes = at + 2;
-            return true;
-        }
-        if (at == conn->in.size || (at + 1 == conn->in.size && data[at] == '\r')) {
-            /* This LF may be followed by the blank line, which has not fully arrived. Resume the
-             * search at the LF when more input arrives. */
-            conn->scanned = at - 1;
-            return false;
-        }
-    }
-    return false;
-}
-
 static bool conn_step_head(struct http_conn *conn)
 {
-    size_t blank = 0;
-
     if (conn->head_bytes == 0 && conn->scanned == 0) {
         /* An empty line before a request is skipped (RFC 9112 2.2). */
-        if (conn->in.size >= 2 && memcmp(conn->in.data, "\r\n", 2) == 0) {
-            blank = 2;
-        } else if (conn->in.size >= 1 && conn->in.data[0] == '\n') {
-            blank = 1;
-        }
+        const size_t blank = http_empty_line_bytes(buffer_slice(&conn->in));
+
         if (blank > 0) {
             http_conn_shift(conn, blank);
         }
@@ -380,7 +257,8 @@ static bool conn_step_head(struct http_conn *conn)
     const size_t bytes_max =
         http_limit_or(conn, conn->http->options.limits.head_bytes_max, HEAD_BYTES_MAX);
 
-    if (conn_find_head(conn) && conn->head_bytes <= bytes_max) {
+    conn->head_bytes = http_head_find(buffer_slice(&conn->in), &conn->scanned);
+    if (conn->head_bytes > 0 && conn->head_bytes <= bytes_max) {
         conn_take_request(conn);
         return true;
     }
@@ -450,13 +328,15 @@ static bool conn_step_body(struct http_conn *conn)
     if (count == 0) {
         return false;
     }
-    const enum llhttp_errno rc = llhttp_execute(&conn->parser, conn->in.data + fed, count);
+    struct slice input = slice_from(conn->in.data + fed, count);
+    const enum http_parse_result result =
+        http_parser_feed(&conn->parser, &input, parser_on_body, conn);
 
-    if (conn->complete) {
-        conn->end = (size_t)(llhttp_get_error_pos(&conn->parser) - conn->in.data);
-        assert(conn->end <= conn->in.size);
+    if (result == HTTP_PARSE_COMPLETE) {
+        conn->complete = true;
+        conn->end = conn->in.size - input.size;
         assert(conn->end >= conn_body_at(conn));
-    } else if (rc != HPE_OK) {
+    } else if (result == HTTP_PARSE_MALFORMED) {
         conn->close_after = true;
         if (drain) {
             http_conn_linger(conn);

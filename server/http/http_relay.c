@@ -70,22 +70,18 @@ void http_relay_sent(struct http_conn *conn)
     }
 }
 
-/* Returns true if the server's response head tells the client that the connection will close. */
-static bool relay_closes(struct slice head)
-{
-    static const struct slice line = SLICE_LITERAL("\r\nConnection: close\r\n");
-
-    return memmem(head.data, head.size, line.data, line.size) != NULL;
-}
-
-/* Adds "Connection: close" to the head, whose last header line ends at `line_end`. */
-static struct slice relay_say_close(struct http_relay *relay, struct slice bytes, size_t line_end)
+/* Adds "Connection: close" after the last header of the response that starts `bytes`. */
+static struct slice relay_say_close(struct http_relay *relay, struct slice bytes)
 {
     struct buffer out = {0};
+    struct http_header header;
 
-    buffer_append(&out, bytes.data, line_end);
-    buffer_append_text(&out, "Connection: close\r\n");
-    buffer_append(&out, bytes.data + line_end, bytes.size - line_end);
+    buffer_append_slice(&out, http_line_next(&bytes));
+    while (http_header_next(&bytes, &header)) {
+        buffer_append_slice(&out, header.line);
+    }
+    http_put_header_text(&out, "Connection", "close");
+    buffer_append_slice(&out, bytes);
     buffer_deinit(&relay->head);
     relay->head = out;
     return buffer_slice(&relay->head);
@@ -97,19 +93,20 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
 {
     struct http_conn *conn = relay->conn;
     struct buffer rest = {0};
-    const char *end;
+    size_t scanned = 0;
+    size_t size;
 
     if (relay->head.size > 0) {
         buffer_append_slice(&relay->head, bytes);
         bytes = buffer_slice(&relay->head);
     }
-    while ((end = memmem(bytes.data, bytes.size, "\r\n\r\n", 4)) != NULL) {
-        const struct slice head = slice_from(bytes.data, (size_t)(end + 4 - bytes.data));
+    while ((size = http_head_find(bytes, &scanned)) > 0) {
+        const struct slice head = slice_from(bytes.data, size);
         const uv_buf_t interim = stream_part(head);
 
-        if (!slice_starts_with(head, SLICE_LITERAL("HTTP/1.1 1"))) {
+        if (http_head_status(head) / 100 != 1) {
             relay->headed = true;
-            conn->close_after = relay_closes(head);
+            conn->close_after = http_head_closes(head);
             /* Add "Connection: close" if this agent is shutting down, or if a body announced with
              * "Expect: 100-continue" was left unread, which makes it unclear where the next request
              * starts. Proconsul servers up to 0.3.0 do not add the header in the second case, so
@@ -117,7 +114,7 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
             if (!conn->close_after && ((conn->http->draining && conn->agent == NULL) ||
                                        http_conn_body_is_uncertain(conn))) {
                 conn->close_after = true;
-                bytes = relay_say_close(relay, bytes, head.size - 2);
+                bytes = relay_say_close(relay, bytes);
             }
             return bytes;
         }
@@ -126,7 +123,7 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
         if (conn->state == HTTP_CONN_BODY) {
             (void)stream_try_write(&conn->stream, &interim, 1);
         }
-        bytes = slice_from(end + 4, bytes.size - head.size);
+        bytes = slice_from(bytes.data + size, bytes.size - size);
     }
     buffer_append_slice(&rest, bytes);
     buffer_deinit(&relay->head);
@@ -221,19 +218,17 @@ static void relay_put_head(const struct http_request *request, struct buffer *ou
 {
     const struct http_conn *conn = request->conn;
     const char *token = conn->http->options.acl->tokens[ACL_USE_DEFAULT];
-    const char *line = memchr(conn->in.data, '\n', conn->head_bytes);
-    const size_t line_bytes = (size_t)(line + 1 - conn->in.data);
+    struct slice lines = slice_from(conn->in.data, conn->head_bytes);
 
-    assert(line != NULL);
-    buffer_append(out, conn->in.data, line_bytes);
-    buffer_append_text(out, HTTP_RELAYED_HEADER ": 1\r\n");
+    buffer_append_slice(out, http_line_next(&lines));
+    http_put_header_text(out, HTTP_RELAYED_HEADER, "1");
     if (http_translates(request)) {
-        buffer_append_text(out, UPSTREAM_TRANSLATE_HEADER ": 1\r\n");
+        http_put_header_text(out, UPSTREAM_TRANSLATE_HEADER, "1");
     }
     if (token[0] != '\0' && http_token_sent(request).size == 0) {
-        buffer_printf(out, "X-Consul-Token: %s\r\n", token);
+        http_put_header_text(out, "X-Consul-Token", token);
     }
-    buffer_append(out, conn->in.data + line_bytes, conn->head_bytes - line_bytes);
+    buffer_append_slice(out, lines);
 }
 
 /* Returns the upstream that takes the request. If there is none, responds and returns NULL. */
@@ -324,16 +319,14 @@ bool http_relay_begin(struct http_request *request)
 void http_relay_add(struct http_conn *conn, const char *data, size_t size)
 {
     struct upstream_exchange *exchange = conn->private.relay->exchange;
-    char chunk[24];
+    char header[HTTP_CHUNK_HEADER_BYTES_MAX];
 
     if (conn->request.chunked) {
-        const int length = snprintf(chunk, sizeof(chunk), "%zx\r\n", size);
-
-        (void)upstream_send(exchange, slice_from(chunk, (size_t)length));
+        (void)upstream_send(exchange, http_chunk_header(header, size));
     }
     (void)upstream_send(exchange, slice_from(data, size));
     if (conn->request.chunked) {
-        (void)upstream_send(exchange, SLICE_LITERAL("\r\n"));
+        (void)upstream_send(exchange, HTTP_CHUNK_END);
     }
 }
 
@@ -349,7 +342,7 @@ void http_relay_end(struct http_conn *conn)
     conn->state = HTTP_CONN_BUSY;
     conn->deadline_ms = UINT64_MAX;
     if (conn->request.chunked) {
-        (void)upstream_send(conn->private.relay->exchange, SLICE_LITERAL("0\r\n\r\n"));
+        (void)upstream_send(conn->private.relay->exchange, HTTP_LAST_CHUNK);
     }
 }
 

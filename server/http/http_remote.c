@@ -145,26 +145,22 @@ static void put_line_without_token(const struct http_request *request, struct bu
             http_query_escape(out, param->value);
         }
     }
-    buffer_append_text(out, request->conn->http_1_0 ? " HTTP/1.0\r\n" : " HTTP/1.1\r\n");
+    http_put_request_line_end(out, request->conn->http_1_0);
 }
 
-static bool line_starts_with(struct slice line, const char *text)
+/* Returns true if a header of the client's request is passed on. */
+static bool header_travels(struct slice name, bool with_token, bool with_encoding)
 {
-    const struct slice prefix = slice_from_text(text);
+    static const struct slice own = SLICE_LITERAL(OWN_HEADER_PREFIX);
 
-    return line.size >= prefix.size &&
-           slice_equal_nocase(slice_from(line.data, prefix.size), prefix);
-}
-
-/* Removes the first line, with its line ending, from `*lines` and returns it. */
-static struct slice lines_next(struct slice *lines)
-{
-    const char *end = memchr(lines->data, '\n', lines->size);
-    const struct slice line =
-        slice_from(lines->data, end == NULL ? lines->size : (size_t)(end + 1 - lines->data));
-
-    *lines = slice_from(lines->data + line.size, lines->size - line.size);
-    return line;
+    if (slice_equal_nocase(name, SLICE_LITERAL("X-Consul-Token")) ||
+        slice_equal_nocase(name, SLICE_LITERAL("Authorization"))) {
+        return with_token;
+    }
+    if (slice_equal_nocase(name, SLICE_LITERAL("Transfer-Encoding"))) {
+        return with_encoding;
+    }
+    return name.size < own.size || !slice_equal_nocase(slice_from(name.data, own.size), own);
 }
 
 static void put_origin(const struct http_request *request, struct buffer *out)
@@ -174,16 +170,16 @@ static void put_origin(const struct http_request *request, struct buffer *out)
         conn->agent != NULL ? http_agent_node(request) : conn->http->options.node_name;
 
     if (conn->agent == NULL || http_header(request, HTTP_RELAYED_HEADER).size > 0) {
-        buffer_append_text(out, HTTP_RELAYED_HEADER ": 1\r\n");
+        http_put_header_text(out, HTTP_RELAYED_HEADER, "1");
     }
-    if (node[0] != '\0' && strpbrk(node, "\r\n") == NULL) {
-        buffer_printf(out, NODE_HEADER ": %s\r\n", node);
+    if (node[0] != '\0' && http_header_is_safe(NODE_HEADER, node)) {
+        http_put_header_text(out, NODE_HEADER, node);
     }
     if (http_is_call(request)) {
-        buffer_append_text(out, CALL_HEADER ": 1\r\n");
+        http_put_header_text(out, CALL_HEADER, "1");
     }
     if (http_translates(request)) {
-        buffer_append_text(out, UPSTREAM_TRANSLATE_HEADER ": 1\r\n");
+        http_put_header_text(out, UPSTREAM_TRANSLATE_HEADER, "1");
     }
 }
 
@@ -195,7 +191,8 @@ void http_remote_put_head(const struct http_request *request, struct buffer *out
     /* A handler that forwards its request has the body without the chunked encoding. */
     const bool decoded = request->chunked && conn->complete;
     struct slice lines = slice_from(conn->in.data, conn->head_bytes);
-    const struct slice first = lines_next(&lines);
+    const struct slice first = http_line_next(&lines);
+    struct http_header header;
 
     if (travels) {
         buffer_append_slice(out, first);
@@ -204,19 +201,15 @@ void http_remote_put_head(const struct http_request *request, struct buffer *out
     }
     put_origin(request, out);
     if (travels && secret.size > 0 && http_token_sent(request).size == 0) {
-        buffer_printf(out, "X-Consul-Token: %.*s\r\n", (int)secret.size, secret.data);
+        http_put_header(out, SLICE_LITERAL("X-Consul-Token"), secret);
     }
     if (decoded) {
-        buffer_printf(out, "Content-Length: %zu\r\n", request->body.size);
+        http_put_header_number(out, "Content-Length", request->body.size);
     }
-    while (lines.size > 0) {
-        const struct slice line = lines_next(&lines);
-        const bool of_token =
-            line_starts_with(line, "X-Consul-Token:") || line_starts_with(line, "Authorization:");
-
-        if (!line_starts_with(line, OWN_HEADER_PREFIX) && (travels || !of_token) &&
-            !(decoded && line_starts_with(line, "Transfer-Encoding:"))) {
-            buffer_append_slice(out, line);
+    while (http_header_next(&lines, &header)) {
+        if (header_travels(header.name, travels, !decoded)) {
+            buffer_append_slice(out, header.line);
         }
     }
+    buffer_append_slice(out, lines); /* Only the empty line remains. */
 }

@@ -16,41 +16,7 @@
 static const char TEXT_PLAIN[] = "text/plain; charset=utf-8";
 static const char APPLICATION_JSON[] = "application/json";
 
-static const char *status_text(int status)
-{
-    static const struct {
-        int status;
-        const char *text;
-    } texts[] = {
-        {200, "OK"},
-        {301, "Moved Permanently"},
-        {400, "Bad Request"},
-        {401, "Unauthorized"},
-        {403, "Forbidden"},
-        {404, "Not Found"},
-        {405, "Method Not Allowed"},
-        {409, "Conflict"},
-        {413, "Request Entity Too Large"},
-        {414, "Request URI Too Long"},
-        {415, "Unsupported Media Type"},
-        {417, "Expectation Failed"},
-        {429, "Too Many Requests"},
-        {431, "Request Header Fields Too Large"},
-        {500, "Internal Server Error"},
-        {501, "Not Implemented"},
-        {503, "Service Unavailable"},
-    };
-
-    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++) {
-        if (texts[i].status == status) {
-            return texts[i].text;
-        }
-    }
-    return "Unknown";
-}
-
-/* Returns the value of the Date header, which is formatted at most once per second. */
-static const char *reply_date(struct http_server *http)
+const char *http_reply_date(struct http_server *http)
 {
     static const char days[] = "SunMonTueWedThuFriSat";
     static const char months[] = "JanFebMarAprMayJunJulAugSepOctNovDec";
@@ -68,38 +34,25 @@ static const char *reply_date(struct http_server *http)
     return http->date;
 }
 
-static void put_header(struct buffer *out, const char *name, const char *value)
-{
-    buffer_append_text(out, name);
-    buffer_append(out, ": ", 2);
-    buffer_append_text(out, value);
-    buffer_append(out, "\r\n", 2);
-}
-
 static void put_meta(struct buffer *out, const struct http_meta *meta, bool denies)
 {
     if (meta->effective != NULL) {
-        put_header(out, "X-Consul-Effective-Consistency", meta->effective);
+        http_put_header_text(out, "X-Consul-Effective-Consistency", meta->effective);
     }
     if (meta->index) {
-        buffer_append_text(out, "X-Consul-Index: ");
         /* Send 1 instead of 0. A client passes this value back as ?index, and ?index=0 does not
          * block, so the client would poll in a busy loop. */
-        json_put_u64(out, meta->index_value > 0 ? meta->index_value : 1);
-        buffer_append(out, "\r\n", 2);
+        http_put_header_number(out, "X-Consul-Index",
+                               meta->index_value > 0 ? meta->index_value : 1);
     } else if (!meta->leader) {
         return;
     }
-    buffer_append_text(out, meta->known_leader ? "X-Consul-Knownleader: true\r\n"
-                                               : "X-Consul-Knownleader: false\r\n");
-    buffer_append_text(out, "X-Consul-Lastcontact: ");
-    json_put_u64(out, meta->last_contact_ms);
-    buffer_append(out, "\r\n", 2);
+    http_put_header_text(out, "X-Consul-Knownleader", meta->known_leader ? "true" : "false");
+    http_put_header_number(out, "X-Consul-Lastcontact", meta->last_contact_ms);
     /* Consul releases after 1.8 send these two headers, and dashboards and clients look for
      * them. */
-    buffer_append_text(out, "X-Consul-Query-Backend: blocking-query\r\n"
-                            "X-Consul-Default-Acl-Policy: ");
-    buffer_append_text(out, denies ? "deny\r\n" : "allow\r\n");
+    http_put_header_text(out, "X-Consul-Query-Backend", "blocking-query");
+    http_put_header_text(out, "X-Consul-Default-Acl-Policy", denies ? "deny" : "allow");
 }
 
 /* Returns true if the connection closes after this response. */
@@ -117,32 +70,21 @@ static bool reply_closes(const struct http_conn *conn)
            conn->request.content_length > HTTP_DRAIN_BYTES_MAX;
 }
 
-static void put_status(struct buffer *out, const struct http_conn *conn, int status)
-{
-    buffer_append_text(out, conn->http_1_0 ? "HTTP/1.0 " : "HTTP/1.1 ");
-    json_put_u64(out, (uint64_t)status);
-    buffer_append_char(out, ' ');
-    buffer_append_text(out, status_text(status));
-    buffer_append(out, "\r\n", 2);
-}
-
 static void put_connection(struct buffer *out, struct http_conn *conn)
 {
     conn->close_after = reply_closes(conn);
     if (conn->close_after) {
-        buffer_append_text(out, "Connection: close\r\n");
+        http_put_header_text(out, "Connection", "close");
     } else if (conn->http_1_0) {
-        buffer_append_text(out, "Connection: keep-alive\r\n");
+        http_put_header_text(out, "Connection", "keep-alive");
     }
-    put_header(out, "Date", reply_date(conn->http));
+    http_put_header_text(out, "Date", http_reply_date(conn->http));
 }
 
 static void put_end(struct buffer *out, struct http_conn *conn, size_t body_bytes)
 {
     put_connection(out, conn);
-    buffer_append_text(out, "Content-Length: ");
-    json_put_u64(out, body_bytes);
-    buffer_append(out, "\r\n\r\n", 4);
+    http_put_head_end_sized(out, body_bytes);
 }
 
 /* Writes the status line and all headers except Connection, Date and the body length to
@@ -155,15 +97,15 @@ static void put_head(struct http_request *request, int status, const char *conte
     struct buffer *out = &http->out;
 
     buffer_clear(out);
-    put_status(out, conn, status);
+    http_put_status_line(out, conn->http_1_0, status);
     if (content_type != NULL) {
-        put_header(out, "Content-Type", content_type);
+        http_put_header_text(out, "Content-Type", content_type);
     }
     if (request->private->known) {
-        buffer_append_text(out, "Vary: Accept-Encoding\r\n");
+        http_put_header_text(out, "Vary", "Accept-Encoding");
         buffer_append_slice(out, buffer_slice(&http->response_headers));
         if (http_translates(request)) {
-            buffer_append_text(out, "X-Consul-Translate-Addresses: true\r\n");
+            http_put_header_text(out, "X-Consul-Translate-Addresses", "true");
         }
     }
     if (meta != NULL) {
@@ -425,7 +367,7 @@ void http_reply_open(struct http_request *request, int status, const char *conte
         conn->close_after = true;
     }
     put_connection(out, conn);
-    buffer_append_text(out, conn->http_1_0 ? "\r\n" : "Transfer-Encoding: chunked\r\n\r\n");
+    http_put_head_end_streamed(out, !conn->http_1_0);
 }
 
 void http_reply_file(struct http_request *request, const char *content_type,
@@ -539,9 +481,7 @@ void http_reply_redirect(struct http_request *request, struct slice location)
     struct buffer *headers = &request->private->headers;
     const bool page = request->method == HTTP_METHOD_GET || request->method == HTTP_METHOD_HEAD;
 
-    buffer_append_text(headers, "Location: ");
-    buffer_append_slice(headers, location);
-    buffer_append(headers, "\r\n", 2);
+    http_put_header(headers, SLICE_LITERAL("Location"), location);
     if (page) {
         buffer_append_text(&body, "<a href=\"");
         for (size_t i = 0; i < location.size; i++) {
@@ -580,9 +520,9 @@ void http_reply_refuse(struct http_conn *conn, int status, const char *text)
     conn->close_after = true;
     conn->http_1_0 = false;
     buffer_clear(out);
-    put_status(out, conn, status);
+    http_put_status_line(out, conn->http_1_0, status);
     if (text != NULL) {
-        put_header(out, "Content-Type", TEXT_PLAIN);
+        http_put_header_text(out, "Content-Type", TEXT_PLAIN);
     }
     put_end(out, conn, text == NULL ? 0 : strlen(text));
     if (text != NULL) {
@@ -594,10 +534,7 @@ void http_reply_refuse(struct http_conn *conn, int status, const char *text)
 
 void http_add_header(struct http_request *request, const char *name, const char *value)
 {
-    struct buffer *headers = &request->private->headers;
-
-    if (strpbrk(name, "\r\n: ") != NULL || strpbrk(value, "\r\n") != NULL) {
-        return; /* A line break would inject another header or another response. */
+    if (http_header_is_safe(name, value)) {
+        http_put_header_text(&request->private->headers, name, value);
     }
-    buffer_printf(headers, "%s: %s\r\n", name, value);
 }

@@ -493,9 +493,8 @@ static void server_response_headers(struct http_server *http)
     {
         const char *text = json_string_value(value);
 
-        if (text != NULL && name[0] != '\0' && strpbrk(text, "\r\n") == NULL &&
-            strpbrk(name, "\r\n: ") == NULL) {
-            buffer_printf(&http->response_headers, "%s: %s\r\n", name, text);
+        if (text != NULL && http_header_is_safe(name, text)) {
+            http_put_header_text(&http->response_headers, name, text);
         }
     }
 }

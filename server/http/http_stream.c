@@ -236,8 +236,11 @@ static void listing_send_chunk(struct http_stream *stream, struct buffer *bytes)
     struct buffer *out = &conn->http->out;
 
     if (!conn->http_1_0) {
-        buffer_printf(out, "%zx\r\n", bytes->size);
-        buffer_append_text(bytes, stream->last ? "\r\n0\r\n\r\n" : "\r\n");
+        char header[HTTP_CHUNK_HEADER_BYTES_MAX];
+
+        buffer_append_slice(out, http_chunk_header(header, bytes->size));
+        buffer_append_slice(bytes, HTTP_CHUNK_END);
+        buffer_append_slice(bytes, stream->last ? HTTP_LAST_CHUNK : SLICE_EMPTY);
     }
     struct http_body *body = bytes->failed ? NULL : http_body_new(bytes);
 

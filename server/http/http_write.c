@@ -16,7 +16,7 @@ static void write_answer(struct http_request *request, const struct command_resu
  * response to imitate. Status 503 with Retry-After is the standard way to ask a client to retry. */
 static void write_busy(struct http_request *request)
 {
-    buffer_append_text(&request->private->headers, "Retry-After: 1\r\n");
+    http_add_header(request, "Retry-After", "1");
     http_reply_text(request, 503, slice_from_text(replica_strerror(REPLICA_EBUSY)));
 }
 

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "kv/catalog/query_result.h"
+#include "kv/util/percent.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
@@ -161,15 +162,7 @@ static void fetch_on_answer(void *context, const struct upstream_answer *answer)
 
 static void fetch_put_name(struct buffer *out, struct slice name)
 {
-    for (size_t i = 0; i < name.size; i++) {
-        const char c = slice_lower(name.data[i]);
-
-        if ((c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '.') {
-            buffer_append_char(out, name.data[i]);
-        } else {
-            buffer_printf(out, "%%%02X", (unsigned)(unsigned char)name.data[i]);
-        }
-    }
+    percent_encode(out, name, PERCENT_ALPHANUMERIC "-.");
 }
 
 /* Sends the request whose target is in `target`. If `at_home` is set, a client agent's own

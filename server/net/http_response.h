@@ -1,42 +1,35 @@
 #ifndef SERVER_NET_HTTP_RESPONSE_H
 #define SERVER_NET_HTTP_RESPONSE_H
 
-/* Parses an HTTP response for a client, using llhttp. It extracts the status, the reason phrase,
- * the Location and X-Consul-Index headers, and the body or its tail. The peer is untrusted, so
- * everything that is stored has a size limit, and any excess is dropped. */
+/* Collects an HTTP response for a client: its head, and its body or the tail of its body. The peer
+ * is untrusted, so everything that is stored has a size limit. */
 
-#include <llhttp.h>
 #include <stdbool.h>
 #include <stdint.h>
 
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
+#include "server/net/http_parser.h"
 
 struct answer {
-    llhttp_t parser;
-    llhttp_settings_t settings;
+    struct http_parser parser;
     uint64_t received_bytes;
     uint64_t bytes_max;
     uint64_t body_bytes_max;
-    struct buffer reason;
+    struct buffer head;
     /* The end of the body received so far. Whenever it exceeds twice body_bytes_max, only its last
      * body_bytes_max bytes are kept. */
     struct buffer body;
-    struct buffer field;
-    struct buffer location;
     uint64_t index;
-    /* The header whose value is being parsed. */
-    enum { ANSWER_OTHER, ANSWER_LOCATION, ANSWER_INDEX } header;
-    bool head_only; /* The request was HEAD, so no body follows regardless of the headers. */
-    bool head_done;
-    bool filtered; /* The response has the header X-Consul-Results-Filtered-By-ACLs. */
+    unsigned status; /* 0 until the head of the final response is complete. */
+    bool head_only;  /* The request was HEAD, so no body follows regardless of the headers. */
+    bool filtered;   /* The response has the header X-Consul-Results-Filtered-By-ACLs. */
     bool complete;
 };
 
 /* Prepares the parser for one response. `answer` must be zeroed or previously used, and its buffers
  * are reused. Only the last `body_bytes_max` bytes of the body are kept, and parsing stops after
- * `bytes_max` bytes of input. The struct points to itself and must not be moved while it is
- * parsing. */
+ * `bytes_max` bytes of input. */
 void answer_begin(struct answer *answer, bool head_only, uint64_t body_bytes_max,
                   uint64_t bytes_max);
 /* Frees the parser's buffers. Accepts a zeroed struct. */
@@ -59,8 +52,11 @@ unsigned answer_status(const struct answer *answer);
 /* Returns the value of X-Consul-Index, or 0 if the header is absent. */
 uint64_t answer_index(const struct answer *answer);
 
-/* Returns the reason phrase of the status line. The slice is valid until `answer` is next
- * modified. */
+/* Returns the head of the final response, or an empty slice before answer_has_status is true. The
+ * slice is valid until `answer` is next modified. */
+struct slice answer_head(const struct answer *answer);
+/* Returns the reason phrase of the status line, or an empty slice if it is too long. The slice is
+ * valid until `answer` is next modified. */
 struct slice answer_reason(const struct answer *answer);
 /* Returns the Location header, or an empty slice if it is absent or too long. The slice is valid
  * until `answer` is next modified. */

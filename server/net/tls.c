@@ -15,6 +15,8 @@
 #include <string.h>
 #include <uv.h>
 
+#include "server/net/http_writer.h"
+
 struct tls_context {
     SSL_CTX *ssl;
     X509_STORE *agents; /* The CAs of tls_context_accept_agents, or NULL. */
@@ -787,8 +789,8 @@ void tls_take_output(struct tls *tls, struct buffer *cipher)
     }
     if (tls->spoken_to_in_http) {
         tls->spoken_to_in_http = false;
-        buffer_append_text(
-            cipher,
-            "HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n");
+        http_put_status_line(cipher, true, 400);
+        http_put_head_end(cipher);
+        buffer_append_text(cipher, "Client sent an HTTP request to an HTTPS server.\n");
     }
 }

@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <time.h>
 
+#include "kv/util/percent.h"
 #include "server/pki/certificate.h"
 
 #define URI_SCHEME "spiffe://"
@@ -156,43 +157,33 @@ bool pki_ca_can_sign(struct slice certificate, struct slice key, uint64_t second
 
 /* --- an agent's URI --- */
 
-static void uri_put_escaped(struct buffer *out, const char *text)
-{
-    for (const unsigned char *at = (const unsigned char *)text; *at != '\0'; at++) {
-        buffer_printf(out, isalnum(*at) || strchr("-._~", *at) != NULL ? "%c" : "%%%02X", *at);
-    }
-}
-
 static void uri_put(struct buffer *out, struct slice domain, const char *datacenter,
                     const char *node)
 {
     buffer_printf(out, URI_SCHEME "%.*s.consul" URI_DATACENTER, (int)domain.size, domain.data);
-    uri_put_escaped(out, datacenter);
+    percent_encode(out, slice_from_text(datacenter), PERCENT_UNRESERVED);
     buffer_append_text(out, URI_NODE);
-    uri_put_escaped(out, node);
+    percent_encode(out, slice_from_text(node), PERCENT_UNRESERVED);
 }
 
 /* Reads `prefix` and the following path segment, which is decoded into `out`. Returns false if the
  * prefix is missing, or the segment is empty, malformed or too long. */
 static bool uri_read(struct reader *it, const char *prefix, char out[PKI_NAME_BYTES])
 {
-    size_t size = 0;
+    struct buffer name = {0};
 
     it->failed |= !slice_equal(reader_bytes(it, strlen(prefix)), slice_from_text(prefix));
-    while (!it->failed && it->at < it->end && *it->at != '/' && size < PKI_NAME_BYTES - 1) {
-        int byte = reader_u8(it);
+    const size_t left = (size_t)(it->end - it->at);
+    const char *slash = memchr(it->at, '/', left);
+    const struct slice segment = reader_bytes(it, slash == NULL ? left : (size_t)(slash - it->at));
+    bool valid = percent_decode_append(&name, segment, PERCENT_PLUS_IS_LITERAL) && name.size > 0;
 
-        if (byte == '%') {
-            const int high = slice_hex((char)reader_u8(it));
-            const int low = slice_hex((char)reader_u8(it));
-
-            byte = high < 0 || low < 0 ? 0 : high * 16 + low;
-        }
-        it->failed |= byte < ' ';
-        out[size++] = (char)byte;
+    for (size_t i = 0; valid && i < name.size; i++) {
+        valid = (unsigned char)name.data[i] >= ' ';
     }
-    out[size] = '\0';
-    return !it->failed && size > 0;
+    valid = valid && slice_copy_text(buffer_slice(&name), out, PKI_NAME_BYTES);
+    buffer_deinit(&name);
+    return valid;
 }
 
 /* --- signing requests --- */

@@ -6,6 +6,7 @@
 #include "server/base/json.h"
 #include "server/base/pack.h"
 #include "server/consul/bridge/bridge.h"
+#include "server/net/http_parser.h"
 
 struct bridge_call;
 
@@ -67,14 +68,14 @@ struct bridge_call {
     enum bridge_phase phase;
     struct buffer to_server, to_client; /* Output, which the caller consumes. */
 
-    struct buffer input; /* Request bytes that have not been parsed yet. */
-    struct buffer path;  /* The method, a space and the decoded path. */
-    struct slice name;   /* The part of `path` that the route's '*' matched. */
+    struct http_parser parser;
+    struct buffer head;
+    struct buffer path; /* The method, a space and the decoded path. */
+    struct slice name;  /* The part of `path` that the route's '*' matched. */
     /* Alternating names and values, each written with buffer_put_string. */
-    struct buffer params, headers;
+    struct buffer params;
     struct buffer body;
-    uint64_t body_left; /* Bytes that remain of the body, or of its current chunk. */
-    bool chunked;
+    bool complete; /* The whole request has been read. */
     bool http_1_0;
     bool closes; /* The client's connection ends after the response. */
 
@@ -100,7 +101,7 @@ void bridge_call_request(struct bridge_call *call, struct slice bytes);
 void bridge_call_deinit(struct bridge_call *call);
 /* Returns the value of the first query parameter `name`. Its `data` is NULL if there is none. */
 struct slice bridge_param(const struct bridge_call *call, const char *name);
-/* Like bridge_param, for a header. */
+/* Returns the value of the first header `name`, or an empty slice if there is none. */
 struct slice bridge_header(const struct bridge_call *call, const char *name);
 /* Returns the token of the request, or an empty slice. */
 struct slice bridge_token(const struct bridge_call *call);

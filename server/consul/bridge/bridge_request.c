@@ -1,72 +1,49 @@
-/* Parses the HTTP request of a bridge.
- *
- * The HTTP server has checked the request, or this program has written it. The parser therefore
- * only has to be safe, and need not diagnose every violation of the protocol. */
+/* Reads the HTTP request of a bridge. The HTTP server has checked the request, or this program has
+ * written it. */
 
 #include <inttypes.h>
 
+#include "kv/util/percent.h"
 #include "server/consul/bridge/bridge_internal.h"
+#include "server/net/http_writer.h"
 
-enum { HEAD_BYTES_MAX = 160 * 1024, CHUNK_LINE_BYTES_MAX = 32 };
+enum { HEAD_BYTES_MAX = 160 * 1024 };
 
-static struct slice find_pair(const struct buffer *pairs, const char *name, bool any_case)
+struct slice bridge_param(const struct bridge_call *call, const char *name)
 {
-    struct reader it = reader_from(buffer_slice(pairs));
+    struct reader it = reader_from(buffer_slice(&call->params));
 
     while (it.at < it.end) {
         const struct slice key = reader_string(&it), value = reader_string(&it);
 
-        if ((any_case ? slice_equal_nocase : slice_equal)(key, slice_from_text(name))) {
+        if (slice_equal(key, slice_from_text(name))) {
             return value;
         }
     }
     return (struct slice){0};
 }
 
-struct slice bridge_param(const struct bridge_call *call, const char *name)
-{
-    return find_pair(&call->params, name, false);
-}
-
 struct slice bridge_header(const struct bridge_call *call, const char *name)
 {
-    return find_pair(&call->headers, name, true);
-}
-
-/* Removes the text before the first `separator` from `*text`, and returns it. */
-static struct slice cut(struct slice *text, char separator)
-{
-    const char *at = text->size == 0 ? NULL : memchr(text->data, separator, text->size);
-    const struct slice first =
-        at == NULL ? *text : slice_from(text->data, (size_t)(at - text->data));
-
-    *text = at == NULL ? SLICE_EMPTY : slice_from(at + 1, text->size - first.size - 1);
-    return first;
-}
-
-static struct slice trim(struct slice text)
-{
-    while (text.size > 0 && (unsigned char)text.data[0] <= ' ') {
-        text = slice_from(text.data + 1, text.size - 1);
-    }
-    while (text.size > 0 && (unsigned char)text.data[text.size - 1] <= ' ') {
-        text.size--;
-    }
-    return text;
+    return http_head_value(buffer_slice(&call->head), name);
 }
 
 struct slice bridge_token(const struct bridge_call *call)
 {
+    static const struct slice bearer = SLICE_LITERAL("Bearer ");
     const struct slice param = bridge_param(call, "token");
     const struct slice header = bridge_header(call, "X-Consul-Token");
-    struct slice authorization = bridge_header(call, "Authorization");
+    const struct slice authorization = bridge_header(call, "Authorization");
 
     if (param.size > 0 || header.size > 0) {
         return param.size > 0 ? param : header;
     }
-    return slice_equal_nocase(cut(&authorization, ' '), SLICE_LITERAL("Bearer"))
-               ? trim(authorization)
-               : SLICE_EMPTY;
+    if (authorization.size <= bearer.size ||
+        !slice_equal_nocase(slice_from(authorization.data, bearer.size), bearer)) {
+        return SLICE_EMPTY;
+    }
+    return http_trim(
+        slice_from(authorization.data + bearer.size, authorization.size - bearer.size));
 }
 
 struct slice bridge_node(const struct bridge_call *call)
@@ -81,91 +58,57 @@ bool bridge_is_from_consul(const struct bridge_call *call)
     return bridge_header(call, "X-Proconsul-Call").size > 0;
 }
 
-static void put_decoded(struct buffer *out, struct slice text, bool query)
-{
-    for (size_t i = 0; i < text.size; i++) {
-        char c = text.data[i];
-
-        if (c == '%' && i + 2 < text.size && slice_hex(text.data[i + 1]) >= 0 &&
-            slice_hex(text.data[i + 2]) >= 0) {
-            c = (char)(slice_hex(text.data[i + 1]) * 16 + slice_hex(text.data[i + 2]));
-            i += 2;
-        } else if (c == '+' && query) {
-            c = ' ';
-        }
-        buffer_append_char(out, c);
-    }
-}
-
-static void parse_query(struct bridge_call *call, struct slice query)
+/* Decodes a parameter's name or value into call->params. */
+static void put_param_text(struct bridge_call *call, struct slice text)
 {
     struct buffer decoded = {0};
-    size_t start = 0;
 
-    /* Like Go before 1.17, the HTTP server separates parameters at semicolons too. */
-    for (size_t i = 0; query.size > 0 && i <= query.size; i++) {
-        if (i < query.size && query.data[i] != '&' && query.data[i] != ';') {
-            continue;
-        }
-        struct slice value = slice_from(query.data + start, i - start);
-        const struct slice name = cut(&value, '=');
-        const struct slice parts[] = {name, value};
-
-        for (size_t part = 0; part < 2; part++) {
-            buffer_clear(&decoded);
-            put_decoded(&decoded, parts[part], true);
-            call->params.failed |= decoded.failed;
-            buffer_put_string(&call->params, buffer_slice(&decoded));
-        }
-        start = i + 1;
-    }
+    (void)percent_decode_append(&decoded, text, PERCENT_PLUS_IS_SPACE);
+    call->params.failed |= decoded.failed;
+    buffer_put_string(&call->params, buffer_slice(&decoded));
     buffer_deinit(&decoded);
 }
 
-/* Parses the digits at the start of `text`. The result saturates. */
-static uint64_t parse_size(struct slice text, int base)
+/* Sets call->path and call->params. A malformed escape is taken literally. */
+static void parse_target(struct bridge_call *call, const struct http_request_head *head)
 {
-    uint64_t size = 0;
+    const char *mark = memchr(head->target.data, '?', head->target.size);
+    const size_t path_size = mark == NULL ? head->target.size : (size_t)(mark - head->target.data);
+    struct slice query = http_head_query(buffer_slice(&call->head));
+    struct http_query_pair pair;
 
-    for (size_t i = 0; i < text.size && slice_hex(text.data[i]) >= 0 && size >> 56 == 0; i++) {
-        size = size * (uint64_t)base + (uint64_t)slice_hex(text.data[i]);
+    buffer_append_slice(&call->path, head->method);
+    buffer_append_char(&call->path, ' ');
+    (void)percent_decode_append(&call->path, slice_from(head->target.data, path_size),
+                                PERCENT_PLUS_IS_LITERAL);
+    while (http_query_next(&query, &pair)) {
+        put_param_text(call, pair.name);
+        put_param_text(call, pair.value);
     }
-    return size;
 }
 
-/* Parses the head at the start of `*input` and removes it. Returns false if it is incomplete. */
-static bool parse_head(struct bridge_call *call, struct slice *input)
+/* Parses the complete head. Returns false after bridge_fail. */
+static bool parse_head(struct bridge_call *call)
 {
-    struct slice rest = *input;
-    struct slice line = trim(cut(&rest, '\n'));
-    const struct slice method = cut(&line, ' ');
-    struct slice target = cut(&line, ' ');
+    /* The HTTP server has applied its own limits, and has added some headers since. */
+    const struct http_request_options options = {.line_bytes_max = SIZE_MAX,
+                                                 .headers_max = SIZE_MAX};
+    struct http_request_head head;
+    const char *text;
+    const int status =
+        http_parser_begin_request(&call->parser, buffer_slice(&call->head), &options, &head, &text);
 
-    call->http_1_0 = slice_equal(line, SLICE_LITERAL("HTTP/1.0"));
-    buffer_clear(&call->headers);
-    for (;;) {
-        if (rest.size == 0 || memchr(rest.data, '\n', rest.size) == NULL) {
-            return false;
-        }
-        if ((line = trim(cut(&rest, '\n'))).size == 0) {
-            break;
-        }
-        buffer_put_string(&call->headers, cut(&line, ':'));
-        buffer_put_string(&call->headers, trim(line));
+    if (status != 0) {
+        return bridge_fail(call, status, "%s", text);
     }
-    *input = rest;
-    buffer_append_slice(&call->path, method);
-    buffer_append_char(&call->path, ' ');
-    put_decoded(&call->path, cut(&target, '?'), false);
-    parse_query(call, target);
-    call->closes = call->http_1_0 ||
-                   slice_equal_nocase(bridge_header(call, "Connection"), SLICE_LITERAL("close"));
+    call->http_1_0 = head.http_1_0;
+    call->closes = head.http_1_0 || !head.keep_alive;
     /* The HTTP server does not forward the body of a read, even if the head announces one. */
-    if (!slice_equal(method, SLICE_LITERAL("GET")) && !slice_equal(method, SLICE_LITERAL("HEAD"))) {
-        call->chunked = bridge_header(call, "Transfer-Encoding").size > 0;
-        call->body_left = call->chunked ? 0 : parse_size(bridge_header(call, "Content-Length"), 10);
-    }
-    return true;
+    call->complete = head.complete || slice_equal(head.method, SLICE_LITERAL("GET")) ||
+                     slice_equal(head.method, SLICE_LITERAL("HEAD"));
+    call->phase = BRIDGE_BODY;
+    parse_target(call, &head);
+    return (!call->path.failed && !call->params.failed) || bridge_fail(call, 500, "out of memory");
 }
 
 static bool is_snapshot(const struct bridge_call *call)
@@ -175,7 +118,10 @@ static bool is_snapshot(const struct bridge_call *call)
 
 static bool check_body_size(struct bridge_call *call)
 {
-    const uint64_t size = call->body.size + call->body_left;
+    const uint64_t pending = call->complete ? 0 : http_parser_pending_bytes(&call->parser);
+    /* A chunk may announce any 64-bit size, so the sum must not wrap around. */
+    const uint64_t size =
+        pending > UINT64_MAX - call->body.size ? UINT64_MAX : call->body.size + pending;
     const uint64_t bytes_max =
         (call->route->flags & BRIDGE_VALUE) != 0 ? BRIDGE_VALUE_BYTES_MAX : BRIDGE_BODY_BYTES_MAX;
 
@@ -185,78 +131,75 @@ static bool check_body_size(struct bridge_call *call)
                        size, bytes_max);
 }
 
-/* Consumes body bytes from `*input`. Returns true once the body is complete. */
-static bool parse_body(struct bridge_call *call, struct slice *input)
+/* Moves the head from `*input` to the call. Once it is complete, begins the call or responds. */
+static void take_head(struct bridge_call *call, struct slice *input)
 {
-    while (check_body_size(call)) {
-        const size_t size = call->body_left < input->size ? (size_t)call->body_left : input->size;
+    const bool collected = http_head_collect(&call->head, input);
 
-        buffer_append(is_snapshot(call) ? &call->to_server : &call->body, input->data, size);
-        *input = slice_from(input->data + size, input->size - size);
-        call->body_left -= size;
-        if (call->body_left > 0 || !call->chunked) {
-            return call->body_left == 0;
-        }
-        if (input->size == 0 || memchr(input->data, '\n', input->size) == NULL) {
-            return input->size > CHUNK_LINE_BYTES_MAX &&
-                   bridge_fail(call, 400, "malformed chunked encoding");
-        }
-        const struct slice line = trim(cut(input, '\n'));
-
-        /* An empty line ends the previous chunk, and a size of zero ends the body. */
-        call->body_left = parse_size(line, 16);
-        call->chunked = line.size == 0 || call->body_left > 0;
+    if (call->head.failed) {
+        (void)bridge_fail(call, 500, "out of memory");
+        return;
     }
-    return false;
+    if (!collected) {
+        if (call->head.size > HEAD_BYTES_MAX) {
+            (void)bridge_fail(call, 431, "the request head is too large");
+        }
+        return;
+    }
+    if (!parse_head(call) || !bridge_route_find(call) || !check_body_size(call) ||
+        (is_snapshot(call) && !bridge_encode(call))) {
+        return;
+    }
+    if (input->size == 0 && !call->complete && !call->http_1_0 &&
+        bridge_header(call, "Expect").size > 0) {
+        buffer_append_slice(&call->to_client, HTTP_CONTINUE);
+    }
 }
 
-static void begin_body(struct bridge_call *call, struct slice input)
+static void call_on_body(void *context, struct slice bytes)
 {
-    call->phase = BRIDGE_BODY;
-    if (call->path.failed || call->params.failed || call->headers.failed) {
-        (void)bridge_fail(call, 500, "out of memory");
-    } else if (bridge_route_find(call) && check_body_size(call) &&
-               (!is_snapshot(call) || bridge_encode(call)) && input.size == 0 &&
-               (call->chunked || call->body_left > 0) && !call->http_1_0 &&
-               bridge_header(call, "Expect").size > 0) {
-        buffer_append_text(&call->to_client, "HTTP/1.1 100 Continue\r\n\r\n");
+    struct bridge_call *call = context;
+
+    buffer_append_slice(is_snapshot(call) ? &call->to_server : &call->body, bytes);
+}
+
+/* Takes the next bytes of the body. Returns true once it is complete and acceptable. */
+static bool take_body(struct bridge_call *call, struct slice input)
+{
+    if (call->complete) {
+        return true;
     }
+    const enum http_parse_result result =
+        http_parser_feed(&call->parser, &input, call_on_body, call);
+
+    if (result == HTTP_PARSE_MALFORMED) {
+        return bridge_fail(call, 400, "malformed chunked encoding");
+    }
+    if (call->body.failed) {
+        return bridge_fail(call, 500, "out of memory");
+    }
+    if (!check_body_size(call)) {
+        return false;
+    }
+    call->complete = result == HTTP_PARSE_COMPLETE;
+    return call->complete;
 }
 
 void bridge_call_request(struct bridge_call *call, struct slice bytes)
 {
-    if (call->phase > BRIDGE_BODY || bytes.size == 0) {
-        return;
+    if (call->phase == BRIDGE_HEAD) {
+        take_head(call, &bytes);
     }
-    buffer_append_slice(&call->input, bytes);
-    if (call->input.failed) {
-        (void)bridge_fail(call, 500, "out of memory");
-        return;
-    }
-    struct slice input = buffer_slice(&call->input);
-
-    if (call->phase == BRIDGE_HEAD && parse_head(call, &input)) {
-        begin_body(call, input);
-    } else if (call->phase == BRIDGE_HEAD && input.size > HEAD_BYTES_MAX) {
-        (void)bridge_fail(call, 431, "the request head is too large");
-    }
-    if (call->phase == BRIDGE_BODY && parse_body(call, &input) &&
+    if (call->phase == BRIDGE_BODY && take_body(call, bytes) &&
         (is_snapshot(call) || bridge_encode(call))) {
         call->phase = BRIDGE_CALLED;
-    }
-    if (call->phase > BRIDGE_BODY || input.size == 0) {
-        buffer_deinit(&call->input);
-    } else {
-        memmove(call->input.data, input.data, input.size);
-        call->input.size = input.size;
     }
 }
 
 void bridge_call_deinit(struct bridge_call *call)
 {
-    struct buffer *const buffers[] = {&call->to_server, &call->to_client, &call->input,
-                                      &call->path,      &call->params,    &call->headers,
-                                      &call->body,      &call->reply};
+    struct buffer *const buffers[] = {&call->to_server, &call->to_client, &call->head, &call->path,
+                                      &call->params,    &call->body,      &call->reply};
 
     for (size_t i = 0; i < sizeof(buffers) / sizeof(buffers[0]); i++) {
         buffer_deinit(buffers[i]);

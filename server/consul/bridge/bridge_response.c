@@ -1,12 +1,12 @@
 /* Builds the HTTP response from the reply of a Consul server. */
 
-#include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
 
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/consul/records/record_pack.h"
 #include "server/gossip/events.h"
+#include "server/net/http_writer.h"
 
 enum {
     NS_PER_MS = 1000000,
@@ -15,30 +15,6 @@ enum {
     UNKNOWN_TOKEN_MS = 5000,
 };
 
-static const char *reason_of(int status)
-{
-    static const struct {
-        int status;
-        const char *reason;
-    } reasons[] = {{200, "OK"},
-                   {400, "Bad Request"},
-                   {401, "Unauthorized"},
-                   {403, "Forbidden"},
-                   {404, "Not Found"},
-                   {409, "Conflict"},
-                   {413, "Request Entity Too Large"},
-                   {429, "Too Many Requests"},
-                   {431, "Request Header Fields Too Large"},
-                   {501, "Not Implemented"}};
-
-    for (size_t i = 0; i < sizeof(reasons) / sizeof(reasons[0]); i++) {
-        if (reasons[i].status == status) {
-            return reasons[i].reason;
-        }
-    }
-    return "Internal Server Error";
-}
-
 /* Appends the response head without its length and final empty line. `meta` is the reply, from
  * which the headers of a read are taken, or nil. */
 static void put_head(struct bridge_call *call, int status, const char *type, struct slice meta)
@@ -46,27 +22,28 @@ static void put_head(struct bridge_call *call, int status, const char *type, str
     struct buffer *out = &call->to_client;
     const uint64_t index = pack_number(meta, "Index");
 
-    buffer_printf(out, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\n", status, reason_of(status), type);
+    http_put_status_line(out, false, status);
+    http_put_header_text(out, "Content-Type", type);
     if (call->closes || call->phase < BRIDGE_CALLED) {
-        buffer_append_text(out, "Connection: close\r\n");
+        http_put_header_text(out, "Connection", "close");
     }
     if (bridge_translates(call)) {
-        buffer_append_text(out, "X-Consul-Translate-Addresses: true\r\n");
+        http_put_header_text(out, "X-Consul-Translate-Addresses", "true");
     }
     if (call->binary) {
         /* These headers stop a browser from rendering a raw value as a web page. */
-        buffer_append_text(
-            out, "X-Content-Type-Options: nosniff\r\nContent-Security-Policy: sandbox\r\n");
+        http_put_header_text(out, "X-Content-Type-Options", "nosniff");
+        http_put_header_text(out, "Content-Security-Policy", "sandbox");
     }
     if (!slice_equal(pack_find(meta, "KnownLeader"), SLICE_LITERAL("\xc0"))) {
-        buffer_printf(out,
-                      "X-Consul-Index: %" PRIu64 "\r\nX-Consul-Knownleader: %s\r\n"
-                      "X-Consul-Lastcontact: %" PRIu64 "\r\n",
-                      index > 0 ? index : 1, pack_number(meta, "KnownLeader") ? "true" : "false",
-                      pack_number(meta, "LastContact") / NS_PER_MS);
+        http_put_header_number(out, "X-Consul-Index", index > 0 ? index : 1);
+        http_put_header_text(out, "X-Consul-Knownleader",
+                             pack_number(meta, "KnownLeader") ? "true" : "false");
+        http_put_header_number(out, "X-Consul-Lastcontact",
+                               pack_number(meta, "LastContact") / NS_PER_MS);
     }
     if (pack_number(meta, "ResultsFilteredByACLs") != 0) {
-        buffer_append_text(out, "X-Consul-Results-Filtered-By-Acls: true\r\n");
+        http_put_header_text(out, "X-Consul-Results-Filtered-By-Acls", "true");
     }
 }
 
@@ -74,7 +51,7 @@ static void respond(struct bridge_call *call, int status, const char *type, stru
                     struct slice body)
 {
     put_head(call, status, type, meta);
-    buffer_printf(&call->to_client, "Content-Length: %zu\r\n\r\n", body.size);
+    http_put_head_end_sized(&call->to_client, body.size);
     if (!slice_starts_with(buffer_slice(&call->path), SLICE_LITERAL("HEAD "))) {
         buffer_append_slice(&call->to_client, body);
     }
@@ -90,7 +67,7 @@ bool bridge_fail(struct bridge_call *call, int status, const char *format, ...)
     (void)vsnprintf(text, sizeof(text), format, arguments); /* A longer text is truncated. */
     va_end(arguments);
     /* The client's connection stays usable if its request has been read completely. */
-    if (call->phase == BRIDGE_BODY && call->body_left == 0 && !call->chunked) {
+    if (call->phase == BRIDGE_BODY && call->complete) {
         call->phase = BRIDGE_CALLED;
     }
     respond(call, status, "text/plain; charset=utf-8", SLICE_EMPTY, slice_from_text(text));
@@ -215,11 +192,11 @@ static void respond_result(struct bridge_call *call)
 /* Passes on a part of a snapshot. An empty part ends it. */
 static void put_download(struct bridge_call *call, struct slice bytes)
 {
-    if (!call->http_1_0) {
-        buffer_printf(&call->to_client, "%zx\r\n", bytes.size);
+    if (call->http_1_0) {
+        buffer_append_slice(&call->to_client, bytes);
+    } else {
+        http_put_chunk(&call->to_client, bytes);
     }
-    buffer_append_slice(&call->to_client, bytes);
-    buffer_append_text(&call->to_client, call->http_1_0 ? "" : "\r\n");
     call->phase = bytes.size > 0 ? BRIDGE_DOWNLOAD : BRIDGE_DONE;
 }
 
@@ -239,8 +216,7 @@ static void take_reply(struct bridge_call *call)
         respond(call, 200, "text/plain; charset=utf-8", SLICE_EMPTY, SLICE_EMPTY);
     } else {
         put_head(call, 200, "application/x-gzip", header);
-        buffer_append_text(&call->to_client,
-                           call->http_1_0 ? "\r\n" : "Transfer-Encoding: chunked\r\n\r\n");
+        http_put_head_end_streamed(&call->to_client, !call->http_1_0);
         call->phase = BRIDGE_DOWNLOAD;
         if (rest.size > 0) {
             put_download(call, rest);

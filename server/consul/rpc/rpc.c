@@ -12,10 +12,7 @@
 #include "server/consul/records/record_pack.h"
 #include "server/consul/rpc/rpc_internal.h"
 #include "server/net/http_response.h"
-
-/* The start of a harmless HTTP request that is issued in place of a rejected RPC call. The adapter
- * sends replies only when it gets an HTTP response, so this request triggers the error reply. */
-#define RPC_IDLE_REQUEST "GET / HTTP/1.1\r\nHost: rpc\r\n"
+#include "server/net/http_writer.h"
 
 enum {
     RPC_HEADER_BYTES_MAX = 1024, /* Maximum size of the header that precedes a call's body. */
@@ -148,6 +145,14 @@ static void call_translate(const struct rpc *rpc, struct call *call, struct slic
     }
 }
 
+/* Begins a harmless HTTP request that is issued in place of a rejected RPC call. The adapter sends
+ * replies only when it gets an HTTP response, so this request triggers the error reply. */
+static void put_idle_request(struct buffer *out)
+{
+    http_put_request_line(out, SLICE_LITERAL("GET"), SLICE_LITERAL("/"));
+    http_put_header_text(out, "Host", "rpc");
+}
+
 static bool call_hear(void *context, void *state, struct slice bytes, struct buffer *request)
 {
     struct call *call = state;
@@ -181,7 +186,8 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
                    slice_from(call->in.data + header.size, call->in.size - header.size), request);
     if (call->error.size > 0) {
         buffer_clear(request);
-        buffer_append_text(request, RPC_IDLE_REQUEST "\r\n");
+        put_idle_request(request);
+        http_put_head_end(request);
     }
     buffer_deinit(&call->in);
     return !call->error.failed;
@@ -374,19 +380,12 @@ const struct http_adapter rpc_signing = {false,    sizeof(struct call), signing_
 
 /* --- Snapshots --- */
 
-static void put_chunk(struct buffer *out, struct slice bytes)
-{
-    buffer_printf(out, "%zx\r\n", bytes.size);
-    buffer_append_slice(out, bytes);
-    buffer_append_text(out, "\r\n");
-}
-
 static bool snapshot_hear(void *context, void *state, struct slice bytes, struct buffer *request)
 {
     struct call *call = state;
 
     if (call->uploads) {
-        put_chunk(request, bytes);
+        http_put_chunk(request, bytes);
     }
     if (call->asked || bytes.size == 0) {
         return true;
@@ -407,13 +406,16 @@ static bool snapshot_hear(void *context, void *state, struct slice bytes, struct
         call->uploads = rpc_number(&body, "Op") == 1;
         ok = rpc_put_head(request, call->uploads ? "PUT /v1/snapshot" : "GET /v1/snapshot", &body);
     } else {
-        buffer_append_text(request, RPC_IDLE_REQUEST);
+        put_idle_request(request);
     }
-    buffer_printf(request, "%sConnection: close\r\n\r\n",
-                  call->uploads ? "Transfer-Encoding: chunked\r\n" : "");
+    if (call->uploads) {
+        http_put_header_text(request, "Transfer-Encoding", "chunked");
+    }
+    http_put_header_text(request, "Connection", "close");
+    http_put_head_end(request);
     if (call->uploads && call->in.size > call->scanned) {
-        put_chunk(request,
-                  slice_from(call->in.data + call->scanned, call->in.size - call->scanned));
+        http_put_chunk(request,
+                       slice_from(call->in.data + call->scanned, call->in.size - call->scanned));
     }
     buffer_deinit(&call->in);
     return ok;

@@ -309,7 +309,8 @@ bool rpc_put_head(struct buffer *out, const char *request, const struct rpc_body
                       (int64_t)rpc_number(call, "MaxQueryTime"));
     }
     ok = ok && (strstr(request, "/kv/") != NULL || put_selection(out, call));
-    buffer_append_text(out, " HTTP/1.1\r\nHost: rpc\r\n");
+    http_put_request_line_end(out, false);
+    http_put_header_text(out, "Host", "rpc");
     return ok;
 }
 
@@ -366,7 +367,7 @@ void rpc_put_request(struct buffer *out, const struct rpc_method *method,
         ok = ok && ((method->flags & RPC_TXN) != 0 ? put_operations : record_to_json)(&json, body);
         body = buffer_slice(&json);
     }
-    buffer_printf(out, "Content-Length: %zu\r\n\r\n", body.size);
+    http_put_head_end_sized(out, body.size);
     buffer_append_slice(out, body);
     buffer_deinit(&json);
     buffer_append_text(error, ok ? "" : "codec.decoder: a member of the call has the wrong type");

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "kv/util/percent.h"
 #include "server/consul/subscribe/subscribe_internal.h"
 #include "server/forward/blocking_query.h"
 
@@ -70,9 +71,7 @@ struct remote_watch *remote_watch_new(const struct subscribe_options *options,
     /* A name that does not fit is no known datacenter's, and neither is the empty one. */
     (void)slice_copy_text(request->datacenter, watch->datacenter, sizeof(watch->datacenter));
     buffer_append_text(&watch->path, "/v1/internal/service/");
-    for (size_t i = 0; i < request->service.size; i++) {
-        buffer_printf(&watch->path, "%%%02X", (unsigned)(unsigned char)request->service.data[i]);
-    }
+    percent_encode(&watch->path, request->service, "");
     if (acl_secret_valid(request->token) && acl_may_travel(options->store, request->token)) {
         buffer_append_slice(&watch->token, request->token);
     }

@@ -65,7 +65,7 @@ struct catalog_node {
     struct slice datacenter;
     struct strings tagged_addresses; /* Alternating keys and values. */
     struct strings meta;             /* Alternating keys and values. */
-    /* Encoded only if it is set, because release 0.3.0 cannot decode a record that has it. */
+    /* Encoded only if it is set. */
     struct catalog_locality locality;
     uint64_t create_index;
     uint64_t modify_index;

@@ -207,6 +207,8 @@ METRIC(STATE_BYTES, GAUGE, "state.bytes", "", "Bytes used by the state on disk")
 METRIC(STATE_DISK_FREE, GAUGE, "state.disk_free_bytes", "",
        "Free bytes on the disk that holds the state")
 METRIC(STATE_BYTES_MAX, GAUGE, "state.bytes_max", "", "Maximum size of the state on disk, in bytes")
+METRIC(SERVER_FEATURE_LEVEL, GAUGE, "server.feature_level", "",
+       "The cluster's feature level; servers can be downgraded in place until it rises")
 METRIC(SERVER_FIT, GAUGE, "server.fit", "",
        "1 while this server has a leader, is up to date and can write to its disk")
 METRIC(STATE_FULL, GAUGE, "state.full", "",

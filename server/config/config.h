@@ -201,6 +201,7 @@ struct config {
      * against Patroni's leader lock (docs/reference/primary-name.md). This is a Proconsul
      * extension. */
     bool primary_follows_lock;
+    uint32_t feature_level_max; /* The cluster's feature level must not rise above this one. */
     /* This server is in standby until `proconsul migrate` has switched the site from Consul. This
      * is a Proconsul extension. */
     bool takeover;

@@ -10,6 +10,7 @@
 #include <strings.h>
 
 #include "kv/kv.h"
+#include "kv/util/feature_level.h"
 #include "server/config/config_internal.h"
 
 /* A row omits the columns that do not apply to its key. */
@@ -169,6 +170,8 @@ const struct config_key config_keys[] = {
     {"disable_journal", CONFIG_BOOL, CONFIG_HONOURED, FIELD(disable_journal)},
     {"primary_follows_lock", CONFIG_BOOL, CONFIG_HONOURED, FIELD(primary_follows_lock),
      .initial = true},
+    {"feature_level_max", CONFIG_INT, CONFIG_HONOURED, FIELD(feature_level_max),
+     .initial = UINT8_MAX, RANGE(FEATURE_LEVEL_MIN, UINT8_MAX)},
     {"leave_ends_sessions", CONFIG_BOOL, CONFIG_HONOURED, FIELD(reloadable.leave_ends_sessions),
      .reloads = true},
     {"limits.kv_max_value_size", CONFIG_INT, CONFIG_HONOURED, FIELD(reloadable.kv_value_bytes_max),

@@ -9,6 +9,7 @@
 #include <sysexits.h>
 #include <unistd.h>
 
+#include "server/base/data_format.h"
 #include "server/base/duration.h"
 #include "server/base/version.h"
 #include "server/daemon/daemon_internal.h"
@@ -64,7 +65,7 @@ static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
 
     if (dir != NULL &&
         (process_make_folder(dir, err) != 0 || process_lock_folder(dir, &life->lock_fd, err) != 0 ||
-         (daemon->config->server && process_mark_folder(dir, err) != 0))) {
+         (daemon->config->server && data_format_check(dir, err) != 0))) {
         return -1;
     }
     daemon->restarted = process_has_run(dir);

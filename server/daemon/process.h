@@ -72,10 +72,5 @@ void process_keep_secrets(void);
 /* Sends a keep-alive to systemd's watchdog, if it is enabled. Returns the number of milliseconds
  * until the next call is due. */
 uint64_t process_pulse(void);
-/* Checks the format version of a server's data directory, and records PROCONSUL_FORMAT as its
- * version. Call this function before writing to the directory. Upgrading an older format logs a
- * warning, because older releases can then no longer use the directory. Returns 0, or -1 with `err`
- * set if the directory belongs to Consul or has a newer format. */
-int process_mark_folder(const char *dir, struct errmsg *err);
 
 #endif

@@ -104,8 +104,7 @@ static enum fit outage_fit(const struct outage *outage, const struct window *win
     if (outage->first->kind == JOURNAL_AGENT_STOPPED && outage->member == NULL &&
         outage->back == NULL && begun_ms + DETECTION_MS < window->end_ms) {
         /* The agent reported that it was stopping, but the servers never marked it as failed or
-         * left. It has therefore probably restarted. Agents of version 0.3.0 do not report a
-         * restart. */
+         * left. It has therefore probably restarted, and its report of that was lost. */
         return begun_ms + DETECTION_SLOW_MS < window->due_ms ? FIT_NO : FIT_MAYBE;
     }
     return lasted;

@@ -405,7 +405,7 @@ static void follow_takeover(struct membership *membership)
 static const char *on_newcomer(void *context, const struct gossip_member *newcomer)
 {
     struct membership *membership = context;
-    struct link_identity peer = {.has_cluster_id = true};
+    struct link_identity peer = {0};
 
     if (!is_allowed(membership, &newcomer->address)) {
         return "its address is not allowed by serf_lan_allowed_cidrs";

@@ -29,9 +29,7 @@ enum {
     /* The server checks whether it is fit to serve agents at least this often, even if
      * http_server_check_fitness is not called. */
     AGENTS_TICK_MS = 500,
-    /* A server without a leader sends client agents of version 0.3.0 away after it has been unfit
-     * for this long. They do not return for 3 s, so a normal election must not trigger this. */
-    AGENTS_LEADERLESS_MS = 2000,
+
 };
 
 struct http_agent {
@@ -44,8 +42,8 @@ struct http_agent {
     /* Reference count: one for the multiplexed connection and one for each http_conn. */
     size_t references;
     char node[256];
-    bool remote;       /* The peer is a server of another datacenter. */
-    bool reads_status; /* The agent leaves an unfit server by itself. */
+    bool remote; /* The peer is a server of another datacenter. */
+
     /* Translates the agent's protocol, such as Consul's RPC, to HTTP. NULL for a Proconsul agent,
      * which sends HTTP. */
     const struct http_adapter *adapter;
@@ -229,10 +227,14 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
     /* The copy cannot fail. The hello stores the name's length in one byte, and the buffer has
      * 256. */
     (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node));
-    agent->reads_status = hello.reads_status;
-    if (agent->reads_status) {
-        agent_report_fitness(agent, replica_fitness(agent->http->options.replica));
+    if (hello.outdated) {
+        /* Refusing the agent would demote the primaries on its host. */
+        log_write(LOG_ERROR, LOG_MODULE,
+                  "a client agent runs a version before 0.4.0, which this server does not support; "
+                  "upgrade it to 0.4.0 or later: node=%s",
+                  agent->node);
     }
+    agent_report_fitness(agent, replica_fitness(agent->http->options.replica));
     return size;
 }
 
@@ -340,31 +342,16 @@ static void agents_take_remote(void *context, struct stream *stream)
     agent_new(context, stream, NULL, NULL, true);
 }
 
-/* Makes the agents that do not read the server's status use another server. A Proconsul agent gets
- * a go-away frame, and repeats the reads that are closed here. A Consul agent changes servers only
- * after an error response, which server_rpc.c gives to its next call. Its waiting reads end now, so
- * that it makes that call. `proconsul` and `consul` select the kinds of agent. */
-static void agents_dismiss(struct http_server *http, bool proconsul, bool consul)
+/* Makes Consul's agents use another server. Such an agent changes servers only after an error
+ * response, which its next call gets. Its waiting reads end now, so that it makes that call. */
+static void agents_dismiss_consul(struct http_server *http)
 {
-    struct http_agent *agent;
     struct http_conn *next;
 
-    LIST_FOREACH(agent, &http->agents, entry)
-    {
-        if (proconsul && agent->adapter == NULL && !agent->reads_status) {
-            mux_conn_go_away(agent->mux_conn);
-        }
-    }
     for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
         next = conn->next;
-        if (conn->agent == NULL || conn->agent->reads_status || conn->state != HTTP_CONN_BUSY) {
-            continue;
-        }
-        if (conn->call != NULL && consul) {
+        if (conn->call != NULL && conn->state == HTTP_CONN_BUSY) {
             http_read_abandon(&conn->request);
-        } else if (conn->call == NULL && proconsul &&
-                   (http_conn_sleeps(conn) || conn->private.phase == HTTP_PHASE_READ)) {
-            http_conn_close(conn);
         }
     }
 }
@@ -378,32 +365,22 @@ static void agents_on_timer(uv_timer_t *timer)
     struct http_agent *agent;
 
     http->fitness = fitness;
-    if (changed) {
-        http->leaderless_due_ms = uv_now(http->loop) + AGENTS_LEADERLESS_MS;
-    }
+
     if (fitness == REPLICA_FIT && !http->unfit_reported) {
         return;
     }
     http->unfit_reported = false;
     LIST_FOREACH(agent, &http->agents, entry)
     {
-        if (agent->reads_status) {
+        /* An agent that has not sent its hello yet gets the report in reply to it. */
+        if (agent->adapter == NULL && agent->node[0] != '\0') {
             agent_report_fitness(agent, fitness);
         }
     }
     /* Without a leader, agents are dismissed only once. An agent that comes back has found no
      * better server, and still needs stale reads. */
-    if (fitness == REPLICA_UNFIT_OTHERS_FIT) {
-        agents_dismiss(http, true, true);
-    } else if (fitness == REPLICA_UNFIT_LEADERLESS) {
-        const bool lasts = uv_now(http->loop) >= http->leaderless_due_ms;
-
-        if (lasts) {
-            http->leaderless_due_ms = UINT64_MAX;
-        }
-        if (changed || lasts) {
-            agents_dismiss(http, lasts, changed);
-        }
+    if (fitness == REPLICA_UNFIT_OTHERS_FIT || (fitness == REPLICA_UNFIT_LEADERLESS && changed)) {
+        agents_dismiss_consul(http);
     }
 }
 

@@ -457,8 +457,8 @@ struct http_server {
     bool serves_agents;
     uv_timer_t agents_timer;
     enum replica_fitness fitness; /* The server's fitness at the last tick of agents_timer. */
-    uint64_t leaderless_due_ms;   /* AGENTS_LEADERLESS_MS after `fitness` changed. */
-    bool unfit_reported;          /* Some agent was last told that this server is unfit. */
+
+    bool unfit_reported; /* Some agent was last told that this server is unfit. */
     /* The server port on which client agents are accepted. NULL if they are not being accepted. */
     struct port *port;
     struct mux_conns mux_conns;

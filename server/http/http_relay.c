@@ -109,8 +109,7 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
             conn->close_after = http_head_closes(head);
             /* Add "Connection: close" if this agent is shutting down, or if a body announced with
              * "Expect: 100-continue" was left unread, which makes it unclear where the next request
-             * starts. Proconsul servers up to 0.3.0 do not add the header in the second case, so
-             * the agent must check for it too. */
+             * starts. */
             if (!conn->close_after && ((conn->http->draining && conn->agent == NULL) ||
                                        http_conn_body_is_uncertain(conn))) {
                 conn->close_after = true;

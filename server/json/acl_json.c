@@ -197,7 +197,7 @@ static int check_templates(const struct acl_form *form, struct errmsg *err)
 }
 
 /* Reserves the prefix "builtin/", and protects the rules of the built-in read-only policy. The
- * state machine cannot check this, because version 0.3.0 would apply such a write. */
+ * state machine does not check this. */
 static int check_builtin(const struct acl_form *form, struct errmsg *err)
 {
     const struct acl_record *policy = &form->record;

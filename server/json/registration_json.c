@@ -540,6 +540,7 @@ bool registration_form_read(struct registration_form *form, const json_t *json, 
     struct register_request input = {
         .datacenter = SLICE_EMPTY, .id = SLICE_EMPTY, .node = SLICE_EMPTY, .address = SLICE_EMPTY};
     struct catalog_registration *registration = &form->registration;
+    struct catalog_locality locality;
 
     if (!catalog_check_elsewhere(json, err) ||
         !json_decode(json, "structs.RegisterRequest", register_fields, COUNT(register_fields),
@@ -547,7 +548,7 @@ bool registration_form_read(struct registration_form *form, const json_t *json, 
         (input.service != NULL &&
          !registration_json_read_service(input.service, "structs.NodeService", &form->service,
                                          &registration->service, err)) ||
-        !service_json_read_locality(input.locality, &form->locality, err) ||
+        !service_json_read_locality(input.locality, &locality, err) ||
         !catalog_read_checks(&input, &form->checks, &registration->check_count, err)) {
         return false;
     }
@@ -558,6 +559,7 @@ bool registration_form_read(struct registration_form *form, const json_t *json, 
         .datacenter = input.datacenter,
         .tagged_addresses = catalog_json_pack_map(&form->tagged, input.tagged_addresses),
         .meta = catalog_json_pack_map(&form->node_meta, input.node_meta),
+        .locality = locality,
     };
     registration->skip_node_update = input.skip_node_update;
     registration->has_service = input.service != NULL;

@@ -35,9 +35,9 @@ bool registration_json_read_check(const json_t *json, bool in_txn, struct slice 
  * registration_form_deinit. */
 struct registration_form {
     /* Borrows from the JSON and from the buffers below. The node's datacenter is the one that the
-     * request names, and may be empty. The node's locality is not set. */
+     * request names, and may be empty.  */
     struct catalog_registration registration;
-    struct catalog_locality locality;
+
     bool out_of_memory; /* A list of the registration is incomplete. */
     struct buffer tagged, node_meta, checks;
     struct catalog_service_buffers service;

@@ -6,6 +6,8 @@
 #include <string.h>
 #include <uv.h>
 
+#include "kv/util/feature_level.h"
+
 bool hello_is_ip(const char *text)
 {
     struct sockaddr_in v4;
@@ -24,6 +26,7 @@ void hello_put(struct buffer *out, const struct link_identity *self)
     buffer_put_u16(out, self->serf_port);
     buffer_put_u16(out, self->server_port);
     buffer_append(out, self->cluster_id.bytes, UUID_BYTES);
+    buffer_put_u8(out, FEATURE_LEVEL_MAX);
 }
 
 bool hello_get(struct slice payload, struct link_identity *out)
@@ -38,16 +41,14 @@ bool hello_get(struct slice payload, struct link_identity *out)
     memset(out, 0, sizeof(*out));
     out->serf_port = reader_u16(&reader);
     out->server_port = reader_u16(&reader);
-    if (reader.failed || version == 0) {
+    const struct slice cluster_id = reader_bytes(&reader, UUID_BYTES);
+
+    out->supported_level = reader_done(&reader) ? FEATURE_LEVEL_0_4 : reader_u8(&reader);
+    if (reader.failed || version == 0 || out->supported_level < FEATURE_LEVEL_0_4) {
         return false;
     }
     memcpy(out->id.bytes, id.data, UUID_BYTES);
-    const struct slice cluster_id = reader_bytes(&reader, UUID_BYTES);
-
-    out->has_cluster_id = cluster_id.size == UUID_BYTES; /* Older versions send no cluster ID. */
-    if (out->has_cluster_id) {
-        memcpy(out->cluster_id.bytes, cluster_id.data, UUID_BYTES);
-    }
+    memcpy(out->cluster_id.bytes, cluster_id.data, UUID_BYTES);
     return !uuid_is_zero(&out->id) && slice_copy_text(name, out->name, sizeof(out->name)) &&
            slice_copy_text(datacenter, out->datacenter, sizeof(out->datacenter)) &&
            slice_copy_text(address, out->address, sizeof(out->address)) &&
@@ -66,6 +67,13 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
                        peer->name, peer->datacenter, self->name, self->datacenter);
         return false;
     }
+    if (peer->supported_level < self->required_level) {
+        (void)snprintf(reason, reason_bytes,
+                       "server %s is too old for the cluster of server %s, which has reached "
+                       "feature level %d; upgrade it, by way of 0.4.0 if it is older than that",
+                       peer->name, self->name, self->required_level);
+        return false;
+    }
     if (uuid_is_zero(&self->cluster_id) || uuid_is_zero(&peer->cluster_id) ||
         uuid_equal(&self->cluster_id, &peer->cluster_id)) {
         return true;
@@ -79,7 +87,7 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
     return false;
 }
 
-/* Version 2 has the format of version 1, and announces that the agent reads the server's status. */
+/* Releases before 0.4.0 sent version 1, which has the same format. */
 enum { HELLO_AGENT_VERSION = 2 };
 
 static void hello_put_text(struct buffer *out, const char *text)
@@ -116,7 +124,7 @@ int hello_agent_get(struct slice bytes, struct hello_agent *out)
     if (version == 0 && !reader.failed) {
         return -1;
     }
-    out->reads_status = version >= 2;
+    out->outdated = version < HELLO_AGENT_VERSION;
     out->datacenter = reader_bytes(&reader, reader_u8(&reader));
     out->node = reader_bytes(&reader, reader_u8(&reader));
     if (reader.failed) {

@@ -12,8 +12,9 @@
 #include "server/net/link.h"
 
 /* Appends a server's hello to `out`. The fields are a u16 version, the node ID, the strings for
- * name, datacenter and address, a u16 serf port, a u16 server port, and the cluster ID. A newer
- * version may append fields, which older versions ignore. The cluster ID was added that way. */
+ * name, datacenter and address, a u16 serf port, a u16 server port, the cluster ID, and a u8 with
+ * the highest feature level that the server supports. Version 0.4.0 omits the last field. A newer
+ * version may append fields, which older versions ignore. */
 void hello_put(struct buffer *out, const struct link_identity *self);
 /* Decodes a server's hello from untrusted input into `*out`. Returns false if it is malformed. */
 bool hello_get(struct slice payload, struct link_identity *out);
@@ -22,9 +23,10 @@ bool hello_get(struct slice payload, struct link_identity *out);
  * malformed. */
 bool hello_is_ip(const char *text);
 
-/* Returns true if two servers are in the same datacenter and cluster. A server without a cluster ID
- * matches any cluster. On a mismatch, returns false and writes an explanation to `reason`. The text
- * is suitable for the logs of both servers. */
+/* Returns true if two servers are in the same datacenter and cluster, and `peer` supports the
+ * feature level that `self` requires. A server without a cluster ID matches any cluster. On a
+ * mismatch, returns false and writes an explanation to `reason`. The text is suitable for the logs
+ * of both servers. */
 bool hello_fits(const struct link_identity *self, const struct link_identity *peer, char *reason,
                 size_t reason_bytes);
 
@@ -33,7 +35,7 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
  * the text. */
 struct hello_agent {
     struct slice datacenter, node; /* Borrowed from the input of hello_agent_get. */
-    bool reads_status;             /* The agent acts on HELLO_SERVER_UNFIT. */
+    bool outdated;                 /* The agent runs a version before 0.4.0. */
 };
 /* A bit in the status that a server sends to a client agent (mux_conn_set_status). It is set while
  * the server is not REPLICA_FIT. */

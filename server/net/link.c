@@ -20,7 +20,7 @@ enum {
     LINK_MAGIC = 0x4c4e4b31,
     LINK_TYPE_HELLO = 1,
     LINK_TYPE_REFUSAL = 2,
-    LINK_TYPE_REPAIR = 3, /* An offer of stream repair. Older versions ignore it. */
+    LINK_TYPE_REPAIR = 3, /* An offer of stream repair. */
     LINK_FRAME_HEADER_BYTES = 16,
     LINK_READ_BYTES = 64 * 1024,
     /* Maximum payload size of a frame before the hellos have been exchanged. */
@@ -292,7 +292,7 @@ static void link_refused(struct link *link, const char *reason)
     link_reject(link, reason);
 }
 
-/* Returns true if the peer is in the same datacenter and cluster. Otherwise, refuses the link. */
+/* Returns true if the peer passes hello_fits. Otherwise, refuses the link. */
 static bool link_check_peer(struct link *link)
 {
     char reason[LINK_REFUSAL_BYTES_MAX + 1];

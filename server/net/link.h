@@ -60,9 +60,10 @@ struct link_identity {
     char address[64]; /* The advertised IP address. */
     uint16_t serf_port;
     uint16_t server_port;
-    struct uuid cluster_id; /* Zero if the server does not have or know one yet. */
-    /* The hello contained the cluster ID field, which older versions do not send. */
-    bool has_cluster_id;
+    struct uuid cluster_id;  /* Zero if the server does not have or know one yet. */
+    uint8_t supported_level; /* Of a peer: the highest enum feature_level that it supports. */
+    /* Of this server: the level that its peers must support. It is not sent. */
+    uint8_t required_level;
 };
 
 struct link;

@@ -148,7 +148,7 @@ bool mux_out_can_wait(const struct mux *mux);
  * reply to a ping. */
 bool mux_out_is_routine(const struct mux *mux);
 /* Queues a note, which is a message about the connection itself. It is a Proconsul extension, sent
- * as data for channel 0. Older versions discard it. */
+ * as data for channel 0. */
 void mux_note(struct mux *mux, struct slice note);
 /* Refuses new channels from now on, and queues a go-away frame with `reason`. */
 void mux_go_away(struct mux *mux, enum mux_reason reason);

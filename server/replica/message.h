@@ -41,8 +41,7 @@ enum message_type {
     /* the sender's health data (replica_condition); follows each MESSAGE_PEER_STATUS */
     MESSAGE_VITALS,
     /* One byte that says whether the sender has the option primary_follows_lock set. It is sent to
-     * the leader after each MESSAGE_PEER_STATUS. Its arrival also tells the leader that the
-     * sender's version can apply the log commands of that feature. */
+     * the leader after each MESSAGE_PEER_STATUS. */
     MESSAGE_PRIMARY,
     /* One byte that asks whether the receiver is fit to serve client agents, or replies that the
      * sender is (replica_fitness.c). */
@@ -50,6 +49,10 @@ enum message_type {
     /* Two bytes of enum acl_restriction: those in the sender's configuration, and those of the
      * cluster as far as the sender knows. It is sent after each MESSAGE_PEER_STATUS. */
     MESSAGE_ACL,
+    /* One byte with the highest feature level that the sender accepts, and then its list of removed
+     * servers (removed_servers.h). It is sent after each MESSAGE_PEER_STATUS until the cluster has
+     * reached the sender's FEATURE_LEVEL_MAX. */
+    MESSAGE_FEATURE_LEVEL,
 };
 
 enum {
@@ -165,9 +168,7 @@ void message_put_read(struct buffer *out, uint64_t request, bool quorum);
 bool message_get_read(struct slice payload, uint64_t *request, bool *quorum);
 
 /* Appends a request to renew `session`. `sender` is an encoded journal_entry that identifies the
- * renewing client for the journal (the cluster's event history). `sender` must be empty if the
- * receiving server might run a version without journal support, which would reject the extra
- * bytes. */
+ * renewing client for the journal (the cluster's event history), or is empty. */
 void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *session,
                        struct slice sender);
 /* Decodes a renewal request. `*sender` points into `payload` and is either empty or a valid encoded

@@ -126,13 +126,19 @@ static bool peers_hears(const struct peers *peers, const struct link_identity *i
             uuid_equal(&peers->self.cluster_id, &identity->cluster_id));
 }
 
+/* Returns whether servers repeat messages of this type regularly, so that one may be lost. */
+static bool peers_is_announcement(uint8_t type)
+{
+    return type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY ||
+           type == MESSAGE_ACL || type == MESSAGE_SPACE || type == MESSAGE_FEATURE_LEVEL;
+}
+
 static void peers_on_frame(void *context, struct link *link, uint8_t type, struct slice payload)
 {
     struct peers *peers = context;
 
     if (!peers_hears(peers, link_peer(link))) {
-        if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY ||
-            type == MESSAGE_ACL) {
+        if (peers_is_announcement(type)) {
             /* Drop these status messages without an error. The sender is probably a new server that
              * this one will soon learn about through gossip. */
             return;
@@ -306,9 +312,8 @@ bool peers_reaches(const struct peers *peers, raft_id id)
     return peers_is_up(peers, id) && link_delivers(peers_find(peers, id)->link);
 }
 
-void peers_cluster_id(struct peers *peers, const struct uuid *id)
+static void peers_identity_changed(struct peers *peers)
 {
-    peers->self.cluster_id = *id;
     for (size_t i = 0; i < peers->count; i++) {
         if (peers->peers[i].link != NULL) {
             link_identity_changed(peers->peers[i].link);
@@ -317,9 +322,21 @@ void peers_cluster_id(struct peers *peers, const struct uuid *id)
     link_listener_identity_changed(peers->listener);
 }
 
-bool peers_knows_cluster_ids(const struct peers *peers, raft_id id)
+void peers_cluster_id(struct peers *peers, const struct uuid *id)
 {
-    return peers_is_up(peers, id) && link_peer(peers_find(peers, id)->link)->has_cluster_id;
+    peers->self.cluster_id = *id;
+    peers_identity_changed(peers);
+}
+
+void peers_require_level(struct peers *peers, enum feature_level level)
+{
+    peers->self.required_level = (uint8_t)level;
+    peers_identity_changed(peers);
+}
+
+enum feature_level peers_supported_level(const struct peers *peers, raft_id id)
+{
+    return peers_is_up(peers, id) ? link_peer(peers_find(peers, id)->link)->supported_level : 0;
 }
 
 bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,
@@ -337,11 +354,7 @@ bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slic
 
 bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payload)
 {
-    /* These announcements are repeated regularly. */
-    const bool routine = type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS ||
-                         type == MESSAGE_PRIMARY || type == MESSAGE_ACL || type == MESSAGE_SPACE;
-
-    return peers_send_paced(peers, to, type, payload, PEERS_AT_ONCE, routine);
+    return peers_send_paced(peers, to, type, payload, PEERS_AT_ONCE, peers_is_announcement(type));
 }
 
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload)

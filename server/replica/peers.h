@@ -13,6 +13,7 @@
 #include <uv.h>
 
 #include "kv/util/errmsg.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "raft/raft.h"
@@ -66,8 +67,11 @@ bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payl
 /* Sets the cluster ID that this server has just learned. From now on, links to servers of other
  * clusters are refused. */
 void peers_cluster_id(struct peers *peers, const struct uuid *id);
-/* Returns whether server `id` is connected and runs a version that supports cluster IDs. */
-bool peers_knows_cluster_ids(const struct peers *peers, raft_id id);
+/* Refuses links to servers that do not support feature level `level` from now on. */
+void peers_require_level(struct peers *peers, enum feature_level level);
+/* Returns the highest feature level that server `id` supports, or 0 if the outgoing link to it is
+ * not connected. */
+enum feature_level peers_supported_level(const struct peers *peers, raft_id id);
 /* Calls peers_send for every connected server. */
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload);
 /* Pass this as `due_ns` to peers_send_paced to send a frame without delay. */

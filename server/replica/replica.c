@@ -20,6 +20,7 @@
 #include "server/replica/replica_cluster.h"
 #include "server/replica/replica_disk.h"
 #include "server/replica/replica_failure_report.h"
+#include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_fitness.h"
 #include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
@@ -367,6 +368,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
         replica_read_answered(replica, &update->reads[i]);
     }
     if (update->configuration_changed) {
+        replica_feature_level_servers_changed(replica);
         replica_bootstrap_dial(replica);
         if (replica->role == RAFT_LEADER) {
             replica_journal_servers_changed(replica);
@@ -476,6 +478,7 @@ static void replica_turn(struct replica *replica)
         replica_session_sweep(replica, now_ms);
         replica_bootstrap_consider(replica);
         replica_cluster_turn(replica);
+        replica_feature_level_sweep(replica);
         replica_acl_turn(replica, now_ms);
         replica_journal_sweep(replica, now_ms);
         replica_primary_turn(replica, now_ms);
@@ -546,7 +549,7 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
 {
     struct replica *replica = context;
 
-    if (replica->stopping) {
+    if (replica->stopping || (type != MESSAGE_VITALS && replica_peer_is_outdated(replica, from))) {
         return;
     }
     switch (type) {
@@ -594,6 +597,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_ACL:
         replica_on_acl(replica, from, payload);
+        break;
+    case MESSAGE_FEATURE_LEVEL:
+        replica_on_feature_level(replica, from, payload);
         break;
     case MESSAGE_FAILURE_REPORT:
         replica_on_failure_report(replica, from, payload);
@@ -669,6 +675,7 @@ static int replica_open_peers(struct replica *replica, struct errmsg *err)
                                             .on_down = replica_on_peer_down};
 
     self.cluster_id = replica->cluster.id;
+    self.required_level = (uint8_t)replica->feature_level.cluster;
     const int rc = peers_new(replica->options.loop, replica->options.bind_addr, self.server_port,
                              &self, &handlers, &replica->peers, err);
 

@@ -56,6 +56,8 @@ struct replica_options {
      * holder of its leader lock (state/primary_write.h). The leader turns the feature on only if
      * all servers set this. */
     bool primary_follows_lock;
+    /* The cluster's feature level must not rise above this one. 0 means no limit. */
+    uint32_t feature_level_max;
     uint8_t acl_restrictions; /* those of this server's configuration (enum acl_restriction) */
     /* Determines who may use the server port (net/port.h). NULL allows everyone. */
     const struct trust *trust;
@@ -142,7 +144,7 @@ enum replica_error {
     REPLICA_EFULLHERE = -612,
     REPLICA_ESTOPPED = -613,
     REPLICA_EREFUSED = -614,   /* the leader sent an error that this version does not recognize */
-    REPLICA_EUPGRADING = -618, /* a server may be too old to apply the command */
+    REPLICA_EUPGRADING = -618, /* the command needs a higher feature level */
 };
 /* Returns the static text that clients see for `error`. */
 const char *replica_strerror(enum replica_error error);
@@ -276,6 +278,13 @@ typedef void (*replica_operate_done)(void *context, const char *failure, struct 
  * finished within rpc_hold_timeout. `argument` is copied. */
 void replica_operate(struct replica *replica, enum replica_operation operation,
                      struct slice argument, replica_operate_done done, void *context);
+/* A server that was removed in the last 24 hours holds the feature level down. This function ends
+ * that on an operator's request. `server` is a node ID, a name or an "ip:port", and is borrowed.
+ * Returns false if no such server holds the level down. */
+bool replica_forget_removed_server(struct replica *replica, struct slice server);
+/* Like replica_forget_removed_server, for a server that an operator is removing. It may still be in
+ * this server's configuration. */
+void replica_forget_server(struct replica *replica, struct slice server);
 /* Leaves the cluster permanently. First asks the leader to remove this server from the Raft
  * configuration, so that the server no longer counts towards the quorum. Then announces the leave
  * through gossip. `done` is called exactly once, even if the removal fails, and never before this
@@ -352,9 +361,9 @@ struct replica_vitals {
 /* Like replica_peers, but adds each server's last reported condition. It uses only local data, so
  * it works without a leader. */
 size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max);
-/* Returns true if all servers are known to apply commands of COMMAND_VERSION_EXTENDED. While
- * primary_follows_lock is off, only the leader can know this. */
-bool replica_all_upgraded(const struct replica *replica);
+/* Returns the cluster's feature level as far as this server has applied the log. A command that
+ * needs a higher level fails with REPLICA_EUPGRADING. */
+enum feature_level replica_feature_level(struct replica *replica);
 struct replica_stats {
     uint64_t term, commit_index, applied_index, last_index;
     uint64_t log_bytes;         /* size of the Raft log on disk */

@@ -8,8 +8,8 @@
  *
  * Each server enforces the cluster's restrictions in addition to its own. It also saves them in a
  * file, because after a restart it serves stale reads before it hears from a leader. The Raft log
- * is not used for this: servers of version 0.3.0 could not apply the command, and a server that
- * replays the log would serve the data that precedes it. */
+ * is not used for this, because a server that replays the log would serve the data that precedes
+ * the command. */
 
 #include "server/replica/replica_acl.h"
 
@@ -103,33 +103,17 @@ static void acl_set(struct replica *replica, uint8_t cluster)
     }
 }
 
-static bool acl_is_follower(const struct replica *replica, raft_id id)
-{
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
-
-    for (size_t i = 0; replica->role == RAFT_LEADER && i < configuration->count; i++) {
-        if (configuration->servers[i].id == id) {
-            return true;
-        }
-    }
-    return false;
-}
-
 void replica_acl_announce(struct replica *replica, raft_id to)
 {
     const uint8_t message[] = {replica->options.acl_restrictions, replica->acl.cluster};
 
-    for (size_t i = 0; i < replica->peer_statuses.count; i++) {
-        const struct replica_peer_status *peer = &replica->peer_statuses.list[i];
+    const struct slice payload = slice_from((const char *)message, sizeof(message));
 
-        /* An older version closes the link on this frame if it does not know the sender yet. A
-         * follower gets the frame in any case, so that it precedes the log entries. A lost frame is
-         * sent again with the next peer status. */
-        if ((to == 0 || to == peer->id) &&
-            (peer->has_vitals || acl_is_follower(replica, peer->id))) {
-            (void)peers_send(replica->peers, peer->id, MESSAGE_ACL,
-                             slice_from((const char *)message, sizeof(message)));
-        }
+    /* A lost frame is sent again with the next peer status. */
+    if (to == 0) {
+        peers_send_all(replica->peers, MESSAGE_ACL, payload);
+    } else {
+        (void)peers_send(replica->peers, to, MESSAGE_ACL, payload);
     }
 }
 

@@ -1,8 +1,6 @@
 /* Assigns and persists the cluster ID.
  *
- * If the cluster has no ID, the leader appends a command that sets one. An older version would exit
- * on that command. The leader therefore waits until it is connected to all servers in the
- * configuration and knows that they support the command.
+ * If the cluster has no ID, a new leader appends a command that sets one.
  *
  * Each server that has applied the command also saves the ID in a file. The file is needed because
  * a machine crash can wipe the store, and without a leader the server cannot tell which log entries
@@ -116,61 +114,19 @@ int replica_cluster_open(struct replica *replica, struct errmsg *err)
 
 /* --- assigning an ID --- */
 
-static bool cluster_is_ready(const struct replica *replica)
-{
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
-
-    for (size_t i = 0; i < configuration->count; i++) {
-        const raft_id id = configuration->servers[i].id;
-
-        if (id != replica->id && !peers_knows_cluster_ids(replica->peers, id)) {
-            return false;
-        }
-    }
-    return true;
-}
-
 void replica_cluster_start(struct replica *replica, struct buffer *out)
 {
-    if (uuid_is_zero(&replica->cluster.id) && replica->cluster.term < replica->term &&
-        cluster_is_ready(replica)) {
+    if (uuid_is_zero(&replica->cluster.id)) {
         const struct uuid id = random_uuid();
 
         command_encode_cluster_id(out, &id);
     }
 }
 
-static void cluster_on_proposed(void *context, enum replica_error error,
-                                const struct command_result *result)
-{
-    struct replica *replica = context;
-
-    /* The result does not matter: if two cluster IDs were proposed, the first one to be applied
-     * wins. */
-    (void)result;
-    if (error != REPLICA_OK) {
-        /* The proposal failed, so let the leader propose an ID again in this term. */
-        replica->cluster.term = 0;
-    }
-}
-
 void replica_cluster_turn(struct replica *replica)
 {
-    if (!uuid_is_zero(&replica->cluster.id)) {
-        return;
-    }
-    if (cluster_learn(replica)) {
+    if (uuid_is_zero(&replica->cluster.id) && cluster_learn(replica)) {
         peers_cluster_id(replica->peers, &replica->cluster.id);
         membership_cluster_id(replica->membership, &replica->cluster.id);
-        return;
-    }
-    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
-        return;
-    }
-    buffer_clear(&replica->command);
-    replica_cluster_start(replica, &replica->command);
-    if (replica->command.size > 0 && !replica->command.failed) {
-        replica->cluster.term = replica->term;
-        replica_propose(replica, buffer_slice(&replica->command), cluster_on_proposed, replica);
     }
 }

@@ -9,17 +9,16 @@
  * others. */
 struct replica_cluster {
     struct uuid id; /* all zeros while it is unknown */
-    uint64_t term;  /* the last term in which this server, as leader, proposed a cluster ID */
 };
 
 /* Loads replica->cluster.id, which stays zero if this server does not know the cluster ID yet. Call
  * it after opening the store and before connecting to other servers. */
 int replica_cluster_open(struct replica *replica, struct errmsg *err);
-/* Appends to `out` the command that assigns a cluster ID, if the cluster has none and all servers
- * support it. */
+/* Appends to `out` the command that assigns a cluster ID, if the cluster has none. If two IDs are
+ * proposed, the first one to be applied wins. */
 void replica_cluster_start(struct replica *replica, struct buffer *out);
-/* Runs periodically until the cluster ID is known. Checks whether an ID has appeared in the store,
- * and if not, the leader proposes one. */
+/* Runs periodically until the cluster ID is known. Checks whether an ID has appeared in the store.
+ */
 void replica_cluster_turn(struct replica *replica);
 
 #endif

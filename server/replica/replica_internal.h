@@ -26,6 +26,7 @@
 #include "server/replica/replica_cluster.h"
 #include "server/replica/replica_disk.h"
 #include "server/replica/replica_failure_report.h"
+#include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_fitness.h"
 #include "server/replica/replica_handover.h"
 #include "server/replica/replica_journal.h"
@@ -135,6 +136,7 @@ struct replica {
     struct replica_autopilot autopilot;             /* replica_autopilot.c */
     struct replica_admission admission;             /* replica_membership.c */
     struct replica_cluster cluster;                 /* replica_cluster.c */
+    struct replica_feature_levels feature_level;    /* replica_feature_level.c */
     struct replica_acl acl;                         /* replica_acl.c */
     struct replica_journal journal;                 /* replica_journal.c */
     struct replica_primary primary;                 /* replica_primary.c */

@@ -14,39 +14,6 @@
 
 /* --- deciding what to record --- */
 
-/* Returns whether it is safe to write journal entries. They are carried by COMMAND_ATTESTED, and a
- * server of an older version would exit on that command. Older servers can be recognized because
- * they never send MESSAGE_VITALS, so the result is true once all servers have sent that message. It
- * is also true if the journal already has entries. */
-static bool journal_may_begin(struct replica *replica)
-{
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
-    bool all = configuration->count > 0;
-    struct store_txn txn;
-    uint64_t entries = 0;
-
-    for (size_t i = 0; i < configuration->count; i++) {
-        const raft_id id = configuration->servers[i].id;
-        const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
-
-        all = all && (id == replica->id || (peer_status != NULL && peer_status->has_vitals));
-    }
-    if (!all && store_read_begin(replica->store, &txn) == STORE_OK) {
-        /* If counting fails, `entries` stays 0 and the next call checks again. */
-        (void)store_table_count(&txn, STORE_JOURNAL, &entries);
-        store_read_end(&txn);
-    }
-    return all || entries > 0;
-}
-
-bool replica_journal_is_on(struct replica *replica)
-{
-    if (!replica->journal.on && replica->options.journal && !replica->stopping) {
-        replica->journal.on = journal_may_begin(replica);
-    }
-    return replica->journal.on;
-}
-
 /* Counts a command from the client that `evidence` describes. Returns true if the journal should
  * ignore that client. A client that takes locks constantly would push all other history out of the
  * journal. It is therefore ignored until it stays within the limit for a whole
@@ -114,7 +81,7 @@ void replica_attest(struct replica *replica, struct slice command,
 {
     struct buffer attested = {0};
 
-    if (command.size > 0 && replica_journal_is_on(replica) &&
+    if (command.size > 0 && replica->options.journal &&
         (command_news(command) != COMMAND_ROUTINE || evidence->cause != JOURNAL_NO_CAUSE ||
          !journal_mutes(replica, evidence) || journal_takes_locks(replica, command))) {
         const struct journal_entry entry = journal_signed(replica, evidence);
@@ -129,7 +96,7 @@ void replica_attest(struct replica *replica, struct slice command,
 void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,
                              struct buffer *out)
 {
-    if (sender != NULL && replica_journal_is_on(replica)) {
+    if (sender != NULL && replica->options.journal) {
         const struct journal_entry entry = journal_signed(replica, sender);
 
         journal_encode(out, &entry);
@@ -184,8 +151,7 @@ void replica_journal_turn(struct replica *replica)
     struct replica_journal *journal = &replica->journal;
     struct reader it = reader_from(buffer_slice(&journal->notes));
 
-    if (journal->notes.size > 0 && !journal->noting && replica->leader != 0 &&
-        replica_journal_is_on(replica)) {
+    if (journal->notes.size > 0 && !journal->noting && replica->leader != 0 && !replica->stopping) {
         journal->noting = true;
         replica_propose(replica, reader_string(&it), journal_on_noted, replica);
     }

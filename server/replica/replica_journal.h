@@ -27,7 +27,7 @@ struct replica_sender {
     bool muted;
 };
 struct replica_journal {
-    bool on;
+
     /* Queue of encoded commands, each of which adds one entry to the journal. Each command is
      * stored with buffer_put_string. */
     struct buffer notes;
@@ -51,7 +51,7 @@ void replica_journal_handed_over(struct replica *replica);
  * the outage ends. */
 void replica_journal_refused(struct replica *replica);
 void replica_journal_deinit(struct replica *replica);
-bool replica_journal_is_on(struct replica *replica);
+
 /* Encodes `sender`, which identifies a client that renews a session, and appends it to `out`. Does
  * nothing if the journal is off or `sender` is NULL. */
 void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,

@@ -81,6 +81,8 @@ void replica_metrics(struct replica *replica)
     metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING,
                   (double)replica->snapshots.load_waits.bytes);
     replica_metrics_wal(replica, metrics);
+    metrics_gauge(replica->options.metrics, METRIC_SERVER_FEATURE_LEVEL,
+                  replica->feature_level.cluster);
     replica_primary_metrics(replica);
 }
 
@@ -255,6 +257,7 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_RESTORE:
     case COMMAND_TAKEOVER:
     case COMMAND_CLUSTER_ID:
+    case COMMAND_FEATURE_LEVEL:
     case COMMAND_AGENT_CAS:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:

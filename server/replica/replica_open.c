@@ -18,6 +18,7 @@
 #include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_cluster.h"
 #include "server/replica/replica_disk.h"
+#include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_recover.h"
@@ -327,6 +328,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     }
     if (rc == 0) {
         open_complete_state(replica, &state);
+        replica_feature_level_open(replica, &state);
         replica_recover_complete(replica, &state);
         rc = open_core(replica, &state, err);
     }

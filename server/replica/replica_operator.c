@@ -65,10 +65,25 @@ static void operator_answer_remote(struct replica *replica, raft_id from, uint64
                      buffer_slice(&replica->scratch));
 }
 
+static bool operator_removes(const struct replica_request *request)
+{
+    return request->operation == REPLICA_REMOVE_ID || request->operation == REPLICA_REMOVE_ADDRESS;
+}
+
+static struct slice operator_argument(const struct replica_request *request)
+{
+    return slice_from(request->argument, request->argument_size);
+}
+
 /* Reports the outcome of a request and frees it. `failure` is NULL on success. */
 static void operator_finish(struct replica *replica, struct replica_request *request,
                             const char *failure, struct slice answer)
 {
+    /* The leader and the server that forwarded the request both do this, because the other one may
+     * run version 0.4.0. */
+    if (failure == NULL && operator_removes(request)) {
+        replica_forget_server(replica, operator_argument(request));
+    }
     TAILQ_REMOVE(&replica->operators.requests, request, entry);
     if (request->from == 0) {
         request->done(request->context, failure, answer);
@@ -86,7 +101,7 @@ static const struct raft_server *operator_find(const struct replica *replica,
                                                const struct replica_request *request)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
-    const struct slice argument = slice_from(request->argument, request->argument_size);
+    const struct slice argument = operator_argument(request);
 
     for (size_t i = 0; i < configuration->count; i++) {
         struct replica_server_info info;
@@ -245,7 +260,7 @@ static void operator_forward(struct replica *replica, struct replica_request *re
     request->request = replica_next_request(replica);
     buffer_clear(&replica->scratch);
     message_put_operate(&replica->scratch, request->request, (uint8_t)request->operation,
-                        slice_from(request->argument, request->argument_size));
+                        operator_argument(request));
     if (peers_send(replica->peers, replica->leader, MESSAGE_OPERATE,
                    buffer_slice(&replica->scratch))) {
         request->state = REQUEST_SENT;
@@ -337,7 +352,10 @@ static void operator_turn(struct replica *replica, struct replica_request *reque
 {
     switch (request->state) {
     case REQUEST_QUEUED:
-        if (replica->role == RAFT_LEADER) {
+        if (operator_removes(request) &&
+            replica_forget_removed_server(replica, operator_argument(request))) {
+            operator_finish(replica, request, NULL, SLICE_EMPTY);
+        } else if (replica->role == RAFT_LEADER) {
             operator_lead(replica, request, now_ms);
         } else if (request->from != 0) {
             operator_answer_remote(replica, request->from, request->request, MESSAGE_NOT_LEADER,

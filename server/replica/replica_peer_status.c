@@ -9,6 +9,8 @@
 
 #include "server/replica/replica_peer_status.h"
 
+#include <string.h>
+
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
@@ -17,6 +19,7 @@
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_disk.h"
+#include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_primary.h"
 #include "server/replica/replica_space.h"
@@ -64,6 +67,7 @@ static void peer_status_send(struct replica *replica, raft_id to,
     peer_status_send_scratch(replica, to, MESSAGE_VITALS);
     replica_primary_announce(replica);
     replica_acl_announce(replica, to);
+    replica_feature_level_announce(replica, to);
 }
 
 static struct message_peer_status peer_status_now(const struct replica *replica)
@@ -182,14 +186,39 @@ void replica_on_peer_status(struct replica *replica, raft_id from, struct slice 
 
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload)
 {
-    if (replica_peer_status_of(replica, from) != NULL) {
-        struct replica_peer_status *peer_status = peer_status_slot(replica, from);
-        const bool first = !peer_status->has_vitals;
+    char name[GOSSIP_NAME_BYTES_MAX + 1];
 
-        peer_status->has_vitals = message_get_vitals(payload, &peer_status->condition);
-        if (first) {
-            replica_acl_announce(replica, from);
-        }
+    if (replica_peer_status_of(replica, from) == NULL) {
+        return;
+    }
+    struct replica_peer_status *peer_status = peer_status_slot(replica, from);
+    const char *version = peer_status->condition.version;
+
+    peer_status->has_vitals = message_get_vitals(payload, &peer_status->condition);
+    /* The hello of such a version is the same as that of 0.4.0, so only this message reveals it. */
+    const bool outdated = peer_status->has_vitals && strverscmp(version, "0.4.0") < 0;
+
+    if (outdated && !peer_status->outdated) {
+        log_write(LOG_ERROR, REPLICA_LOG,
+                  "ignoring a server whose version is too old; upgrade all servers to 0.4.0 first, "
+                  "and then to this version: name=%s version=%s",
+                  replica_server_name(replica, from, name, sizeof(name)), version);
+    }
+    peer_status->outdated = outdated;
+}
+
+bool replica_peer_is_outdated(const struct replica *replica, raft_id id)
+{
+    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
+
+    return peer_status != NULL && peer_status->outdated;
+}
+
+void replica_on_feature_level(struct replica *replica, raft_id from, struct slice payload)
+{
+    if (replica_peer_status_of(replica, from) != NULL) {
+        peer_status_slot(replica, from)->accepted_level =
+            replica_feature_level_receive(replica, payload);
     }
 }
 
@@ -218,6 +247,7 @@ bool replica_vitals_forget(struct replica *replica, raft_id id)
     if (had) {
         peer_status_slot(replica, id)->has_vitals = false;
         peer_status_slot(replica, id)->knows_primary = false;
+        peer_status_slot(replica, id)->accepted_level = 0;
     }
     return had;
 }

@@ -27,19 +27,15 @@ void replica_primary_announce(struct replica *replica)
 {
     const char wanted = replica->options.primary_follows_lock ? 1 : 0;
 
-    /* Send our primary_follows_lock setting only to the leader, because no other server needs it.
-     * Broadcasting would be risky: a server of an older version that does not know us yet would
-     * close the link on this unknown frame type. A lost frame is harmless, because it is sent again
-     * with every peer status. */
+    /* Only the leader needs the setting. A lost frame is sent again with the next peer status. */
     if (replica->leader != 0 && replica->leader != replica->id) {
         (void)peers_send(replica->peers, replica->leader, MESSAGE_PRIMARY, slice_from(&wanted, 1));
     }
 }
 
 /* Returns whether primary_follows_lock should be on for the cluster, which requires all servers to
- * have the option set. `on` is the current state. A server that has not reported its setting may be
- * too old to support the feature. Such a server prevents turning the feature on, but does not cause
- * it to be turned off. */
+ * have the option set. `on` is the current state. A server that has not reported its setting
+ * leaves that state as it is. */
 static bool primary_is_wanted(const struct replica *replica, bool on)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -54,30 +50,6 @@ static bool primary_is_wanted(const struct replica *replica, bool on)
         }
     }
     return wanted;
-}
-
-bool replica_all_upgraded(const struct replica *replica)
-{
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
-    struct store_txn txn;
-    bool all = replica->role == RAFT_LEADER;
-
-    /* MESSAGE_PRIMARY and COMMAND_VERSION_EXTENDED were introduced by the same release. */
-    for (size_t i = 0; all && i < configuration->count; i++) {
-        const raft_id id = configuration->servers[i].id;
-        const struct replica_peer_status *peer = replica_peer_status_of(replica, id);
-
-        all = id == replica->id || (peer != NULL && peer->knows_primary);
-    }
-    /* A server that is down reports nothing. If the rule is on, it has reported its support before.
-     */
-    if (!all && store_read_begin(replica->store, &txn) == STORE_OK) {
-        bool on = false;
-
-        all = primary_is_on(&txn, &on) == STORE_OK && on;
-        store_read_end(&txn);
-    }
-    return all;
 }
 
 /* --- keeping a holder whose node has failed --- */
@@ -169,7 +141,7 @@ void replica_primary_turn(struct replica *replica, uint64_t now_ms)
     if (primary_is_on(&txn, &on) == STORE_OK && primary_is_wanted(replica, on) != on) {
         log_write(LOG_INFO, PRIMARY_LOG, "%s",
                   on ? "turning primary_follows_lock off, because a server has it set to false"
-                     : "turning primary_follows_lock on, because all servers support it");
+                     : "turning primary_follows_lock on, because all servers have it set");
         buffer_clear(&replica->command);
         command_encode_primary_switch(&replica->command, !on);
         buffer_put_string(&commands, buffer_slice(&replica->command));

@@ -16,6 +16,7 @@
 #include "server/replica/replica_cluster.h"
 #include "server/replica/replica_disk.h"
 #include "server/replica/replica_error.h"
+#include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
@@ -115,8 +116,7 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     if (command.size > REPLICA_COMMAND_BYTES_MAX) {
         return REPLICA_ETOOLARGE;
     }
-    if (replica->role == RAFT_LEADER && command_is_extended(command) &&
-        !replica_all_upgraded(replica)) {
+    if (replica->role == RAFT_LEADER && !replica_feature_level_permits(replica, command)) {
         return REPLICA_EUPGRADING;
     }
     replica_space_check(replica, command.size);
@@ -235,12 +235,12 @@ struct write_turn {
 };
 
 /* Adds the commands with which a new leader starts its term: LEADER_START and, in a new cluster,
- * the commands that set the autopilot settings and the cluster ID. The settings must precede all
- * client requests. Otherwise a client could read them as missing and base a check-and-set on that
- * result. */
+ * the commands that set the autopilot settings, the cluster ID and the feature level. The settings
+ * must precede all client requests. Otherwise a client could read them as missing and base a
+ * check-and-set on that result. */
 static void write_collect_start(struct replica *replica, struct write_turn *turn)
 {
-    size_t ends[3];
+    size_t ends[4];
     size_t at = 0;
 
     buffer_clear(&replica->command);
@@ -250,6 +250,8 @@ static void write_collect_start(struct replica *replica, struct write_turn *turn
     ends[1] = replica->command.size;
     replica_cluster_start(replica, &replica->command);
     ends[2] = replica->command.size;
+    replica_feature_level_start(replica, &replica->command);
+    ends[3] = replica->command.size;
     if (replica->command.failed) {
         replica_fatal("out of memory");
     }

@@ -25,8 +25,8 @@ enum {
      * written to disk. */
     REPLICA_PENDING_BYTES_MAX = 128 * 1024 * 1024,
     /* Most entries that the leader appends to its log at once: one message of commands forwarded by
-     * a follower, plus the three commands with which a new leader starts its term. */
-    REPLICA_BATCH_MAX = 3 + MESSAGE_COMMANDS_MAX,
+     * a follower, plus the four commands with which a new leader starts its term. */
+    REPLICA_BATCH_MAX = 4 + MESSAGE_COMMANDS_MAX,
     REPLICA_COMMIT_MS = 30 * 1000, /* how long a write may wait to be committed */
     REPLICA_BUCKETS = 1024,
 };

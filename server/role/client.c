@@ -189,7 +189,7 @@ static void client_on_restart_noted(void *context, const struct upstream_answer 
     struct client *client = context;
 
     client->telling = NULL;
-    /* Any HTTP status counts as done, including the 404 from a server of version 0.3.0. */
+    /* A refusal counts as done, because repeating the request would not help. */
     client->restart_noted = answer->status != 0;
 }
 

@@ -114,8 +114,7 @@ static void acl_on_written(void *context, enum replica_error error,
     (void)result;
 }
 
-/* Creates the built-in read-only policy if it is missing. It is an ordinary write instead of a part
- * of ACL_INITIALIZE, because version 0.3.0 must apply the log in the same way. */
+/* Creates the built-in read-only policy if it is missing. ACL_INITIALIZE does not create it. */
 static void acl_add_read_only(struct server_acl *acl)
 {
     struct buffer rules = {0}, compiled = {0};

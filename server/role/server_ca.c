@@ -106,9 +106,8 @@ void server_ca_turn(struct server_ca *ca)
     if (uv_now(ca->daemon->loop) >= ca->due_ms) {
         ca_refresh(ca);
     }
-    /* A server of version 0.3.0 would stop at the command. */
-    if (ca->due_ms != 0 && !ca->usable && !ca->proposing && replica_is_leader(ca->replica) &&
-        replica_all_upgraded(ca->replica)) {
+
+    if (ca->due_ms != 0 && !ca->usable && !ca->proposing && replica_is_leader(ca->replica)) {
         ca_create(ca);
     }
 }

@@ -141,7 +141,7 @@ static void takeover_on_proposed(void *context, enum replica_error error,
     struct server *server = context;
 
     (void)result;
-    /* The command is refused for as long as a server runs version 0.3.0. */
+
     server->takeover.propose_ms =
         uv_now(server->daemon.loop) + (error == REPLICA_OK ? 0 : TAKEOVER_AGENTS_MS);
 }
@@ -260,7 +260,7 @@ static uint64_t takeover_probation_ms(const struct server *server)
         (void)restore_index_offset(&txn, &offset);
         store_read_end(&txn);
     }
-    /* Sessions that were imported from Consul may stem from a rehearsal with version 0.3.0. */
+    /* Sessions that were imported from Consul may stem from a rehearsal that recorded no phase. */
     if (sessions > 0 && offset == 0) {
         return 0;
     }
@@ -279,7 +279,7 @@ static void takeover_begin(struct server *server)
 
     if (takeover->established) {
         if (duration_since_ms(takeover->used_ms, now_ms) >= TAKEOVER_RECORD_MS &&
-            replica_is_leader(server->replica) && replica_all_upgraded(server->replica)) {
+            replica_is_leader(server->replica)) {
             takeover_record(server, TAKEOVER_ESTABLISHED, false);
         }
         return;

@@ -26,10 +26,7 @@ struct archive {
     struct snapshot_reader reader;
     bool reader_open;
     struct restore_sum sum;
-    /* Like `sum`, but without the records that link service instances to Patroni leader keys
-     * ("ties"). It replaces `sum` if those records are omitted for the sake of older servers. */
-    struct restore_sum sum_without_ties;
-    bool omits_ties;
+
     struct buffer repaired; /* the current record without its invalid fields */
     struct buffer report;   /* one line for each of the first invalid records */
     uint64_t invalid_count;
@@ -388,17 +385,6 @@ static int archive_open_state(struct archive *archive)
     return SNAPSHOT_OK;
 }
 
-/* Returns whether the record is a "tie", which links a service instance to a Patroni leader key, or
- * a journal entry about a tie. */
-static bool archive_is_of_ties(enum store_table table, struct slice value)
-{
-    struct journal_entry entry;
-
-    return table == STORE_PRIMARY ||
-           (table == STORE_JOURNAL && journal_decode(value, &entry) &&
-            entry.kind >= JOURNAL_PRIMARY_OMITTED && entry.kind <= JOURNAL_PRIMARY_KEPT);
-}
-
 /* Points `*value` to a copy of the record without its invalid fields, if it has any, and returns
  * true with the reason in `fault`. The caller must check archive->repaired.failed. */
 static bool archive_repair(struct archive *archive, enum store_table table, struct slice *value,
@@ -450,9 +436,6 @@ static int archive_check_state(struct archive *archive)
             acl_summary_add(&archive->acls.records, key, value);
         }
         restore_sum_add(&archive->sum, table, key, value);
-        if (!archive_is_of_ties(table, value)) {
-            restore_sum_add(&archive->sum_without_ties, table, key, value);
-        }
     }
     if (rc == SNAPSHOT_ENOTFOUND && archive->reader_open) {
         snapshot_reader_rewind(&archive->reader);
@@ -509,12 +492,6 @@ int archive_open(int from, const char *folder, uint64_t state_bytes_max,
     return SNAPSHOT_OK;
 }
 
-void archive_omit_ties(struct archive *archive)
-{
-    archive->omits_ties = true;
-    archive->sum = archive->sum_without_ties;
-}
-
 const struct archive_acls *archive_acls(const struct archive *archive)
 {
     return &archive->acls;
@@ -558,7 +535,7 @@ int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, 
 
     while (out->size - before < bytes_max &&
            (rc = archive_record(archive, &table, &key, &value, err)) == SNAPSHOT_OK) {
-        if (restore_takes(table) && !(archive->omits_ties && archive_is_of_ties(table, value))) {
+        if (restore_takes(table)) {
             struct errmsg reported;
 
             (void)archive_repair(archive, table, &value, &reported);

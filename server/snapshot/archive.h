@@ -87,11 +87,6 @@ struct archive;
 int archive_open(int from, const char *folder, uint64_t state_bytes_max,
                  struct archive_import *import /* NULL: reject Consul's format */,
                  struct archive **out, struct errmsg *err);
-/* Makes archive_sum and archive_next leave out the records that a server of version 0.3.0 cannot
- * apply. These are the "ties", which link service instances to Patroni leader keys
- * (kv/catalog/primary.h), and the journal entries about them. Call it before the first
- * archive_next. Cannot fail. */
-void archive_omit_ties(struct archive *archive);
 /* Returns the number of records to restore and their combined checksum. The result is valid until
  * archive_free. */
 const struct restore_sum *archive_sum(const struct archive *archive);
@@ -101,7 +96,7 @@ void archive_report(const struct archive *archive, struct buffer *out);
 /* How the archive's data was protected. */
 struct archive_acls {
     struct acl_summary records;
-    uint8_t restrictions; /* those of archive_cluster; 0 for Consul and for Proconsul 0.3.0 */
+    uint8_t restrictions; /* those of archive_cluster; 0 if the archive does not record them */
 };
 /* The result is valid until archive_free. */
 const struct archive_acls *archive_acls(const struct archive *archive);

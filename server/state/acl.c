@@ -767,8 +767,8 @@ bool acl_secret_valid(struct slice secret)
     return secret.size <= ACL_SECRET_BYTES_MAX;
 }
 
-/* The first name is the one in acl-tokens.json. Consul 1.8 and Proconsul 0.3.0 read the recovery
- * token only as agent_master, and later versions accept that name too. */
+/* The first name is the one in acl-tokens.json. Consul 1.8 reads the recovery token only as
+ * agent_master, and later versions accept that name too. */
 static const char *const use_names[ACL_USES][4] = {
     [ACL_USE_DEFAULT] = {"default", "acl_token"},
     [ACL_USE_AGENT] = {"agent", "acl_agent_token"},

@@ -50,7 +50,7 @@ struct acl_record {
     struct strings services;
     struct strings nodes; /* Node identities, as pairs of name and datacenter. */
     /* Templated policies, as triples of the template's name, its variable and a packed list of
-     * datacenters. Version 0.3.0 cannot decode a record that has any. */
+     * datacenters. */
     struct strings templates;
     bool local;
     union {

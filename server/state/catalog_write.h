@@ -49,9 +49,7 @@ enum catalog_member_status {
     CATALOG_MEMBER_ALIVE = 1,
     CATALOG_MEMBER_FAILED,
     CATALOG_MEMBER_GONE,
-    /* The next two values were added later, and a server of an older version exits when it has to
-     * apply one of them. A leader therefore uses them only if session_check_grace or
-     * leave_ends_sessions is configured. */
+    /* A leader uses the next two values if session_check_grace or leave_ends_sessions is set. */
     CATALOG_MEMBER_SILENT,
     CATALOG_MEMBER_REMOVED,
     CATALOG_MEMBER_STATUS_LAST = CATALOG_MEMBER_REMOVED,

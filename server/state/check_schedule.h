@@ -3,8 +3,8 @@
 
 /* The Interval and Timeout of a check that an agent runs, which Consul 1.10 and later show in check
  * listings. Such a check has no Definition, so they are stored in catalog_check.definition, as a
- * JSON object of a fixed form. The record's format is thus the same as in release 0.3.0. Reading
- * needs no JSON parser, because listings do it for every check. */
+ * JSON object of a fixed form. Reading needs no JSON parser, because listings do it for every
+ * check. */
 
 #include <stdbool.h>
 #include <stdint.h>

@@ -8,6 +8,7 @@
 #include "server/state/catalog_write.h"
 #include "server/state/cluster_id.h"
 #include "server/state/coordinate.h"
+#include "server/state/feature_level.h"
 #include "server/state/session_check.h"
 
 /* --- authorization --- */
@@ -67,6 +68,7 @@ static int authorize_command(struct store_txn *txn, const struct caller *caller,
     case COMMAND_ACL_STATUS:
     case COMMAND_REAP:
     case COMMAND_COORDINATES:
+    case COMMAND_FEATURE_LEVEL:
     case COMMAND_CLUSTER_ID:
     case COMMAND_AGENT_CAS:
     case COMMAND_PRIMARY_SWITCH:
@@ -475,6 +477,9 @@ static int apply_type(struct apply *apply, const struct command *command,
         return acl_replication_status_set(apply->txn, command->acl_status);
     case COMMAND_CLUSTER_ID:
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
+    case COMMAND_FEATURE_LEVEL:
+        apply->result->ok = true;
+        return feature_level_raise(apply->txn, command->feature_level);
     case COMMAND_AGENT_CAS:
         apply->result->ok = true;
         return agent_cas_add(apply->txn, apply->index, &command->agent_cas);

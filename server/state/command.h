@@ -13,6 +13,7 @@
 #include "kv/catalog/catalog.h"
 #include "kv/store.h"
 #include "kv/util/buffer.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "server/state/acl.h"
@@ -32,17 +33,18 @@
  * the fields of that type. All numbers are little-endian. A command with another version, an
  * unknown type or trailing bytes is invalid.
  *
- * Any change to a command's meaning or fields needs a new type or version, so that older servers
- * stop instead of applying it differently.
+ * Any change to a command's meaning or fields needs a new feature level, so that no older server
+ * applies it differently. The version of a command that needs such a level is that level, and the
+ * leader refuses the command until the cluster has reached it.
  *
  * The sizes of values and registrations are limited where they are received (kv_max_value_size, the
  * HTTP body limit). The log limits the size of a whole command. */
 enum {
+    /* The version of every command that release 0.4.0 can apply. */
     COMMAND_VERSION = 1,
-    /* The version of a command with contents that release 0.3.0 cannot apply, such as a templated
-     * policy or more than TXN_OPS_OLD_MAX operations. The encoders choose it only where necessary,
-     * and the leader refuses it until all servers support it. */
-    COMMAND_VERSION_EXTENDED = 2,
+    /* Release 0.4.0 wrote some commands with this version, which has the same meaning. It must not
+     * be written, because a leader of that release refuses it while a server is down. */
+    COMMAND_VERSION_ALIAS = 2,
     /* Maximum length of a KV key. Only delete-prefix accepts an empty key. */
     COMMAND_KEY_BYTES_MAX = 64 * 1024,
     /* Maximum length of the cause given for destroying a session. */
@@ -75,9 +77,10 @@ enum command_type {
     /* Sets whether a Patroni primary counts as healthy although its node's serfHealth check is
      * critical. That applies while the primary still renews its session. */
     COMMAND_PRIMARY_KEEP = 18,
-    COMMAND_AGENT_CAS = 19, /* Adds CAs for agents' certificates (state/agent_ca.h). */
-    COMMAND_QUERY = 20,     /* Writes a prepared query (state/query_write.h). */
-    COMMAND_TAKEOVER = 25,  /* Sets the phase of a migration from Consul (state/takeover.h). */
+    COMMAND_AGENT_CAS = 19,     /* Adds CAs for agents' certificates (state/agent_ca.h). */
+    COMMAND_QUERY = 20,         /* Writes a prepared query (state/query_write.h). */
+    COMMAND_TAKEOVER = 25,      /* Sets the phase of a migration from Consul (state/takeover.h). */
+    COMMAND_FEATURE_LEVEL = 26, /* Raises the cluster's feature level (state/feature_level.h). */
 };
 
 enum command_kv_verb {
@@ -104,8 +107,9 @@ enum command_restore_step {
  * command_encode_leader_start encodes the command that a leader appends at the start of its
  * term. */
 void command_encode_leader_start(struct buffer *out);
-/* Returns true if the command, or the one that it wraps, has COMMAND_VERSION_EXTENDED. */
-bool command_is_extended(struct slice command);
+/* Encodes a command that raises the cluster's feature level to `level`, which must be above
+ * FEATURE_LEVEL_MIN. Servers apply it with feature_level_raise. */
+void command_encode_feature_level(struct buffer *out, enum feature_level level);
 /* Encodes a KV write. For the CAS verbs, `cas` is the expected ModifyIndex. For a lock, `cas` may
  * be PRIMARY_LOCK_UNTRUSTED, which says that the locked key must not link a service instance to a
  * Patroni cluster. `session` is used by lock and unlock, and may otherwise be NULL. */
@@ -119,9 +123,6 @@ void command_encode_session_create(struct buffer *out, const struct session *ses
 void command_encode_session_destroy(struct buffer *out, const struct uuid *id, struct slice cause);
 /* Encodes a catalog registration. Servers apply it with catalog_register. */
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration);
-/* Encodes catalog records for a client agent, which reads them with command_registration. The
- * result omits the node's locality and always has COMMAND_VERSION, so release 0.3.0 can read it. */
-void command_encode_listed(struct buffer *out, const struct catalog_registration *registration);
 /* Encodes the removal of a node, service or check. Servers apply it with catalog_deregister, which
  * takes the same arguments. */
 void command_encode_deregister(struct buffer *out, struct slice node, struct slice service_id,
@@ -144,11 +145,10 @@ void command_encode_acl_status(struct buffer *out, const struct acl_replication_
 /* Encodes a command that sets the cluster ID unless one exists (cluster_id_set). `id` must not be
  * zero. The result's `ok` is true if the cluster had no ID yet. */
 void command_encode_cluster_id(struct buffer *out, const struct uuid *id);
-/* Encodes the addition of CAs for agents' certificates (agent_cas_add). Propose it only if every
- * server's version supports it. */
+/* Encodes the addition of CAs for agents' certificates (agent_cas_add). */
 void command_encode_agent_cas(struct buffer *out, const struct agent_cas *cas);
 /* Encodes a command that turns on or off the rule that only the holder of a Patroni leader key is
- * listed as the primary (primary_switch). Propose it only if every server's version supports it. */
+ * listed as the primary (primary_switch). */
 void command_encode_primary_switch(struct buffer *out, bool on);
 /* Encodes the leader's finding on whether a Patroni primary whose node has failed still renews its
  * session. Servers apply it with primary_keep_apply. */
@@ -198,6 +198,8 @@ bool command_stamp(void *command, size_t size, uint64_t now_ms);
 /* Returns true if the bytes decode as a complete command. The leader rejects invalid commands
  * before they reach the log. */
 bool command_valid(struct slice command);
+/* Returns the feature level that a server must support to apply a valid command. */
+enum feature_level command_feature_level(struct slice command);
 /* Returns the type of a valid command. */
 enum command_type command_type_of(struct slice command);
 /* Extracts the registration from a COMMAND_REGISTER. `out` borrows from `command`. Returns false if

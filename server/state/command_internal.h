@@ -56,6 +56,7 @@ struct command {
         struct acl_copy acl_copy;
         struct slice acl_status;
         struct uuid cluster_id;
+        enum feature_level feature_level;
         struct agent_cas agent_cas;
         bool primary_on;
         struct takeover takeover;
@@ -73,8 +74,5 @@ struct command {
 
 /* Decodes a command. Returns false if the bytes are not a valid command. */
 bool command_decode(struct slice bytes, struct command *out);
-/* These functions return true if a transaction or a registration needs COMMAND_VERSION_EXTENDED. */
-bool command_txn_is_extended(struct slice ops);
-bool command_registration_is_extended(const struct catalog_registration *registration);
 
 #endif

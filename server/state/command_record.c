@@ -5,7 +5,6 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command_internal.h"
 #include "server/state/coordinate.h"
-#include "server/state/session_check.h"
 
 enum {
     COMMAND_STAMP_OFFSET = 2, /* The timestamp follows the version and type bytes. */
@@ -14,44 +13,17 @@ enum {
 
 /* --- encoding --- */
 
-static void encode_header_as(struct buffer *out, enum command_type type, bool extended)
+/* Begins a command whose contents need feature level `level`. */
+static void encode_header_at(struct buffer *out, enum command_type type, enum feature_level level)
 {
-    buffer_put_u8(out, extended ? COMMAND_VERSION_EXTENDED : COMMAND_VERSION);
+    buffer_put_u8(out, level == FEATURE_LEVEL_0_4 ? COMMAND_VERSION : (uint8_t)level);
     buffer_put_u8(out, (uint8_t)type);
     buffer_put_u64(out, 0); /* Placeholder for the timestamp, which command_stamp fills in. */
 }
 
 static void encode_header(struct buffer *out, enum command_type type)
 {
-    encode_header_as(out, type, false);
-}
-
-bool command_txn_is_extended(struct slice ops)
-{
-    struct reader it = reader_from(ops);
-    struct txn_op op;
-
-    for (uint32_t count = 1; txn_op_next(&it, &op); count++) {
-        if (count > TXN_OPS_OLD_MAX ||
-            (op.kind == TXN_NODE && catalog_locality_is_set(&op.node.locality)) ||
-            (op.kind == TXN_CHECK && session_check_is(&op.check))) {
-            return true;
-        }
-    }
-    return false;
-}
-
-bool command_registration_is_extended(const struct catalog_registration *registration)
-{
-    struct reader it = reader_from(registration->checks);
-    struct catalog_check check;
-
-    while (catalog_check_decode(reader_string(&it), &check)) {
-        if (session_check_is(&check)) {
-            return true;
-        }
-    }
-    return catalog_locality_is_set(&registration->node.locality);
+    encode_header_at(out, type, FEATURE_LEVEL_0_4);
 }
 
 static void put_uuid(struct buffer *out, const struct uuid *uuid)
@@ -62,6 +34,11 @@ static void put_uuid(struct buffer *out, const struct uuid *uuid)
 void command_encode_leader_start(struct buffer *out)
 {
     encode_header(out, COMMAND_LEADER_START);
+}
+
+void command_encode_feature_level(struct buffer *out, enum feature_level level)
+{
+    encode_header_at(out, COMMAND_FEATURE_LEVEL, level);
 }
 
 void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct slice key,
@@ -80,20 +57,20 @@ void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct sli
 
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record)
 {
-    encode_header_as(out, COMMAND_ACL, record->templates.count > 0);
+    encode_header(out, COMMAND_ACL);
     buffer_put_u8(out, (uint8_t)verb);
     acl_encode(out, record);
 }
 
 void command_encode_acl_copy(struct buffer *out, const struct acl_copy *copy)
 {
-    encode_header_as(out, COMMAND_ACL_COPY, true);
+    encode_header(out, COMMAND_ACL_COPY);
     acl_copy_encode(out, copy);
 }
 
 void command_encode_acl_status(struct buffer *out, const struct acl_replication_status *status)
 {
-    encode_header_as(out, COMMAND_ACL_STATUS, true);
+    encode_header(out, COMMAND_ACL_STATUS);
     acl_replication_status_encode(out, status);
 }
 
@@ -115,17 +92,8 @@ void command_encode_session_destroy(struct buffer *out, const struct uuid *id, s
 
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration)
 {
-    encode_header_as(out, COMMAND_REGISTER, command_registration_is_extended(registration));
-    catalog_registration_encode(out, registration);
-}
-
-void command_encode_listed(struct buffer *out, const struct catalog_registration *registration)
-{
-    struct catalog_registration plain = *registration;
-
-    plain.node.locality = (struct catalog_locality){0};
     encode_header(out, COMMAND_REGISTER);
-    catalog_registration_encode(out, &plain);
+    catalog_registration_encode(out, registration);
 }
 
 void command_encode_deregister(struct buffer *out, struct slice node, struct slice service_id,
@@ -153,7 +121,7 @@ void command_encode_reap(struct buffer *out, uint64_t tombstone_index)
 
 void command_encode_txn(struct buffer *out, struct slice ops)
 {
-    encode_header_as(out, COMMAND_TXN, command_txn_is_extended(ops));
+    encode_header(out, COMMAND_TXN);
     buffer_append_slice(out, ops);
 }
 
@@ -180,14 +148,14 @@ void command_encode_agent_cas(struct buffer *out, const struct agent_cas *cas)
 
 void command_encode_query(struct buffer *out, enum query_verb verb, const struct query *query)
 {
-    encode_header_as(out, COMMAND_QUERY, true);
+    encode_header(out, COMMAND_QUERY);
     buffer_put_u8(out, (uint8_t)verb);
     query_encode(out, query);
 }
 
 void command_encode_takeover(struct buffer *out, const struct takeover *change)
 {
-    encode_header_as(out, COMMAND_TAKEOVER, true);
+    encode_header(out, COMMAND_TAKEOVER);
     buffer_put_u8(out, (uint8_t)change->phase);
     buffer_put_u8(out, change->hidden);
     buffer_put_u64(out, change->serial);
@@ -215,8 +183,7 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
 {
     static const struct restore_sum none;
 
-    encode_header_as(out, COMMAND_RESTORE,
-                     step == COMMAND_RESTORE_ADD && restore_records_extended(records));
+    encode_header(out, COMMAND_RESTORE);
     buffer_put_u8(out, (uint8_t)step);
     put_uuid(out, id);
     buffer_put_u64(out, sum == NULL ? none.records : sum->records);
@@ -251,11 +218,12 @@ struct slice command_unwrap(struct slice command)
     return reader_string(&reader);
 }
 
-bool command_is_extended(struct slice command)
+enum feature_level command_feature_level(struct slice command)
 {
     struct reader reader = reader_from(command_unwrap(command));
+    const uint8_t version = reader_u8(&reader);
 
-    return reader_u8(&reader) == COMMAND_VERSION_EXTENDED;
+    return version > FEATURE_LEVEL_0_4 ? (enum feature_level)version : FEATURE_LEVEL_0_4;
 }
 
 enum command_news command_news(struct slice command)
@@ -276,11 +244,9 @@ enum command_news command_news(struct slice command)
 bool command_replaces_state(struct slice command)
 {
     struct reader reader = reader_from(command_unwrap(command));
-    const uint8_t version = reader_u8(&reader);
-    const uint8_t type = reader_u8(&reader);
 
-    (void)reader_u64(&reader);
-    return version == COMMAND_VERSION && type == COMMAND_RESTORE &&
+    (void)reader_bytes(&reader, COMMAND_HEADER_BYTES);
+    return command_type_of(command_unwrap(command)) == COMMAND_RESTORE &&
            reader_u8(&reader) == COMMAND_RESTORE_FINISH;
 }
 
@@ -353,6 +319,7 @@ bool command_grows(struct slice command)
     case COMMAND_TAKEOVER:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
+    case COMMAND_FEATURE_LEVEL:
     case COMMAND_CLUSTER_ID:
     case COMMAND_AGENT_CAS:
     case COMMAND_ATTESTED:
@@ -487,6 +454,12 @@ static bool decode_keep(struct reader *reader, struct primary_keep *out)
     return decode_last_flag(reader, &out->kept);
 }
 
+static bool version_is_supported(uint8_t version)
+{
+    return version == COMMAND_VERSION || version == COMMAND_VERSION_ALIAS ||
+           (version > FEATURE_LEVEL_0_4 && version <= FEATURE_LEVEL_MAX);
+}
+
 static bool decode_plain(struct slice bytes, struct command *out)
 {
     struct reader reader = reader_from(bytes);
@@ -494,7 +467,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
     const uint8_t type = reader_u8(&reader);
 
     out->now_ms = reader_u64(&reader);
-    if (reader.failed || (version != COMMAND_VERSION && version != COMMAND_VERSION_EXTENDED)) {
+    if (reader.failed || !version_is_supported(version)) {
         return false;
     }
     out->type = (enum command_type)type;
@@ -553,6 +526,9 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_CLUSTER_ID:
         out->cluster_id = read_uuid(&reader);
         return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);
+    case COMMAND_FEATURE_LEVEL: /* The version is the new level. */
+        out->feature_level = (enum feature_level)version;
+        return reader_done(&reader) && version > FEATURE_LEVEL_0_4;
     case COMMAND_AGENT_CAS:
         return agent_cas_decode(rest, &out->agent_cas);
     case COMMAND_PRIMARY_SWITCH:

@@ -136,8 +136,8 @@ static inline bool journal_is_of_cluster(enum journal_kind kind)
 }
 
 /* A server's report of packet loss from a node is an entry of the kind JOURNAL_SERVER_UNREACHABLE
- * whose Status is the lost share, such as "23%". Version 0.3.0 could not store a new kind. While
- * the loss lasts, the report is repeated at this interval. */
+ * whose Status is the lost share, such as "23%". While the loss lasts, the report is repeated at
+ * this interval. */
 enum { JOURNAL_LOSS_REPEAT_MS = 60 * 1000 };
 
 /* Returns true if the entry is a server's report of packet loss. */

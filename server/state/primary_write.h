@@ -5,9 +5,8 @@
  * As part of the state machine, it maintains "ties": records that link a service instance to its
  * cluster's leader key (kv/catalog/primary.h).
  *
- * Nothing here writes to the store before primary_switch has turned the rule on. Until then,
- * servers of older versions that lack the rule keep the same state. Functions that return int
- * return an enum store_error, after which the caller must abort the transaction. */
+ * Nothing here writes to the store before primary_switch has turned the rule on. Functions
+ * that return int return an enum store_error, after which the caller must abort the transaction. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -62,7 +61,7 @@ int primary_keep_apply(const struct primary_write *write, const struct primary_k
 
 /* Marks a lock operation whose client may not write the service that the locked Patroni member key
  * describes (primary_trusts is false). The server that accepts the operation puts this value in the
- * compare-and-set index. A lock has no other use for that field, so older servers ignore it. */
+ * compare-and-set index. A lock has no other use for that field. */
 #define PRIMARY_LOCK_UNTRUSTED UINT64_MAX
 /* Returns false if `key` is a Patroni member key for a service that the caller may not write.
  * Locking a member key ties the member's service instance to a leader key. Without this check,

@@ -209,33 +209,6 @@ bool restore_records_valid(struct slice records)
     return true;
 }
 
-bool restore_records_extended(struct slice records)
-{
-    struct reader reader = reader_from(records);
-    bool extended = false;
-
-    while (!extended && !reader.failed && !reader_done(&reader)) {
-        const struct slice staged = reader_string(&reader);
-        const struct slice value = reader_string(&reader);
-        struct acl_record record;
-        struct catalog_node node;
-        struct catalog_check check;
-        enum store_table table;
-        struct slice key;
-
-        if (!reader.failed && staged_key_split(staged, &table, &key)) {
-            extended =
-                table == STORE_QUERY ||
-                (table == STORE_ACL && acl_decode(value, &record) && record.templates.count > 0) ||
-                (table == STORE_NODE && catalog_node_decode(value, &node) &&
-                 catalog_locality_is_set(&node.locality)) ||
-                (table == STORE_CHECK && catalog_check_decode(value, &check) &&
-                 session_check_is(&check));
-        }
-    }
-    return extended;
-}
-
 void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
                      struct slice value)
 {
@@ -876,7 +849,7 @@ static int table_prune(struct store_txn *txn, enum store_table table, uint64_t i
         rc = staged_has(txn, table, key);
         if (rc == STORE_ENOTFOUND) {
             rc = store_delete(txn, table, key);
-            /* indexes_settle cannot advance this index, because older servers do not have it. */
+            /* indexes_settle does not advance this index. */
             if (rc == STORE_OK && table == STORE_QUERY) {
                 rc = query_changed(txn, index);
             }

@@ -55,8 +55,6 @@ bool restore_record_put_named(struct buffer *out, enum store_table table, struct
                               struct slice id, struct slice value);
 /* Returns true if `records` is a well-formed chunk of valid records. */
 bool restore_records_valid(struct slice records);
-/* Returns true if release 0.3.0 cannot store one of the records (COMMAND_VERSION_EXTENDED). */
-bool restore_records_extended(struct slice records);
 
 /* The count and checksum of all records in a restore. Initialize it to zero. */
 struct restore_sum {
@@ -75,8 +73,7 @@ struct restore_origin {
     bool has_autopilot;
     struct autopilot_config autopilot;
     /* The archive's CAs for agents, in the form of agent_cas_encode, or empty. They are added to
-     * the cluster's own. A Proconsul backup may have them too. Version 0.3.0 does not accept them.
-     */
+     * the cluster's own. A Proconsul backup may have them too. */
     struct slice agent_cas;
 };
 /* Highest index that can be imported. JSON parsers that use doubles lose precision above it. */

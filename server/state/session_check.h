@@ -3,8 +3,7 @@
 
 /* Checks of type "session". Such a check becomes passing when a session with the name in its
  * Definition.SessionName is created on its node, and critical when that session ends. The rule is
- * that of Consul 1.21. Release 0.3.0 does not know it, so only a command of
- * COMMAND_VERSION_EXTENDED writes such a check. */
+ * that of Consul 1.21. */
 
 #include "kv/catalog/catalog.h"
 #include "session/session.h"

@@ -17,8 +17,7 @@
 
 enum {
     TXN_OPS_MAX = 128, /* Maximum number of operations in a transaction. */
-    TXN_OPS_OLD_MAX =
-        64, /* The same limit in release 0.3.0, which still applies while a server runs it. */
+
     /* Maximum length of a session ID or unknown verb, as sent by the client. */
     TXN_TEXT_BYTES_MAX = 512,
     /* Maximum size of the trees that a writing transaction reads with get-tree. Every server reads

@@ -473,12 +473,7 @@ int validate_command(struct slice command, struct errmsg *err)
     if ((type != COMMAND_REGISTER && type != COMMAND_TXN) || !command_decode(command, &decoded)) {
         return 0;
     }
-    /* The leader goes by the version when it protects older servers from a command. */
-    if (!command_is_extended(command) &&
-        (type == COMMAND_TXN ? command_txn_is_extended(decoded.txn_ops)
-                             : command_registration_is_extended(&decoded.registration))) {
-        return errmsg_set(err, VALIDATE_EINVAL, "the command's version is too low for its content");
-    }
+
     return type == COMMAND_TXN ? validate_txn(decoded.txn_ops, err)
                                : validate_registration(&decoded.registration, err);
 }

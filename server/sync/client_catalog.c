@@ -72,8 +72,8 @@ static bool client_tell(const struct agent_catalog_reader *reader,
 }
 
 /* Passes a server's response to the reader, first the node and services and then the checks.
- * Sets `*cursor` if another page follows (server/v1/client_node.c). A server of version 0.3.0 sends
- * everything at once. Returns NULL, or an error text. */
+ * Sets `*cursor` if another page follows (server/v1/client_node.c). Returns NULL, or an error text.
+ */
 static const char *client_tell_all(const struct client_read *read, struct slice body,
                                    struct slice *cursor)
 {

@@ -62,12 +62,7 @@ static void catalog_register_propose(struct http_request *request,
     struct buffer command = {0};
 
     registration.node.datacenter = slice_from_text(v1_of(request)->config->datacenter);
-    /* During an upgrade, the locality makes the leader refuse the command. A Consul agent sends it
-     * with every change, and must still be able to report a failed check. */
-    if (catalog_locality_is_set(&form->locality) &&
-        (!http_is_call(request) || replica_all_upgraded(v1_of(request)->replica))) {
-        registration.node.locality = form->locality;
-    }
+
     command_encode_register(&command, &registration);
     if (command.failed || form->out_of_memory) {
         http_reply_error(request, 500, "out of memory");

@@ -33,7 +33,7 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
     }
     registration->checks = buffer_slice(&listing->scratch);
     buffer_put_u32(out, 0);
-    command_encode_listed(out, registration);
+    command_encode_register(out, registration);
     out->failed = out->failed || listing->scratch.failed;
     if (!out->failed) {
         const uint32_t size = (uint32_t)(out->size - start - sizeof(uint32_t));
@@ -550,11 +550,8 @@ static void internal_note(struct http_request *request)
     }
 }
 
-/* Records in the journal of cluster events that a client agent has restarted. Two choices keep this
- * compatible with servers of Proconsul 0.3.0. The entry reuses the kind JOURNAL_MEMBER_ALIVE, which
- * they can store. The report also has its own path, because they would take an unfamiliar request
- * to /v1/internal/note to mean that the agent is stopping. */
-
+/* Records in the journal of cluster events that a client agent has restarted. The entry has the
+ * kind JOURNAL_MEMBER_ALIVE. */
 static void internal_restarted(struct http_request *request)
 {
     const struct journal_entry note = {

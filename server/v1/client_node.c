@@ -30,7 +30,7 @@ static void page_put(struct page *page, const struct catalog_registration *regis
         return;
     }
     buffer_clear(&page->command);
-    command_encode_listed(&page->command, registration);
+    command_encode_register(&page->command, registration);
     buffer_put_string(page->out, buffer_slice(&page->command));
     page->out->failed |= page->command.failed;
     page->full = page->out->size >= NODE_PAGE_BYTES;

@@ -411,22 +411,6 @@ static bool restore_fits(const struct snapshot_request *snapshot)
     return usage.used_bytes + bytes <= usage.limit_bytes && bytes <= usage.disk_free_bytes;
 }
 
-/* Returns whether the restore may include ties, the records that link service instances to Patroni
- * leader keys. It may only once the cluster has turned on the feature that uses them
- * (docs/reference/primary-name.md). Before that, the cluster may include a server of version 0.3.0,
- * which would stop at a Raft command that contains ties. */
-static bool restore_may_send_ties(const struct snapshot_request *snapshot)
-{
-    struct store_txn txn;
-    bool on = false;
-
-    if (store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
-        (void)primary_is_on(&txn, &on); /* An error leaves `on` false. */
-        store_read_end(&txn);
-    }
-    return on;
-}
-
 /* Makes the restore keep the record that ACLs have been bootstrapped, if the archive lacks it.
  * Otherwise anybody could create a management token afterwards. Returns 0 or a store error. */
 static int restore_keep_bootstrap(struct snapshot_request *snapshot)
@@ -484,20 +468,6 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
     return false;
 }
 
-/* Returns whether the restore brings the archive's CAs for agents along. It does if the cluster has
- * a CA already, which shows that it uses auto_encrypt and that no server runs version 0.3.0. */
-static bool restore_takes_agent_cas(const struct snapshot_request *snapshot)
-{
-    struct agent_cas cas = {.count = 0};
-    struct store_txn txn;
-
-    if (store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
-        (void)agent_cas_get(&txn, &cas); /* An error leaves the list empty. */
-        store_read_end(&txn);
-    }
-    return cas.count > 0;
-}
-
 static void snapshot_work_done(uv_work_t *work, int status)
 {
     struct snapshot_request *snapshot = work->data;
@@ -522,22 +492,16 @@ static void snapshot_work_done(uv_work_t *work, int status)
         restore_propose(snapshot, COMMAND_RESTORE_ADD);
     } else if (!restore_check_acls(snapshot)) {
         snapshot_reply_error(snapshot, snapshot->err.text);
-    } else if (archive_agent_cas(snapshot->archive).size > 0 &&
-               snapshot->v1->config->auto_encrypt.allow_tls && !restore_takes_agent_cas(snapshot)) {
-        snapshot_reply_error(snapshot,
-                             "the snapshot has a CA for auto_encrypt, but the cluster cannot store "
-                             "one yet. Start all servers with auto_encrypt.allow_tls, then retry");
+
     } else if (!restore_fits(snapshot)) {
         snapshot_reply_error(snapshot,
                              "not enough space to store the snapshot's state alongside the current "
                              "state. Free disk space or raise limits.state_max_size");
     } else {
-        if (restore_takes_agent_cas(snapshot)) {
+        if (snapshot->v1->config->auto_encrypt.allow_tls) {
             snapshot->import.archive.origin.agent_cas = archive_agent_cas(snapshot->archive);
         }
-        if (!restore_may_send_ties(snapshot)) {
-            archive_omit_ties(snapshot->archive);
-        }
+
         log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
                   (unsigned long long)archive_meta(snapshot->archive)->index,
                   (unsigned long long)archive_sum(snapshot->archive)->records);

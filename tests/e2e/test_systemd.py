@@ -164,11 +164,6 @@ def test_a_reload_fails_whenever_the_agent_rejects_the_configuration(machine):
     assert machine.run("setpriv --reuid nobody proconsul reload -socket /run/proconsul/reload.sock", check=False).returncode == 1
 
 
-def test_an_agent_without_a_reload_socket_is_reloaded_by_signal(machine):
-    machine.run("systemctl start proconsul; rm /run/proconsul/reload.sock; systemctl reload proconsul")
-    wait_for("the reload", lambda: "reload complete" in machine.log(), 60)
-
-
 def test_unused_sockets_reject_clients_until_they_are_configured_again(machine):
     machine.configure('client_addr = "127.0.0.2"\n')
     machine.override("proconsul.socket", "[Socket]\nListenStream=/run/unused.sock\n")

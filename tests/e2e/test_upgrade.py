@@ -1,156 +1,242 @@
-"""Tests the upgrade and downgrade paths in docs/reference/changes.md, with this version and the
-last release in one cluster."""
+"""Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and the last
+release in one cluster."""
 import json
 import os
 import pathlib
 import subprocess
-import time
+import uuid
 
 import dns.exception
 import dns.message
 import dns.query
 import pytest
 
-from cluster import BINARY, DNS_PORT, ROOT, Cluster, wait_for
-from wire import Caller
+from cluster import BINARY, DNS_PORT, ROOT, SERVER_PORT, Cluster, wait_for
 
 LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
+OLD_LEVEL, NEW_LEVEL = 4, 5
+CALM = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}
+# Autopilot takes a server for unhealthy if the heartbeats are as rare as with CALM.
+AUTOPILOT = {"autopilot": {"cleanup_dead_servers": True, "server_stabilization_time": "1s"}}
+SHORT_LOG = {"raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms", "raft_trailing_logs": 5}
 
 
 @pytest.fixture(name="former", scope="module")
 def build_last_release():
-    folder = pathlib.Path(ROOT, "build", LAST_RELEASE[:12])
-    sources = subprocess.run(["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=True)
-    folder.mkdir(exist_ok=True)
-    # Version 0.3.0 predates Debian 13: it knows msgpack only by its old module name, and treats warnings as errors.
-    libraries = subprocess.run(["pkg-config", "--libs", "msgpack-c"], capture_output=True, text=True, check=False).stdout
-    if libraries.strip():
-        (folder / "msgpack.pc").write_text("Name: msgpack\nDescription: msgpack-c\nVersion: 6\nLibs: " + libraries)
-    subprocess.run("tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None && nice ninja -j1 -C b", shell=True,
-                   cwd=folder, env={**os.environ, "PKG_CONFIG_PATH": str(folder), "CFLAGS": "-w"}, input=sources.stdout,
-                   stdout=subprocess.DEVNULL, timeout=900, check=True)
-    return str(folder / "b" / "proconsul")
+    directory = pathlib.Path(ROOT, "build", LAST_RELEASE[:12])
+    binary = directory / "b" / "proconsul"
+    if not binary.exists():
+        sources = subprocess.run(["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=True)
+        directory.mkdir(exist_ok=True)
+        subprocess.run("tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None && nice ninja -j1 -C b", shell=True,
+                       cwd=directory, env={**os.environ, "CFLAGS": "-w"}, input=sources.stdout, stdout=subprocess.DEVNULL, timeout=900, check=True)
+    return str(binary)
 
 
-def test_a_lock_is_held_all_the_way_up_and_back(former):
-    with Cluster(3, {"performance": {"raft_multiplier": 3}}, binary=former) as cluster:
+def restart(server, binary, **settings):
+    """Restarts an agent with another program, and waits until it can write. `settings` apply only to this start."""
+    cluster = server.cluster
+    if server.alive():
+        server.stop()
+    shared, cluster.extra, cluster.binary = cluster.extra, {**cluster.extra, **settings}, binary
+    server.start()
+    cluster.extra = shared
+    server.store("through", server.name)
+
+
+def recent_log(server):
+    return server.log().rpartition("---- started")[2]
+
+
+def level(server):
+    return next(gauge["Value"] for gauge in server.get_json("/v1/agent/metrics")["Gauges"] if gauge["Name"].endswith("server.feature_level"))
+
+
+def data_format(server):
+    return int(pathlib.Path(server.data_dir, "format").read_text())
+
+
+def move_leadership_from(cluster, server):
+    wait_for("another leader", lambda: cluster.wait_leader() is not server or server.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
+
+
+def wait_held(cluster, reason):
+    """Waits until the leader's latest reason for keeping the old level starts with `reason`."""
+    prefix = "the cluster stays at feature level %d: " % OLD_LEVEL
+    wait_for(reason, lambda: recent_log(cluster.wait_leader()).rpartition(prefix)[2].startswith(reason), 90)
+    assert {data_format(server) for server in cluster.servers} == {OLD_LEVEL}
+
+
+def wait_raised(servers):
+    wait_for("the new level", lambda: all(data_format(server) == level(server) == NEW_LEVEL for server in servers), 60)
+
+
+def voters(server):
+    return {each["Node"] for each in server.get_json("/v1/operator/raft/configuration")["Servers"] if each["Voter"]}
+
+
+def accepts_gated_writes(server):
+    """Tries the writes that the last release refused until it knew the versions of all servers."""
+    node = {"Node": "n", "Address": "192.0.2.1"}
+    writes = (("PUT", "txn", [{"KV": {"Verb": "set", "Key": "large"}}] * 65),
+              ("POST", "query", {"Name": "q" + uuid.uuid4().hex, "Service": {"Service": "pg"}}),
+              ("PUT", "catalog/register", {**node, "Locality": {"Zone": "a"}}),
+              ("PUT", "catalog/register", {**node, "Check": {"Name": "c", "Type": "session", "Definition": {"SessionName": "s"}}}))
+    return all(server.request(method, "/v1/" + path, json.dumps(body))[0] == 200 for method, path, body in writes)
+
+
+def lock(server, key="leader"):
+    session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
+    assert server.put(key, "me", "?acquire=" + session)
+    return session
+
+
+def test_a_trial_period_allows_every_server_to_be_downgraded_in_place(former):
+    with Cluster(3, CALM, binary=former) as cluster:
         cluster.wait_members()
-        leader = cluster.wait_leader()
-        one, two = (server for server in cluster.servers if server is not leader)
-        session = json.loads(one.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
-        assert one.put("leader", "me", "?acquire=" + session)
-        snapshot = leader.request("GET", "/v1/snapshot")[2]
+        one, two, three = cluster.servers
+        session = lock(one)
 
-        def switch(server, binary):
-            server.stop()
-            cluster.binary = binary
-            server.start()
+        def switch(server, binary, **settings):
+            restart(server, binary, **settings)
             for each in cluster.servers:
-                each.store("through", each.name)
                 wait_for("the lock", lambda: each.get_json("/v1/kv/leader")[0]["Session"] == session, 60)
                 wait_for("a renewal", lambda: each.request("PUT", "/v1/session/renew/" + session)[0] == 200, 60)
+                wait_for("all kinds of write", lambda: accepts_gated_writes(each), 60)
 
-        def journal(server):
-            return json.dumps(server.get_json("/v1/operator/journal"))
-
-        format_file = pathlib.Path(one.data_dir, "format")
-        former_format = format_file.read_text()
-        switch(one, BINARY)
-        # The warning must appear exactly when the data directory changes its format, and before anything is written.
-        new_format = format_file.read_text() != former_format
-        assert ("downgrade only by restoring a snapshot" in one.log().rpartition("---- started")[2].partition("log opened")[0]) == new_format
-        switch(leader, BINARY)
-        wait_for("a leader of this version", lambda: cluster.wait_leader() is not two or two.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
-        assert one.put("mixed", "", "?acquire=" + session)
-        for server in cluster.servers:
-            wait_for("the new lock in the journal", lambda: '"mixed"' in journal(server), 60)
-        # The old server could not apply these writes, so the new leader must refuse them.
-        large = json.dumps([{"KV": {"Verb": "set", "Key": "large"}}] * 65)
-        node = {"Node": "n", "Address": "192.0.2.1"}
-        placed, follower = {**node, "Locality": {"Zone": "a"}}, {"Node": "n", "Name": "c", "Type": "session", "Definition": {"SessionName": "s"}}
-        later = [("txn", large), ("catalog/register", json.dumps(placed)), ("catalog/register", json.dumps({**node, "Check": follower})),
-                 ("txn", json.dumps([{"Node": {"Verb": "set", "Node": placed}}])), ("txn", json.dumps([{"Check": {"Verb": "set", "Check": follower}}]))]
-        for server in (one, leader):
-            for path, body in later:
-                code, _, text = server.request("PUT", "/v1/" + path, body)
-                assert code == 500 and b"upgrade and start all servers" in text
-        # A Consul agent must be able to sync regardless, and the old server must be able to show the result.
-        Caller(one)("Catalog.Register", **placed, Check={"CheckID": "timed", "Name": "timed", "Interval": "10s"})
-        assert two.get_json("/v1/health/node/n")[0]["CheckID"] == "timed"
-        if new_format:
-            one.stop()
-            cluster.binary = former
-            one.start()
-            assert one.process.wait(60) == 1 and "written by a later version" in one.log()
-            format_file.unlink()
-        switch(one, former)
-        for server in (one, two):
-            switch(server, BINARY)
-        assert '"leader"' in journal(one) and '"mixed"' in journal(one)
-        for path, body in later:
-            wait_for("a write of this version", lambda: one.request("PUT", "/v1/" + path, body)[0] == 200, 60)
-        cluster.wait_members()
+        switch(one, BINARY, feature_level_max=OLD_LEVEL)
+        switch(two, BINARY)
+        switch(three, BINARY)
+        wait_held(cluster, "server server-1 has feature_level_max set")
+        for server in reversed(cluster.servers):
+            switch(server, former)
         cluster.wait_equal()
+
+        for server in cluster.servers:
+            switch(server, BINARY)
+        wait_raised(cluster.servers)
+        cluster.wait_equal()
+        backup = one.request("GET", "/v1/snapshot")[2]
+
+        # The level never falls, and the last release now refuses the directory.
+        switch(one, BINARY, feature_level_max=OLD_LEVEL)
+        assert level(one) == NEW_LEVEL and "which never falls" in recent_log(one)
+        one.stop()
+        cluster.binary = former
+        one.start()
+        assert one.process.wait(60) == 1 and "written by a later version" in recent_log(one)
     with Cluster(1, binary=former) as cluster:
-        wait_for("a restore", lambda: cluster.servers[0].request("PUT", "/v1/snapshot", snapshot)[0] == 200, 60)
+        wait_for("a restore", lambda: cluster.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200, 60)
         assert cluster.servers[0].get_json("/v1/kv/leader")[0]["Session"] == session
 
 
-def test_the_name_follows_the_lock_once_the_last_server_is_upgraded(former):
-    """The Patroni cluster is registered before the upgrade, and the client agent is upgraded last."""
-    with Cluster(3, {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}, binary=former) as cluster:
-        agent, last = cluster.start_agent(), cluster.servers[2]
+def test_all_writes_are_accepted_while_a_server_is_down():
+    """The last release inferred the servers' versions from primary_follows_lock."""
+    with Cluster(3, {**CALM, "primary_follows_lock": False}) as cluster:
+        cluster.wait_leader().kill()
+        cluster.wait_leader()
+        for server in cluster.live():
+            wait_for("all kinds of write", lambda: accepts_gated_writes(server), 30)
+
+
+@pytest.mark.parametrize("removed_by", ["this version", "the last release"])
+def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former, removed_by):
+    with Cluster(3, AUTOPILOT, binary=former) as cluster:
+        cluster.wait_members()
+        *others, last = cluster.servers
+
+        def upgrade_the_others():
+            for server in others:
+                restart(server, BINARY)
+
+        if removed_by == "this version":
+            upgrade_the_others()
+        last.kill()
+        wait_for("the removal", lambda: last.name not in voters(others[0]), 90)
+        upgrade_the_others()
+        wait_held(cluster, "server server-3 was removed recently")
+        restart(last, former)
+        wait_for("its vote", lambda: last.name in voters(others[0]), 90)
+        restart(last, BINARY)
+        wait_raised(cluster.servers)
+
+
+@pytest.mark.parametrize("command", ["force-leave", "remove-peer", "remove-peer after autopilot"])
+def test_an_old_server_that_an_operator_has_removed_does_not_count(former, command):
+    with Cluster(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=former) as cluster:
+        cluster.wait_members()
+        *others, last = cluster.servers
+        for server in others:
+            restart(server, BINARY)
+        last.kill()
+        wait_held(cluster, "server server-3 " + ("was removed recently" if command.endswith("autopilot") else "has not reported"))
+        follower = next(server for server in others if server is not cluster.wait_leader())
+        if command == "force-leave":
+            wait_for("the failure", lambda: "failed" in follower.cli("members").stdout, 60)
+            result = follower.cli("force-leave", last.name)
+        else:
+            result = follower.cli("operator", "raft", "remove-peer", "-address=%s:%d" % (last.address, SERVER_PORT))
+        assert result.returncode == 0, result.stderr
+        wait_raised(others)
+
+        # The server cannot return without an upgrade, and its own log says so.
+        cluster.binary = former
+        last.start()
+        wait_for("the refusal", lambda: "server server-3 is too old for the cluster" in recent_log(last), 60)
+        restart(last, BINARY)
+        wait_raised(cluster.servers)
+
+
+def test_a_client_agent_can_be_upgraded_before_or_after_the_servers(former):
+    with Cluster(1, CALM, binary=former) as cluster:
+        server, early, late = cluster.servers[0], cluster.start_agent(), cluster.start_agent()
         for name, address in (("a", "10.0.0.1"), ("b", "10.0.0.2")):
             service = {"ID": "pg/" + name, "Service": "pg", "Port": 5432, "Tags": ["master"]}
-            assert last.request("PUT", "/v1/catalog/register", json.dumps({"Node": name, "Address": address, "Service": service}))[0] == 200
-            session = json.loads(last.request("PUT", "/v1/session/create", json.dumps({"Name": "pg-" + name, "Node": name, "Checks": []}))[2])["ID"]
-            assert last.put("service/pg/members/" + name, '{"conn_url": "postgres://%s:5432/postgres"}' % address, "?acquire=" + session)
-        assert last.put("service/pg/leader", "b", "?acquire=" + session)
+            node = {"Node": name, "Address": address, "Locality": {"Zone": name}, "Service": service}
+            assert server.request("PUT", "/v1/catalog/register", json.dumps(node))[0] == 200
+            session = json.loads(server.request("PUT", "/v1/session/create", json.dumps({"Name": "pg-" + name, "Node": name, "Checks": []}))[2])["ID"]
+            assert server.put("service/pg/members/" + name, '{"conn_url": "postgres://%s:5432/postgres"}' % address, "?acquire=" + session)
+        assert server.put("service/pg/leader", "b", "?acquire=" + session)
 
-        def named(where):
+        def named(agent, name):
             try:
-                response = dns.query.udp(dns.message.make_query("master.pg.service.consul", "A"), where.address, 2, DNS_PORT)
+                response = dns.query.udp(dns.message.make_query(name + ".service.consul", "A"), agent.address, 2, DNS_PORT)
             except dns.exception.Timeout:
                 return None
             return sorted(item.address for records in response.answer for item in records)
 
-        def upgrade(server):
-            server.stop()
-            cluster.binary = BINARY
-            server.start()
-            server.store("through", server.name)
+        def check_agents(step):
+            """Each agent registers a new service, which the other one must resolve."""
+            for agent, other in ((early, late), (late, early)):
+                name = "%s-%s" % (step, agent.name)
+                wait_for("the agent", lambda: agent.request("PUT", "/v1/agent/service/register", json.dumps({"Name": name}))[0] == 200, 60)
+                wait_for("the new service", lambda: named(other, name) == [agent.address], 60)
+                wait_for("the holder alone", lambda: named(agent, "master.pg") == ["10.0.0.2"], 60)
 
-        upgrade(cluster.servers[0])
-        upgrade(cluster.servers[1])
-        wait_for("a leader of this version", lambda: cluster.wait_leader() is not last or last.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
-        # Nothing must happen now, so wait for the time in which the leader would have acted.
-        time.sleep(2)
-        for where in cluster.servers + [agent]:
-            wait_for("both members", lambda: named(where) == ["10.0.0.1", "10.0.0.2"], 60)
-        assert last.alive()
-        upgrade(last)
-        for where in cluster.servers + [agent]:
-            wait_for("the holder alone", lambda: named(where) == ["10.0.0.2"], 60)
+        restart(early, BINARY)
+        check_agents("before")
+        restart(server, BINARY)
+        wait_raised([server])
+        restart(late, former)  # The mirror must now be read from the upgraded server.
+        check_agents("after")
 
         # The upgraded agent keeps what the old one saved, so the session that depends on its check survives.
-        assert agent.request("PUT", "/v1/agent/service/register", '{"Name": "web", "Check": {"TTL": "10m"}}')[0] == 200
-        assert agent.request("PUT", "/v1/agent/check/pass/service:web")[0] == 200
-        wait_for("the passing service", lambda: last.get_json("/v1/health/service/web?passing"), 60)
-        session = json.loads(agent.request("PUT", "/v1/session/create", '{"Checks": ["service:web"]}')[2])["ID"]
-        upgrade(agent)
-        assert agent.get_json("/v1/agent/checks")["service:web"]["Status"] == "passing"
-        wait_for("the holder alone", lambda: named(agent) == ["10.0.0.2"], 60)
-        assert agent.request("PUT", "/v1/session/renew/" + session)[0] == 200
+        assert late.request("PUT", "/v1/agent/service/register", '{"Name": "web", "Check": {"TTL": "10m"}}')[0] == 200
+        assert late.request("PUT", "/v1/agent/check/pass/service:web")[0] == 200
+        wait_for("the passing service", lambda: server.get_json("/v1/health/service/web?passing"), 60)
+        session = json.loads(late.request("PUT", "/v1/session/create", '{"Checks": ["service:web"]}')[2])["ID"]
+        restart(late, BINARY)
+        assert late.get_json("/v1/agent/checks")["service:web"]["Status"] == "passing"
+        check_agents("last")
+        assert late.request("PUT", "/v1/session/renew/" + session)[0] == 200
 
 
 def test_each_version_installs_the_snapshots_of_the_other(former):
     """A server that is down during its upgrade, or during that of the others, may need a snapshot to catch up."""
-    short_log = {"raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms", "raft_trailing_logs": 5}
-    with Cluster(3, {"performance": {"raft_multiplier": 3}, **short_log}, binary=former) as cluster:
+    with Cluster(3, {**CALM, **SHORT_LOG}, binary=former) as cluster:
         cluster.wait_members()
         first, second, last = cluster.servers
-        session = json.loads(first.request("PUT", "/v1/session/create", '{"Checks": []}')[2])["ID"]
-        assert first.put("leader", "me", "?acquire=" + session)
+        session = lock(first)
 
         def return_late(server, binary):
             server.stop()
@@ -164,21 +250,17 @@ def test_each_version_installs_the_snapshots_of_the_other(former):
 
             wait_for("snapshots on the other servers", log_is_trimmed, 60)
             others[0].store("missed", server.name)
-            cluster.binary = binary
-            server.start()
-            wait_for("a snapshot", lambda: "snapshot installed" in server.log().rpartition("---- started")[2], 60)
-            wait_for("the missed write", lambda: server.request("GET", "/v1/kv/missed?stale&raw")[2] == server.name.encode(), 60)
+            restart(server, binary)
+            assert "snapshot installed" in recent_log(server)
+            assert server.request("GET", "/v1/kv/missed?stale&raw")[2] == server.name.encode()
             assert server.get_json("/v1/kv/leader?stale")[0]["Session"] == session
 
         return_late(first, BINARY)
-        second.stop()
-        second.start()
-        second.store("through", second.name)
+        restart(second, BINARY)
         return_late(last, former)
 
 
 def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
-    """The older server stopped, because it could not decode the ties or the journal entries about them."""
     with Cluster(1) as cluster:
         server = cluster.servers[0]
         for name in "ab":
@@ -188,32 +270,43 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
         session = json.loads(server.request("PUT", "/v1/session/create", '{"Name": "pg-b", "Node": "b", "Checks": []}')[2])["ID"]
         assert server.put("service/pg/leader", "b", "?acquire=" + session)
         wait_for("an omitted instance", lambda: b"primary-omitted" in server.request("GET", "/v1/operator/journal")[2], 60)
-        snapshot = server.request("GET", "/v1/snapshot")[2]
-    with Cluster(3, {"performance": {"raft_multiplier": 3}}, binary=former) as cluster:
+        assert accepts_gated_writes(server)
+        backup = server.request("GET", "/v1/snapshot")[2]
+    with Cluster(3, {**CALM, "primary_follows_lock": False}, binary=former) as cluster:
         cluster.wait_members()
-        cluster.binary = BINARY
-        upgraded = cluster.servers[:2]
+        *upgraded, last = cluster.servers
         for server in upgraded:
-            server.stop()
-            server.start()
-            server.store("through", server.name)
-        last = cluster.servers[2]
-        wait_for("a leader of this version", lambda: cluster.wait_leader() is not last or last.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
-        status, _, text = upgraded[0].request("POST", "/v1/query", '{"Name": "q", "Service": {"Service": "pg"}}')
-        assert status == 500 and b"upgrade" in text, text
-        wait_for("a restore", lambda: upgraded[0].request("PUT", "/v1/snapshot", snapshot)[0] == 200, 60)
+            restart(server, BINARY)
+        move_leadership_from(cluster, last)
+        wait_held(cluster, "server server-3 runs an older version")
+        wait_for("a restore", lambda: upgraded[0].request("PUT", "/v1/snapshot", backup)[0] == 200, 60)
         for server in cluster.servers:
-            wait_for("the restored lock", lambda: not server.alive() or server.request("GET", "/v1/kv/service/pg/leader?stale")[0] == 200, 60)
-            assert server.alive()
+            wait_for("the restored lock", lambda: server.request("GET", "/v1/kv/service/pg/leader?stale")[0] == 200, 60)
+        cluster.wait_equal()
 
 
-def test_a_folder_of_a_later_version_is_refused_and_left_as_it_is():
+def test_a_backup_of_version_0_3_can_be_restored():
+    backup = pathlib.Path(ROOT, "tests", "e2e", "backup-0.3.0.snap").read_bytes()
     with Cluster(1) as cluster:
         server = cluster.servers[0]
+        wait_for("a restore", lambda: server.request("PUT", "/v1/snapshot", backup)[0] == 200, 60)
+        session = server.get_json("/v1/kv/service/pg/leader")[0]["Session"]
+        assert server.get_json("/v1/session/info/" + session)[0]["Name"] == "pg-a"
+        assert server.get_json("/v1/health/service/pg")[0]["Service"]["Tags"] == ["master"]
+
+
+@pytest.mark.parametrize("content, message", [("99\n", "written by a later version"), ("3\n", "upgrade all servers to 0.4.0 first"),
+                                              (None, "upgrade all servers to 0.4.0 first")])
+def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(content, message):
+    with Cluster(1) as cluster:
+        server = cluster.servers[0]
+        wait_raised([server])
         server.stop()
-        folder = pathlib.Path(server.data_dir)
-        (folder / "format").write_text("99\n")
-        before = {path: path.stat().st_mtime_ns for path in folder.glob("*/*")}
+        directory = pathlib.Path(server.data_dir)
+        (directory / "format").unlink()
+        if content is not None:
+            (directory / "format").write_text(content)
+        before = {path: path.stat().st_mtime_ns for path in [*directory.glob("*/*"), *directory.glob("format")]}
         server.start()
-        assert server.process.wait(60) == 1 and "written by a later version" in server.log()
-        assert before == {path: path.stat().st_mtime_ns for path in folder.glob("*/*")}
+        assert server.process.wait(60) == 1 and message in server.log()
+        assert before == {path: path.stat().st_mtime_ns for path in [*directory.glob("*/*"), *directory.glob("format")]}

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "server/replica/message.h"
+#include "server/replica/removed_servers.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -23,6 +24,19 @@ static void check_raft(struct slice payload, struct raft_entry *entries)
     }
     assert(out.size == payload.size);
     buffer_deinit(&out);
+}
+
+/* Merging a list for the second time must change nothing. */
+static void check_removed_servers(struct slice payload)
+{
+    struct removed_servers list = {.count = 0};
+    bool changed;
+
+    if (removed_servers_merge(&list, payload, 1, &changed)) {
+        assert(changed == (payload.size > 0));
+        assert(removed_servers_merge(&list, payload, 1, &changed));
+        assert(!changed);
+    }
 }
 
 static void check_rpc(struct slice payload)
@@ -67,5 +81,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     check_raft(payload, entries);
     check_rpc(payload);
+    check_removed_servers(payload);
     return 0;
 }

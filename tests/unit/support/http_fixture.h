@@ -341,10 +341,17 @@ struct store *replica_store(const struct replica *replica)
     return replica->server->store;
 }
 
-bool replica_all_upgraded(const struct replica *replica)
+bool replica_forget_removed_server(struct replica *replica, struct slice server)
 {
     (void)replica;
-    return true;
+    (void)server;
+    return false;
+}
+
+void replica_forget_server(struct replica *replica, struct slice server)
+{
+    (void)replica;
+    (void)server;
 }
 
 bool replica_is_leader(const struct replica *replica)

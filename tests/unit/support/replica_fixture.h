@@ -256,6 +256,12 @@ static inline int cluster_grow(struct cluster *cluster)
     return which;
 }
 
+/* Keeps a server that has just started from assigning a cluster ID, and from announcing one. */
+static inline void cluster_withhold_id(struct cluster *cluster, int which)
+{
+    cluster->servers[which].replica->cluster.id = random_uuid();
+}
+
 static inline void cluster_free(struct cluster *cluster)
 {
     char command[128];

@@ -75,7 +75,7 @@ static void copy_at(struct site *site, uint64_t base_index, const char *policies
         command_encode_acl_copy(&command, &(struct acl_copy){.source = site->source,
                                                              .base_index = base_index,
                                                              .changes = reader_string(&it)});
-        assert_true(command_is_extended(buffer_slice(&command)));
+
         apply(site, &command);
     }
     buffer_deinit(&changes);

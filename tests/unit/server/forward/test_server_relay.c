@@ -525,22 +525,16 @@ static void test_a_query_left_behind_moves_when_its_server_becomes_unfit(void **
     client_close(&client);
 }
 
-/* An agent of version 0.3.0 ignores the server's status, so the server must send it away. */
-static void test_an_old_agent_is_sent_away_if_another_server_is_fit(void **state)
+/* Refusing an agent of a version before 0.4.0 would demote the primaries on its host. */
+static void test_an_outdated_agent_is_served(void **state)
 {
     struct relay *relay = *state;
-    struct http_fixture *fixture = &relay->fixture;
     struct client client;
 
     relay->upstream->hello.data[1] = 1; /* The hello's version follows the port's first byte. */
-    struct relay_server *first = relay_used(relay);
-
-    client_open(fixture, &client);
-    client_send(fixture, &client, GET("/v1/kv/a?index=1000"));
-    turn_until(fixture, requests_on(first) == 1);
-    own_replica(relay, first)->fitness = REPLICA_UNFIT_OTHERS_FIT;
-    turn_until(fixture, requests_on(first) == 0 && requests_on(other_server(relay, first)) == 1);
-    assert_int_equal(client.size, 0);
+    client_open(&relay->fixture, &client);
+    client_send(&relay->fixture, &client, GET("/v1/kv/a"));
+    client_expect(&relay->fixture, &client, "404 Not Found", 1);
     client_close(&client);
 }
 
@@ -686,7 +680,7 @@ int main(int argc, char **argv)
         RELAY_TEST(test_the_agent_follows_the_fit_server),
         RELAY_TEST(test_an_unfit_server_is_not_chosen_at_the_start_or_for_balance),
         RELAY_TEST(test_a_query_left_behind_moves_when_its_server_becomes_unfit),
-        RELAY_TEST(test_an_old_agent_is_sent_away_if_another_server_is_fit),
+        RELAY_TEST(test_an_outdated_agent_is_served),
         RELAY_TEST(test_agents_rebalance_periodically),
         RELAY_TEST(test_only_a_stalled_connection_is_replaced_after_an_outage),
         RELAY_TEST(test_the_server_sends_100_continue),

@@ -23,7 +23,7 @@ static const struct link_identity speaker = {.id.bytes = {2},
                                              .server_port = 8300,
                                              .cluster_id.bytes = {7, 8}};
 
-static void the_cluster_id_is_optional_in_a_hello(void **state)
+static void a_hello_has_the_cluster_id_and_the_supported_feature_level(void **state)
 {
     struct buffer hello = {0};
     struct link_identity heard;
@@ -31,19 +31,19 @@ static void the_cluster_id_is_optional_in_a_hello(void **state)
     (void)state;
     hello_put(&hello, &speaker);
     assert_true(hello_get(buffer_slice(&hello), &heard));
-    assert_true(heard.has_cluster_id);
     assert_true(uuid_equal(&heard.cluster_id, &speaker.cluster_id));
     assert_string_equal(heard.name, speaker.name);
     assert_int_equal(heard.server_port, speaker.server_port);
-    /* A hello from an older version ends before the cluster ID, and must be accepted. */
-    assert_true(hello_get(slice_from(hello.data, hello.size - UUID_BYTES), &heard));
-    assert_false(heard.has_cluster_id);
-    assert_true(uuid_is_zero(&heard.cluster_id));
-    assert_false(hello_get(slice_from(hello.data, hello.size - UUID_BYTES - 1), &heard));
+    assert_int_equal(heard.supported_level, FEATURE_LEVEL_MAX);
+    /* A hello of version 0.4.0 ends before the feature level. */
+    assert_true(hello_get(slice_from(hello.data, hello.size - 1), &heard));
+    assert_int_equal(heard.supported_level, FEATURE_LEVEL_0_4);
+    assert_true(uuid_equal(&heard.cluster_id, &speaker.cluster_id));
+    assert_false(hello_get(slice_from(hello.data, hello.size - 2), &heard));
     /* A hello from a newer version may have additional fields, which must be ignored. */
     buffer_append_char(&hello, 0);
     assert_true(hello_get(buffer_slice(&hello), &heard));
-    assert_true(uuid_equal(&heard.cluster_id, &speaker.cluster_id));
+    assert_int_equal(heard.supported_level, FEATURE_LEVEL_MAX);
     buffer_deinit(&hello);
 }
 
@@ -136,49 +136,6 @@ static void the_id_survives_restarts_and_a_lost_state(void **state)
     cluster_free(cluster);
 }
 
-static bool nobody_reaches_the_target(struct cluster *cluster)
-{
-    for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
-        if (cluster->servers[i].replica != NULL &&
-            peers_is_up(cluster->servers[i].replica->peers, raft_id_of(cluster, cluster->target))) {
-            return false;
-        }
-    }
-    return true;
-}
-
-/* The cluster gets its ID only when all servers are present. An absent server might run an older
- * version, and would then stop at the log entry that sets the ID. */
-static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
-{
-    struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 3});
-    int away;
-
-    (void)state;
-    for (int i = 0; i < 3; i++) {
-        cluster->servers[i].replica->cluster.term = UINT64_MAX;
-    }
-    away = (cluster_leader(cluster) + 1) % 3;
-    cluster_stop(cluster, away);
-    cluster->target = away;
-    cluster_wait(cluster, nobody_reaches_the_target);
-    (void)cluster_leader(cluster);
-    for (int i = 0; i < 3; i++) {
-        if (i != away) {
-            cluster->servers[i].replica->cluster.term = 0;
-            assert_true(uuid_is_zero(cluster_id_of(cluster, i)));
-        }
-    }
-    /* One server is down, so the leader must not assign a cluster ID during this second. */
-    cluster_run(cluster, 1000);
-    assert_true(uuid_is_zero(cluster_id_of(cluster, (away + 1) % 3)));
-    assert_true(uuid_is_zero(cluster_id_of(cluster, (away + 2) % 3)));
-    cluster_start(cluster, away);
-    cluster_wait(cluster, all_have_one_id);
-    cluster_wait(cluster, all_stores_equal);
-    cluster_free(cluster);
-}
-
 static bool target_has_an_id(struct cluster *cluster)
 {
     return !uuid_is_zero(cluster_id_of(cluster, cluster->target));
@@ -261,11 +218,10 @@ static void servers_disconnect_once_their_cluster_ids_differ(void **state)
     cluster_wait(cluster, all_have_one_id);
     cluster->plan.expect = 1;
     cluster->target = cluster_grow(cluster);
-    cluster->servers[cluster->target].replica->cluster.term = UINT64_MAX;
+    cluster_withhold_id(cluster, cluster->target);
     cluster_wait(cluster, target_has_all_links);
-    assert_false(target_has_an_id(cluster));
-    cluster->servers[cluster->target].replica->cluster.term = 0;
-    cluster_wait(cluster, target_has_an_id);
+    peers_cluster_id(cluster->servers[cluster->target].replica->peers,
+                     cluster_id_of(cluster, cluster->target));
     cluster_wait(cluster, target_has_no_link);
     cluster_run(cluster, 1000); /* The servers must stay disconnected. */
     assert_true(target_has_no_link(cluster));
@@ -275,10 +231,10 @@ static void servers_disconnect_once_their_cluster_ids_differ(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_cluster_id_is_optional_in_a_hello),
+        cmocka_unit_test(a_hello_has_the_cluster_id_and_the_supported_feature_level),
         cmocka_unit_test(a_hello_is_refused_only_if_both_ids_are_set_and_differ),
         cmocka_unit_test(the_id_survives_restarts_and_a_lost_state),
-        cmocka_unit_test(a_cluster_gets_its_id_when_all_its_servers_are_there),
+
         cmocka_unit_test(a_server_without_a_leader_does_not_get_into_another_cluster),
         cmocka_unit_test(servers_disconnect_once_their_cluster_ids_differ),
     };

@@ -300,14 +300,6 @@ static bool two_clusters_have_met(struct cluster *cluster)
     return met;
 }
 
-/* Keeps the server `cluster->target`, which leads a cluster of its own, from assigning a cluster
- * ID, like a version that predates those IDs. With an ID, the servers of the main cluster would
- * refuse to talk to it, and the test would prove nothing. */
-static void target_gets_no_id(struct cluster *cluster)
-{
-    cluster->servers[cluster->target].replica->cluster.term = UINT64_MAX;
-}
-
 static void check_newcomers(struct cluster *cluster)
 {
     raft_id ids[RAFT_SERVERS_MAX];
@@ -332,7 +324,9 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster_written(cluster);
     cluster->plan.expect = 1;
     cluster->target = cluster_grow(cluster);
-    target_gets_no_id(cluster);
+    /* With a cluster ID, the other servers would refuse its links, and the test would prove
+     * nothing. */
+    cluster_withhold_id(cluster, cluster->target);
     cluster_wait(cluster, two_clusters_have_met);
     /* Wait longer than the time that the leader gives a server with a non-empty log to find its own
      * leader. The server must still not have been added. */
@@ -343,7 +337,7 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster_stop(cluster, cluster->target);
     cluster->servers[cluster->target].options.bootstrap_expect = 0;
     cluster_start(cluster, cluster->target);
-    target_gets_no_id(cluster);
+    cluster_withhold_id(cluster, cluster->target);
     cluster_wait(cluster, two_clusters_have_met);
     cluster_run(cluster, 5000);
     check_newcomers(cluster);

@@ -56,7 +56,7 @@ static void malformed_commands_are_invalid(void **state)
     for (enum takeover_phase phase = TAKEOVER_NONE; phase <= TAKEOVER_PHASES; phase++) {
         buffer_clear(&command);
         command_encode_takeover(&command, &(struct takeover){.phase = phase});
-        assert_true(command_is_extended(buffer_slice(&command)));
+
         assert_int_equal(command_valid(buffer_slice(&command)),
                          phase != TAKEOVER_NONE && phase != TAKEOVER_PHASES);
         assert_false(command_valid(slice_from(command.data, command.size - 1)));

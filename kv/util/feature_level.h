@@ -1,0 +1,16 @@
+#ifndef KV_UTIL_FEATURE_LEVEL_H
+#define KV_UTIL_FEATURE_LEVEL_H
+
+/* The feature levels of a cluster. A level names everything that the servers of one release can
+ * apply and read. The cluster's level is stored in the Raft log, and rises only when all servers
+ * support the next one (docs/internals/feature-level.md). The numbers appear in files, messages and
+ * the configuration. */
+
+enum feature_level {
+    FEATURE_LEVEL_0_4 = 4, /* The level of a cluster that has not stored one. */
+    FEATURE_LEVEL_0_5 = 5,
+    FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_4, /* The oldest level from which an upgrade works. */
+    FEATURE_LEVEL_MAX = FEATURE_LEVEL_0_5, /* The highest level that this version supports. */
+};
+
+#endif

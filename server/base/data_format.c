@@ -1,0 +1,88 @@
+/* Checks and records the format of a server's data directory. */
+
+#include "server/base/data_format.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "server/base/file.h"
+
+#define FORMAT_FILE "format"
+
+enum { FORMAT_BYTES_MAX = 32 };
+
+static bool format_dir_has(const char *data_dir, const char *name)
+{
+    char path[PATH_MAX];
+
+    (void)snprintf(path, sizeof(path), "%s/%s", data_dir, name);
+    return access(path, F_OK) == 0;
+}
+
+/* Sets `*format` to the number in the file, or to 0 if there is no file. */
+static int format_read(const char *data_dir, long *format, struct errmsg *err)
+{
+    struct buffer content = {0};
+    char path[PATH_MAX];
+
+    (void)snprintf(path, sizeof(path), "%s/" FORMAT_FILE, data_dir);
+    const int error = file_read(path, FORMAT_BYTES_MAX, &content);
+
+    buffer_append_char(&content, '\0');
+    *format = content.failed ? 0 : strtol(content.data, NULL, 10);
+    buffer_deinit(&content);
+    if (error != 0 && error != ENOENT) {
+        errno = error;
+        return errmsg_set_errno(err, -1, "cannot read %.300s", path);
+    }
+    return 0;
+}
+
+int data_format_check(const char *data_dir, struct errmsg *err)
+{
+    long format;
+
+    /* Refuse a Consul data directory. Otherwise we would start an empty cluster beside Consul's
+     * files, and Patroni would find all its keys missing. */
+    if (format_dir_has(data_dir, "raft/raft.db") ||
+        format_dir_has(data_dir, "raft/wal/wal-meta.db")) {
+        return errmsg_set(
+            err, -1,
+            "%.200s is the data_dir of a Consul server. Use an empty directory, and import the "
+            "data with `proconsul migrate`, or with `consul snapshot save` and `proconsul "
+            "snapshot restore`; see docs/how-to/migration.md",
+            data_dir);
+    }
+    if (format_read(data_dir, &format, err) != 0) {
+        return -1;
+    }
+    if (format > FEATURE_LEVEL_MAX) {
+        return errmsg_set(err, -1,
+                          "%.300s was written by a later version (format %ld, this version "
+                          "uses %d): run the later version; see docs/reference/changes.md",
+                          data_dir, format, FEATURE_LEVEL_MAX);
+    }
+    if (!format_dir_has(data_dir, "raft")) {
+        return format == FEATURE_LEVEL_MIN ? 0
+                                           : data_format_write(data_dir, FEATURE_LEVEL_MIN, err);
+    }
+    if (format < FEATURE_LEVEL_MIN) {
+        return errmsg_set(err, -1,
+                          "%.300s was written by a version before 0.4.0: upgrade all servers to "
+                          "0.4.0 first, and then to this version; see docs/how-to/upgrade.md",
+                          data_dir);
+    }
+    return 0;
+}
+
+int data_format_write(const char *data_dir, enum feature_level level, struct errmsg *err)
+{
+    char text[FORMAT_BYTES_MAX];
+
+    (void)snprintf(text, sizeof(text), "%d\n", (int)level);
+    errno = file_replace(data_dir, FORMAT_FILE, slice_from_text(text), true);
+    return errno == 0 ? 0 : errmsg_set_errno(err, -1, "cannot write %.300s/" FORMAT_FILE, data_dir);
+}

@@ -126,7 +126,7 @@ proconsul_module(kv_acl          kv/acl                  kv_catalog)
 proconsul_module(session         session                 kv_catalog)
 proconsul_module(dns_wire        dns                     kv_util)
 proconsul_module(dns_resolver    dns/resolver            dns_wire kv_acl)
-proconsul_module(dns_transport   dns/transport           dns_resolver PkgConfig::CARES)
+proconsul_module(dns_transport   dns/transport           dns_resolver)
 proconsul_module(base            server/base             kv_util PkgConfig::LIBUV PkgConfig::JANSSON
                                                          PkgConfig::MSGPACK m Threads::Threads)
 proconsul_module(net             server/net              base raft llhttp PkgConfig::OPENSSL

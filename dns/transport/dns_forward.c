@@ -68,10 +68,7 @@ struct dns_forwarder {
     size_t job_count; /* Number of job slots ever used. Later slots are untouched memory. */
     size_t forward_count;
     struct job *free_jobs;
-    /* Lists of unused struct forward, indexed by the kind of c-ares channel that they still hold.
-     * The last list has those without a channel. */
-    struct forward *free_forwards[DNS_UPSTREAM_KINDS + 1];
-    size_t idle_channels; /* Number of structs in the free lists that have a c-ares channel. */
+    struct forward *free_forwards;
     struct forward *soonest, *latest;
     struct job_key keys[DNS_JOBS_MAX];
     struct job jobs[DNS_JOBS_MAX];
@@ -89,7 +86,7 @@ void dns_forwarder_free(struct dns_forwarder *forwarder)
 {
     if (forwarder != NULL) {
         for (size_t i = 0; i < forwarder->forward_count; i++) {
-            dns_upstream_close(&forwarder->forwards[i].upstream);
+            dns_upstream_stop(&forwarder->forwards[i].upstream);
         }
         free(forwarder);
     }
@@ -344,69 +341,28 @@ static struct job *job_take(struct dns_forwarder *forwarder)
     return forwarder->job_count < DNS_JOBS_MAX ? &forwarder->jobs[forwarder->job_count++] : NULL;
 }
 
-static struct forward *forward_pop(struct dns_forwarder *forwarder, size_t kind)
+/* Returns an unused struct forward, or NULL if all are in use. */
+static struct forward *forward_take(struct dns_forwarder *forwarder)
 {
-    struct forward *forward = forwarder->free_forwards[kind];
+    struct forward *forward = forwarder->free_forwards;
 
     if (forward != NULL) {
-        forwarder->free_forwards[kind] = forward->next_free;
-        if (kind != DNS_UPSTREAM_KINDS) {
-            forwarder->idle_channels--;
-        }
-    }
-    return forward;
-}
-
-/* Takes a struct forward from the free lists, preferably one with a c-ares channel of this kind.
- * Returns NULL if all are in use. */
-static struct forward *forward_take(struct dns_forwarder *forwarder, enum dns_upstream_kind kind)
-{
-    struct forward *forward = forward_pop(forwarder, kind);
-
-    if (forward == NULL) {
-        forward = forward_pop(forwarder, DNS_UPSTREAM_KINDS);
-    }
-    if (forward == NULL && forwarder->forward_count < DNS_FORWARDS_MAX) {
+        forwarder->free_forwards = forward->next_free;
+    } else if (forwarder->forward_count < DNS_FORWARDS_MAX) {
         forward = &forwarder->forwards[forwarder->forward_count++];
         dns_upstream_init(&forward->upstream);
     }
-    for (size_t other = 0; forward == NULL && other < DNS_UPSTREAM_KINDS; other++) {
-        forward = forward_pop(forwarder, other);
-    }
     return forward;
 }
 
-static void forward_push(struct dns_forwarder *forwarder, struct forward *forward)
-{
-    const size_t kind = forward->upstream.kind;
-
-    forwarder->idle_channels += kind != DNS_UPSTREAM_KINDS;
-    forward->next_free = forwarder->free_forwards[kind];
-    forwarder->free_forwards[kind] = forward;
-}
-
-/* Puts `forward` back on a free list, together with its c-ares channel for reuse. If the limit of
- * idle channels has been reached, one channel is closed. A channel of a different kind is closed if
- * possible, because the kind that was just used is likely to be needed again. */
 static void forward_give_back(struct dns_forwarder *forwarder, struct forward *forward)
 {
     forward_stop(forwarder, forward);
     free(forward->answer);
     forward->answer = NULL;
     forward->job = NULL;
-    if (forward->upstream.kind != DNS_UPSTREAM_KINDS &&
-        forwarder->idle_channels == DNS_CHANNELS_IDLE_MAX) {
-        struct forward *other = NULL;
-
-        for (size_t kind = 0; other == NULL && kind < DNS_UPSTREAM_KINDS; kind++) {
-            other = kind != forward->upstream.kind ? forward_pop(forwarder, kind) : NULL;
-        }
-        dns_upstream_close(other != NULL ? &other->upstream : &forward->upstream);
-        if (other != NULL) {
-            forward_push(forwarder, other);
-        }
-    }
-    forward_push(forwarder, forward);
+    forward->next_free = forwarder->free_forwards;
+    forwarder->free_forwards = forward;
 }
 
 /* Adds a query for the external name `wanted` to the job. If `wanted` is NULL, adds the client's
@@ -414,16 +370,13 @@ static void forward_give_back(struct dns_forwarder *forwarder, struct forward *f
 static bool job_add_forward(struct dns_forwarder *forwarder, struct job *job,
                             const struct dns_wanted *wanted)
 {
-    const enum dns_upstream_kind kind = wanted != NULL             ? DNS_UPSTREAM_CHASE
-                                        : job->client.conn != NULL ? DNS_UPSTREAM_TCP
-                                                                   : DNS_UPSTREAM_UDP;
-    struct forward *forward = forward_take(forwarder, kind);
+    struct forward *forward = forward_take(forwarder);
 
     if (forward == NULL) {
         return false;
     }
     forward->job = job;
-    forward->kind = kind;
+    forward->kind = job->client.conn != NULL ? DNS_UPSTREAM_TCP : DNS_UPSTREAM_UDP;
     forward->recursor_tries = 0;
     forward->answer = NULL;
     forward->answer_size = 0;
@@ -442,6 +395,7 @@ static bool job_add_forward(struct dns_forwarder *forwarder, struct job *job,
         dns_writer_u16(&writer, DNS_CLASS_IN);
         assert(!writer.failed);
         forward->chase_size = writer.size;
+        forward->kind = DNS_UPSTREAM_CHASE;
     }
     job->forwards[job->forward_count++] = forward;
     return true;

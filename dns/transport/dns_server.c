@@ -641,9 +641,6 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
     if (server == NULL) {
         return errmsg_set(err, DNS_ENOMEM, "failed to set up the DNS server: out of memory");
     }
-    /* c-ares counts these calls, so each server may make its own. The call is not thread-safe. */
-    rc = ares_library_init(ARES_LIB_INIT_ALL);
-    assert(rc == ARES_SUCCESS);
     server->store = options->store;
     server->port = options->port;
     server->confirm = options->confirm;
@@ -830,7 +827,6 @@ void dns_server_stop(struct dns_server *dns)
     if (dns->wake_fd >= 0) {
         (void)close(dns->wake_fd);
     }
-    ares_library_cleanup();
     dns_zone_free(dns->config);
     pthread_mutex_destroy(&dns->lock);
     free(dns);

@@ -4,10 +4,6 @@
 /* Declarations shared by the DNS server's source files. Each worker thread has its own sockets,
  * read transaction, copy of the configuration and buffers. Threads share only struct dns_server. */
 
-/* Keep using the deprecated c-ares calls, because c-ares 1.18 (Debian 12) lacks their
- * replacements. */
-#define CARES_NO_DEPRECATED
-#include <ares.h>
 #include <netinet/in.h>
 #include <pthread.h>
 #include <stdatomic.h>
@@ -46,8 +42,6 @@ enum {
     DNS_JOBS_SAME_MAX = 64,
     /* Maximum number of outstanding queries to recursors per thread. Each uses a socket. */
     DNS_FORWARDS_MAX = 1024,
-    /* Maximum number of idle c-ares channels that a thread keeps for reuse. */
-    DNS_CHANNELS_IDLE_MAX = 64,
     /* Maximum number of queries per thread that wait for the store to be brought up to date. */
     DNS_PARKED_MAX = 512,
     /* Maximum number of queries per thread from one client address that wait for the store to be
@@ -345,15 +339,14 @@ void dns_tcp_close_all(struct dns_worker *worker);
 void dns_tcp_deliver(struct dns_worker *worker, struct dns_conn *conn, const uint8_t *framed,
                      size_t size);
 
-/* --- dns_upstream.c: one query to one recursor, on a socket that c-ares manages --- */
+/* --- dns_upstream.c: one query to one recursor --- */
 
 enum dns_upstream_kind {
     DNS_UPSTREAM_UDP, /* A client's UDP query. A truncated response is passed on as it is. */
     DNS_UPSTREAM_TCP,
     /* This server's own query for an external host name. It uses UDP, retries over TCP if the
      * response is truncated, and accepts any rcode. */
-    DNS_UPSTREAM_CHASE,
-    DNS_UPSTREAM_KINDS
+    DNS_UPSTREAM_CHASE
 };
 
 enum dns_upstream_state {
@@ -364,29 +357,16 @@ enum dns_upstream_state {
 };
 
 struct dns_upstream {
-    /* Identifies this struct in the epoll events of its socket. source.fd is unused. */
-    struct dns_source source;
+    struct dns_source source; /* The socket. source.fd is -1 if none is open. */
     enum dns_upstream_state state;
-    /* The kind of query that `channel` is set up for, or DNS_UPSTREAM_KINDS if there is no
-     * channel. */
     enum dns_upstream_kind kind;
-    ares_channel channel; /* The c-ares channel that opens the socket; owned. */
-    uint64_t asked_ms;    /* When the channel was last used. */
     struct dns_worker *worker;
-    struct sockaddr_storage address; /* The recursor's address. */
-    const uint8_t *question;         /* The query; borrowed while waiting. */
+    struct dns_recursor recursor; /* A copy, because a reload may replace the original. */
+    const uint8_t *question;      /* The query; borrowed while waiting. */
     size_t question_size;
-    uint16_t id; /* The random DNS message ID with which the query is sent. */
-    /* True if the query began as DNS_UPSTREAM_CHASE. `kind` does not show this, because a retry
-     * over TCP changes it. */
-    bool chase;
-    /* True while c-ares still holds the placeholder query that makes it open the socket. The real
-     * query is sent in its place (see dns_upstream.c). */
-    bool pending;
+    uint16_t id;  /* The random DNS message ID with which the query is sent. */
+    bool tcp;     /* The socket is a TCP socket. */
     bool written; /* The whole query has been sent. */
-    int fd;       /* -1 if no socket is open. */
-    /* The epoll events for which the socket is registered, or 0 if it is not registered. */
-    uint32_t watched_events;
     uint64_t deadline_ms;
     size_t sent;        /* Bytes of the query sent so far, including TCP's length prefix. */
     size_t frame_bytes; /* Bytes received over TCP, first into `length` and then into `body`. */
@@ -400,8 +380,6 @@ struct dns_upstream {
 };
 
 void dns_upstream_init(struct dns_upstream *upstream);
-/* Abandons any query in progress and destroys the c-ares channel. */
-void dns_upstream_close(struct dns_upstream *upstream);
 /* Sends the DNS message `question` to `recursor`, with a new random ID. The message must stay valid
  * until the recursor has responded or the attempt has ended otherwise. Returns false if it cannot
  * be sent. */
@@ -417,8 +395,7 @@ enum dns_upstream_state dns_upstream_serve(struct dns_upstream *upstream);
 enum dns_upstream_state dns_upstream_expire(struct dns_upstream *upstream);
 /* Returns the time at which dns_upstream_expire must be called for a waiting upstream. */
 uint64_t dns_upstream_deadline_ms(const struct dns_upstream *upstream);
-/* Abandons any query in progress and sets the state to DNS_UPSTREAM_IDLE. The c-ares channel is
- * kept for reuse. */
+/* Abandons any query in progress, closes the socket and sets the state to DNS_UPSTREAM_IDLE. */
 void dns_upstream_stop(struct dns_upstream *upstream);
 
 /* --- dns_forward.c: queries that wait for recursors --- */

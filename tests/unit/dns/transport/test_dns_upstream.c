@@ -1,6 +1,6 @@
-/* Tests how the DNS server uses c-ares for queries to recursors. The library's own retry, caching
- * and rewriting features must stay disabled. The tests cover datagram sizes, error codes,
- * truncation, broken TCP connections, timeouts, and running out of descriptors or memory. */
+/* Tests the exchange of one query with one recursor. Messages must pass unchanged, without retries
+ * or caching. The tests cover datagram sizes, error codes, truncation, broken TCP connections,
+ * timeouts, and running out of descriptors. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -9,7 +9,6 @@
 
 #include <cmocka.h>
 
-#include <stdatomic.h>
 #include <sys/resource.h>
 #include <time.h>
 
@@ -124,8 +123,7 @@ static void datagrams_of_any_size_are_passed_on_whole(void **state)
     }
 }
 
-/* A large UDP query must be forwarded over UDP. By default, c-ares would switch to TCP for a query
- * of more than 512 bytes. */
+/* A large UDP query must be forwarded over UDP, even if it has more than 512 bytes. */
 static void queries_of_any_size_stay_on_their_transport(void **state)
 {
     uint8_t asked[DNS_UDP_QUERY_BYTES_MAX] = {0};
@@ -404,7 +402,7 @@ static void clients_get_a_response_whatever_recursors_send_over_tcp(void **state
     }
 }
 
-static void channels_used_again_have_new_ports(void **state)
+static void each_query_has_a_new_port_and_id(void **state)
 {
     enum { QUESTIONS = 12 };
     struct upstream_query queries[QUESTIONS];
@@ -428,11 +426,10 @@ static void channels_used_again_have_new_ports(void **state)
     assert_in_range(equal, 0, 3);
 }
 
-/* Mixes UDP queries, TCP queries and host name lookups. There are more concurrent queries than idle
- * c-ares channels in the pool. */
+/* Mixes UDP queries, TCP queries and host name lookups. */
 static void many_mixed_queries_all_get_responses(void **state)
 {
-    enum { MANY = DNS_CHANNELS_IDLE_MAX + 36 };
+    enum { MANY = 100 };
     int fds[MANY];
 
     (void)state;
@@ -476,12 +473,12 @@ static int free_descriptor(void)
 }
 
 /* A forwarded TCP query must not be mistaken for a UDP query that had the same descriptor number.
- * The test first sends more UDP queries than the server retains idle c-ares channels for. It then
+ * The test first sends many UDP queries. It then
  * sends a TCP query, which reuses the server's slot for the last UDP query, and arranges for its
  * socket to get the descriptor number that the UDP socket had. */
 static void streams_are_no_datagrams_with_the_descriptor_of_one(void **state)
 {
-    enum { QUESTIONS = DNS_CHANNELS_IDLE_MAX + 1, FILLERS_MAX = 4 * QUESTIONS };
+    enum { QUESTIONS = 65, FILLERS_MAX = 4 * QUESTIONS };
     static struct upstream_query queries[QUESTIONS];
     int fds[QUESTIONS], fillers[FILLERS_MAX];
     size_t filler_count = 0;
@@ -535,7 +532,7 @@ static void streams_are_no_datagrams_with_the_descriptor_of_one(void **state)
     }
 }
 
-static void a_new_time_limit_holds_for_channels_used_again(void **state)
+static void a_reloaded_timeout_applies_to_the_next_query(void **state)
 {
     struct upstream_query query;
 
@@ -557,8 +554,8 @@ static uint64_t monotonic_ms(void)
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
 }
 
-/* The server must wait for a recursor for the whole configured timeout. By default, c-ares 1.34
- * would cap the timeout at 5 s, and lower it to 0.25 s after three fast responses. */
+/* The server must wait for a recursor for the whole configured timeout, even if that is
+ * long and earlier responses were fast. */
 static void the_timeout_is_neither_capped_nor_adapted(void **state)
 {
     enum { TIMEOUT_MS = 5500 };
@@ -583,8 +580,7 @@ static void the_timeout_is_neither_capped_nor_adapted(void **state)
     assert_true(is_silent(recursors[0]));
 }
 
-/* Every query must reach the recursor. By default, c-ares 1.34 would cache records for their TTL
- * and empty responses for an hour. */
+/* Every query must reach the recursor, whatever the TTL of an earlier response. */
 static void responses_are_not_cached(void **state)
 {
     (void)state;
@@ -608,8 +604,7 @@ static void responses_are_not_cached(void **state)
 }
 
 /* A TCP query and its response must pass through unchanged, apart from the ID. The query has a
- * space in its name and an EDNS cookie. If c-ares 1.34 parsed these messages, it would reject the
- * name, replace the cookie and encode the response differently. */
+ * space in its name and an EDNS cookie, which a stub resolver would reject or replace. */
 static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
 {
     static const char framed[] = "\0\x43\0\7\1\0\0\1\0\0\0\0\0\1"
@@ -692,67 +687,6 @@ static void running_out_of_descriptors_fails_queries_temporarily(void **state)
     ask_and_answer(WWW, WWW_ANSWER);
 }
 
-/* --- allocation failures --- */
-
-#ifdef __SANITIZE_ADDRESS__
-#include <sanitizer/lsan_interface.h>
-#endif
-
-static atomic_long allocations_left;
-
-static void *scarce_malloc(size_t size)
-{
-    void *data = size > 0 && atomic_fetch_sub(&allocations_left, 1) > 0 ? malloc(size) : NULL;
-
-#if defined(__SANITIZE_ADDRESS__) && ARES_VERSION >= 0x012200
-    /* ares_init_options of c-ares 1.34 leaks a list when an allocation fails. The build with Debian
-     * 12's c-ares still checks this test for leaks. */
-    __lsan_ignore_object(data);
-#endif
-    return data;
-}
-
-static void *scarce_realloc(void *data, size_t size)
-{
-    return atomic_fetch_sub(&allocations_left, 1) > 0 ? realloc(data, size) : NULL;
-}
-
-/* Makes all allocations in c-ares fail from the Nth one on, for each N. The client must always get
- * a response. */
-static void running_out_of_memory_fails_queries_temporarily(void **state)
-{
-    long count = 0;
-    bool enough = false;
-
-    (void)state;
-    assert_int_equal(ares_library_init_mem(ARES_LIB_INIT_ALL, scarce_malloc, free, scarce_realloc),
-                     0);
-    start_with(1, TIMEOUT_LONG_MS);
-    for (; !enough; count++) {
-        atomic_store(&allocations_left, count);
-        const int fd = ask(WWW, 0);
-        struct pollfd wait[2] = {{.fd = recursors[0], .events = POLLIN},
-                                 {.fd = fd, .events = POLLIN}};
-
-        assert_true(poll(wait, 2, WAIT_MS) > 0);
-        if (wait[0].revents == 0) {
-            expect(fd, SERVFAIL_ANSWER);
-        } else {
-            upstream_answer(0, 0, 1, a_record);
-            expect(fd, WWW_ANSWER);
-            enough = atomic_load(&allocations_left) >= 0;
-        }
-        /* Restart the DNS server, so that the next query also has to allocate a new c-ares
-         * channel. */
-        dns_server_stop(server);
-        start_with(1, TIMEOUT_LONG_MS);
-    }
-    assert_in_range(count, 5, 500); /* c-ares 1.34 makes about 170 allocations. */
-    dns_server_stop(server);
-    server = NULL;
-    ares_library_cleanup();
-}
-
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -767,16 +701,15 @@ int main(int argc, char **argv)
         TEST(a_broken_tcp_connection_leads_to_the_next_recursor),
         TEST(clients_get_a_response_whatever_recursors_send_over_udp),
         TEST(clients_get_a_response_whatever_recursors_send_over_tcp),
-        TEST(channels_used_again_have_new_ports),
+        TEST(each_query_has_a_new_port_and_id),
         TEST(many_mixed_queries_all_get_responses),
         TEST(streams_are_no_datagrams_with_the_descriptor_of_one),
-        TEST(a_new_time_limit_holds_for_channels_used_again),
+        TEST(a_reloaded_timeout_applies_to_the_next_query),
         TEST(the_timeout_is_neither_capped_nor_adapted),
         TEST(responses_are_not_cached),
         TEST(messages_pass_over_tcp_unchanged_even_byte_by_byte),
         TEST(the_environment_changes_nothing),
         TEST(running_out_of_descriptors_fails_queries_temporarily),
-        TEST(running_out_of_memory_fails_queries_temporarily),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

@@ -130,7 +130,7 @@ proconsul_module(dns_transport   dns/transport           dns_resolver)
 proconsul_module(base            server/base             kv_util PkgConfig::LIBUV PkgConfig::JANSSON
                                                          PkgConfig::MSGPACK m Threads::Threads)
 proconsul_module(net             server/net              base raft llhttp PkgConfig::OPENSSL
-                                                         PkgConfig::NGHTTP2)
+                                                         PkgConfig::NGHTTP2 PkgConfig::CARES)
 proconsul_module(pki             server/pki              kv_util PkgConfig::OPENSSL)
 proconsul_module(state           server/state            session kv_acl base PkgConfig::OPENSSL)
 proconsul_module(regex           server/regex            base)

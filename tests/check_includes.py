@@ -88,7 +88,7 @@ LIBRARIES = {
     "openssl/ssl.h": ("server/net/",),
     "jansson.h": ("server/",),
     "msgpack.h": ("server/base/",),
-    "ares.h": ("dns/transport/", "server/"),
+    "ares.h": ("server/net/resolve.c",),
 }
 # The simulators run these files in virtual time, so they must not use clocks, sockets or threads.
 IO_HEADERS = {"time.h", "sys/socket.h", "sys/time.h", "unistd.h", "pthread.h", "stdio.h", "uv.h"}
@@ -144,6 +144,15 @@ def check_includes(top):
                 reason = match and include_violation(path, match[2], match[1] == '"')
                 if reason:
                     yield "%s:%d: %s" % (path, number, reason)
+
+
+def check_name_lookups():
+    """Only server/net/resolve.c looks up host names."""
+    for path in files("raft", "kv", "session", "dns", "server"):
+        with open(os.path.join(ROOT, path), encoding="utf-8") as source:
+            match = re.search(r"\w*(getaddrinfo|getnameinfo|gethostby)\w*(?=\([^)])", source.read())
+        if match and path != "server/net/resolve.c":
+            yield "%s: use server/net/resolve.h instead of %s" % (path, match[0])
 
 
 def check_order():
@@ -206,7 +215,7 @@ def check_replica_calls():
 
 
 def main():
-    checks = [check_order(), check_placement(), check_unit_tests(), check_replica_state(), check_replica_calls()]
+    checks = [check_order(), check_placement(), check_name_lookups(), check_unit_tests(), check_replica_state(), check_replica_calls()]
     checks += [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]
     results = [list(check) for check in checks]
     for violation in sum(results, []):

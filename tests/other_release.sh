@@ -8,11 +8,12 @@ set -eu
 
 # The unit tests of the libraries whose behavior differs between releases: c-ares and llhttp.
 unit_tests=$(find tests/unit -name 'test_*.c' | xargs basename -s .c |
-    grep -E '^test_(dns_(forward|upstream|recursor.*)|server_http(_framing)?)$')
+    grep -E '^test_(dns_(forward|upstream|recursor.*)|server_(resolve|http(_framing)?))$')
 
 # Of the DNS recipes, PgBouncer and aiodns run behind one resolver that passes the SOA serial on
 # (dnsmasq) and one that does not (unbound).
-e2e_tests='test_patroni or (test_dns_clients and recursor) or (follows_a_failover and (dnsmasq or unbound))'
+e2e_tests='test_patroni or test_host_names or (test_dns_clients and recursor)'
+e2e_tests="$e2e_tests or (follows_a_failover and (dnsmasq or unbound))"
 
 case ${1:-} in
 install)
@@ -32,7 +33,7 @@ unit)
 e2e)
     PROCONSUL_BINARY=/usr/bin/proconsul python3 tests/tally.py pytest build/e2e.xml -n 3 \
         -k "$e2e_tests" tests/e2e/test_patroni.py tests/e2e/test_dns_clients.py \
-        tests/e2e/test_dns_recipes.py
+        tests/e2e/test_dns_recipes.py tests/e2e/test_host_names.py
     ;;
 *)
     echo "usage: other_release.sh install|build|unit|e2e" >&2

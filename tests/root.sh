@@ -38,6 +38,7 @@ run() {
     exec unshare --mount --pid --kill-child sh -ec '
         sources=$1 root=$2
         shift 2
+        mount --bind "$root" "$root" # "unshare --mount" fails unless / is a mount point.
         mount --bind "$sources" "$root/src"
         mount --bind "$root/var/tmp/build" "$root/src/build"
         mount --rbind /dev "$root/dev"

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "kv/util/errmsg.h"
+#include "server/net/resolve.h"
 
 #define PROBE_STREAM_MAGIC 0x50535452u
 
@@ -17,24 +18,18 @@ enum { PROBE_READ_BYTES = 16 * 1024 };
 struct probe_stream {
     uint32_t magic;
     uv_loop_t *loop;
-    union {
-        uv_req_t request;
-        uv_getaddrinfo_t name;
-        uv_work_t numeric;
-    } lookup;
+    struct resolve *lookup; /* NULL once the host has been resolved. */
     struct stream tcp;
     uv_udp_t udp;
-    bool udp_open;   /* `udp` has been initialized, and has not finished closing. */
-    bool looking_up; /* A name lookup is in progress. */
-    bool closed; /* The caller has closed the stream, but libuv callbacks may still be pending. */
+    bool udp_open; /* `udp` has been initialized, and has not finished closing. */
+    bool closed;   /* The caller has closed the stream, but libuv callbacks may still be pending. */
 
     struct probe_stream_target target;
     struct buffer request;
     const struct probe_stream_events *events;
     void *context;
 
-    struct sockaddr_storage addresses[PROBE_ADDRESSES_MAX];
-    size_t address_count;
+    struct resolve_result resolved;
     size_t address_next;
     /* Go's error message for the first address that failed, or "" if none has failed. */
     struct errmsg first_error;
@@ -48,8 +43,7 @@ static char probe_input[PROBE_READ_BYTES];
 
 static void probe_stream_free_when_idle(struct probe_stream *stream)
 {
-    if (!stream->closed || stream->looking_up || stream->tcp.open || stream->tcp.closing ||
-        stream->udp_open) {
+    if (!stream->closed || stream->tcp.open || stream->tcp.closing || stream->udp_open) {
         return;
     }
     buffer_deinit(&stream->request);
@@ -72,7 +66,7 @@ static void probe_stream_socket_closed(struct probe_stream *stream)
 {
     if (stream->closed) {
         probe_stream_free_when_idle(stream);
-    } else if (stream->address_next < stream->address_count) {
+    } else if (stream->address_next < stream->resolved.count) {
         probe_stream_try_address(stream);
     } else {
         probe_stream_end(stream, stream->first_error.text);
@@ -113,11 +107,7 @@ void probe_stream_close(struct probe_stream *stream)
     assert(stream->magic == PROBE_STREAM_MAGIC);
     assert(!stream->closed);
     stream->closed = true;
-    if (stream->looking_up) {
-        /* probe_stream_looked_up() runs whether or not the cancellation succeeds, so the result
-         * does not matter. */
-        (void)uv_cancel(&stream->lookup.request);
-    }
+    resolve_cancel(stream->lookup);
     probe_stream_close_socket(stream);
     probe_stream_free_when_idle(stream);
 }
@@ -228,23 +218,18 @@ static void probe_stream_connected(struct probe_stream *stream)
  * connect: ...". */
 static void probe_stream_explain(const struct probe_stream *stream, int uv_code, struct errmsg *err)
 {
-    const struct sockaddr_storage *address = &stream->addresses[stream->address_next - 1];
+    const union resolve_address *address = &stream->resolved.addresses[stream->address_next - 1];
     const char *network = stream->target.datagram ? "udp" : "tcp";
     const char *text = probe_stream_errno_text(uv_code);
     char name[INET6_ADDRSTRLEN + 1] = "";
 
-    if (address->ss_family == AF_INET6) {
-        struct sockaddr_in6 in6;
-        memcpy(&in6, address, sizeof(in6));
-        (void)uv_ip6_name(&in6, name, sizeof(name));
+    (void)uv_ip_name(&address->any, name, sizeof(name));
+    if (address->any.sa_family == AF_INET6) {
         (void)errmsg_set(err, uv_code, "dial %s [%s]:%u: connect: %s", network, name,
-                         (unsigned)ntohs(in6.sin6_port), text);
+                         (unsigned)ntohs(address->v6.sin6_port), text);
     } else {
-        struct sockaddr_in in;
-        memcpy(&in, address, sizeof(in));
-        (void)uv_ip4_name(&in, name, sizeof(name));
         (void)errmsg_set(err, uv_code, "dial %s %s:%u: connect: %s", network, name,
-                         (unsigned)ntohs(in.sin_port), text);
+                         (unsigned)ntohs(address->v4.sin_port), text);
     }
 }
 
@@ -322,87 +307,35 @@ static void probe_stream_try_address(struct probe_stream *stream)
         .on_close = probe_stream_on_closed,
     };
 
-    assert(stream->address_next < stream->address_count);
-    const struct sockaddr_storage *address = &stream->addresses[stream->address_next++];
+    assert(stream->address_next < stream->resolved.count);
+    const struct sockaddr *address = &stream->resolved.addresses[stream->address_next++].any;
 
     if (stream->target.datagram) {
-        probe_stream_send_datagram(stream, (const struct sockaddr *)address);
+        probe_stream_send_datagram(stream, address);
         return;
     }
-    const int rc = stream_connect(&stream->tcp, stream->loop, (const struct sockaddr *)address,
-                                  &handlers, stream);
+    const int rc = stream_connect(&stream->tcp, stream->loop, address, &handlers, stream);
 
     if (rc != 0) {
         probe_stream_address_failed(stream, rc);
     }
 }
 
-/* Continues after the lookup, and frees `list`. */
-static void probe_stream_looked_up(struct probe_stream *stream, int status, struct addrinfo *list)
+static void probe_stream_on_resolved(void *context, int status, const struct resolve_result *result)
 {
-    assert(stream->magic == PROBE_STREAM_MAGIC);
-    stream->looking_up = false;
-    for (const struct addrinfo *it = list;
-         status == 0 && it != NULL && stream->address_count < PROBE_ADDRESSES_MAX;
-         it = it->ai_next) {
-        if (it->ai_addrlen <= sizeof(struct sockaddr_storage)) {
-            memcpy(&stream->addresses[stream->address_count++], it->ai_addr, it->ai_addrlen);
-        }
-    }
-    uv_freeaddrinfo(list);
-    if (stream->closed) {
-        probe_stream_free_when_idle(stream);
-    } else if (stream->address_count == 0) {
+    struct probe_stream *stream = probe_stream_of(context);
+
+    stream->lookup = NULL;
+    if (status != 0) {
         struct errmsg err;
 
-        (void)errmsg_set(&err, 0, "dial %s: lookup %s: no such host",
-                         stream->target.datagram ? "udp" : "tcp", stream->target.host);
+        (void)errmsg_set(&err, 0, "dial %s: lookup %s: %s", stream->target.datagram ? "udp" : "tcp",
+                         stream->target.host, resolve_strerror(status));
         probe_stream_end(stream, err.text);
-    } else {
-        probe_stream_try_address(stream);
+        return;
     }
-}
-
-static void probe_stream_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addrinfo *list)
-{
-    probe_stream_looked_up(lookup->data, status, list);
-}
-
-static void probe_stream_no_work(uv_work_t *work)
-{
-    (void)work;
-}
-
-static void probe_stream_on_numeric(uv_work_t *work, int status)
-{
-    probe_stream_looked_up(work->data, status, NULL);
-}
-
-/* Starts the lookup. A numeric address must not queue behind the lookups of host names, which block
- * while a name server is unreachable. TCP connects at once, because switching threads would cost as
- * much as the rest of the check. UDP would call on_connect at once, so empty work defers it. */
-static int probe_stream_look_up(struct probe_stream *stream)
-{
-    const struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM};
-    const struct probe_stream_target *target = &stream->target;
-    char *end;
-    const unsigned long port = strtoul(target->port, &end, 10);
-
-    stream->lookup.request.data = stream;
-    stream->looking_up = true;
-    if (*end == '\0' && port <= UINT16_MAX &&
-        stream_address(target->host, (uint16_t)port, &stream->addresses[0]) == 0) {
-        stream->address_count = 1;
-        if (!target->datagram) {
-            stream->looking_up = false;
-            probe_stream_try_address(stream);
-            return 0;
-        }
-        return uv_queue_work(stream->loop, &stream->lookup.numeric, probe_stream_no_work,
-                             probe_stream_on_numeric);
-    }
-    return uv_getaddrinfo(stream->loop, &stream->lookup.name, probe_stream_on_lookup, target->host,
-                          target->port, &hints);
+    stream->resolved = *result;
+    probe_stream_try_address(stream);
 }
 
 int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
@@ -419,11 +352,13 @@ int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
     stream->target = *target;
     stream->events = events;
     stream->context = context;
-    const int rc = probe_stream_look_up(stream);
+    /* probe_port_is_valid() has accepted the port. */
+    const uint16_t port = (uint16_t)strtoul(target->port, NULL, 10);
 
-    if (rc != 0) {
+    stream->lookup = resolve_start(loop, target->host, port, probe_stream_on_resolved, stream);
+    if (stream->lookup == NULL) {
         free(stream);
-        return rc;
+        return UV_ENOMEM;
     }
     stream->request = *request;
     *request = (struct buffer){0};

@@ -14,11 +14,6 @@
 #include "server/net/stream.h"
 #include "server/net/tls.h"
 
-enum {
-    /* Maximum number of IP addresses that a check tries for one host name. */
-    PROBE_ADDRESSES_MAX = 8,
-};
-
 struct probe_stream_target {
     char host[PROBE_HOST_BYTES_MAX + 1]; /* host name or IP address, without brackets */
     char port[PROBE_PORT_BYTES_MAX + 1];

@@ -3,7 +3,6 @@
 #include "server/cli/cli_exchange.h"
 
 #include <errno.h>
-#include <netdb.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,8 +10,10 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "kv/util/decimal.h"
 #include "server/net/http_response.h"
 #include "server/net/http_writer.h"
+#include "server/net/resolve.h"
 #include "server/net/stream.h"
 
 enum { EXCHANGE_PIECE_BYTES = 256 * 1024 };
@@ -191,21 +192,25 @@ static int exchange_connect_local(struct exchange *exchange, const struct cli_pl
 
 static int exchange_connect_tcp(struct exchange *exchange, const struct cli_place *place)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
-    struct addrinfo *list;
-    int rc = getaddrinfo(place->host, place->port, &hints, &list);
+    struct resolve_result found;
+    uint64_t port;
+
+    if (!decimal_parse(slice_from_text(place->port), UINT16_MAX, &port)) {
+        return errmsg_set(exchange->err, -1, "dial tcp: address %s: invalid port", place->port);
+    }
+    int rc = resolve_blocking(place->host, (uint16_t)port, &found);
 
     if (rc != 0) {
         return errmsg_set(exchange->err, -1, "dial tcp: lookup %.200s: %s", place->host,
-                          gai_strerror(rc));
+                          resolve_strerror(rc));
     }
-    for (const struct addrinfo *it = list; it != NULL && !exchange->connected; it = it->ai_next) {
-        if (it != list) {
+    uv_update_time(&exchange->loop); /* The lookup does not count against the request's timeout. */
+    for (size_t i = 0; i < found.count && !exchange->connected; i++) {
+        if (i > 0) {
             exchange_close(exchange);
         }
-        rc = exchange_try(exchange, it->ai_addr);
+        rc = exchange_try(exchange, &found.addresses[i].any);
     }
-    freeaddrinfo(list);
     return rc == 0 ? 0
                    : errmsg_set(exchange->err, -1, "dial tcp %.200s: connect: %s", place->text,
                                 uv_strerror(rc));

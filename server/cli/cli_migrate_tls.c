@@ -2,14 +2,15 @@
  * endpoint shows a server's certificate or an agent's CAs, so the command compares the certificates
  * that the server ports present. Nothing is sent over these connections. */
 
-#include <netdb.h>
 #include <openssl/x509v3.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "kv/util/decimal.h"
 #include "server/base/json.h"
 #include "server/cli/cli_migrate.h"
 #include "server/net/port.h"
+#include "server/net/stream.h"
 #include "server/net/tls_peek.h"
 
 enum { CERTIFICATE_TIMEOUT_S = 5 };
@@ -17,27 +18,25 @@ enum { CERTIFICATE_TIMEOUT_S = 5 };
 /* Returns a socket on which the server expects a TLS handshake, or -1. */
 static int certificate_connect(const json_t *member)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
-                                   .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV};
     const struct timeval timeout = {.tv_sec = CERTIFICATE_TIMEOUT_S};
     const char byte = PORT_BYTE_TLS;
-    struct addrinfo *address;
+    struct sockaddr_storage address;
+    uint64_t port;
 
-    if (getaddrinfo(migration_text(member, "Addr"), migration_text(member, "Tags.port"), &hints,
-                    &address) != 0) {
+    if (!decimal_parse(slice_from_text(migration_text(member, "Tags.port")), UINT16_MAX, &port) ||
+        stream_address(migration_text(member, "Addr"), (uint16_t)port, &address) != 0) {
         return -1;
     }
-    int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    int fd = socket(address.ss_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
     /* On Linux, the send timeout also limits connect(). */
     if (fd >= 0 && (setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout)) != 0 ||
                     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof(timeout)) != 0 ||
-                    connect(fd, address->ai_addr, address->ai_addrlen) != 0 ||
+                    connect(fd, (const struct sockaddr *)&address, sizeof(address)) != 0 ||
                     send(fd, &byte, 1, MSG_NOSIGNAL) != 1)) {
         (void)close(fd); /* Nothing of value was sent. */
         fd = -1;
     }
-    freeaddrinfo(address);
     return fd;
 }
 

@@ -1,28 +1,29 @@
 /* The `troubleshoot ports` command, which tests whether a host accepts TCP connections. */
 
-#include <netdb.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
 #include "server/cli/cli.h"
+#include "server/net/resolve.h"
 
 #define TROUBLESHOOT_PORTS "8600,8500,8501,8502,8503,8301,8302,8300" /* Consul's default ports */
 
 enum { TROUBLESHOOT_CONNECT_S = 5 }; /* timeout of one connection attempt */
 
-static bool port_is_open(const struct addrinfo *address)
+static bool port_is_open(const struct resolve_result *host)
 {
     const struct timeval timeout = {.tv_sec = TROUBLESHOOT_CONNECT_S};
     bool open = false;
 
-    for (; address != NULL && !open; address = address->ai_next) {
-        const int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    for (size_t i = 0; i < host->count && !open; i++) {
+        const union resolve_address *address = &host->addresses[i];
+        const int fd = socket(address->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
         if (fd >= 0) {
             /* On Linux, the send timeout also limits connect(). */
             open = setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout)) == 0 &&
-                   connect(fd, address->ai_addr, address->ai_addrlen) == 0;
+                   connect(fd, &address->any, resolve_address_size(address)) == 0;
             (void)close(fd); /* Nothing was sent. */
         }
     }
@@ -42,7 +43,6 @@ static unsigned port_take(const char **list)
 
 int cli_troubleshoot_ports(const struct cli_call *call)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
     const char *host = cli_option_text(call, "host");
     const char *given = cli_option_text(call, "ports");
     const char *ports = given != NULL ? given : TROUBLESHOOT_PORTS;
@@ -56,19 +56,16 @@ int cli_troubleshoot_ports(const struct cli_call *call)
         }
     }
     while (ports != NULL) {
-        struct addrinfo *addresses;
-        char port[16];
-
-        (void)snprintf(port, sizeof(port), "%u", port_take(&ports));
-        const int rc = getaddrinfo(host, port, &hints, &addresses);
+        const uint16_t port = (uint16_t)port_take(&ports);
+        struct resolve_result found;
+        const int rc = resolve_blocking(host, port, &found);
 
         if (rc != 0) {
-            return cli_fail("Failed to resolve %s: %s", host, gai_strerror(rc));
+            return cli_fail("Failed to resolve %s: %s", host, resolve_strerror(rc));
         }
-        (void)printf("TCP: Port %s on %s is %s.\n", port, host,
-                     port_is_open(addresses) ? "open"
-                                             : "closed, unreachable, or the connection timed out");
-        freeaddrinfo(addresses);
+        (void)printf("TCP: Port %u on %s is %s.\n", port, host,
+                     port_is_open(&found) ? "open"
+                                          : "closed, unreachable, or the connection timed out");
     }
     return 0;
 }

@@ -524,6 +524,7 @@ static bool daemon_close_handles(struct daemon_life *life)
     uv_close((uv_handle_t *)&life->on_int, NULL);
     uv_close((uv_handle_t *)&life->on_hup, NULL);
     uv_close((uv_handle_t *)&life->watchdog, NULL);
+    daemon_metrics_stop(life->daemon);
     repairs_close(&life->daemon->loss.repairs);
     reload_socket_close(&life->reload_socket);
     (void)uv_timer_start(&life->close_guard, daemon_on_close_guard, DAEMON_CLOSE_MS_MAX, 0);
@@ -660,8 +661,8 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     }
     if (!closed) {
         (void)fflush(stdout);
-        /* The event loop did not close, usually because a worker thread is stuck on a disk or a
-         * name server. Use _exit(), because exit() would wait for that thread. */
+        /* The event loop did not close, usually because a worker thread is stuck on a disk.
+         * Use _exit(), because exit() would wait for that thread. */
         _exit(life.exit_status);
     }
     daemon_security_stop(daemon);

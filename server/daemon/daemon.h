@@ -92,6 +92,12 @@ struct daemon_auto_encrypt {
     bool verify_server_hostname;    /* The servers have this setting, so the agent adopts it. */
 };
 
+/* The statsd lines of one interval, kept while the receiver's name is being resolved. */
+struct daemon_statsd {
+    struct resolve *lookup; /* NULL if no lines are waiting */
+    struct buffer lines;
+};
+
 /* The state of a running agent. A component's pointer is NULL before the component starts and after
  * it stops. */
 struct daemon {
@@ -114,11 +120,10 @@ struct daemon {
     struct http_server *http;
     struct http_hosts hosts; /* the names that `http` accepts; owned */
     struct daemon_coordinate coordinate;
-    struct daemon_files *files;   /* NULL unless a setting needs periodic work on files */
-    struct daemon_watch *watches; /* linked list of the configured watches */
-    /* batches of metrics that wait for the statsd server's name to be resolved */
-    unsigned statsd_batches;
-    struct trust trust; /* authentication settings of the server port */
+    struct daemon_files *files;     /* NULL unless a setting needs periodic work on files */
+    struct daemon_watch *watches;   /* linked list of the configured watches */
+    struct daemon_statsd statsd[2]; /* for the two config.statsd_addresses */
+    struct trust trust;             /* authentication settings of the server port */
     struct daemon_loss loss;
     struct http_tls https;
     struct daemon_auto_encrypt auto_encrypt;

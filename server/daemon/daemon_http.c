@@ -4,11 +4,9 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "server/base/file.h"
 #include "server/base/monitor.h"
 #include "server/daemon/daemon_internal.h"
-
-enum { HOSTS_FILE_BYTES_MAX = 256 * 1024 }; /* the part of /etc/hosts that is read */
+#include "server/net/hosts_file.h"
 
 static int http_on_reload(void *context, struct errmsg *err)
 {
@@ -71,27 +69,15 @@ static struct http_limits http_limits(const struct config *config)
     };
 }
 
-/* Adds the names that /etc/hosts gives to loopback addresses. Debian maps the machine's fully
- * qualified name to 127.0.1.1, and a client such as Patroni may be configured with that name. */
-static void hosts_add_loopback(json_t *names)
+/* Adds a name of /etc/hosts to the array `names` if it has a loopback address. Debian maps the
+ * machine's fully qualified name to 127.0.1.1, and a client such as Patroni may be configured with
+ * that name. */
+static void hosts_add_loopback(void *names, struct slice address, struct slice name)
 {
-    struct buffer text = {0};
-    char *lines, *words;
-
-    (void)file_read("/etc/hosts", HOSTS_FILE_BYTES_MAX, &text); /* Use whatever could be read. */
-    buffer_append_char(&text, '\0');
-    for (char *line = text.failed ? NULL : strtok_r(text.data, "\n", &lines); line != NULL;
-         line = strtok_r(NULL, "\n", &lines)) {
-        line[strcspn(line, "#")] = '\0';
-        const char *word = strtok_r(line, " \t\r", &words);
-
-        if (word != NULL && (strncmp(word, "127.", 4) == 0 || strcmp(word, "::1") == 0)) {
-            while ((word = strtok_r(NULL, " \t\r", &words)) != NULL) {
-                (void)json_array_append_new(names, json_string(word));
-            }
-        }
+    if (slice_starts_with(address, SLICE_LITERAL("127.")) ||
+        slice_equal(address, SLICE_LITERAL("::1"))) {
+        (void)json_array_append_new(names, json_stringn(name.data, name.size));
     }
-    buffer_deinit(&text);
 }
 
 /* Replaces daemon->hosts. If memory runs out, names are missing and their requests are rejected. */
@@ -114,7 +100,7 @@ static void hosts_load(struct daemon *daemon, const struct config *reloaded)
                 own, json_sprintf("*.%.*s", (int)size - (domains[i][size - 1] == '.'), domains[i]));
         }
     }
-    hosts_add_loopback(own);
+    hosts_file_read(hosts_add_loopback, own);
     json_decref(daemon->hosts.own);
     json_decref(daemon->hosts.allowed);
     daemon->hosts = (struct http_hosts){own, json_deep_copy(reloaded->http_allowed_hosts)};

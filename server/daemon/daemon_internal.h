@@ -19,6 +19,8 @@ int daemon_metrics_start(struct daemon *daemon, struct errmsg *err);
 void daemon_metrics_read(struct daemon *daemon);
 /* Ends the current metrics interval if it is due, and sends the interval's metrics to statsd. */
 void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms);
+/* Drops the metrics that have not been sent to statsd yet, and cancels their lookups. */
+void daemon_metrics_stop(struct daemon *daemon);
 
 /* --- daemon_coordinate.c --- */
 

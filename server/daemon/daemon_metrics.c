@@ -1,6 +1,7 @@
 /* Sets up the process's metrics, updates the gauges that describe its components, and sends metrics
  * to statsd. */
 
+#include <errno.h>
 #include <limits.h>
 #include <malloc.h>
 #include <stdlib.h>
@@ -8,10 +9,12 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "server/base/monitor.h"
 #include "server/base/usage.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/net/address.h"
+#include "server/net/resolve.h"
 
 enum { STATSD_PORT = 8125, STATSD_PACKET_BYTES = 1400 };
 
@@ -88,72 +91,65 @@ void daemon_metrics_read(struct daemon *daemon)
 
 /* --- statsd --- */
 
-/* The statsd lines of one interval, kept while the receiver's name is being resolved. */
-struct statsd_batch {
-    uv_getaddrinfo_t resolve;
-    struct daemon *daemon;
-    struct buffer lines;
-};
-
-/* Sends the batch over UDP. As is usual with statsd, packets that cannot be sent are dropped. */
-static void statsd_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addrinfo *found)
+static void statsd_drop(struct daemon_statsd *statsd, const char *problem)
 {
-    struct statsd_batch *batch = resolve->data;
-    const struct addrinfo *to = found;
-
-    while (to != NULL && to->ai_family != AF_INET && to->ai_next != NULL) {
-        /* Prefer an IPv4 address, as Go does. If a name such as localhost resolved to ::1 and
-         * statsd listened only on IPv4, the UDP packets would be lost without an error. */
-        to = to->ai_next;
-    }
-    const int fd =
-        to == NULL ? -1 : socket(to->ai_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    struct slice rest = buffer_slice(&batch->lines);
-    const char *end;
-
-    while (fd >= 0 &&
-           (end = memrchr(rest.data, '\n',
-                          rest.size < STATSD_PACKET_BYTES ? rest.size : STATSD_PACKET_BYTES)) !=
-               NULL) {
-        const size_t size = (size_t)(end + 1 - rest.data);
-
-        (void)sendto(fd, rest.data, size, 0, to->ai_addr, to->ai_addrlen);
-        rest = slice_from(end + 1, rest.size - size);
-    }
-    if (fd >= 0) {
-        (void)close(fd);
-    } else {
-        log_write(LOG_WARN, "agent", "cannot send metrics to statsd: error=\"%s\"",
-                  uv_strerror(status < 0 ? status : UV_EMFILE));
-    }
-    batch->daemon->statsd_batches--;
-    uv_freeaddrinfo(found);
-    buffer_deinit(&batch->lines);
-    free(batch);
+    log_write(LOG_WARN, "agent", "cannot send metrics to statsd: error=\"%s\"", problem);
+    buffer_deinit(&statsd->lines);
 }
 
-static void statsd_send(struct daemon *daemon, const char *address, const char *tags)
+/* Sends the lines over UDP. As is usual with statsd, packets that cannot be sent are dropped. */
+static void statsd_on_resolved(void *context, int status, const struct resolve_result *result)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_DGRAM};
-    struct statsd_batch *batch = address[0] == '\0' ? NULL : calloc(1, sizeof(*batch));
-    char name[CONFIG_HOST_BYTES_MAX + 1], service[8];
-    uint16_t port;
-    int rc = UV_EINVAL;
+    struct daemon_statsd *statsd = context;
 
-    if (batch == NULL) {
+    statsd->lookup = NULL;
+    if (status != 0) {
+        statsd_drop(statsd, resolve_strerror(status));
         return;
     }
-    batch->daemon = daemon;
-    batch->resolve.data = batch;
-    daemon->statsd_batches++;
-    metrics_put_statsd(daemon->metrics, tags, &batch->lines);
-    if (address_parse(address, STATSD_PORT, name, sizeof(name), &port)) {
-        (void)snprintf(service, sizeof(service), "%u", port);
-        rc = uv_getaddrinfo(daemon->loop, &batch->resolve, statsd_on_resolved, name, service,
-                            &hints);
+    /* The first address is an IPv4 address if there is one, which Go also prefers. If localhost
+     * meant ::1 and statsd listened only on IPv4, the packets would be lost without an error. */
+    const union resolve_address *to = &result->addresses[0];
+    const int fd = socket(to->any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    struct slice rest = buffer_slice(&statsd->lines);
+    const char *end;
+
+    if (fd < 0) {
+        statsd_drop(statsd, uv_strerror(uv_translate_sys_error(errno)));
+        return;
     }
-    if (rc != 0) {
-        statsd_on_resolved(&batch->resolve, rc, NULL);
+    while ((end = memrchr(rest.data, '\n',
+                          rest.size < STATSD_PACKET_BYTES ? rest.size : STATSD_PACKET_BYTES)) !=
+           NULL) {
+        const size_t size = (size_t)(end + 1 - rest.data);
+
+        (void)sendto(fd, rest.data, size, 0, &to->any, resolve_address_size(to));
+        rest = slice_from(end + 1, rest.size - size);
+    }
+    (void)close(fd);
+    buffer_deinit(&statsd->lines);
+}
+
+/* Sends this interval's metrics to the receiver config.statsd_addresses[index]. Drops them if the
+ * previous interval's are still waiting for the receiver's name to be resolved. */
+static void statsd_send(struct daemon *daemon, size_t index, const char *tags)
+{
+    struct daemon_statsd *statsd = &daemon->statsd[index];
+    const char *address = daemon->config->statsd_addresses[index];
+    char name[CONFIG_HOST_BYTES_MAX + 1];
+    uint16_t port;
+
+    if (address[0] == '\0' || statsd->lookup != NULL) {
+        return;
+    }
+    if (!address_parse(address, STATSD_PORT, name, sizeof(name), &port)) {
+        statsd_drop(statsd, uv_strerror(UV_EINVAL));
+        return;
+    }
+    metrics_put_statsd(daemon->metrics, tags, &statsd->lines);
+    statsd->lookup = resolve_start(daemon->loop, name, port, statsd_on_resolved, statsd);
+    if (statsd->lookup == NULL) {
+        statsd_drop(statsd, uv_strerror(UV_ENOMEM));
     }
 }
 
@@ -167,11 +163,9 @@ static void statsd_feed(struct daemon *daemon)
                       json_string_value(json_array_get(config->statsd_tags, i)));
     }
     buffer_append_char(&tags, '\0');
-    /* Drop this interval's metrics if the previous interval's are still waiting for the statsd
-     * server's name to be resolved. */
-    if (!tags.failed && daemon->statsd_batches == 0) {
-        statsd_send(daemon, config->statsd_addresses[0], NULL);
-        statsd_send(daemon, config->statsd_addresses[1], tags.data);
+    if (!tags.failed) {
+        statsd_send(daemon, 0, NULL);
+        statsd_send(daemon, 1, tags.data);
     }
     buffer_deinit(&tags);
 }
@@ -193,4 +187,13 @@ void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms)
     metrics_turn(daemon->metrics, now_ms, (int64_t)time(NULL));
     v1_metrics_turned(&daemon->v1);
     statsd_feed(daemon);
+}
+
+void daemon_metrics_stop(struct daemon *daemon)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(daemon->statsd); i++) {
+        resolve_cancel(daemon->statsd[i].lookup);
+        daemon->statsd[i].lookup = NULL;
+        buffer_deinit(&daemon->statsd[i].lines);
+    }
 }

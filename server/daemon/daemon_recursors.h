@@ -2,7 +2,7 @@
 #define SERVER_DAEMON_DAEMON_RECURSORS_H
 
 /* Resolves the DNS recursors that are configured as host names. The names are resolved at startup
- * and at each reload, one at a time and on a worker thread. A failed lookup is retried until it
+ * and at each reload. A failed lookup is retried until it
  * succeeds. */
 
 #include <uv.h>
@@ -19,12 +19,11 @@ struct daemon_recursors *daemon_recursors_new(uv_loop_t *loop);
  * usable during the new lookup. These address strings belong to `recursors` and are valid until the
  * next call. Call this function before starting or reloading DNS with `config`. */
 void daemon_recursors_take(struct daemon_recursors *recursors, struct dns_config *config);
-/* Starts the next lookup that is due, and later passes its result to `dns`. `dns` must use the
+/* Starts the lookups that are due, and later passes their results to `dns`. `dns` must use the
  * configuration from the last daemon_recursors_take, and must stay valid until
  * daemon_recursors_free. Call this function periodically. */
 void daemon_recursors_tick(struct daemon_recursors *recursors, struct dns_server *dns);
-/* Frees the resolver. If a lookup is in progress, its result is discarded and the memory is freed
- * when it ends. Accepts NULL. */
+/* Cancels the lookups in progress and frees the resolver. Accepts NULL. */
 void daemon_recursors_free(struct daemon_recursors *recursors);
 
 #endif

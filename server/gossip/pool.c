@@ -12,9 +12,11 @@
 #include "server/base/random.h"
 #include "server/net/address.h"
 #include "server/net/link.h"
+#include "server/net/resolve.h"
 #include "server/net/stream.h"
 
 #define LOG_MODULE "agent.gossip"
+#define SHUTTING_DOWN "this agent is shutting down"
 
 enum { READ_BYTES = 16 * 1024, BACKLOG = 511, MS_US = 1000 };
 
@@ -38,16 +40,15 @@ struct exchange {
 
 /* An attempt to join. It resolves a host name and then contacts each of its addresses. */
 struct join {
+    LIST_ENTRY(join) entry; /* in pool->resolving, until the lookup has ended */
     struct pool *pool;
-    uv_getaddrinfo_t resolve;
+    struct resolve *lookup;
     char address[256];
     size_t waiting; /* number of exchanges in progress */
     /* Do not log it if this attempt fails. Set for an address that an earlier run saved, which may
      * be long obsolete. */
     bool quiet;
     bool only_peeks; /* set by pool_peek */
-    /* For a configured host name, the position of the address after it. Otherwise 0. */
-    size_t next;
     bool joined;
     struct errmsg failure;
     /* Receives the result of a join requested with pool_join(). NULL for the pool's automatic
@@ -81,14 +82,14 @@ struct pool {
     /* Source address of outgoing TCP connections. It has the same IP address that the UDP socket is
      * bound to. */
     struct sockaddr_storage source;
-    size_t handles; /* number of open handles and pending name lookups */
+    size_t handles; /* number of open handles */
     bool closing;
     bool sleeps_alone;
     LIST_HEAD(exchanges, exchange) exchanges;
     size_t exchange_count;
     size_t exchange_bytes;
     struct addresses join;
-    bool resolving; /* A host name in `join` is being looked up. */
+    LIST_HEAD(joins, join) resolving; /* attempts that wait for a lookup */
     struct addresses known;
     size_t known_next;
     uint32_t join_interval_ms;
@@ -478,6 +479,14 @@ static void join_finish(struct join *join)
     free(join);
 }
 
+/* Ends an attempt that has not contacted any address. */
+static void join_abandon(struct join *join, const char *failure)
+{
+    join->quiet = true;
+    (void)errmsg_set(&join->failure, 0, "%s", failure);
+    join_finish(join);
+}
+
 /* Returns whether a live member has this address, in which case there is no need to join through
  * it. This member's own address counts too, because the configured list often includes it. Other
  * members count only after a join has succeeded. Before that, we may know a member from an incoming
@@ -498,20 +507,20 @@ static bool pool_has_address(const struct pool *pool, const struct gossip_addres
     return false;
 }
 
-/* Contacts the addresses in `found`. If there are none, `status` says why. */
-static void join_contact(struct join *join, int status, const struct addrinfo *found)
+/* Contacts each address of the host. */
+static void join_on_resolved(void *context, int status, const struct resolve_result *result)
 {
+    struct join *join = context;
     const struct pool *pool = join->pool;
-    size_t count = 0;
 
+    LIST_REMOVE(join, entry);
     /* Count this function as a pending exchange, so that an exchange that fails at once cannot free
      * the join during the loop below. */
     join->waiting = 1;
     (void)errmsg_set(&join->failure, 0, "%s",
-                     status < 0 ? uv_strerror(status) : "too many connections");
-    for (const struct addrinfo *at = found;
-         at != NULL && count < POOL_ADDRESSES_MAX && !pool->closing; at = at->ai_next, count++) {
-        const struct gossip_address address = address_from_socket(at->ai_addr);
+                     status < 0 ? resolve_strerror(status) : "too many connections");
+    for (size_t i = 0; i < result->count && !pool->closing; i++) {
+        const struct gossip_address address = address_from_socket(&result->addresses[i].any);
 
         if (pool_has_address(pool, &address)) {
             join->joined = true;
@@ -524,30 +533,10 @@ static void join_contact(struct join *join, int status, const struct addrinfo *f
     join_finish(join);
 }
 
-static void pool_join_names(struct pool *pool, size_t first);
-
-static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addrinfo *found)
-{
-    struct join *join = resolve->data;
-    struct pool *pool = join->pool;
-    const size_t next = join->next;
-
-    join_contact(join, status, found);
-    uv_freeaddrinfo(found);
-    if (next > 0) {
-        pool->resolving = false;
-        pool_join_names(pool, next);
-    }
-    pool_release(pool);
-}
-
 static void join_start(struct pool *pool, const char *address, const struct join *how)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
     struct join *join = calloc(1, sizeof(*join));
     char host[sizeof(join->address)];
-    struct sockaddr_storage numeric;
-    char port_text[8];
     uint16_t port;
 
     if (join == NULL || !address_parse(address, gossip_self(pool->gossip)->address.port, host,
@@ -560,46 +549,30 @@ static void join_start(struct pool *pool, const char *address, const struct join
     }
     *join = *how;
     join->pool = pool;
-    join->resolve.data = join;
     (void)snprintf(join->address, sizeof(join->address), "%s", address);
-    /* A numeric address must not wait for a resolver thread. A requested join takes that way
-     * nevertheless, because its caller expects the result in a later loop iteration. */
-    if (how->done == NULL && stream_address(host, port, &numeric) == 0) {
-        join_contact(join, 0, &(struct addrinfo){.ai_addr = (struct sockaddr *)&numeric});
+    if (pool->closing) {
+        join_abandon(join, SHUTTING_DOWN);
         return;
     }
-    (void)snprintf(port_text, sizeof(port_text), "%u", port);
-    const int rc =
-        uv_getaddrinfo(pool->loop, &join->resolve, join_on_resolved, host, port_text, &hints);
-    if (rc < 0) {
-        (void)errmsg_set(&join->failure, 0, "%s", uv_strerror(rc));
-        join_finish(join);
+    join->lookup = resolve_start(pool->loop, host, port, join_on_resolved, join);
+    if (join->lookup == NULL) {
+        join_abandon(join, uv_strerror(UV_ENOMEM));
         return;
     }
-    pool->resolving |= how->next > 0;
-    pool->handles++;
+    LIST_INSERT_HEAD(&pool->resolving, join, entry);
 }
 
-static bool address_is_name(const char *address)
+/* Starts an automatic attempt, unless an earlier one still waits for the lookup of this address.
+ * Attempts would otherwise pile up while a name server does not respond. */
+static void join_retry(struct pool *pool, const char *address, bool quiet)
 {
-    struct sockaddr_storage numeric;
-    char host[256];
-    uint16_t port;
-
-    return address_parse(address, 1, host, sizeof(host), &port) &&
-           stream_address(host, port, &numeric) != 0;
-}
-
-/* Joins the configured host names from position `first` on, one lookup after the other. libuv has
- * only two threads for the lookups of the whole process. If a name server does not respond, as in a
- * WAN outage, parallel retries would keep health checks and the other pool waiting indefinitely. */
-static void pool_join_names(struct pool *pool, size_t first)
-{
-    for (size_t i = first; i < pool->join.count && !pool->resolving && !pool->closing; i++) {
-        if (address_is_name(pool->join.texts[i])) {
-            join_start(pool, pool->join.texts[i], &(struct join){.next = i + 1});
+    for (struct join *join = LIST_FIRST(&pool->resolving); join != NULL;
+         join = LIST_NEXT(join, entry)) {
+        if (join->done == NULL && strcmp(join->address, address) == 0) {
+            return;
         }
     }
+    join_start(pool, address, &(struct join){.quiet = quiet});
 }
 
 void pool_peek(struct pool *pool, const char *address,
@@ -654,14 +627,10 @@ static void pool_join_all(struct pool *pool, uint64_t now_us)
         return;
     }
     for (size_t i = 0; i < pool->join.count; i++) {
-        if (!address_is_name(pool->join.texts[i])) {
-            join_start(pool, pool->join.texts[i], &(struct join){.done = NULL});
-        }
+        join_retry(pool, pool->join.texts[i], false);
     }
-    pool_join_names(pool, 0);
     for (size_t i = 0; alone && i < POOL_KNOWN_ASKED && i < pool->known.count; i++) {
-        join_start(pool, pool->known.texts[pool->known_next++ % pool->known.count],
-                   &(struct join){.quiet = true});
+        join_retry(pool, pool->known.texts[pool->known_next++ % pool->known.count], true);
     }
     pool->join_us =
         now_us + (uint64_t)MS_US * (alone ? pool->join_alone_ms : pool->join_interval_ms);
@@ -901,7 +870,14 @@ void pool_free(struct pool *pool)
     }
     pool->closing = true;
     while (!LIST_EMPTY(&pool->exchanges)) {
-        exchange_end(LIST_FIRST(&pool->exchanges), "this agent is shutting down");
+        exchange_end(LIST_FIRST(&pool->exchanges), SHUTTING_DOWN);
+    }
+    while (!LIST_EMPTY(&pool->resolving)) {
+        struct join *join = LIST_FIRST(&pool->resolving);
+
+        LIST_REMOVE(join, entry);
+        resolve_cancel(join->lookup);
+        join_abandon(join, SHUTTING_DOWN);
     }
     if (pool->listener.context != NULL) {
         stream_listener_close(&pool->listener);

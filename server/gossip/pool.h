@@ -14,7 +14,6 @@ enum {
     POOL_EXCHANGES_MAX = 512, /* Maximum number of concurrent gossip TCP connections. */
     /* Maximum total size of partly received messages on all gossip connections. */
     POOL_EXCHANGE_BYTES_MAX = 64 * 1024 * 1024,
-    POOL_ADDRESSES_MAX = 64,  /* Maximum number of IP addresses tried for one host name. */
     POOL_JOIN_MS = 30 * 1000, /* default interval between attempts to join */
     /* initial interval between attempts to join while this node has not found another live
      * member */

@@ -14,6 +14,7 @@
 #include "server/net/hello.h"
 #include "server/net/port.h"
 #include "server/net/repair.h"
+#include "server/net/resolve.h"
 #include "server/net/stream.h"
 
 enum {
@@ -49,14 +50,14 @@ struct link {
     enum link_state state;
     bool freed;       /* link_free was called, so no more callbacks are made. */
     bool failing;     /* link_fail is running. */
-    int handles_open; /* Number of libuv handles, requests and streams that point to this link. */
+    int handles_open; /* Number of libuv handles and streams that point to this link. */
     uint32_t reconnect_ms;
     /* Counts connection attempts, so that each attempt uses the next IP address of the host
      * name. */
     unsigned tries;
     struct stream stream;
-    uv_timer_t timer; /* Handshake timeout or reconnect delay. */
-    uv_getaddrinfo_t resolve;
+    uv_timer_t timer;       /* Handshake timeout or reconnect delay. */
+    struct resolve *lookup; /* NULL unless the state is LINK_RESOLVING. */
     struct repair repair;
     struct link_identity peer;
     struct buffer in;
@@ -173,11 +174,7 @@ void link_free(struct link *link)
     link_unlist(link);
     repair_stop(&link->repair);
     stream_close(&link->stream);
-    if (link->state == LINK_RESOLVING) {
-        /* link_on_resolved runs and drops its reference whether or not the lookup could be
-         * cancelled. */
-        (void)uv_cancel((uv_req_t *)&link->resolve);
-    }
+    resolve_cancel(link->lookup);
     uv_close((uv_handle_t *)&link->timer, link_on_handle_closed);
 }
 
@@ -516,6 +513,8 @@ static void link_fail(struct link *link, const char *reason)
     }
     link->failing = true;
     link->state = LINK_IDLE;
+    resolve_cancel(link->lookup);
+    link->lookup = NULL;
     repair_stop(&link->repair);
     stream_close(&link->stream);
     buffer_clear(&link->out);
@@ -604,62 +603,30 @@ static void link_connect(struct link *link, const struct sockaddr *address)
     }
 }
 
-/* Picks the host name's next IP address in rotation. A name such as "localhost" can have several
- * addresses, and the peer may not listen on all of them. */
-static const struct addrinfo *link_choose_address(struct link *link, const struct addrinfo *found)
+static void link_on_resolved(void *context, int status, const struct resolve_result *result)
 {
-    const struct addrinfo *it = found;
-    unsigned count = 0;
+    struct link *link = link_from(context);
 
-    for (; it != NULL; it = it->ai_next) {
-        count++;
+    assert(link->state == LINK_RESOLVING);
+    link->lookup = NULL;
+    if (status < 0) {
+        link_fail(link, resolve_strerror(status));
+        return;
     }
-    it = found;
-    for (unsigned i = link->tries++ % count; i > 0; i--) {
-        it = it->ai_next;
-    }
-    return it;
-}
-
-static void link_on_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
-{
-    struct link *link = link_from(request->data);
-
-    if (!link->freed && link->state == LINK_RESOLVING) {
-        if (status < 0 || found == NULL) {
-            link_fail(link, status < 0 ? uv_strerror(status) : "the host name has no IP address");
-        } else {
-            link_connect(link, link_choose_address(link, found)->ai_addr);
-        }
-    }
-    uv_freeaddrinfo(found);
-    link_unref(link);
+    /* Use the addresses in rotation. A name such as "localhost" can have several, and the peer may
+     * not listen on all of them. */
+    link_connect(link, &result->addresses[link->tries++ % result->count].any);
 }
 
 static void link_try(struct link *link)
 {
-    struct sockaddr_storage address;
-    char port_text[8];
-    int rc;
-
     assert(link->listener == NULL);
     assert(link->state == LINK_IDLE);
-    if (stream_address(link->host_name, link->port, &address) == 0) {
-        link_connect(link, (const struct sockaddr *)&address);
-        return;
-    }
-    (void)snprintf(port_text, sizeof(port_text), "%u", link->port);
-    const struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM};
-
     link->state = LINK_RESOLVING;
-    link->resolve.data = link;
-    rc = uv_getaddrinfo(link->loop, &link->resolve, link_on_resolved, link->host_name, port_text,
-                        &hints);
-    if (rc < 0) {
-        link_fail(link, uv_strerror(rc));
-        return;
+    link->lookup = resolve_start(link->loop, link->host_name, link->port, link_on_resolved, link);
+    if (link->lookup == NULL) {
+        link_fail(link, uv_strerror(UV_ENOMEM));
     }
-    link->handles_open++;
 }
 
 int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,

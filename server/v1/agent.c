@@ -22,6 +22,7 @@
 #include "server/gossip/wan.h"
 #include "server/json/catalog_json.h"
 #include "server/json/record_json.h"
+#include "server/net/resolve.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
@@ -347,7 +348,7 @@ static void agent_join_refuse(struct http_request *request, const char *failure)
     const char *colon = address.size == 0 ? NULL : memchr(address.data, ':', address.size);
     const int host_size = (int)(colon == NULL ? address.size : (size_t)(colon - address.data));
 
-    if (strcmp(failure, uv_strerror(UV_EAI_NONAME)) == 0) {
+    if (strcmp(failure, resolve_strerror(UV_EAI_NONAME)) == 0) {
         http_reply_error(request, 500,
                          "1 error occurred:\n\t* Failed to resolve %.*s: lookup %.*s: no such "
                          "host\n\n",
@@ -403,7 +404,7 @@ static void agent_join(struct http_request *request)
         return;
     }
     if (request->rest.size == 0 || request->rest.size >= sizeof(address)) {
-        agent_join_refuse(request, uv_strerror(UV_EAI_NONAME));
+        agent_join_refuse(request, resolve_strerror(UV_EAI_NONAME));
         return;
     }
     memcpy(address, request->rest.data, request->rest.size);

@@ -16,6 +16,7 @@
 #include <sys/timerfd.h>
 
 #include "kv/util/buffer.h"
+#include "server/net/resolve.h"
 #include "server/net/tcp.h"
 #include "tests/sim/site/site_os.h"
 
@@ -218,6 +219,17 @@ int net_bind(int fd, const struct sockaddr_in *address)
 struct sockaddr_in net_name(int fd, bool peer)
 {
     return peer ? file_of(fd)->remote : file_of(fd)->local;
+}
+
+/* The simulated network has no host names. A name is replaced by an invalid one that no line of
+ * /etc/hosts can match, so that its lookup fails without a query to this machine's name servers. */
+WRAP(struct resolve *, resolve_start,
+     (uv_loop_t * loop, const char *host, uint16_t port, resolve_callback *done, void *context))
+{
+    struct in_addr ip;
+
+    return REAL(resolve_start)(loop, inet_pton(AF_INET, host, &ip) == 1 ? host : "", port, done,
+                               context);
 }
 
 /* --- TCP --- */

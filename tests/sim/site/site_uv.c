@@ -4,7 +4,6 @@
  * check and close. Each process has one loop. */
 
 #include <assert.h>
-#include <netdb.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -502,28 +501,6 @@ int uv_queue_work(uv_loop_t *loop, uv_work_t *req, uv_work_cb work_cb,
     return 0;
 }
 
-int uv_cancel(uv_req_t *req)
-{
-    (void)req;
-    return UV_EBUSY; /* Simulated work starts at once, so it is always too late to cancel it. */
-}
-
-int uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *req, uv_getaddrinfo_cb getaddrinfo_cb,
-                   const char *node, const char *service, const struct addrinfo *hints)
-{
-    const struct addrinfo numeric = {.ai_flags = AI_NUMERICHOST | AI_NUMERICSERV,
-                                     .ai_family = AF_INET,
-                                     .ai_socktype = hints->ai_socktype};
-
-    request_begin(req, UV_GETADDRINFO);
-    req->loop = loop;
-    req->cb = getaddrinfo_cb;
-    req->addrinfo = NULL;
-    request_complete(req,
-                     getaddrinfo(node, service, &numeric, &req->addrinfo) == 0 ? 0 : UV_EAI_NONAME);
-    return 0;
-}
-
 static int fs_complete(uv_loop_t *loop, uv_fs_t *request, ssize_t result, uv_fs_cb callback)
 {
     request_begin(request, UV_FS);
@@ -612,7 +589,6 @@ static void request_call(void *request, int status)
     uv_connect_t *connect = request;
     uv_write_t *write = request;
     uv_work_t *work = request;
-    uv_getaddrinfo_t *lookup = request;
     uv_fs_t *fs = request;
 
     switch (((uv_req_t *)request)->type) {
@@ -624,9 +600,6 @@ static void request_call(void *request, int status)
         break;
     case UV_WORK:
         work->after_work_cb(work, status);
-        break;
-    case UV_GETADDRINFO:
-        lookup->cb(lookup, status, lookup->addrinfo);
         break;
     default:
         fs->cb(fs);

@@ -60,5 +60,5 @@ int main(int argc, char **argv)
     main_open_standard_streams();
     main_hide_secrets(argc, argv);
     cli_fork_if_init();
-    return cli_run(argc, argv);
+    return cli_run(cli_commands, argc, argv);
 }

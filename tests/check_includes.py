@@ -45,35 +45,47 @@ MODULES = (
     ("server/forward", "upstream.h router.h blocking_query.h", BASE + " server/net server/consul/bridge"),
     ("server/check", "probe.h script.h", BASE + " server/net"),
     ("server/replica", "replica.h", BASE + " raft session server/net server/state server/snapshot server/gossip"),
-    ("server/reconcile", "reconcile.h reconcile_rules.h", BASE + " server/state server/gossip server/replica"),
+    ("server/reconcile", "reconcile.h reconcile_rules.h coordinate_batch.h", BASE + " server/state server/gossip server/replica"),
     ("server/consul/subscribe", "subscribe.h", BASE + " server/net server/state server/forward server/replica"),
     ("server/agent", "agent.h", BASE + " server/net server/state server/json server/config server/check"),
     ("server/http", "http.h", BASE + " server/net server/state server/snapshot server/forward server/replica"),
     ("server/acl_replication", "acl_fetch.h acl_lookup.h acl_replicator.h",
      BASE + " server/state server/config/config.h server/json/acl_json.h server/forward server/replica"),
     ("server/query", "query.h query_dns.h query_fetch.h",
-     BASE + " dns/dns.h server/state server/regex server/config server/json/query_json.h server/forward server/replica server/http"
+     BASE + " dns/dns.h server/state server/regex server/config server/json/query_json.h server/forward server/replica server/net/http_writer.h"
      " server/acl_replication/acl_lookup.h"),
     ("server/mirror", "mirror.h mirror_queue.h dns_feed.h remote_dns.h",
      BASE + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h server/forward server/query/query_fetch.h"),
     ("server/sync", "*",
-     BASE + " server/state server/config/config.h server/forward server/replica server/agent server/http"
+     BASE + " server/state server/config/config.h server/forward server/replica server/agent server/net/http_writer.h"
      " server/acl_replication/acl_lookup.h"),
     ("server/consul/snapshot", "consul_state.h", BASE + " server/snapshot/archive.h server/json server/consul/records server/query/query.h"),
-    ("server/consul/rpc", "rpc.h", BASE + " server/net server/consul/records server/http"),
+    ("server/consul/migrate", "admission.h server_takeover.h takeover_settings.h",
+     BASE + " session server/net/port.h server/state server/config/config.h server/gossip server/replica server/http"),
+    ("server/consul/rpc", "rpc.h rpc_port.h",
+     BASE + " server/net server/config/config.h server/consul/records server/replica server/http server/consul/migrate/server_takeover.h"),
+    ("server/federation", "wan_routes.h", "server/base server/gossip/wan.h server/forward/router.h server/consul/migrate/admission.h"),
+    ("server/acl", "server_acl.h", "kv dns/dns.h server/base server/replica server/acl_replication/acl_replicator.h"),
+    ("server/auto_encrypt", "*", "kv server/base server/net server/pki server/state server/config/config.h server/gossip server/replica"),
+    ("server/report", "*",
+     "raft/raft.h session server/base server/state server/explain server/config/config.h server/json/record_json.h server/gossip"
+     " server/forward/upstream.h server/replica"),
     ("server/v1", "v1.h acl_secondary.h",
      BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
-     " server/gossip/core server/gossip server/forward server/replica server/agent server/http server/acl_replication server/query"
-     " server/consul/snapshot"),
+     " server/gossip/core server/gossip server/forward server/replica server/reconcile/coordinate_batch.h server/agent server/http"
+     " server/acl_replication server/query server/consul/snapshot server/consul/migrate/takeover_settings.h"),
     ("server/daemon", "daemon.h daemon_dns.h",
-     BASE + " dns/dns.h server/net server/state server/config server/gossip server/agent server/http server/mirror/dns_feed.h server/v1"),
+     BASE + " dns/dns.h server/net server/state server/regex server/config server/gossip server/agent server/http server/mirror/dns_feed.h"
+     " server/consul/migrate/admission.h server/auto_encrypt/client_certificate.h server/v1"),
     ("server/role", "role.h",
-     BASE + " raft session dns/dns.h server/net server/pki server/state server/explain server/snapshot server/config server/gossip server/forward server/mirror"
-     " server/replica server/reconcile server/consul/subscribe server/agent server/http server/consul/rpc server/v1 server/daemon"
-     " server/json/record_json.h server/acl_replication server/query/query_dns.h server/sync"),
+     BASE + " server/net/port.h server/config server/gossip server/forward server/replica server/reconcile server/consul/subscribe"
+     " server/query/query_dns.h server/mirror server/sync server/consul/migrate server/consul/rpc server/federation server/acl"
+     " server/auto_encrypt server/report server/v1 server/daemon"),
+    ("server/cli/core", "cli_call.h cli_client.h", "kv/util server/base server/net"),
+    ("server/cli/migrate", "cli_migrate.h", "kv/util server/base server/net server/cli/core"),
     ("server/cli", "cli.h",
-     BASE + " raft session server/net server/pki server/regex server/snapshot server/config server/check server/agent server/consul/snapshot/consul_state.h server/json"
-     " server/role"),
+     BASE + " raft session server/net server/pki server/regex server/snapshot server/config server/json server/check server/agent"
+     " server/consul/snapshot server/role server/cli/core server/cli/migrate"),
     ("server", "", "kv/util server/cli"),
 )
 PUBLIC = {name: public.split() for name, public, _ in MODULES}
@@ -85,7 +97,7 @@ LIBRARIES = {
     "uv.h": ("server/",),
     "llhttp.h": ("server/net/http_parser.",),
     "nghttp2/nghttp2.h": ("server/net/",),
-    "openssl/ssl.h": ("server/net/",),
+    "openssl/ssl.h": ("server/net/", "server/cli/migrate/"),
     "jansson.h": ("server/",),
     "msgpack.h": ("server/base/",),
     "ares.h": ("server/net/resolve.c",),

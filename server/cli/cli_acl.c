@@ -4,7 +4,8 @@
 #include <string.h>
 
 #include "server/base/json.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/cli.h"
+#include "server/cli/core/cli_client.h"
 
 static const struct acl_noun {
     const char *one, *many, *title;

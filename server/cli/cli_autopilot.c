@@ -10,7 +10,7 @@
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 
 enum autopilot_kind { AUTOPILOT_BOOL, AUTOPILOT_NUMBER, AUTOPILOT_DURATION, AUTOPILOT_TEXT };
 /* The configuration fields in display order, with the flags that set them. */

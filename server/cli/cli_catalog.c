@@ -6,7 +6,7 @@
 
 #include "server/base/json.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 
 enum {
     CATALOG_SHORT_ID_BYTES = 8,

@@ -1,6 +1,7 @@
 /* The tables of commands, with their options and help texts. The usage lines match Consul's. */
 
 #include "server/cli/cli.h"
+#include "server/cli/migrate/cli_migrate.h"
 
 #define CLI_END {0}
 

@@ -11,8 +11,9 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 
 #define SECOND_NS INT64_C(1000000000)
 

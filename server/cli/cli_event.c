@@ -6,7 +6,7 @@
 #include <strings.h>
 
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 #include "server/regex/regex.h"
 
 /* --- event --- */

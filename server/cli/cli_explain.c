@@ -8,7 +8,7 @@
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 
 enum { EXPLAIN_COLUMNS = 100, EXPLAIN_INDENT = 12 };
 

@@ -7,7 +7,7 @@
 #include "server/base/json.h"
 #include "server/base/random.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 
 enum {
     KEYGEN_BYTES = 32,

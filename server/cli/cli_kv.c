@@ -9,7 +9,7 @@
 
 #include "server/base/json.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 #include "server/net/http_writer.h"
 
 /* maximum size of the data that a command reads from a file or stdin */

@@ -19,7 +19,7 @@
 #include "server/base/wall.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 
 enum {
     LOCK_TTL_S = 15,

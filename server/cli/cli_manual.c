@@ -5,7 +5,7 @@
 
 #include "server/base/version.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 
 enum { MANUAL_DEPTH_MAX = 4 }; /* maximum nesting depth of subcommands */
 

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 #include "server/regex/regex.h"
 
 /* --- members --- */

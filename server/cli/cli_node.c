@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 #include "server/net/reload_socket.h"
 
 /* inactivity timeout of `monitor`; long, because an agent's log may be quiet for days */

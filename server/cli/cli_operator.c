@@ -8,7 +8,7 @@
 
 #include "raft/wal_inspect.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 #include "server/snapshot/inspect.h"
 
 enum {

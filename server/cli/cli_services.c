@@ -7,7 +7,7 @@
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 #include "server/config/config.h"
 #include "server/net/address.h"
 

@@ -11,8 +11,8 @@
 #include <unistd.h>
 
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
 #include "server/cli/cli_inspect.h"
+#include "server/cli/core/cli_client.h"
 #include "server/consul/snapshot/consul_state.h"
 #include "server/snapshot/archive.h"
 

@@ -14,7 +14,7 @@
 #include "server/check/probe.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 #include "server/config/config.h"
 
 enum {

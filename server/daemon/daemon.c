@@ -154,13 +154,6 @@ static void daemon_on_alone(void *context)
     uv_stop(daemon->loop);
 }
 
-static void daemon_on_gossip(void *context, const struct gossip_event *event)
-{
-    struct daemon *daemon = context;
-
-    v1_hear(&daemon->v1, event);
-}
-
 struct gossip_timing daemon_gossip_timing(const struct config_gossip *settings)
 {
     return (struct gossip_timing){.probe_interval_ms = settings->probe_interval_ms,
@@ -198,6 +191,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .send_plain = !config->encrypt_verify_outgoing,
         .allowed = (const char *const *)config->serf_lan_allowed,
         .allowed_count = config->serf_lan_allowed_count,
+        .policy = admission_start(&daemon->admission, daemon->loop),
         .on_change = daemon_on_member,
         .on_event = daemon_on_gossip,
         .on_back = daemon_on_back,
@@ -221,6 +215,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
 
 void daemon_stop_membership(struct daemon *daemon)
 {
+    admission_stop(&daemon->admission);
     membership_free(daemon->membership);
     daemon->membership = NULL;
 }

@@ -12,8 +12,10 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/uuid.h"
 #include "server/agent/agent.h"
+#include "server/auto_encrypt/client_certificate.h"
 #include "server/base/metrics.h"
 #include "server/config/config.h"
+#include "server/consul/migrate/admission.h"
 #include "server/gossip/events.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
@@ -53,7 +55,7 @@ struct daemon_role {
      * last `period_ms`. Returns true if it has recorded that. It is then not called for that peer
      * for JOURNAL_LOSS_REPEAT_MS. May be NULL. */
     bool (*on_loss)(void *context, const char *ip, double ratio, uint64_t period_ms);
-    /* Writes this node's network coordinate (v1_own_coordinate) to the catalog. A failure is
+    /* Writes this node's network coordinate (coordinate_of_self) to the catalog. A failure is
      * ignored, because a later update replaces the coordinate anyway. */
     void (*tell_coordinate)(void *context);
 };
@@ -114,6 +116,7 @@ struct daemon {
     uint64_t open_files_before;
     struct metrics *metrics;
     struct membership *membership;
+    struct admission admission; /* how gossip treats Consul servers */
     struct agent *agent;
     struct events *events;
     struct monitor *monitor; /* streams the log to HTTP clients */
@@ -156,18 +159,16 @@ void daemon_drain(struct daemon *daemon);
  * error, keeps the previous configuration, and returns -1 with `err` set. */
 int daemon_reload(struct daemon *daemon, struct errmsg *err);
 
+/* Announces through gossip that this server has become the leader. It cannot fail. */
+void daemon_announce_leader(struct daemon *daemon);
+
 /* Makes the TLS listeners accept client certificates that the CAs in the PEM text `cas` have
  * signed. Such a certificate never counts as a server's. Copies `cas`. Returns false if memory runs
  * out. */
 bool daemon_trust_agents(struct daemon *daemon, struct slice cas);
-/* A server's reply to a client agent's request for a certificate. The slices are PEM text. */
-struct daemon_issued {
-    struct slice certificate, key, server_cas, agent_cas;
-    bool verify_server_hostname;
-};
 /* Uses the issued certificate for new connections on every port that has no cert_file. Copies
  * `issued`. Returns 0, or -1 with `err` set if the certificate cannot be used. */
-int daemon_use_issued(struct daemon *daemon, const struct daemon_issued *issued,
+int daemon_use_issued(struct daemon *daemon, const struct issued_certificate *issued,
                       struct errmsg *err);
 
 /* --- components, in the order in which a role starts them --- */

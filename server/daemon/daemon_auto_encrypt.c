@@ -43,7 +43,8 @@ bool daemon_trust_agents(struct daemon *daemon, struct slice cas)
            daemon_auto_encrypt_apply(daemon, &err) == 0;
 }
 
-int daemon_use_issued(struct daemon *daemon, const struct daemon_issued *issued, struct errmsg *err)
+int daemon_use_issued(struct daemon *daemon, const struct issued_certificate *issued,
+                      struct errmsg *err)
 {
     struct daemon_auto_encrypt *kept = &daemon->auto_encrypt;
 

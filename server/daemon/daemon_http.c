@@ -48,7 +48,7 @@ int daemon_start_events(struct daemon *daemon, struct errmsg *err)
         .leave = http_on_leave,
         .read_metrics = http_on_read_metrics,
     };
-    daemon->events = v1_events_new(&daemon->v1);
+    daemon->events = daemon_events_new(daemon);
     daemon->v1.events = daemon->events;
     return daemon->events != NULL ? 0 : errmsg_set(err, -1, "out of memory");
 }

@@ -11,6 +11,20 @@
  * server. */
 void daemon_reload_http(struct daemon *daemon, const struct config *config);
 
+/* --- daemon_events.c --- */
+
+/* Creates the list of recent user events, which the caller frees with events_free. Event filters
+ * are matched against this node's name and local services, so `daemon` must outlive the list.
+ * Returns NULL when out of memory. */
+struct events *daemon_events_new(struct daemon *daemon);
+/* Handles a gossip event. This is the callback for membership_options.on_event. `event` is borrowed
+ * for the call.
+ * - A user event is added to the event list.
+ * - A new-leader event makes the agent resync with the catalog.
+ * - A change of the keys is passed to the WAN pool.
+ * - A query response goes to the keyring request that is waiting for it. */
+void daemon_on_gossip(void *context, const struct gossip_event *event);
+
 /* --- daemon_metrics.c --- */
 
 int daemon_metrics_start(struct daemon *daemon, struct errmsg *err);

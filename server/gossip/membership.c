@@ -17,7 +17,6 @@
 #include "server/gossip/member_index.h"
 #include "server/gossip/pool.h"
 #include "server/gossip/serf_dir.h"
-#include "server/gossip/wary_join.h"
 #include "server/net/hello.h"
 
 #define LOG_MODULE "agent.server.membership"
@@ -54,7 +53,7 @@ struct membership {
     bool synced;
     uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
     struct membership_takeover takeover;
-    struct wary_joins wary_joins;
+    struct membership_policy policy;
     bool expels; /* Consul servers are being expelled. */
     struct {
         bool consul, proconsul;
@@ -317,41 +316,12 @@ static bool is_allowed(const struct membership *membership, const struct gossip_
     return allowed;
 }
 
-static bool phase_owns_data(struct slice phase)
+static struct membership_admission admission(const struct membership *membership)
 {
-    return slice_equal(phase, SLICE_LITERAL("switched")) ||
-           slice_equal(phase, SLICE_LITERAL("returning")) ||
-           slice_equal(phase, SLICE_LITERAL("established"));
-}
+    const struct membership_policy *policy = &membership->policy;
 
-bool member_owns_data(const struct member *member)
-{
-    return phase_owns_data(member_tag(member, MEMBER_TAG_TAKEOVER));
-}
-
-/* Returns the phase in which Proconsul owns the site's data, or an empty slice if it does not. */
-static struct slice owning_phase(const struct membership *membership)
-{
-    /* A server that knows the phase does not rely on the other servers' tags, which lag. */
-    if (membership->takeover.phase != NULL && !membership->takeover.defers) {
-        const struct slice phase = slice_from_text(membership->takeover.phase);
-
-        return phase_owns_data(phase) ? phase : SLICE_EMPTY;
-    }
-    for (size_t i = 0; i < membership_server_count(membership); i++) {
-        const struct member *server = membership_at(membership, i);
-        const struct slice phase = member_tag(server, MEMBER_TAG_TAKEOVER);
-
-        if (server->status == MEMBER_ALIVE && phase_owns_data(phase)) {
-            return phase;
-        }
-    }
-    return SLICE_EMPTY;
-}
-
-bool membership_expels(const struct membership *membership)
-{
-    return owning_phase(membership).size > 0;
+    return policy->admission == NULL ? (struct membership_admission){0}
+                                     : policy->admission(policy->context, membership);
 }
 
 int64_t membership_expelled_age_s(const struct membership *membership)
@@ -361,42 +331,34 @@ int64_t membership_expelled_age_s(const struct membership *membership)
     return at_us == 0 ? -1 : (int64_t)((pool_now_us() - at_us) / 1000000);
 }
 
-/* Returns whether the node is a Consul server although Proconsul owns the site's data. Consul's
- * agents would use that server, and see old data or none. */
 static bool is_outcast(void *context, const struct gossip_member *node)
 {
     return member_is_consul_server(&(struct member){.tags = node->meta}) &&
-           membership_expels(context);
+           admission(context).refuses_consul;
 }
 
 static bool on_peeked(void *context, bool requested)
 {
     struct membership *membership = context;
-    const bool foreign = membership->peeked.consul && !membership->peeked.proconsul;
+    const struct membership_policy *policy = &membership->policy;
+    const bool avoided = policy->on_peeked != NULL &&
+                         policy->on_peeked(policy->context, requested, membership->peeked.consul,
+                                           membership->peeked.proconsul);
 
-    membership->wary_joins.consul_ahead |= requested && membership->peeked.consul;
     membership->peeked.consul = membership->peeked.proconsul = false;
-    return foreign;
+    return avoided;
 }
 
-bool membership_nears_consul(const struct membership *membership)
+static void apply_admission(struct membership *membership)
 {
-    return !LIST_EMPTY(&membership->wary_joins.waiting);
-}
+    const struct membership_admission settings = admission(membership);
 
-static void follow_takeover(struct membership *membership)
-{
-    const struct slice phase = owning_phase(membership);
-    /* An expulsion cannot be undone, and the data may have been returned to Consul by now. */
-    const bool expels = phase.size > 0 && !slice_equal(phase, SLICE_LITERAL("returning"));
-
-    gossip_spare_outcasts(pool_gossip(membership->pool), phase.size > 0 && !expels);
-    pool_peek_before_join(membership->pool, phase.size > 0);
-    /* Only after a migration does an agent of this site have a reason to know a Consul server. */
-    gossip_admit_strays(pool_gossip(membership->pool),
-                        slice_equal(phase, SLICE_LITERAL("switched")));
-    if (expels != membership->expels) {
-        membership->expels = expels;
+    gossip_spare_outcasts(pool_gossip(membership->pool),
+                          settings.refuses_consul && !settings.expels_consul);
+    pool_peek_before_join(membership->pool, settings.refuses_consul);
+    gossip_admit_strays(pool_gossip(membership->pool), settings.admits_strays);
+    if (settings.expels_consul != membership->expels) {
+        membership->expels = settings.expels_consul;
         gossip_expel_outcasts(pool_gossip(membership->pool), pool_now_us());
         pool_wake(membership->pool);
     }
@@ -469,7 +431,7 @@ static void on_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(membership->loop);
     struct entry *entry;
 
-    follow_takeover(membership);
+    apply_admission(membership);
     while ((entry = TAILQ_FIRST(&membership->member_index.changes)) != NULL) {
         TAILQ_REMOVE(&membership->member_index.changes, entry, change);
         entry->changed = false;
@@ -580,15 +542,12 @@ void membership_takeover(struct membership *membership, const struct membership_
 {
     struct membership_takeover *own = &membership->takeover;
 
-    own->wary = takeover->wary;
     if (own->phase != takeover->phase || own->hidden != takeover->hidden ||
-        own->defers != takeover->defers || own->settings != takeover->settings) {
+        own->settings != takeover->settings) {
         *own = *takeover;
         self_tell(membership);
-        follow_takeover(membership);
     }
-    pool_screen_joins(membership->pool, takeover->screens);
-    wary_joins_resume(&membership->wary_joins, NULL);
+    apply_admission(membership);
 }
 
 void membership_bootstrapped(struct membership *membership)
@@ -763,7 +722,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->identity = options->self;
     membership->acls = options->acls;
     membership->takeover.hidden = options->hidden;
-    membership->wary_joins = (struct wary_joins){.loop = options->loop, .membership = membership};
+    membership->policy = options->policy;
     if (options->advertised_reconnect_s > 0) {
         (void)snprintf(membership->reconnect, sizeof(membership->reconnect), "%us",
                        options->advertised_reconnect_s);
@@ -806,7 +765,6 @@ void membership_free(struct membership *membership)
     if (membership == NULL) {
         return;
     }
-    wary_joins_resume(&membership->wary_joins, "the agent is shutting down");
     pool_free(membership->pool);
     serf_dir_free(membership->dir);
     member_index_deinit(&membership->member_index);
@@ -830,8 +788,8 @@ void membership_leave(struct membership *membership, void (*done)(void *context)
 void membership_join(struct membership *membership, const char *address,
                      void (*done)(void *context, const char *failure), void *context)
 {
-    if (membership->takeover.wary) {
-        wary_joins_start(&membership->wary_joins, address, done, context);
+    if (membership->policy.join != NULL) {
+        membership->policy.join(membership->policy.context, membership, address, done, context);
     } else {
         pool_join(membership->pool, address, done, context);
     }

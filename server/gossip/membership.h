@@ -77,9 +77,30 @@ bool member_tag_next(const struct member *member, size_t *position, struct gossi
 void member_describe(struct member *member, const struct gossip_member *said);
 /* Returns whether the member is a server that runs Consul itself. */
 bool member_is_consul_server(const struct member *member);
-/* Returns whether the member is a server that advertises that Proconsul, and not Consul, has the
- * data of its datacenter. */
-bool member_owns_data(const struct member *member);
+
+/* How this member treats Consul servers. */
+struct membership_admission {
+    /* Consul servers are outcasts (gossip_callbacks.is_outcast), so this member does not merge with
+     * a pool of Consul's. */
+    bool refuses_consul;
+    bool expels_consul; /* The outcasts in this member's own pool are expelled. */
+    bool admits_strays; /* See gossip_admit_strays. */
+};
+
+/* The decisions that depend on a migration from Consul. Set all callbacks or none. Without them,
+ * Consul servers are members like any other, and joins start at once. */
+struct membership_policy {
+    void *context;
+    /* Returns the current settings. It is called again whenever they are needed, because a message
+     * that changes them may also name a Consul server. It may only read the members. */
+    struct membership_admission (*admission)(void *context, const struct membership *membership);
+    /* Like pool_options.on_peeked. `consul` and `proconsul` say which kinds of server the other
+     * pool has. */
+    bool (*on_peeked)(void *context, bool requested, bool consul, bool proconsul);
+    /* Carries out membership_join(). */
+    void (*join)(void *context, struct membership *membership, const char *address,
+                 void (*done)(void *context, const char *failure), void *done_context);
+};
 
 /* Options for membership_new(). The strings are borrowed only for that call. `loop`, `context` and
  * `metrics` must outlive the membership. */
@@ -120,6 +141,7 @@ struct membership_options {
     /* Networks, such as "10.0.0.0/8", from which members are accepted. An empty list allows all. */
     const char *const *allowed;
     size_t allowed_count;
+    struct membership_policy policy;
     /* Called on the event loop when a member joins, is forgotten, or changes its status, name,
      * address or tags. */
     void (*on_change)(void *context, const struct member *member);
@@ -195,29 +217,18 @@ void membership_cluster_id(struct membership *membership, const struct uuid *id)
 void membership_wan_port(struct membership *membership, uint16_t port);
 /* What a server advertises about a migration from Consul. */
 struct membership_takeover {
-    /* The result of takeover_phase_name, or NULL if no phase has been reached. */
+    /* The value of MEMBER_TAG_TAKEOVER as a static string, or NULL for no tag. */
     const char *phase;
     /* The server advertises the role of a client, so that Consul's agents do not use it. */
     bool hidden;
-    /* `phase` is only this server's setting, so the other servers' tags say who owns the data. */
-    bool defers;
-    /* If membership_join() finds a Consul server, it waits until all servers are hidden. */
-    bool wary;
-    /* Automatic joins avoid a pool that has a Consul server and no Proconsul server. */
-    bool screens;
     uint64_t settings; /* a hash of the settings that all servers must share, or 0 */
 };
-/* Copies `takeover`, and advertises it if it has changed. A server calls this periodically. */
+/* Copies `takeover`, and advertises it if it has changed. Also applies the current result of
+ * membership_policy.admission. A server calls this periodically. */
 void membership_takeover(struct membership *membership, const struct membership_takeover *takeover);
-/* Returns whether Proconsul owns the site's data, according to this server's own phase or else to
- * any live server's. This member then refuses to merge with a pool of Consul's. It also expels
- * Consul servers from its own pool, except in the phase "returning". */
-bool membership_expels(const struct membership *membership);
 /* Returns the seconds since a Consul server was last expelled, or -1 if none is known to have been.
  */
 int64_t membership_expelled_age_s(const struct membership *membership);
-/* Returns whether a join waits for the servers to hide (membership_takeover.wary). */
-bool membership_nears_consul(const struct membership *membership);
 /* Records that this server has Raft state, and stops advertising bootstrap_expect. */
 void membership_bootstrapped(struct membership *membership);
 

@@ -6,7 +6,7 @@
 
 #include "kv/catalog/primary.h"
 #include "server/forward/router.h"
-#include "server/http/http.h"
+#include "server/net/http_writer.h"
 #include "server/query/query.h"
 #include "server/replica/replica.h"
 #include "server/state/command.h"

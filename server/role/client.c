@@ -3,21 +3,17 @@
 
 #include "server/role/role.h"
 
-#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "server/base/duration.h"
+#include "server/auto_encrypt/client_certificate.h"
 #include "server/daemon/daemon.h"
 #include "server/forward/upstream.h"
-#include "server/json/record_json.h"
-#include "server/role/client_certificate.h"
+#include "server/reconcile/coordinate_batch.h"
+#include "server/report/client_report.h"
 #include "server/role/client_dns.h"
 #include "server/sync/client_catalog.h"
 #include "server/sync/client_ties.h"
-
-/* A gap this long between the one-second ticks means that the process was paused. */
-enum { CLIENT_PAUSE_MS = 3000 };
 
 struct client {
     struct daemon daemon;
@@ -26,13 +22,7 @@ struct client {
     struct client_ties ties;
     struct client_certificate certificate;
     struct client_dns *dns; /* NULL if DNS is off */
-    /* The pending request that sends this node's coordinate or an event for the journal to a
-     * server, or NULL. Only one such request runs at a time. */
-    struct upstream_call *telling;
-    /* If this process was paused and has not reported that to the servers yet: how long the pause
-     * lasted, and when it ended. paused_ms is 0 if there is nothing to report. */
-    uint64_t paused_ms, woken_ms;
-    bool restart_noted; /* This agent has reported its restart to a server and got a response. */
+    struct client_report report;
 };
 
 /* Called when the gossip members change. Passes the servers that gossip considers alive or leaving
@@ -90,6 +80,14 @@ static void client_refresh(void *context)
     client_ties_refresh(&client->ties);
 }
 
+static int client_install_certificate(void *context, const struct issued_certificate *issued,
+                                      struct errmsg *err)
+{
+    struct client *client = context;
+
+    return daemon_use_issued(&client->daemon, issued, err);
+}
+
 /* Called when auto_encrypt has installed a certificate. If the servers refused the previous one,
  * the agent need not wait for its next attempt. An open connection is not disturbed. */
 static void client_on_certificate(void *context)
@@ -125,7 +123,16 @@ static int client_start(void *context, struct errmsg *err)
         daemon_start_events(daemon, err) != 0 || daemon_start_membership(daemon, NULL, err) != 0) {
         return -1;
     }
-    client_certificate_start(&client->certificate, daemon, client_on_certificate, client);
+    client->report = (struct client_report){
+        .upstream = client->upstream, .acl = &config->acl, .restarted = daemon->restarted};
+    client_certificate_start(&client->certificate, &(struct client_certificate_options){
+                                                       .loop = daemon->loop,
+                                                       .config = config,
+                                                       .trust = &daemon->trust,
+                                                       .membership = daemon->membership,
+                                                       .context = client,
+                                                       .install = client_install_certificate,
+                                                       .on_issued = client_on_certificate});
     client_on_member(client, NULL);
     daemon->v1.server_name = client_server_name;
     client_catalog_init(&client->catalog, daemon->loop, client->upstream, &config->acl);
@@ -159,10 +166,7 @@ static void client_stop(void *context)
     client->dns = NULL;
     daemon_stop_membership(daemon);
     daemon_stop_http(daemon);
-    if (client->telling != NULL) {
-        upstream_cancel(client->telling);
-        client->telling = NULL;
-    }
+    client_report_cancel(&client->report);
     upstream_free(client->upstream);
     client->upstream = NULL;
 }
@@ -174,42 +178,6 @@ static void client_on_left(void *context)
     daemon_drain(&client->daemon);
 }
 
-static void client_on_noted(void *context, const struct upstream_answer *answer)
-{
-    struct client *client = context;
-
-    client->telling = NULL;
-    if (answer->status != 0) {
-        client->paused_ms = 0;
-    }
-}
-
-static void client_on_restart_noted(void *context, const struct upstream_answer *answer)
-{
-    struct client *client = context;
-
-    client->telling = NULL;
-    /* A refusal counts as done, because repeating the request would not help. */
-    client->restart_noted = answer->status != 0;
-}
-
-/* Sends a PUT to the path `target`, which makes a server record an event of this agent in the
- * journal (the cluster's event history). Does nothing if no server is connected, or if another such
- * request or a coordinate update is in progress. */
-static void client_note(struct client *client, const char *target,
-                        void (*done)(void *context, const struct upstream_answer *answer))
-{
-    const struct upstream_request request = {
-        .method = "PUT",
-        .target = slice_from_text(target),
-        .token = acl_secret_for(&client->daemon.config->acl, ACL_USE_AGENT),
-        .body = SLICE_EMPTY};
-
-    if (client->telling == NULL && upstream_server_name(client->upstream) != NULL) {
-        client->telling = upstream_call(client->upstream, &request, done, client);
-    }
-}
-
 static void client_end(void *context)
 {
     struct client *client = context;
@@ -218,9 +186,7 @@ static void client_end(void *context)
         agent_retire(client->daemon.agent);
         membership_leave(client->daemon.membership, client_on_left, client);
     } else {
-        /* Report to the journal that this agent is stopping. Shutdown does not wait for the
-         * response. */
-        client_note(client, "/v1/internal/note", client_on_noted);
+        client_report_stopping(&client->report);
         daemon_drain(&client->daemon);
     }
 }
@@ -248,62 +214,25 @@ static void client_read_metrics(void *context)
     (void)context;
 }
 
-static void client_on_told(void *context, const struct upstream_answer *answer)
-{
-    struct client *client = context;
-
-    (void)answer; /* Ignore failures: a later update replaces a lost coordinate. */
-    client->telling = NULL;
-}
-
 static void client_tell_coordinate(void *context)
 {
     struct client *client = context;
-    const struct coordinate own = v1_own_coordinate(&client->daemon.v1);
-    struct buffer body = {0};
+    const struct coordinate own = coordinate_of_self(client->daemon.membership);
 
-    record_json_coordinate(&body, &own);
-    if (client->telling == NULL && !body.failed) {
-        const struct upstream_request request = {
-            .method = "PUT",
-            .target = SLICE_LITERAL("/v1/coordinate/update"),
-            .token = acl_secret_for(&client->daemon.config->acl, ACL_USE_AGENT),
-            .body = buffer_slice(&body),
-            .repeatable = true};
-
-        client->telling = upstream_call(client->upstream, &request, client_on_told, client);
-    }
-    buffer_deinit(&body);
+    client_report_coordinate(&client->report, &own);
 }
 
-/* Runs once a second. All periodic work of the agent shares this wake-up.
- *
- * It also reports to the servers' journal (the event history) if this process was paused or
- * restarted. Only this agent can know about either. To other nodes, a paused machine looks the same
- * as a network partition, and a restart can be too quick for gossip to notice. */
+/* Runs once a second. All periodic work of the agent shares this wake-up. */
 static void client_tick(void *context, uint64_t elapsed_ms)
 {
     struct client *client = context;
-    const uint64_t now_ms = uv_hrtime() / 1000000;
-    char target[96];
 
     upstream_tick(client->upstream);
     client_catalog_tick(&client->catalog);
     client_ties_tick(&client->ties);
     client_dns_tick(client->dns);
     client_certificate_turn(&client->certificate, upstream_server_name(client->upstream) != NULL);
-    if (elapsed_ms >= CLIENT_PAUSE_MS && elapsed_ms > client->paused_ms) {
-        client->paused_ms = elapsed_ms;
-        client->woken_ms = now_ms;
-    }
-    if (client->paused_ms > 0) {
-        (void)snprintf(target, sizeof(target), "/v1/internal/note?paused=%" PRIu64 "&ago=%" PRIu64,
-                       client->paused_ms, duration_since_ms(client->woken_ms, now_ms));
-        client_note(client, target, client_on_noted);
-    }
-    if (client->daemon.restarted && !client->restart_noted) {
-        client_note(client, "/v1/internal/restarted", client_on_restart_noted);
-    }
+    client_report_tick(&client->report, elapsed_ms);
 }
 
 int client_run(struct config *config)

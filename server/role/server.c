@@ -6,17 +6,10 @@
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
-#include "raft/raft.h"
-#include "server/base/wall.h"
 #include "server/net/port.h"
+#include "server/reconcile/coordinate_batch.h"
 #include "server/v1/acl_secondary.h"
-#include "session/session.h"
-
-/* pause between two scans of the store for the patroni.* metrics */
-enum { SERVER_SURVEY_MS = 2000 };
-enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
 static void server_on_member(void *context, const struct member *member)
 {
@@ -24,13 +17,13 @@ static void server_on_member(void *context, const struct member *member)
 
     reconcile_soon(&server->reconcile);
     replica_members_changed(server->replica);
-    if (server->wan.pool != NULL) {
-        wan_lan_changed(server->wan.pool);
+    if (server->wan != NULL) {
+        wan_lan_changed(server->wan);
     }
-    server->takeover.consul.counted = false;
+    server_takeover_members_changed(&server->takeover);
     /* The server port must know of a Consul server before that server's agents connect. */
     if (member_is_consul_server(member)) {
-        server_takeover_turn(server);
+        server_takeover_turn(&server->takeover);
     }
 }
 
@@ -73,10 +66,10 @@ static void server_on_leader_changed(void *context)
         agent_catalog_changed(server->daemon.agent);
     }
     if (leads && !server->leads) {
-        v1_tell_leader(&server->daemon.v1);
+        daemon_announce_leader(&server->daemon);
     }
     server->leads = leads;
-    server_takeover_turn(server);
+    server_takeover_turn(&server->takeover);
     server_acl_turn(&server->acl);
 }
 
@@ -184,11 +177,11 @@ static int server_start_http(struct server *server, struct errmsg *err)
                                    .router = server->router,
                                    .watches = server->watches,
                                    .gate = server_takeover_gate,
-                                   .gate_context = server,
+                                   .gate_context = &server->takeover,
                                    .find_token = acl_secondary_find_token};
 
     server->daemon.v1.router = server->router;
-    server->daemon.v1.coordinates = v1_coordinates_new(server->daemon.loop, server->replica);
+    server->daemon.v1.coordinates = coordinate_batch_new(server->daemon.loop, server->replica);
     if (server->daemon.v1.coordinates == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
@@ -198,9 +191,69 @@ static int server_start_http(struct server *server, struct errmsg *err)
         port_limit(replica_port(server->replica),
                    server->daemon.config->reloadable.rpc_conns_per_client_max);
         http_server_serve_agents(server->daemon.http, replica_port(server->replica));
-        server_rpc_start(server);
+        rpc_port_start(&server->rpc,
+                       &(struct rpc_port_options){.config = server->daemon.config,
+                                                  .replica = server->replica,
+                                                  .http = server->daemon.http,
+                                                  .takeover = &server->takeover,
+                                                  .stopping = &server->daemon.stopping});
     }
     return rc;
+}
+
+static bool server_trust_agents(void *context, struct slice cas)
+{
+    return daemon_trust_agents(context, cas);
+}
+
+static void server_set_standby(void *context, bool standby)
+{
+    struct server *server = context;
+
+    server->daemon.v1.standby = server->dns.standby = server->daemon.trust.redirects = standby;
+}
+
+/* Retries the local registrations that ACLs have denied. */
+static void server_on_acl_records_changed(void *context)
+{
+    struct server *server = context;
+
+    agent_catalog_changed(server->daemon.agent);
+}
+
+static void server_start_takeover(struct server *server)
+{
+    struct daemon *daemon = &server->daemon;
+    const struct server_takeover_options options = {.loop = daemon->loop,
+                                                    .config = daemon->config,
+                                                    .trust = &daemon->trust,
+                                                    .store = server->store,
+                                                    .watches = server->watches,
+                                                    .replica = server->replica,
+                                                    .membership = daemon->membership,
+                                                    .admission = &daemon->admission,
+                                                    .wan = server->wan,
+                                                    .http = daemon->http,
+                                                    .stopping = &daemon->stopping,
+                                                    .context = server,
+                                                    .set_standby = server_set_standby};
+
+    server_takeover_start(&server->takeover, &options);
+}
+
+static void server_start_acl(struct server *server)
+{
+    const struct server_acl_options options = {.loop = server->daemon.loop,
+                                               .config = server->daemon.config,
+                                               .replica = server->replica,
+                                               .watches = server->watches,
+                                               .metrics = server->daemon.metrics,
+                                               .lookups = &server->acl_lookups,
+                                               .dns = daemon_dns_server(server->dns.dns),
+                                               .context = server,
+                                               .on_change = server_on_acl_records_changed};
+
+    server_acl_start(&server->acl, &options);
 }
 
 static int server_start(void *context, struct errmsg *err)
@@ -220,6 +273,11 @@ static int server_start(void *context, struct errmsg *err)
         replica_start(server->replica, daemon->membership, err) != 0) {
         return -1;
     }
+    server->report = (struct server_report){.config = daemon->config,
+                                            .store = server->store,
+                                            .replica = server->replica,
+                                            .membership = daemon->membership,
+                                            .metrics = daemon->metrics};
     reconcile_start(&server->reconcile,
                     &(struct reconcile_options){.loop = daemon->loop,
                                                 .replica = server->replica,
@@ -240,15 +298,19 @@ static int server_start(void *context, struct errmsg *err)
     }
     server_ties_start(&server->ties, daemon->agent, server->store, server->watches,
                       daemon->config->node_name);
-    server_ca_start(&server->ca, daemon, server->replica, server->watches);
+    server_ca_start(&server->ca, &(struct server_ca_options){.loop = daemon->loop,
+                                                             .config = daemon->config,
+                                                             .replica = server->replica,
+                                                             .watches = server->watches,
+                                                             .context = daemon,
+                                                             .trust = server_trust_agents});
     server->nodes_watch.on_wake = server_on_nodes_changed;
     server_watch_nodes(server);
-    server_takeover_start(server);
+    server_start_takeover(server);
     if (server_dns_start(daemon, server->replica, &server->dns, err) != 0) {
         return -1;
     }
-    server_acl_start(&server->acl, daemon, server->replica, server->watches,
-                     daemon_dns_server(server->dns.dns));
+    server_start_acl(server);
     return 0;
 }
 
@@ -265,13 +327,13 @@ static void server_stop(void *context)
         watch_remove(server->watches, &server->nodes_watch);
     }
     server_subscribe_stop(server);
-    server_takeover_stop(server);
+    server_takeover_stop(&server->takeover);
     server_acl_stop(&server->acl);
     acl_lookups_stop(&server->acl_lookups);
     server_ca_stop(&server->ca);
     server_ties_stop(&server->ties);
     daemon_stop_agent(daemon);
-    patroni_survey_deinit(&server->survey);
+    server_report_deinit(&server->report);
     reconcile_stop(&server->reconcile);
     server_dns_stop(&server->dns);
     if (server->replica != NULL) {
@@ -279,10 +341,11 @@ static void server_stop(void *context)
     }
     server_wan_stop(server);
     daemon_stop_membership(daemon);
+    rpc_port_stop(&server->rpc);
     daemon_stop_http(daemon);
     router_free(server->router);
     server->router = daemon->v1.router = NULL;
-    v1_coordinates_free(daemon->v1.coordinates);
+    coordinate_batch_free(daemon->v1.coordinates);
     if (server->replica != NULL) {
         replica_free(server->replica);
         server->replica = NULL;
@@ -319,7 +382,7 @@ static void server_end(void *context)
 
     if (server->daemon.leaving) {
         server->leaves_pending = 2;
-        wan_leave(server->wan.pool, server_on_left, server);
+        wan_leave(server->wan, server_on_left, server);
         replica_leave(server->replica, server_on_left, server);
     } else {
         replica_hand_over(server->replica, server_on_handed_over, server);
@@ -357,78 +420,6 @@ static void server_read_metrics(void *context)
     replica_metrics(server->replica);
 }
 
-static void server_log_leaderless(const struct server *server)
-{
-    struct replica_peer peers[RAFT_SERVERS_MAX];
-    const size_t count = replica_peers(server->replica, peers, RAFT_SERVERS_MAX);
-    struct buffer missing = {0};
-    char since[WALL_TEXT_BYTES];
-    size_t voters = 0, here = 0;
-
-    for (const struct replica_peer *peer = peers; peer < peers + count; peer++) {
-        voters += peer->voter;
-        here += peer->voter && peer->connected;
-        if (peer->voter && !peer->connected) {
-            buffer_printf(&missing, "%s%s (%s)", missing.size > 0 ? ", " : "", peer->name,
-                          peer->address);
-        }
-    }
-    log_write(LOG_ERROR, "agent.server",
-              "No cluster leader, %s: since=%s voters=%zu missing=\"%.*s\" see=%s",
-              voters == 0         ? "this server has not joined a cluster yet"
-              : here > voters / 2 ? "no server has won an election"
-                                  : "a majority of the voters is unreachable",
-              wall_format(wall_now_ms() - server->leaderless_ms, since), voters, (int)missing.size,
-              buffer_slice(&missing).data,
-              voters == 0 ? "docs/how-to/deploy.md#how-hosts-join"
-                          : "docs/how-to/troubleshooting.md#the-cluster-has-no-leader");
-    buffer_deinit(&missing);
-}
-
-/* Does one step of the "survey", an incremental scan that counts the Patroni clusters in the store
- * by their health. When the scan is complete, publishes the counts as the patroni.* gauges. Only
- * the leader does this, because a server that is cut off would raise alerts from old data. */
-static void server_survey(struct server *server, uint64_t elapsed_ms)
-{
-    static const struct caller anyone = {.unrestricted = true};
-    struct metrics *metrics = server->daemon.metrics;
-    struct patroni_survey *survey = &server->survey;
-    struct store_txn txn;
-    bool done = false;
-    int rc = STORE_ENOTFOUND;
-
-    server->survey_age_ms += elapsed_ms;
-    if (replica_is_leader(server->replica)) {
-        if (server->survey_age_ms < SERVER_SURVEY_MS) {
-            return;
-        }
-        survey->caller = &anyone;
-        survey->key_access = ACCESS_READ;
-        survey->only_passing = server->daemon.config->dns.only_passing;
-        if ((rc = store_read_begin(server->store, &txn)) == STORE_OK) {
-            rc = patroni_survey_step(survey, &txn, NULL, &done);
-            store_read_end(&txn);
-        }
-    }
-    if (rc != STORE_OK) {
-        metrics_gauge_end(metrics, METRIC_PATRONI_CLUSTERS);
-        metrics_gauge_end(metrics, METRIC_PATRONI_NO_PRIMARY);
-        metrics_gauge_end(metrics, METRIC_PATRONI_NAME_MISMATCH);
-        patroni_survey_deinit(survey);
-    } else if (done) {
-        const unsigned *counts = survey->counts;
-        const unsigned mismatches =
-            counts[PATRONI_WRONG_NAME] + counts[PATRONI_NOT_IN_DNS] + counts[PATRONI_STALE_CLAIM];
-
-        metrics_gauge(metrics, METRIC_PATRONI_CLUSTERS,
-                      counts[PATRONI_OK] + counts[PATRONI_NO_PRIMARY] + mismatches);
-        metrics_gauge(metrics, METRIC_PATRONI_NO_PRIMARY, counts[PATRONI_NO_PRIMARY]);
-        metrics_gauge(metrics, METRIC_PATRONI_NAME_MISMATCH, mismatches);
-        patroni_survey_deinit(survey);
-        server->survey_age_ms = 0;
-    }
-}
-
 static void server_tick(void *context, uint64_t elapsed_ms)
 {
     struct server *server = context;
@@ -437,72 +428,28 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     server_acl_turn(&server->acl);
     server_ca_turn(&server->ca);
     server_ties_turn(&server->ties);
-    server_wan_tick(server, elapsed_ms);
-    server_takeover_turn(server);
-    server_survey(server, elapsed_ms);
+    wan_routes_tick(&server->wan_routes, elapsed_ms);
+    server_takeover_turn(&server->takeover);
+    server_report_tick(&server->report, elapsed_ms);
     replica_freshness(server->replica, &freshness);
-    if (freshness.known_leader) {
-        server->was_led = true;
-        server->leaderless_ms = server->leaderless_log_ms = 0;
-        return;
-    }
-    metrics_count(server->daemon.metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
-    server->leaderless_ms += elapsed_ms;
-    if (server->leaderless_ms >= server->leaderless_log_ms + SERVER_LEADERLESS_LOG_FIRST_MS) {
-        server->leaderless_log_ms = server->leaderless_ms + SERVER_LEADERLESS_LOG_MS;
-        server_log_leaderless(server);
-    }
+    server->rpc.was_led |= freshness.known_leader;
 }
 
-static bool server_node_has_session(struct server *server, struct slice node)
-{
-    struct store_txn txn;
-    struct session_scan scan;
-    struct session session;
-    bool found = false;
-
-    if (store_read_begin(server->store, &txn) != STORE_OK) {
-        return false;
-    }
-    if (session_scan_begin_node(&scan, &txn, node) == STORE_OK) {
-        found = session_scan_next(&scan, &session) == STORE_OK;
-        session_scan_end(&scan);
-    }
-    store_read_end(&txn);
-    return found;
-}
-
-/* Records packet loss in the journal, so that `explain` can cite it. Nodes without a session have
- * no lock to lose, and are omitted because they could displace the journal's other entries. */
 static bool server_on_loss(void *context, const char *ip, double ratio, uint64_t period_ms)
 {
     struct server *server = context;
-    const struct membership *membership = server->daemon.membership;
-    char share[16];
 
-    (void)snprintf(share, sizeof(share), "%.0f%%", 100 * ratio);
-    for (size_t i = 0; i < membership_count(membership); i++) {
-        const struct member *member = membership_at(membership, i);
-        const struct slice name = slice_from_text(member->name);
-
-        if (strcmp(member->address, ip) == 0 && server_node_has_session(server, name)) {
-            replica_note(
-                server->replica,
-                &(struct journal_entry){
-                    .kind = JOURNAL_SERVER_UNREACHABLE,
-                    .since_ms = wall_now_ms() - period_ms,
-                    .text = {[JOURNAL_NODE] = name, [JOURNAL_STATUS] = slice_from_text(share)}});
-            return true;
-        }
-    }
-    return false;
+    return server_report_loss(&server->report, ip, ratio, period_ms);
 }
 
 static void server_tell_coordinate(void *context)
 {
     struct server *server = context;
+    const struct coordinate own = coordinate_of_self(server->daemon.membership);
 
-    v1_tell_coordinate(&server->daemon.v1);
+    /* Queuing fails only when out of memory. That is harmless, because this server reports its
+     * coordinate again later. */
+    (void)coordinate_batch_add(server->daemon.v1.coordinates, &own);
 }
 
 int server_run(struct config *config)

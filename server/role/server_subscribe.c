@@ -6,7 +6,7 @@
 static enum subscribe_service subscribe_service(void *context)
 {
     const struct server *server = context;
-    const enum rpc_service service = server->rpc.service(server->rpc.context);
+    const enum rpc_service service = rpc_port_service(&server->rpc);
 
     return service == RPC_SERVES_ALL     ? SUBSCRIBE_SERVES_ALL
            : service == RPC_SERVES_STALE ? SUBSCRIBE_SERVES_LAST_RESORT

@@ -14,6 +14,17 @@ const char *takeover_phase_name(enum takeover_phase phase)
     return names[phase];
 }
 
+enum takeover_phase takeover_phase_parse(struct slice name)
+{
+    enum takeover_phase phase = TAKEOVER_NONE;
+
+    while (phase < TAKEOVER_PHASES &&
+           !slice_equal(name, slice_from_text(takeover_phase_name(phase)))) {
+        phase++;
+    }
+    return phase;
+}
+
 int takeover_get(struct store_txn *txn, struct takeover *out)
 {
     struct slice value;

@@ -34,6 +34,8 @@ struct takeover {
 
 /* Returns the static name of a phase, as used in the API and in gossip. */
 const char *takeover_phase_name(enum takeover_phase phase);
+/* Returns the phase with this name, or TAKEOVER_PHASES if there is none. */
+enum takeover_phase takeover_phase_parse(struct slice name);
 
 /* Reads the record. A missing record reads as TAKEOVER_NONE with serial number 0. Returns 0 or a
  * store error, in which case `*out` is unchanged. */

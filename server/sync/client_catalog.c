@@ -10,7 +10,7 @@
 
 #include "kv/util/hash.h"
 #include "server/base/duration.h"
-#include "server/http/http.h"
+#include "server/net/http_writer.h"
 #include "server/state/command.h"
 
 enum {

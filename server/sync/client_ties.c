@@ -3,7 +3,7 @@
 
 #include "server/sync/client_ties.h"
 
-#include "server/http/http.h"
+#include "server/net/http_writer.h"
 
 enum {
     TIES_WAIT_MS = 5 * 60 * 1000, /* The ?wait= time of the blocking query for this node's ties. */

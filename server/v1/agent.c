@@ -23,6 +23,7 @@
 #include "server/json/catalog_json.h"
 #include "server/json/record_json.h"
 #include "server/net/resolve.h"
+#include "server/reconcile/coordinate_batch.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
@@ -302,7 +303,7 @@ static void agent_put_self_meta(struct buffer *out, const struct agent *agent)
 static void agent_self(struct http_request *request)
 {
     const struct v1 *v1 = v1_of(request);
-    const struct coordinate own = v1_own_coordinate(v1);
+    const struct coordinate own = coordinate_of_self(v1->membership);
     struct buffer body = {0};
 
     buffer_append_char(&body, '{');

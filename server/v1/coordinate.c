@@ -1,6 +1,4 @@
-/* Implements the /v1/coordinate/ endpoints for network coordinates. Nodes send updates often, and
- * losing one does little harm. As in Consul, updates are therefore collected and written to the
- * Raft log in batches every few seconds. */
+/* Implements the /v1/coordinate/ endpoints for network coordinates. */
 
 #include <assert.h>
 #include <math.h>
@@ -10,180 +8,13 @@
 
 #include "kv/catalog/catalog.h"
 #include "server/base/json_decode.h"
-#include "server/base/log.h"
 #include "server/config/config.h"
-#include "server/gossip/membership.h"
-#include "server/gossip/pool.h"
 #include "server/json/catalog_json.h"
 #include "server/json/record_json.h"
+#include "server/reconcile/coordinate_batch.h"
 #include "server/state/coordinate.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
-
-#define COORDINATE_LOG "agent.server.coordinate"
-
-enum {
-    COORDINATE_PERIOD_MS = 5000,
-    /* maximum number of coordinate updates collected between two writes to the Raft log; as in
-     * Consul, further updates are dropped */
-    COORDINATE_PENDING_MAX = 5 * COORDINATE_BATCH_MAX,
-};
-
-/* The coordinate updates that have been collected since the last write to the Raft log. */
-struct coordinates {
-    struct replica *replica;
-    uv_timer_t timer;
-    size_t count;
-    struct {
-        char *node;
-        size_t node_bytes;
-        /* coordinate.node points to `node`, this entry's own copy of the name. */
-        struct coordinate coordinate;
-    } pending[COORDINATE_PENDING_MAX];
-};
-
-/* --- Batching --- */
-
-static void coordinates_on_proposed(void *context, enum replica_error error,
-                                    const struct command_result *result)
-{
-    (void)context;
-    (void)result;
-    if (error != REPLICA_OK) {
-        log_write(LOG_WARN, COORDINATE_LOG, "failed to store coordinate updates: %s",
-                  replica_strerror(error));
-    }
-}
-
-static void coordinates_flush(struct coordinates *coordinates)
-{
-    struct buffer batch = {0};
-    struct buffer record = {0};
-    struct buffer command = {0};
-    size_t at = 0;
-
-    while (at < coordinates->count) {
-        buffer_clear(&batch);
-        for (size_t i = 0; i < COORDINATE_BATCH_MAX && at < coordinates->count; i++, at++) {
-            buffer_clear(&record);
-            coordinate_encode(&record, &coordinates->pending[at].coordinate);
-            buffer_put_string(&batch, buffer_slice(&record));
-            free(coordinates->pending[at].node);
-        }
-        buffer_clear(&command);
-        command_encode_coordinates(&command, buffer_slice(&batch));
-        if (!command.failed && !batch.failed && !record.failed) {
-            replica_propose(coordinates->replica, buffer_slice(&command), coordinates_on_proposed,
-                            NULL);
-        }
-    }
-    coordinates->count = 0;
-    buffer_deinit(&batch);
-    buffer_deinit(&record);
-    buffer_deinit(&command);
-}
-
-static void coordinates_on_timer(uv_timer_t *timer)
-{
-    coordinates_flush(timer->data);
-}
-
-static void coordinates_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
-void v1_coordinates_free(struct coordinates *coordinates)
-{
-    if (coordinates == NULL) {
-        return;
-    }
-    for (size_t i = 0; i < coordinates->count; i++) {
-        free(coordinates->pending[i].node);
-    }
-    uv_close((uv_handle_t *)&coordinates->timer, coordinates_on_closed);
-}
-
-struct coordinates *v1_coordinates_new(uv_loop_t *loop, struct replica *replica)
-{
-    struct coordinates *coordinates = calloc(1, sizeof(*coordinates));
-
-    if (coordinates != NULL) {
-        coordinates->replica = replica;
-        (void)uv_timer_init(loop, &coordinates->timer); /* This cannot fail. */
-        coordinates->timer.data = coordinates;
-    }
-    return coordinates;
-}
-
-size_t v1_coordinates_count(const struct coordinates *coordinates)
-{
-    return coordinates->count;
-}
-
-/* Queues an update, replacing any earlier one for the same node. Returns false when out of
- * memory. */
-static bool coordinates_add(struct coordinates *coordinates, const struct coordinate *told)
-{
-    size_t at = 0;
-
-    while (at < coordinates->count &&
-           !slice_equal_nocase(coordinates->pending[at].coordinate.node, told->node)) {
-        at++;
-    }
-    if (at == COORDINATE_PENDING_MAX) {
-        log_write(LOG_WARN, COORDINATE_LOG,
-                  "too many coordinate updates in one period, dropping some");
-        return true;
-    }
-    if (at == coordinates->count) {
-        char *node = malloc(told->node.size + 1);
-
-        if (node == NULL) {
-            return false;
-        }
-        if (told->node.size > 0) {
-            memcpy(node, told->node.data, told->node.size);
-        }
-        coordinates->pending[at].node = node;
-        coordinates->pending[at].node_bytes = told->node.size;
-        coordinates->count++;
-    }
-    coordinates->pending[at].coordinate = *told;
-    coordinates->pending[at].coordinate.node =
-        slice_from(coordinates->pending[at].node, coordinates->pending[at].node_bytes);
-    if (!uv_is_active((uv_handle_t *)&coordinates->timer)) {
-        (void)uv_timer_start(&coordinates->timer, coordinates_on_timer, COORDINATE_PERIOD_MS, 0);
-    }
-    return true;
-}
-
-/* --- This node's own coordinate --- */
-
-struct coordinate v1_coordinate_from(struct slice node, const struct gossip_coordinate *from)
-{
-    struct coordinate out = {
-        .node = node, .error = from->error, .adjustment = from->adjustment, .height = from->height};
-
-    static_assert((int)GOSSIP_DIMENSIONS == (int)COORDINATE_DIMENSIONS, "both are Consul's");
-    memcpy(out.vec, from->vector, sizeof(out.vec));
-    return out;
-}
-
-struct coordinate v1_own_coordinate(const struct v1 *v1)
-{
-    return v1_coordinate_from(slice_from_text(v1->config->node_name),
-                              gossip_coordinate(pool_gossip(membership_pool(v1->membership))));
-}
-
-void v1_tell_coordinate(struct v1 *v1)
-{
-    const struct coordinate own = v1_own_coordinate(v1);
-
-    /* Queuing fails only when out of memory. That is harmless, because this server reports its
-     * coordinate again later. */
-    (void)coordinates_add(v1->coordinates, &own);
-}
 
 /* --- PUT /v1/coordinate/update --- */
 
@@ -306,7 +137,7 @@ static void update_take(struct http_request *request, const json_t *root)
         /* No node can have such a long name, so the update would be dropped anyway. */
         http_reply_empty(request, 200);
     } else if (update.segment.size == 0 &&
-               !coordinates_add(v1_of(request)->coordinates, &coordinate)) {
+               !coordinate_batch_add(v1_of(request)->coordinates, &coordinate)) {
         http_reply_error(request, 500, "out of memory");
     } else {
         /* An update for a named segment is dropped, because only Consul Enterprise has segments. */

@@ -6,6 +6,7 @@
 #include "server/forward/router.h"
 #include "server/gossip/wan.h"
 #include "server/json/record_json.h"
+#include "server/reconcile/coordinate_batch.h"
 #include "server/v1/v1.h"
 
 /* Stores the names of the known datacenters, nearest first, and returns their number. */
@@ -59,7 +60,7 @@ static void datacenters_put_coordinates(struct buffer *out, const struct v1 *v1,
 
         if (server.coordinate != NULL && server.member.status != MEMBER_LEFT &&
             slice_equal(datacenter, slice_from_text(name))) {
-            const struct coordinate coordinate = v1_coordinate_from(
+            const struct coordinate coordinate = coordinate_from_gossip(
                 slice_from(full.data, full.size - datacenter.size - 1), server.coordinate);
 
             record_json_coordinate(out, &coordinate);

@@ -9,195 +9,7 @@
 #include "server/v1/v1.h"
 #include "session/session.h"
 
-#define NS_PER_S 1000000000LL
-/* Consul interprets a lock delay below this value as seconds instead of nanoseconds. */
-#define LOCK_DELAY_SECONDS_BELOW 1000
-
-static const struct slice SERF_HEALTH = {"serfHealth", 10};
-
 /* --- Creating --- */
-
-/* A session parsed from a request, and the buffers that its lists point into. */
-struct session_form {
-    struct session session;
-    struct slice behavior; /* as sent by the client, not yet validated */
-    struct buffer checks;
-    struct buffer node_checks;
-    struct buffer service_checks;
-};
-
-static bool form_fail(struct http_request *request, const char *field, const char *wanted)
-{
-    http_reply_error(request, 400,
-                     "Request decode failed: json: cannot unmarshal value into Go struct field "
-                     ".%s of type %s",
-                     field, wanted);
-    return false;
-}
-
-/* Reads a string member into `*out`, borrowed from `root`. A missing or null member leaves `*out`
- * unchanged. */
-static bool form_string(struct http_request *request, const json_t *root, const char *name,
-                        struct slice *out)
-{
-    const json_t *value = json_find(root, name);
-
-    if (value == NULL || json_is_null(value)) {
-        return true;
-    }
-    if (!json_is_string(value)) {
-        return form_fail(request, name, "string");
-    }
-    *out = (struct slice){json_string_value(value), json_string_length(value)};
-    return true;
-}
-
-static bool form_strings(struct http_request *request, const json_t *root, const char *name,
-                         struct buffer *packed, struct strings *out)
-{
-    const json_t *value = json_find(root, name);
-    uint32_t count = 0;
-
-    if (value == NULL) {
-        return true;
-    }
-    if (json_is_null(value)) {
-        *out = STRINGS_NULL;
-        return true;
-    }
-    if (!json_is_array(value)) {
-        return form_fail(request, name, "[]string");
-    }
-    buffer_clear(packed);
-    for (size_t i = 0; i < json_array_size(value); i++) {
-        const json_t *item = json_array_get(value, i);
-
-        if (json_is_null(item)) {
-            continue; /* Skip a null item, which Consul does not reject either. */
-        }
-        if (json_is_string(item)) {
-            strings_pack_add(packed,
-                             (struct slice){json_string_value(item), json_string_length(item)});
-        } else {
-            return form_fail(request, name, "string");
-        }
-        count++;
-    }
-    *out = strings_from_packed(buffer_slice(packed), count);
-    return true;
-}
-
-static bool form_service_checks(struct http_request *request, const json_t *root,
-                                struct session_form *form)
-{
-    const json_t *value = json_find(root, "ServiceChecks");
-    uint32_t count = 0;
-
-    if (value == NULL || json_is_null(value)) {
-        return true; /* A missing or null ServiceChecks keeps the default. */
-    }
-    if (!json_is_array(value)) {
-        return form_fail(request, "ServiceChecks", "[]structs.ServiceCheck");
-    }
-    for (size_t i = 0; i < json_array_size(value); i++) {
-        const json_t *item = json_array_get(value, i);
-        struct slice id = SLICE_EMPTY;
-        struct slice name_space = SLICE_EMPTY;
-
-        if (!json_is_object(item) && !json_is_null(item)) {
-            return form_fail(request, "ServiceChecks", "structs.ServiceCheck");
-        }
-        if (!form_string(request, item, "ID", &id) ||
-            !form_string(request, item, "Namespace", &name_space)) {
-            return false;
-        }
-        strings_pack_add(&form->service_checks, id);
-        strings_pack_add(&form->service_checks, name_space);
-        count += 2;
-    }
-    form->session.service_checks = strings_from_packed(buffer_slice(&form->service_checks), count);
-    return true;
-}
-
-static int64_t real_to_ns(double value)
-{
-    /* Imitate Go, which converts a float outside the int64 range to the minimum int64. */
-    if (!(value > -9.2e18 && value < 9.2e18)) {
-        return INT64_MIN;
-    }
-    return (int64_t)value;
-}
-
-static bool form_lock_delay(struct http_request *request, const json_t *root,
-                            struct session_form *form)
-{
-    const json_t *value = json_find(root, "LockDelay");
-    struct errmsg err;
-    int64_t ns = 0;
-
-    if (value == NULL || json_is_null(value)) {
-        return true;
-    }
-    if (json_is_string(value)) {
-        const struct slice text = {json_string_value(value), json_string_length(value)};
-
-        if (!duration_parse(text, &ns, &err)) {
-            http_reply_error(request, 400, "Request decode failed: %s", err.text);
-            return false;
-        }
-    } else if (json_is_number(value)) {
-        /* Convert through a double even for an integer, because Consul decodes this number as a Go
-         * float64. */
-        ns = real_to_ns(json_number_value(value));
-    }
-    if (ns < LOCK_DELAY_SECONDS_BELOW && !http_is_call(request)) {
-        /* A small number means seconds, so convert it to nanoseconds. For a large negative number
-         * the product overflows and wraps, as it does in Consul. */
-        ns = (int64_t)((uint64_t)ns * (uint64_t)NS_PER_S);
-    }
-    form->session.lock_delay_ns = (uint64_t)ns;
-    return true;
-}
-
-static void form_defaults(struct http_request *request, struct session_form *form)
-{
-    memset(form, 0, sizeof(*form));
-    form->session.node = v1_node_of(request);
-    form->session.name = SLICE_EMPTY;
-    form->session.ttl = SLICE_EMPTY;
-    form->behavior = SLICE_EMPTY;
-    form->session.service_checks = form->session.checks = form->session.node_checks = STRINGS_NULL;
-    if (http_is_call(request)) {
-        return;
-    }
-    form->session.lock_delay_ns = SESSION_LOCK_DELAY_NS_DEFAULT;
-    strings_pack_add(&form->checks, SERF_HEALTH);
-    form->session.checks = strings_from_packed(buffer_slice(&form->checks), 1);
-    strings_pack_add(&form->node_checks, SERF_HEALTH);
-    form->session.node_checks = strings_from_packed(buffer_slice(&form->node_checks), 1);
-}
-
-static bool form_decode(struct http_request *request, const json_t *root, struct session_form *form)
-{
-    if (json_is_null(root)) {
-        return true;
-    }
-    if (!json_is_object(root)) {
-        http_reply_error(request, 400,
-                         "Request decode failed: json: cannot unmarshal value into Go value of "
-                         "type structs.Session");
-        return false;
-    }
-    return form_string(request, root, "Name", &form->session.name) &&
-           form_string(request, root, "Node", &form->session.node) &&
-           form_string(request, root, "Behavior", &form->behavior) &&
-           form_string(request, root, "TTL", &form->session.ttl) &&
-           form_lock_delay(request, root, form) &&
-           form_strings(request, root, "Checks", &form->checks, &form->session.checks) &&
-           form_strings(request, root, "NodeChecks", &form->node_checks,
-                        &form->session.node_checks) &&
-           form_service_checks(request, root, form);
-}
 
 static void session_created(struct http_request *request, const struct command_result *result)
 {
@@ -232,8 +44,7 @@ static void session_create_form(struct http_request *request, struct session_for
     if (rc != 0) {
         request->session_ttl_refused = request->session_ttl_refused || rc == SESSION_REQUEST_ETTL;
         http_reply_text(request, 500, buffer_slice(&fault));
-    } else if (command->failed || form->checks.failed || form->node_checks.failed ||
-               form->service_checks.failed) {
+    } else if (command->failed || form->out_of_memory) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
     } else {
         http_write_start(request, buffer_slice(command), session_created);
@@ -245,21 +56,20 @@ static void session_create_handler(struct http_request *request)
 {
     struct session_form form;
     json_t *root = NULL;
-    bool decoded = true;
+    struct errmsg err;
 
-    form_defaults(request, &form);
     /* Consul 1.8 ignores a body that has no Content-Length. */
-    if (request->has_content_length && request->content_length > 0) {
-        root = http_body_json(request, "Request decode failed");
-        decoded = root != NULL && form_decode(request, root, &form);
+    if (request->has_content_length && request->content_length > 0 &&
+        (root = http_body_json(request, "Request decode failed")) == NULL) {
+        return;
     }
-    if (decoded) {
+    if (session_form_read(&form, root, v1_node_of(request), http_is_call(request), &err)) {
         session_create_form(request, &form);
+    } else {
+        http_reply_error(request, 400, "Request decode failed: %s", err.text);
     }
+    session_form_deinit(&form);
     json_decref(root);
-    buffer_deinit(&form.checks);
-    buffer_deinit(&form.node_checks);
-    buffer_deinit(&form.service_checks);
 }
 
 /* --- Destroying and renewing --- */

@@ -20,12 +20,10 @@
 
 struct acl_lookups;
 struct agent;
-struct coordinates;
+struct coordinate_batch;
 struct events;
-struct gossip_coordinate;
 struct gossip_event;
 struct keyring_request;
-struct kv_entry;
 struct listing;
 struct membership;
 struct metrics_stream;
@@ -48,9 +46,10 @@ struct v1 {
     struct membership *membership;
     struct wan *wan; /* the WAN pool; NULL on a client agent */
     struct agent *agent;
-    struct events *events; /* the recent user events; created by v1_events_new */
-    /* coordinate updates that wait to be written to the Raft log; created by v1_coordinates_new */
-    struct coordinates *coordinates;
+    struct events *events; /* the recent user events */
+    /* coordinate updates that wait to be written to the Raft log; created by coordinate_batch_new
+     */
+    struct coordinate_batch *coordinates;
     struct monitor *monitor;
     struct metrics *metrics;
     LIST_HEAD(, metrics_stream) metrics_streams; /* clients that stream the metrics */
@@ -124,40 +123,6 @@ extern const struct http_route v1_routes_txn[];
  * the UI. The result is stored in `v1` and is valid as long as `v1` is. */
 const struct http_route *const *v1_routes_with_ui(struct v1 *v1,
                                                   const struct http_route *const *tables);
-
-/* Creates the list of recent user events, which the caller frees with events_free. Event filters
- * are matched against this node's name and local services, so `v1` must outlive the list. Returns
- * NULL when out of memory. */
-struct events *v1_events_new(struct v1 *v1);
-/* Handles a gossip event. This is the callback for membership_options.on_event. `event` is borrowed
- * for the call.
- * - A user event is added to the event list.
- * - A new-leader event makes the agent resync with the catalog.
- * - A change of the keys is passed to the WAN pool.
- * - A query response goes to the keyring request that is waiting for it. */
-void v1_hear(struct v1 *v1, const struct gossip_event *event);
-/* Announces through gossip that this server has become the leader. It cannot fail. */
-void v1_tell_leader(struct v1 *v1);
-
-/* Creates the queue that collects coordinate updates and writes them to the Raft log every few
- * seconds. The caller frees it with v1_coordinates_free. Returns NULL when out of memory. */
-struct coordinates *v1_coordinates_new(uv_loop_t *loop, struct replica *replica);
-/* Discards pending updates and frees the queue once libuv has closed its timer. Accepts NULL. */
-void v1_coordinates_free(struct coordinates *coordinates);
-/* Returns the number of pending coordinate updates. It is intended for tests. */
-size_t v1_coordinates_count(const struct coordinates *coordinates);
-
-/* Returns a gossip coordinate as the record of `node`, which the result borrows. */
-struct coordinate v1_coordinate_from(struct slice node, const struct gossip_coordinate *from);
-/* Returns this node's current network coordinate. Its node name is borrowed from the
- * configuration. */
-struct coordinate v1_own_coordinate(const struct v1 *v1);
-/* Queues this server's own coordinate for the Raft log. The update is silently dropped when out of
- * memory. */
-void v1_tell_coordinate(struct v1 *v1);
-
-/* Returns a hash of the settings that `proconsul migrate` checks, or 0 when out of memory. */
-uint64_t v1_takeover_digest(const struct v1 *v1);
 
 /* Sends the metrics to all streaming clients. Call it at the end of each metrics interval. */
 void v1_metrics_turned(struct v1 *v1);

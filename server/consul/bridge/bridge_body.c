@@ -8,14 +8,9 @@
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/consul/records/record_pack.h"
 #include "server/gossip/events.h"
+#include "server/json/session_json.h"
 
-#define NS_PER_S 1000000000LL
-
-enum {
-    TXN_OPERATIONS_MAX = 128,
-    LOCK_DELAY_S_DEFAULT = 15,
-    LOCK_DELAY_SECONDS_BELOW = 1000, /* A smaller lock delay is in seconds, not nanoseconds. */
-};
+enum { TXN_OPERATIONS_MAX = 128 };
 
 /* JSON member names are case-insensitive in Consul, but MessagePack names are not. Consul would
  * silently ignore a member in another spelling. The maps in the first list have free-form keys. */
@@ -127,22 +122,14 @@ bool bridge_prepare_session(struct bridge_call *call, json_t **body)
     const json_t *checks = json_object_get(session, "Checks");
     const json_t *node_checks = json_object_get(session, "NodeChecks");
     const struct slice node = bridge_node(call);
-    int64_t ns = LOCK_DELAY_S_DEFAULT * NS_PER_S;
+    int64_t ns;
     struct errmsg err;
 
     if (bridge_is_from_consul(call)) {
         return true;
     }
-    if (json_is_string(delay) && !duration_parse(json_slice(delay), &ns, &err)) {
+    if (!session_json_lock_delay(delay, &ns, &err)) {
         return bridge_fail(call, 400, "Request decode failed: %s", err.text);
-    }
-    if (json_is_number(delay)) {
-        const double number = json_number_value(delay);
-
-        ns = number > -9.2e18 && number < 9.2e18 ? (int64_t)number : INT64_MIN;
-    }
-    if (ns < LOCK_DELAY_SECONDS_BELOW) {
-        ns = (int64_t)((uint64_t)ns * (uint64_t)NS_PER_S);
     }
     /* An empty Checks list also removes the default of NodeChecks (session_request_settle_checks).
      */

@@ -23,6 +23,7 @@
 #include "server/base/random.h"
 #include "server/gossip/events.h"
 #include "server/http/http_internal.h"
+#include "server/reconcile/coordinate_batch.h"
 #include "server/state/catalog_write.h"
 #include "server/v1/v1.h"
 #include "session/timers.h"
@@ -508,9 +509,9 @@ static void fake_listen(struct http_fixture *fixture, int port)
         .config = &fixture->config,
         .store = server->store,
         .replica = &fixture->replica,
-        .coordinates = v1_coordinates_new(&fixture->loop, &fixture->replica),
+        .coordinates = coordinate_batch_new(&fixture->loop, &fixture->replica),
     };
-    server->v1.events = v1_events_new(&server->v1);
+    server->v1.events = events_new(&(struct events_handlers){0});
     assert(server->v1.coordinates != NULL);
     assert(server->v1.events != NULL);
     const int rc = http_server_new(&options, &server->http, &err);
@@ -578,7 +579,7 @@ static void http_fixture_close(struct http_fixture *fixture)
     struct dirent *entry;
 
     http_server_free(fixture->server.http);
-    v1_coordinates_free(fixture->server.v1.coordinates);
+    coordinate_batch_free(fixture->server.v1.coordinates);
     events_free(fixture->server.v1.events);
     /* Complete the pending proposals, renewals and leader operations. */
     fake_turn(&fixture->replica.turn);

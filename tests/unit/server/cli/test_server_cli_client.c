@@ -21,7 +21,7 @@
 
 #include "kv/util/slice.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_client.h"
+#include "server/cli/core/cli_client.h"
 #include "tests/unit/support/tls_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -158,7 +158,7 @@ static void autopilot_flags_accept_the_same_values_as_go(void **state)
 
         (void)snprintf(flag, sizeof(flag), "%s", cases[i].flag);
         stderr = open_memstream(&text, &size);
-        const int status = cli_run(6, argv);
+        const int status = cli_run(cli_commands, 6, argv);
         (void)fclose(stderr);
         stderr = errors;
         assert_int_equal(status, 1);

@@ -295,7 +295,7 @@ static void test_coordinates_with_invalid_node_names_are_dropped(void **state)
     client_open(fixture, &client);
     client_send_bytes(fixture, &client, request.data, request.size);
     client_expect(fixture, &client, "HTTP/1.1 200 ", 1);
-    assert_int_equal(v1_coordinates_count(fixture->server.v1.coordinates), 0);
+    assert_int_equal(coordinate_batch_count(fixture->server.v1.coordinates), 0);
     client_close(&client);
     buffer_deinit(&body);
     buffer_deinit(&request);

@@ -1,0 +1,211 @@
+/* Initializes ACLs, removes expired tokens and maintains the DNS permissions on a server. */
+
+#include "server/acl/server_acl.h"
+
+#include <assert.h>
+#include <stdlib.h>
+
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/base/wall.h"
+#include "server/replica/replica.h"
+
+enum {
+    /* how often a secondary datacenter looks for the DNS token while that is unknown */
+    ACL_LOOKUP_RETRY_MS = 5000,
+    ACL_REAP_MS = 60 * 1000,
+    ACL_REAP_MAX = 512, /* maximum number of expired tokens that the leader removes per minute */
+};
+
+void server_acl_refresh(struct server_acl *acl)
+{
+    struct acl_record builtin;
+    struct store_txn txn;
+    struct caller caller;
+
+    /* Schedule an immediate retry by server_acl_turn (1 is a time in the past). If the refresh
+     * succeeds, the code below replaces this value. */
+    acl->dns_due_ms = 1;
+    if (!acl->running || store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+        return;
+    }
+    const struct config *config = acl->options.config;
+    struct rights *rights = acl_lookups_resolve(acl->options.lookups, &txn,
+                                                acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
+
+    /* A server that was configured without ACLs has no token for DNS. Treat the token as unknown:
+     * SERVFAIL makes resolvers try another server, whereas they would trust NXDOMAIN. */
+    if (acl->adopts && !config->acl.allow &&
+        !caller_may(&caller, RESOURCE_SERVICE, SLICE_EMPTY, ACCESS_READ) &&
+        slice_equal(acl_secret_for(&config->acl, ACL_USE_DNS),
+                    SLICE_LITERAL(ACL_ANONYMOUS_SECRET))) {
+        free(rights);
+        rights = NULL;
+    }
+    /* If a built-in policy is missing, make the leader create the built-in ACL records again. This
+     * happens after restoring a snapshot from a cluster without ACLs, or from an older one. */
+    acl->initialized =
+        acl->initialized &&
+        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK &&
+        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &builtin) == STORE_OK;
+    store_read_end(&txn);
+    acl->watched = acl->watched || watch_add_prefix(acl->options.watches, &acl->watch,
+                                                    STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
+    if ((acl->options.dns == NULL ||
+         dns_server_set_rights(acl->options.dns, config->acl.enabled,
+                               rights == NULL ? SLICE_EMPTY : rights->bytes) == 0) &&
+        acl->watched) {
+        acl->dns_due_ms = rights != NULL             ? rights->expires_ms
+                          : acl_is_secondary(config) ? wall_now_ms() + ACL_LOOKUP_RETRY_MS
+                                                     : 0;
+    }
+    free(rights);
+}
+
+static void acl_on_change(struct watch *watch)
+{
+    struct server_acl *acl = (struct server_acl *)(void *)watch;
+
+    static_assert(offsetof(struct server_acl, watch) == 0, "the cast above");
+    acl->watched = false;
+    server_acl_refresh(acl);
+    acl->options.on_change(acl->options.context);
+}
+
+/* --- the leader --- */
+
+/* Proposes an ACL command to Raft. If memory runs out, the encoded command is truncated, and the
+ * replica rejects it. */
+static void acl_propose(struct server_acl *acl, enum acl_verb verb, const struct acl_record *record,
+                        replica_propose_done done)
+{
+    struct buffer command = {0};
+
+    command_encode_acl(&command, verb, record);
+    replica_propose(acl->options.replica, buffer_slice(&command), done, acl);
+    buffer_deinit(&command);
+}
+
+static void acl_on_initialized(void *context, enum replica_error error,
+                               const struct command_result *result)
+{
+    struct server_acl *acl = context;
+
+    (void)result;
+    acl->initializing = false;
+    acl->initialized = error == REPLICA_OK;
+    /* Log only on success, because a failed attempt is retried repeatedly. */
+    if (acl->initialized) {
+        log_write(LOG_INFO, "agent.server", "initializing acls");
+    }
+    if (acl->initialized && acl->running &&
+        acl->options.config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
+        log_write(LOG_INFO, "agent.server", "Bootstrapped ACL master token from configuration");
+    }
+}
+
+/* Called when a write that needs no response has completed. Errors are ignored. The next search for
+ * expired tokens finds a token that was not deleted, and server_acl_refresh finds a missing
+ * policy. */
+static void acl_on_written(void *context, enum replica_error error,
+                           const struct command_result *result)
+{
+    (void)context;
+    (void)error;
+    (void)result;
+}
+
+/* Creates the built-in read-only policy if it is missing. ACL_INITIALIZE does not create it. */
+static void acl_add_read_only(struct server_acl *acl)
+{
+    struct buffer rules = {0}, compiled = {0};
+    struct acl_record policy;
+    struct store_txn txn;
+    int rc = store_read_begin(replica_store(acl->options.replica), &txn);
+
+    if (rc == STORE_OK) {
+        rc = acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &policy);
+        store_read_end(&txn);
+    }
+    policy = acl_builtin_policy(ACCESS_READ, &rules, &compiled);
+    if (rc == STORE_ENOTFOUND && !rules.failed && !compiled.failed) {
+        acl_propose(acl, ACL_CREATE, &policy, acl_on_written);
+    }
+    buffer_deinit(&rules);
+    buffer_deinit(&compiled);
+}
+
+static void acl_initialize(struct server_acl *acl)
+{
+    const struct uuid accessor = random_uuid();
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&accessor, id);
+    const struct acl_record token = {
+        .kind = ACL_TOKEN,
+        .id = slice_from_text(id),
+        .name = slice_from_text(acl->options.config->acl.tokens[ACL_USE_MANAGEMENT]),
+        .description = SLICE_LITERAL("Master Token"),
+        .created_ms = wall_now_ms()};
+
+    acl->initializing = true;
+    acl_add_read_only(acl);
+    acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
+}
+
+static void acl_reap(void *context, const struct acl_record *token)
+{
+    struct server_acl *acl = context;
+
+    if (acl_is_expired(token->expires_ms, wall_now_ms()) && acl->reaped++ < ACL_REAP_MAX) {
+        acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token->id},
+                    acl_on_written);
+    }
+}
+
+void server_acl_turn(struct server_acl *acl)
+{
+    struct store_txn txn;
+
+    if (!acl->running) {
+        return;
+    }
+    if (acl_is_expired(acl->dns_due_ms, wall_now_ms())) {
+        server_acl_refresh(acl);
+    }
+    acl_replicator_turn(&acl->replication);
+    if (!replica_is_leader(acl->options.replica) || !acl->options.config->acl.enabled) {
+        acl->initialized = false;
+    } else if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
+        acl_initialize(acl);
+    } else if (uv_now(acl->options.loop) >= acl->reap_due_ms &&
+               store_read_begin(replica_store(acl->options.replica), &txn) == STORE_OK) {
+        acl->reap_due_ms = uv_now(acl->options.loop) + ACL_REAP_MS;
+        acl->reaped = 0;
+        (void)acl_visit(&txn, ACL_TOKEN, acl_reap, acl); /* On failure, the next pass retries. */
+        store_read_end(&txn);
+    }
+}
+
+void server_acl_start(struct server_acl *acl, const struct server_acl_options *options)
+{
+    *acl = (struct server_acl){.watch.on_wake = acl_on_change,
+                               .options = *options,
+                               .running = true,
+                               .replication.options = {.fetch = options->lookups->options,
+                                                       .loop = options->loop,
+                                                       .metrics = options->metrics,
+                                                       .lookups = options->lookups},
+                               .adopts = acl->adopts};
+    server_acl_refresh(acl);
+    server_acl_turn(acl);
+}
+
+void server_acl_stop(struct server_acl *acl)
+{
+    if (acl->watched) {
+        watch_remove(acl->options.watches, &acl->watch);
+    }
+    acl_replicator_stop(&acl->replication);
+    acl->running = false;
+}

@@ -1,0 +1,266 @@
+/* Requests and renews a client agent's certificate (auto_encrypt.tls). */
+
+#include "server/auto_encrypt/client_certificate.h"
+
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/base/pack.h"
+#include "server/base/random.h"
+#include "server/pki/pki.h"
+
+#define LOG_MODULE "agent.tls"
+
+enum {
+    /* Time allowed for an agent's first request for a certificate, including the TLS handshake. It
+     * is short because Patroni waits, and the server may be dead. Each failure adds half as much.
+     */
+    CERTIFICATE_CALL_MS = 900,
+    /* An agent's first requests for a certificate, up to this many, follow each other without a
+     * pause. After them, the time allowed for a request stops growing. */
+    CERTIFICATE_QUICK_TRIES = 8,
+    /* An agent that has no certificate, or must renew it, asks at most this often. */
+    CERTIFICATE_RETRY_MS = 500,
+    /* An agent that has a certificate but no connection to a server asks for a new one this
+     * often. */
+    CERTIFICATE_DOUBT_MS = 3000,
+    /* Maximum size of the reply to an agent's request for a certificate. */
+    CERTIFICATE_REPLY_BYTES_MAX = 1024 * 1024,
+    CERTIFICATE_READ_BYTES = 4096,
+};
+
+static void certificate_fail(struct client_certificate *certificate, struct slice reason)
+{
+    /* While a valid certificate is in use, a failure is no more than a sign of an outage. */
+    const bool needed = uv_now(certificate->options.loop) >= certificate->renew_ms;
+
+    log_write(needed && !certificate->complained ? LOG_ERROR : LOG_DEBUG, LOG_MODULE,
+              "cannot get a certificate from the servers, retrying; check auto_encrypt.allow_tls "
+              "there and the agent token here: error=\"%.*s\"",
+              reason.size < 300 ? (int)reason.size : 300, reason.data);
+    certificate->complained |= needed;
+    certificate->failures += certificate->failures < CERTIFICATE_QUICK_TRIES;
+    stream_close(&certificate->stream);
+}
+
+/* Appends the strings of the list at `path`, or their member `member`, one per line. */
+static void put_certificates(struct buffer *out, struct slice body, const char *path,
+                             const char *member)
+{
+    struct reader it = reader_from(pack_find(body, path));
+
+    for (uint64_t left = pack_read_head(&it, PACK_LIST); left > 0 && !it.failed; left--) {
+        buffer_append_slice(out, pack_text(pack_read_encoded(&it), member));
+        buffer_append_char(out, '\n');
+    }
+}
+
+static void certificate_install(struct client_certificate *certificate, struct slice body)
+{
+    struct buffer servers = {0}, agents = {0};
+    struct errmsg err = {"the reply holds no certificate"};
+    struct pki_facts facts;
+
+    put_certificates(&servers, body, "ManualCARoots", "");
+    put_certificates(&agents, body, "ConnectCARoots.Roots", "RootCert");
+    const struct issued_certificate issued = {.certificate = pack_text(body, "IssuedCert.CertPEM"),
+                                              .key = buffer_slice(&certificate->key),
+                                              .server_cas = buffer_slice(&servers),
+                                              .agent_cas = buffer_slice(&agents),
+                                              .verify_server_hostname =
+                                                  pack_number(body, "VerifyServerHostname") != 0};
+
+    if (servers.failed || agents.failed || !pki_describe(issued.certificate, &facts) ||
+        certificate->options.install(certificate->options.context, &issued, &err) != 0) {
+        certificate_fail(certificate, slice_from_text(err.text));
+    } else {
+        /* The lifetime comes from the certificate alone, because this host's clock may be wrong.
+         * The first minute of it is the server's allowance for clock skew. The random part keeps
+         * agents that started together from renewing together. */
+        const uint64_t lifetime_ms =
+            duration_since_ms(facts.not_before_ms + 60 * 1000, facts.not_after_ms);
+
+        certificate->renew_ms = uv_now(certificate->options.loop) + lifetime_ms * 2 / 5 +
+                                lifetime_ms / 5 * certificate->spread / UINT8_MAX;
+        certificate->issued = true;
+        certificate->complained = false;
+        certificate->failures = 0;
+        log_write(LOG_INFO, LOG_MODULE, "received a certificate from the servers: serial=%s",
+                  facts.serial);
+        stream_close(&certificate->stream);
+        certificate->options.on_issued(certificate->options.context);
+    }
+    buffer_deinit(&servers);
+    buffer_deinit(&agents);
+}
+
+static void certificate_on_connect(struct stream *stream, int status)
+{
+    struct client_certificate *certificate = stream->context;
+
+    status = status != 0 ? status : stream_send(stream, &certificate->call);
+    status = status != 0 ? status : stream_read_start(stream);
+    if (status != 0) {
+        certificate_fail(certificate, slice_from_text(stream_strerror(stream, status)));
+    }
+}
+
+static uv_buf_t certificate_on_alloc(struct stream *stream)
+{
+    struct buffer *reply = &((struct client_certificate *)stream->context)->reply;
+    char *space = reply->size < CERTIFICATE_REPLY_BYTES_MAX
+                      ? buffer_reserve(reply, CERTIFICATE_READ_BYTES)
+                      : NULL;
+
+    return uv_buf_init(space, space == NULL ? 0 : CERTIFICATE_READ_BYTES);
+}
+
+static void certificate_on_read(struct stream *stream, ssize_t count)
+{
+    struct client_certificate *certificate = stream->context;
+
+    if (count < 0) {
+        certificate_fail(certificate, slice_from_text(stream_strerror(stream, (int)count)));
+        return;
+    }
+    certificate->reply.size += (size_t)count;
+    struct reader it = reader_from(buffer_slice(&certificate->reply));
+    const struct slice error = pack_text(pack_read_encoded(&it), "Error");
+    const struct slice body = pack_read_encoded(&it);
+
+    if (it.failed) {
+        return; /* The reply is not complete yet. */
+    }
+    if (error.size > 0) {
+        certificate_fail(certificate, error);
+    } else {
+        certificate_install(certificate, body);
+    }
+}
+
+static void certificate_forget(struct client_certificate *certificate)
+{
+    certificate->asking = false;
+    buffer_deinit(&certificate->key);
+    buffer_deinit(&certificate->call);
+    buffer_deinit(&certificate->reply);
+}
+
+static void certificate_ask(struct client_certificate *certificate);
+
+static void certificate_on_close(struct stream *stream)
+{
+    struct client_certificate *certificate = stream->context;
+
+    certificate_forget(certificate);
+    if (certificate->running && !certificate->issued &&
+        certificate->failures < CERTIFICATE_QUICK_TRIES) {
+        certificate_ask(certificate);
+    }
+}
+
+/* Generates a key and encodes the call that asks for its certificate. */
+static int certificate_prepare(struct client_certificate *certificate, struct errmsg *err)
+{
+    const struct config *config = certificate->options.config;
+    const struct config_auto_encrypt *wanted = &config->auto_encrypt;
+    const struct pki_names names = {config->datacenter,     config->node_name, wanted->dns_names,
+                                    wanted->dns_name_count, wanted->ips,       wanted->ip_count};
+    struct buffer *call = &certificate->call;
+    msgpack_packer packer = pack_into(call);
+    struct buffer request = {0};
+    const int rc = pki_request_create(&names, &request, &certificate->key, err);
+
+    msgpack_pack_map(&packer, 1);
+    pack_put_text(call, "ServiceMethod");
+    pack_put_text(call, "AutoEncrypt.Sign");
+    msgpack_pack_map(&packer, 3);
+    pack_put_text(call, "CSR");
+    pack_raw(&packer, buffer_slice(&request));
+    pack_put_text(call, "Datacenter");
+    pack_put_text(call, config->datacenter);
+    pack_put_text(call, "Token");
+    pack_raw(&packer, acl_secret_for(&config->acl, ACL_USE_AGENT));
+    buffer_deinit(&request);
+    return rc == 0 && call->failed ? errmsg_set(err, -1, "out of memory") : rc;
+}
+
+/* Returns the next live server in turn, or NULL if gossip knows none. */
+static const struct member *certificate_next_server(struct client_certificate *certificate)
+{
+    const struct membership *membership = certificate->options.membership;
+    const size_t count = membership_count(membership);
+
+    for (size_t left = count; left > 0; left--) {
+        const struct member *member = membership_at(membership, certificate->turn++ % count);
+
+        if (member->server_port != 0 && member->status == MEMBER_ALIVE) {
+            return member;
+        }
+    }
+    return NULL;
+}
+
+static void certificate_ask(struct client_certificate *certificate)
+{
+    static const struct stream_handlers handlers = {.on_connect = certificate_on_connect,
+                                                    .on_alloc = certificate_on_alloc,
+                                                    .on_read = certificate_on_read,
+                                                    .on_close = certificate_on_close};
+    const struct client_certificate_options *options = &certificate->options;
+    const struct member *server = certificate_next_server(certificate);
+    struct sockaddr_storage address;
+    struct errmsg err;
+
+    if (server == NULL || stream_address(server->address, server->server_port, &address) != 0) {
+        return;
+    }
+    certificate->asked_ms = uv_now(options->loop);
+    int rc = certificate_prepare(certificate, &err);
+
+    if (rc == 0) {
+        rc = port_connect_to_sign(options->trust, &certificate->stream, options->loop,
+                                  (const struct sockaddr *)&address, &handlers, certificate);
+        (void)errmsg_set(&err, rc, "%s", rc == 0 ? "" : uv_strerror(rc));
+    }
+    certificate->asking = certificate->stream.open;
+    if (rc != 0) {
+        certificate_fail(certificate, slice_from_text(err.text));
+    }
+    if (!certificate->asking) {
+        certificate_forget(certificate);
+    }
+}
+
+void client_certificate_turn(struct client_certificate *certificate, bool connected)
+{
+    if (!certificate->running) {
+        return;
+    }
+    const uint64_t now_ms = uv_now(certificate->options.loop);
+    const uint64_t waited_ms = duration_since_ms(certificate->asked_ms, now_ms);
+
+    if (certificate->asking) {
+        if (waited_ms >= CERTIFICATE_CALL_MS * (2U + certificate->failures) / 2) {
+            certificate_fail(certificate, SLICE_LITERAL("the server did not respond in time"));
+        }
+    } else if (now_ms >= certificate->renew_ms ? waited_ms >= CERTIFICATE_RETRY_MS
+                                               : !connected && waited_ms >= CERTIFICATE_DOUBT_MS) {
+        certificate_ask(certificate);
+    }
+}
+
+void client_certificate_start(struct client_certificate *certificate,
+                              const struct client_certificate_options *options)
+{
+    if (options->config->auto_encrypt.tls) {
+        *certificate = (struct client_certificate){.options = *options, .running = true};
+        random_bytes(&certificate->spread, sizeof(certificate->spread));
+        certificate->turn = certificate->spread;
+    }
+}
+
+void client_certificate_stop(struct client_certificate *certificate)
+{
+    stream_close(&certificate->stream);
+    certificate->running = false;
+}

@@ -1,0 +1,481 @@
+/* Parses the command line, prints help, and dispatches to the selected command. */
+
+#include "server/cli/core/cli_call.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "server/base/duration.h"
+#include "server/base/wall.h"
+#include "server/cli/core/cli_client.h"
+
+enum {
+    CLI_HELP_COLUMN = 28, /* column at which an option's description starts */
+    CLI_HELP_WIDTH = 96,
+};
+
+/* The program name shown in the help. It is "consul" because existing scripts expect Consul's
+ * output. */
+static const char cli_name[] = "consul";
+
+int cli_fail(const char *format, ...)
+{
+    va_list arguments;
+
+    va_start(arguments, format);
+    (void)vfprintf(stderr, format, arguments);
+    va_end(arguments);
+    (void)fputc('\n', stderr);
+    return 1;
+}
+
+void cli_progress(uint64_t count, const char *what)
+{
+    static uint64_t shown_ms; /* time of the last update; 0 if no progress line is shown */
+
+    if (what == NULL && shown_ms != 0) {
+        shown_ms = 0;
+        (void)fputs("\r\033[K", stderr);
+    } else if (what != NULL && wall_now_ms() - shown_ms >= 100 && isatty(STDERR_FILENO)) {
+        shown_ms = wall_now_ms();
+        (void)fprintf(stderr, "\033[K%" PRIu64 " %s\r", count, what);
+    }
+}
+
+/* --- options --- */
+
+const char *cli_kind_value(enum cli_kind kind)
+{
+    switch (kind) {
+    case CLI_SWITCH:
+        return "";
+    case CLI_TEXT:
+        return "string";
+    case CLI_UINT:
+        return "uint";
+    case CLI_INT:
+        return "int";
+    case CLI_DURATION:
+        return "duration";
+    case CLI_PAIR:
+        return "key=value";
+    case CLI_OUTPUT:
+        return "pretty|json";
+    }
+    return "";
+}
+
+/* Looks up an option by name. Searches the command's own options, and also cli_client_options if
+ * the command contacts an agent. Returns NULL if there is no such option. */
+static const struct cli_option *option_find(const struct cli_command *command, const char *name,
+                                            size_t size)
+{
+    const struct cli_option *const lists[] = {command->options,
+                                              command->local ? NULL : cli_client_options};
+
+    for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++) {
+        for (const struct cli_option *option = lists[i]; option != NULL && option->name != NULL;
+             option++) {
+            if (strlen(option->name) == size && strncmp(option->name, name, size) == 0) {
+                return option;
+            }
+        }
+    }
+    return NULL;
+}
+
+bool cli_is_bool(const char *text)
+{
+    bool value;
+
+    return slice_parse_bool(slice_from_text(text), &value);
+}
+
+/* Parses an integer like Go's flag package, including forms such as 0x10. If `negative` is true, a
+ * minus sign is accepted, and `*out` receives the absolute value. */
+static bool number_parse(const char *text, bool negative, uint64_t *out)
+{
+    const char *digits = text + (negative && text[0] == '-' ? 1 : 0);
+    char *end = NULL;
+
+    errno = 0;
+    *out = strtoull(digits, &end, 0);
+    return digits[0] >= '0' && digits[0] <= '9' && *end == 0 && errno == 0;
+}
+
+static bool option_check(const struct cli_option *option, const char *value, struct errmsg *err)
+{
+    struct errmsg ignored;
+    uint64_t number;
+    int64_t ns;
+    bool good = true;
+
+    switch (option->kind) {
+    case CLI_SWITCH:
+        if (!cli_is_bool(value)) {
+            (void)errmsg_set(err, -1, "invalid boolean value \"%.100s\" for -%s: parse error",
+                             value, option->name);
+            return false;
+        }
+        break;
+    case CLI_TEXT:
+        break;
+    case CLI_UINT:
+    case CLI_INT:
+        good = number_parse(value, option->kind == CLI_INT, &number);
+        break;
+    case CLI_DURATION:
+        good = duration_parse(slice_from_text(value), &ns, &ignored);
+        break;
+    case CLI_OUTPUT:
+        good = strcmp(value, "pretty") == 0 || strcmp(value, "json") == 0;
+        break;
+    case CLI_PAIR:
+        if (strchr(value, '=') == NULL) {
+            (void)errmsg_set(err, -1,
+                             "invalid value \"%.100s\" for flag -%s: Missing \"=\" value in "
+                             "argument: %.100s",
+                             value, option->name, value);
+            return false;
+        }
+        break;
+    }
+    if (!good) {
+        (void)errmsg_set(err, -1, "invalid value \"%.100s\" for flag -%s: parse error", value,
+                         option->name);
+    }
+    return good;
+}
+
+bool cli_parse(struct cli_call *call, const struct cli_command *command, int argc, char **argv,
+               struct errmsg *err)
+{
+    int i = 0;
+
+    call->command = command;
+    call->given_count = 0;
+    while (i < argc && argv[i][0] == '-' && argv[i][1] != 0) {
+        const char *name = argv[i] + (argv[i][1] == '-' ? 2 : 1);
+        const size_t size = strcspn(name, "=");
+        const struct cli_option *option = option_find(command, name, size);
+        const char *value = "true";
+
+        if (strcmp(argv[i++], "--") == 0) {
+            break;
+        }
+        if (option == NULL) {
+            (void)errmsg_set(err, -1, "flag provided but not defined: -%.*s", (int)size, name);
+            return false;
+        }
+        if (name[size] == '=') {
+            value = name + size + 1;
+        } else if (option->kind != CLI_SWITCH) {
+            if (i == argc) {
+                (void)errmsg_set(err, -1, "flag needs an argument: -%s", option->name);
+                return false;
+            }
+            value = argv[i++];
+        }
+        if (call->given_count == CLI_GIVEN_MAX) {
+            (void)errmsg_set(err, -1, "too many options: the limit is %d", CLI_GIVEN_MAX);
+            return false;
+        }
+        if (!option_check(option, value, err)) {
+            return false;
+        }
+        call->given[call->given_count++] = (struct cli_given){option, value};
+    }
+    call->argc = argc - i;
+    call->argv = argv + i;
+    return true;
+}
+
+const char *cli_option(const struct cli_call *call, const char *name)
+{
+    for (size_t i = call->given_count; i-- > 0;) {
+        if (strcmp(call->given[i].option->name, name) == 0) {
+            return call->given[i].value;
+        }
+    }
+    return NULL;
+}
+
+const char *cli_option_text(const struct cli_call *call, const char *name)
+{
+    const char *value = cli_option(call, name);
+
+    return value == NULL || value[0] == 0 ? NULL : value;
+}
+
+bool cli_option_on(const struct cli_call *call, const char *name)
+{
+    const char *value = cli_option_text(call, name);
+
+    return value != NULL && strchr("1tT", value[0]) != NULL;
+}
+
+bool cli_wants_json(const struct cli_call *call)
+{
+    return cli_option(call, "format") != NULL && strcmp(cli_option(call, "format"), "json") == 0;
+}
+
+uint64_t cli_option_uint(const struct cli_call *call, const char *name, uint64_t otherwise)
+{
+    const char *value = cli_option(call, name);
+    uint64_t number = otherwise;
+
+    if (value != NULL) {
+        (void)number_parse(value, false, &number); /* cli_parse() has validated the value. */
+    }
+    return number;
+}
+
+int64_t cli_option_duration(const struct cli_call *call, const char *name, int64_t otherwise)
+{
+    const char *value = cli_option(call, name);
+    struct errmsg ignored;
+    int64_t ns = otherwise;
+
+    if (value != NULL) {
+        /* cli_parse() has validated the value. */
+        (void)duration_parse(slice_from_text(value), &ns, &ignored);
+    }
+    return ns;
+}
+
+const char *cli_option_next(const struct cli_call *call, const char *name, size_t *position)
+{
+    while (*position < call->given_count) {
+        const struct cli_given *given = &call->given[(*position)++];
+
+        if (strcmp(given->option->name, name) == 0) {
+            return given->value;
+        }
+    }
+    return NULL;
+}
+
+/* --- help --- */
+
+/* Prints word-wrapped text. The cursor must be at `column`, and continuation lines are indented to
+ * it. */
+static void help_wrap(FILE *out, const char *text, int column)
+{
+    int at = column;
+
+    while (*text != 0) {
+        const int word = (int)strcspn(text, " ");
+
+        if (at > column && at + 1 + word > CLI_HELP_WIDTH) {
+            (void)fprintf(out, "\n%*s", column, "");
+            at = column;
+        }
+        at += fprintf(out, "%s%.*s", at > column ? " " : "", word, text);
+        text += word;
+        text += strspn(text, " ");
+    }
+    (void)fputc('\n', out);
+}
+
+static void help_options(FILE *out, const char *title, const struct cli_option *options)
+{
+    if (options == NULL) {
+        return;
+    }
+    (void)fprintf(out, "\n%s\n\n", title);
+    for (; options->name != NULL; options++) {
+        const char *value = options->value != NULL ? options->value : cli_kind_value(options->kind);
+        const int width = fprintf(out, "  -%s%s%s%s", options->name, value[0] != 0 ? "=<" : "",
+                                  value, value[0] != 0 ? ">" : "");
+
+        if (width + 2 > CLI_HELP_COLUMN) {
+            (void)fprintf(out, "\n%*s", CLI_HELP_COLUMN, "");
+        } else {
+            (void)fprintf(out, "%*s", CLI_HELP_COLUMN - width, "");
+        }
+        help_wrap(out, options->about, CLI_HELP_COLUMN);
+    }
+}
+
+static void help_commands(FILE *out, const struct cli_command *commands)
+{
+    for (; commands->name != NULL; commands++) {
+        (void)fprintf(out, "    %-16s", commands->name);
+        help_wrap(out, commands->synopsis, 20);
+    }
+}
+
+static void help_examples(FILE *out, const char *examples)
+{
+    (void)fprintf(out, "\nExamples\n\n");
+    while (*examples != 0) {
+        const int line = (int)strcspn(examples, "\n");
+
+        (void)fprintf(out, "  $ %s %.*s\n", cli_name, line, examples);
+        examples += line + (examples[line] == '\n' ? 1 : 0);
+    }
+}
+
+/* Prints the -h output for a command. The first line matches Consul's. */
+static void help_print(FILE *out, const char *name, const struct cli_command *command)
+{
+    const char *arguments = command->arguments != NULL ? command->arguments : "<subcommand>";
+
+    (void)fprintf(out, "Usage: %s %s%s%s\n\n  ", cli_name, name, arguments[0] == 0 ? "" : " ",
+                  arguments);
+    help_wrap(out, command->synopsis, 2);
+    if (command->about != NULL) {
+        (void)fprintf(out, "\n  ");
+        help_wrap(out, command->about, 2);
+    }
+    if (command->commands != NULL) {
+        (void)fprintf(out, "\nSubcommands\n\n");
+        help_commands(out, command->commands);
+    }
+    help_options(out, "Options", command->options);
+    if (command->examples != NULL) {
+        help_examples(out, command->examples);
+    }
+    if (!command->local && command->run != NULL) {
+        help_options(out, "HTTP API options", cli_client_options);
+    }
+}
+
+static void help_print_all(FILE *out, const struct cli_command *commands)
+{
+    (void)fprintf(out,
+                  "Usage: %s [--version] [--help] <command> [<args>]\n\n"
+                  "Available commands are:\n",
+                  cli_name);
+    help_commands(out, commands);
+}
+
+void cli_help(const struct cli_call *call, FILE *out)
+{
+    help_print(out, call->name, call->command);
+}
+
+int cli_misuse(const struct cli_call *call, const char *format, ...)
+{
+    va_list arguments;
+
+    va_start(arguments, format);
+    (void)vfprintf(stderr, format, arguments);
+    va_end(arguments);
+    (void)fputs("\n\n", stderr);
+    cli_help(call, stderr);
+    return 1;
+}
+
+/* --- dispatch --- */
+
+static bool is_one_of(const char *text, const char *const *words)
+{
+    for (; *words != NULL; words++) {
+        if (strcmp(text, *words) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool asks_for_help(const struct cli_command *command, int argc, char **argv)
+{
+    static const char *const help[] = {"-h", "-help", "--help", "--h", NULL};
+
+    /* A command such as `lock` or `watch` accepts any number of arguments, which may form a child
+     * command line. For such commands, stop looking for -h at the first positional argument,
+     * because a later -h may be meant for the child. */
+    for (int i = 0; i < argc && strcmp(argv[i], "--") != 0; i++) {
+        if (is_one_of(argv[i], help)) {
+            return true;
+        }
+        if (argv[i][0] != '-' && command->arguments_max == CLI_ARGUMENTS_ANY) {
+            return false;
+        }
+    }
+    return false;
+}
+
+static const struct cli_command *command_find(const struct cli_command *commands, const char *name)
+{
+    for (; commands->name != NULL; commands++) {
+        if (strcmp(commands->name, name) == 0) {
+            return commands;
+        }
+    }
+    return NULL;
+}
+
+static int command_run(struct cli_call *call, const struct cli_command *command, int argc,
+                       char **argv)
+{
+    struct errmsg err = {""};
+
+    if (command->raw) {
+        call->command = command;
+        call->argc = argc;
+        call->argv = argv;
+        return command->run(call);
+    }
+    if (!cli_parse(call, command, argc, argv, &err)) {
+        return cli_misuse(call, "%s", err.text);
+    }
+    if (command->arguments_max != CLI_ARGUMENTS_ANY && call->argc > command->arguments_max) {
+        return cli_fail("Too many arguments (expected %d, got %d)", command->arguments_max,
+                        call->argc);
+    }
+    if (!command->local && !cli_client_check(call, &err)) {
+        return cli_fail("Error connecting to Consul agent: %s", err.text);
+    }
+    return command->run(call);
+}
+
+int cli_run(const struct cli_command *commands, int argc, char **argv)
+{
+    static const char *const version[] = {"-v", "-version", "--version", NULL};
+    static const char *const help[] = {"-h", "-help", "--help", NULL};
+    static struct cli_call call;
+    const struct cli_command *command;
+    int at = 2;
+
+    if (argc >= 2 && is_one_of(argv[1], help)) {
+        help_print_all(stdout, commands);
+        return 0;
+    }
+    command =
+        argc < 2 ? NULL : command_find(commands, is_one_of(argv[1], version) ? "version" : argv[1]);
+    if (command == NULL) {
+        /* Like Consul, print the list of commands for "help" and for any unknown command. */
+        help_print_all(stderr, commands);
+        return CLI_STATUS_HELP;
+    }
+    (void)snprintf(call.name, sizeof(call.name), "%s", command->name);
+    while (command->commands != NULL && at < argc) {
+        const struct cli_command *next = command_find(command->commands, argv[at]);
+
+        if (next == NULL) {
+            break;
+        }
+        const size_t size = strlen(call.name);
+
+        (void)snprintf(call.name + size, sizeof(call.name) - size, " %s", next->name);
+        command = next;
+        at++;
+    }
+    if (asks_for_help(command, argc - at, argv + at)) {
+        help_print(stdout, call.name, command);
+        return 0;
+    }
+    if (command->run == NULL) {
+        help_print(stderr, call.name, command);
+        return 1;
+    }
+    return command_run(&call, command, argc - at, argv + at);
+}

@@ -1,0 +1,437 @@
+/* The HTTP client of the command line: connection settings, requests and table output. */
+
+#include "server/cli/core/cli_client.h"
+
+#include <assert.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "kv/util/percent.h"
+#include "kv/util/slice.h"
+#include "server/base/json.h"
+#include "server/base/rune.h"
+#include "server/cli/core/cli_exchange.h"
+#include "server/net/address.h"
+#include "server/net/http_writer.h"
+
+const struct cli_option cli_client_options[] = {
+    {"http-addr", CLI_TEXT, "address",
+     "Address of the agent (CONSUL_HTTP_ADDR). Use https:// or CONSUL_HTTP_SSL=true for TLS, or "
+     "unix://PATH for a Unix socket. Default: 127.0.0.1:8500."},
+    {"token", CLI_TEXT, "value", "ACL token to send (CONSUL_HTTP_TOKEN)."},
+    {"token-file", CLI_TEXT, "path", "File that contains the ACL token (CONSUL_HTTP_TOKEN_FILE)."},
+    {"datacenter", CLI_TEXT, "name", "Datacenter to query. Default: the agent's datacenter."},
+    {"namespace", CLI_TEXT, "name", "Accepts only \"default\". Proconsul has no namespaces."},
+    {"partition", CLI_TEXT, "name", "Accepts only \"default\". Proconsul has no partitions."},
+    {"stale", CLI_SWITCH, NULL,
+     "Allows any server to respond, even without a leader. The data may be out of date."},
+    {"ca-file", CLI_TEXT, "path", "PEM file of trusted CA certificates (CONSUL_CACERT)."},
+    {"ca-path", CLI_TEXT, "path",
+     "Directory of trusted CA certificates (CONSUL_CAPATH). Without -ca-file or -ca-path, the "
+     "system's CAs are trusted."},
+    {"client-cert", CLI_TEXT, "path", "Client certificate to present (CONSUL_CLIENT_CERT)."},
+    {"client-key", CLI_TEXT, "path", "Private key of the client certificate (CONSUL_CLIENT_KEY)."},
+    {"tls-server-name", CLI_TEXT, "name",
+     "Name to expect in the agent's certificate (CONSUL_TLS_SERVER_NAME)."},
+    {0},
+};
+
+/* --- connection settings --- */
+
+/* Returns the value of the command-line flag or, if the flag is not given, of the environment
+ * variable. Returns NULL if both are unset or empty. */
+static const char *client_setting(const struct cli_call *call, const char *flag,
+                                  const char *variable)
+{
+    const char *value = cli_option_text(call, flag);
+
+    value = value == NULL ? getenv(variable) : value;
+    return value == NULL || value[0] == 0 ? NULL : value;
+}
+
+/* Returns true if Go's strconv.ParseBool would parse `value` as true. `value` may be NULL. */
+static bool client_is_true(const char *value)
+{
+    return value != NULL && cli_is_bool(value) && strchr("1tT", value[0]) != NULL;
+}
+
+static int client_secure(const struct cli_call *call, bool secure, struct cli_place *out,
+                         struct errmsg *err)
+{
+    const struct tls_options options = {
+        .ca_file = client_setting(call, "ca-file", "CONSUL_CACERT"),
+        .ca_folder = client_setting(call, "ca-path", "CONSUL_CAPATH"),
+        .certificate_file = client_setting(call, "client-cert", "CONSUL_CLIENT_CERT"),
+        .key_file = client_setting(call, "client-key", "CONSUL_CLIENT_KEY"),
+    };
+    const char *name = client_setting(call, "tls-server-name", "CONSUL_TLS_SERVER_NAME");
+    const char *verify = getenv("CONSUL_HTTP_SSL_VERIFY");
+
+    if ((options.certificate_file == NULL) != (options.key_file == NULL)) {
+        return errmsg_set(err, -1, "both client cert and client key must be provided");
+    }
+    out->server_name = name == NULL ? out->host : name;
+    out->skip_verify =
+        call->own_agent || (verify != NULL && verify[0] != 0 && !client_is_true(verify));
+    return secure ? tls_context_new(&options, &out->tls, err) : 0;
+}
+
+/* Parses "host", "host:port", "[v6]" or "[v6]:port" into `out->host` and `out->port`. */
+static int client_split(const char *address, const char *default_port, struct cli_place *out,
+                        struct errmsg *err)
+{
+    struct slice host, port;
+
+    if (!address_split(slice_from_text(address), &host, &port)) {
+        /* address_split rejects some addresses, such as an IPv6 address without brackets. For
+         * those, treat the text after the last colon, if any, as the port. A malformed host fails
+         * later, in the name lookup. */
+        const char *colon = strrchr(address, ':');
+
+        host = slice_from(address, colon != NULL ? (size_t)(colon - address) : strlen(address));
+        port = colon != NULL ? slice_from_text(colon + 1) : SLICE_EMPTY;
+    }
+    /* As in Go, an address without a host, such as ":8500", means localhost. */
+    if (!slice_copy_text(host.size > 0 ? host : SLICE_LITERAL("localhost"), out->host,
+                         sizeof(out->host))) {
+        return errmsg_set(err, -1, "the address is too long: %.100s", address);
+    }
+    (void)snprintf(out->port, sizeof(out->port), "%s", port.size > 0 ? port.data : default_port);
+    return 0;
+}
+
+/* Rejects an option of Consul Enterprise unless it selects the default. */
+static int client_check_default(const struct cli_call *call, const char *flag, struct errmsg *err)
+{
+    const char *value = cli_option_text(call, flag);
+
+    return value == NULL || strcmp(value, "default") == 0
+               ? 0
+               : errmsg_set(err, -1, "-%s=%.100s: %ss are a feature of Consul Enterprise", flag,
+                            value, flag);
+}
+
+static int client_find(const struct cli_call *call, struct cli_place *out, struct errmsg *err)
+{
+    const char *address = client_setting(call, "http-addr", "CONSUL_HTTP_ADDR");
+    bool secure = !call->own_agent &&
+                  /* An "http://" prefix does not override CONSUL_HTTP_SSL=true. */
+                  client_is_true(getenv("CONSUL_HTTP_SSL"));
+
+    if (client_check_default(call, "namespace", err) != 0 ||
+        client_check_default(call, "partition", err) != 0) {
+        return -1;
+    }
+    address = address == NULL ? "127.0.0.1:8500" : address;
+    const char *scheme_end = strstr(address, "://");
+
+    if (scheme_end != NULL) {
+        const struct slice scheme = slice_from(address, (size_t)(scheme_end - address));
+
+        /* An agent passes "https+unix" to its watches if its socket requires TLS. */
+        out->local = slice_equal(scheme, SLICE_LITERAL("unix")) ||
+                     (call->own_agent && slice_equal(scheme, SLICE_LITERAL("https+unix")));
+        secure = secure || slice_starts_with(scheme, SLICE_LITERAL("https"));
+        if (!out->local && !slice_equal(scheme, SLICE_LITERAL("https")) &&
+            !slice_equal(scheme, SLICE_LITERAL("http"))) {
+            return errmsg_set(err, -1, "Unknown protocol scheme: %.*s", (int)scheme.size,
+                              scheme.data);
+        }
+        address = scheme_end + strlen("://");
+    }
+    (void)snprintf(out->text, sizeof(out->text), "%s", address);
+    if (!out->local && client_split(address, secure ? "443" : "80", out, err) != 0) {
+        return -1;
+    }
+    return client_secure(call, secure, out, err);
+}
+
+/* Copies the ACL token to `out`, or an empty string if there is none. A token file takes precedence
+ * over -token and CONSUL_HTTP_TOKEN. */
+static int client_token(const struct cli_call *call, char *out, struct errmsg *err)
+{
+    const char *token = client_setting(call, "token", "CONSUL_HTTP_TOKEN");
+    const char *path = client_setting(call, "token-file", "CONSUL_HTTP_TOKEN_FILE");
+    ssize_t size = 0;
+
+    if (path != NULL) {
+        const int fd = open(path, O_RDONLY | O_CLOEXEC);
+
+        size = fd < 0 ? -1 : read(fd, out, CLI_TOKEN_BYTES_MAX - 1);
+        if (fd >= 0) {
+            (void)close(fd); /* The file was only read, so no data can be lost. */
+        }
+        if (size < 0) {
+            return errmsg_set_errno(err, -1, "Error loading token file: open %.200s", path);
+        }
+    }
+    out[size] = 0;
+    out[strcspn(out, "\r\n")] = 0;
+    if (out[0] == 0 && token != NULL) {
+        (void)snprintf(out, CLI_TOKEN_BYTES_MAX, "%s", token);
+    }
+    return 0;
+}
+
+/* --- requests --- */
+
+void cli_put_escaped(struct buffer *out, const char *text)
+{
+    percent_encode(out, slice_from_text(text), PERCENT_UNRESERVED);
+}
+
+static void client_put_target(struct buffer *out, const struct cli_call *call, const char *method,
+                              const char *path)
+{
+    const char *datacenter = cli_option(call, "datacenter");
+    char mark = strchr(path, '?') != NULL ? '&' : '?';
+
+    buffer_append_text(out, path);
+    if (datacenter != NULL && datacenter[0] != 0) {
+        buffer_append_char(out, mark);
+        buffer_append_text(out, "dc=");
+        cli_put_escaped(out, datacenter);
+        mark = '&';
+    }
+    if (strcmp(method, "GET") == 0 && cli_option_on(call, "stale")) {
+        buffer_append_char(out, mark);
+        buffer_append_text(out, "stale=");
+    }
+}
+
+/* Formats an error like Go's url.Error, for example `Get "http://host/path": reason`. Returns
+ * -1. */
+static int client_fail(struct errmsg *err, const char *method, const struct cli_place *place,
+                       const struct buffer *target, const char *what)
+{
+    struct buffer host = {0};
+
+    if (place->local) {
+        cli_put_escaped(&host, place->text);
+    } else {
+        buffer_append_text(&host, place->text);
+    }
+    (void)errmsg_set(err, -1, "%c%.8s \"%s://%.*s%.*s\": %.180s", method[0],
+                     strcmp(method, "GET") == 0      ? "et"
+                     : strcmp(method, "PUT") == 0    ? "ut"
+                     : strcmp(method, "DELETE") == 0 ? "elete"
+                                                     : "ost",
+                     place->tls != NULL ? "https" : "http", host.size < 120 ? (int)host.size : 120,
+                     host.data == NULL ? "" : host.data,
+                     (int)(target->size < 100 ? target->size : 100), target->data, what);
+    buffer_deinit(&host);
+    return -1;
+}
+
+/* Appends a Basic authorization header if CONSUL_HTTP_AUTH ("user:password") is set. The header is
+ * meant for a proxy in front of the agent. */
+static void client_put_auth(struct buffer *out)
+{
+    const char *auth = getenv("CONSUL_HTTP_AUTH");
+    struct buffer pair = {0};
+
+    if (auth != NULL && auth[0] != 0) {
+        buffer_printf(&pair, "%s%s", auth, strchr(auth, ':') == NULL ? ":" : "");
+        out->failed |= pair.failed;
+        http_put_basic_authorization(out, buffer_slice(&pair));
+    }
+    buffer_deinit(&pair);
+}
+
+static void client_put_head(struct buffer *out, const struct cli_place *place,
+                            const struct cli_request *request, const struct buffer *target,
+                            const char *token)
+{
+    http_put_request_line(out, slice_from_text(request->method), buffer_slice(target));
+    http_put_header_text(out, "Host", place->local ? "localhost" : place->text);
+    http_put_header_text(out, "Connection", "close");
+    if (token[0] != 0) {
+        http_put_header_text(out, "X-Consul-Token", token);
+    }
+    client_put_auth(out);
+    if (request->body_fd >= 0) {
+        http_put_head_end_streamed(out, true);
+    } else {
+        http_put_head_end_sized(out, request->body.size);
+    }
+}
+
+static int client_send(const struct cli_call *call, const struct cli_place *place,
+                       const struct cli_request *request, const char *token, struct cli_answer *out,
+                       struct errmsg *err)
+{
+    struct errmsg reason = {""};
+    struct buffer target = {0};
+    struct buffer head = {0};
+    int rc = 0;
+
+    client_put_target(&target, call, request->method, request->path);
+    client_put_head(&head, place, request, &target, token);
+    if (target.failed || head.failed) {
+        rc = errmsg_set(err, -1, "out of memory");
+    } else if (cli_exchange(place, buffer_slice(&head), request, out, &reason) != 0) {
+        rc = client_fail(err, request->method, place, &target, reason.text);
+    } else if (out->status != 200) {
+        rc = errmsg_set(err, -1, "Unexpected response code: %d (%.*s)", out->status,
+                        (int)(out->body.size < 400 ? out->body.size : 400),
+                        out->body.data == NULL ? "" : out->body.data);
+    }
+    buffer_deinit(&target);
+    buffer_deinit(&head);
+    return rc;
+}
+
+bool cli_client_check(const struct cli_call *call, struct errmsg *err)
+{
+    struct cli_place place = {.tls = NULL};
+    const bool good = client_find(call, &place, err) == 0;
+
+    tls_context_free(place.tls);
+    return good;
+}
+
+int cli_send(const struct cli_call *call, const struct cli_request *request, struct cli_answer *out,
+             struct errmsg *err)
+{
+    struct cli_place place = {.tls = NULL};
+    char token[CLI_TOKEN_BYTES_MAX] = "";
+    int rc = -1;
+
+    assert(request->path[0] == '/');
+    memset(out, 0, sizeof(*out));
+    if (client_find(call, &place, err) == 0 &&
+        (request->tokenless || client_token(call, token, err) == 0)) {
+        rc = client_send(call, &place, request, token, out, err);
+    }
+    tls_context_free(place.tls);
+    return rc;
+}
+
+int cli_ask(const struct cli_call *call, const char *method, const char *path, struct slice body,
+            struct cli_answer *out, struct errmsg *err)
+{
+    const struct cli_request request = {
+        .method = method, .path = path, .body = body, .body_fd = -1, .answer_fd = -1};
+
+    return cli_send(call, &request, out, err);
+}
+
+/* Copies the JSON response and puts quotes around the number in every "Flags" member, because KV
+ * flags can exceed jansson's signed 64-bit integers. A plain text search for `"Flags":` is safe,
+ * because quotes inside JSON strings are escaped. */
+static void client_quote_flags(const struct buffer *answer, struct buffer *out)
+{
+    static const char mark[] = "\"Flags\":";
+    const char *at = answer->data;
+    const char *const end = answer->data + answer->size;
+
+    while (at < end) {
+        const char *found = memmem(at, (size_t)(end - at), mark, sizeof(mark) - 1);
+
+        if (found == NULL) {
+            break;
+        }
+        found += sizeof(mark) - 1;
+        buffer_append(out, at, (size_t)(found - at));
+        buffer_append_char(out, '"');
+        for (at = found; at < end && *at >= '0' && *at <= '9'; at++) {
+            buffer_append_char(out, *at);
+        }
+        buffer_append_char(out, '"');
+    }
+    buffer_append(out, at, (size_t)(end - at));
+}
+
+json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
+                       struct cli_answer *answer, struct errmsg *err)
+{
+    const struct cli_request request = {
+        .method = "GET", .path = path, .body_fd = -1, .answer_fd = -1, .silence_s = silence_s};
+    struct buffer quoted = {0};
+    json_t *root = NULL;
+
+    if (cli_send(call, &request, answer, err) == 0) {
+        client_quote_flags(&answer->body, &quoted);
+        root = json_loadb(quoted.data, quoted.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+        if (root == NULL) {
+            (void)errmsg_set(err, -1, "the response is not valid JSON");
+        }
+    } else if (answer->status == 404) {
+        root = json_array();
+        err->text[0] = 0;
+    }
+    buffer_deinit(&quoted);
+    buffer_deinit(&answer->body);
+    return root;
+}
+
+json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err)
+{
+    struct cli_answer answer;
+
+    return cli_fetch_next(call, path, 0, &answer, err);
+}
+
+/* --- tables --- */
+
+void cli_put_cell(struct buffer *table, const char *text)
+{
+    buffer_append(table, text, strlen(text) + 1);
+}
+
+static void table_print_json(const struct buffer *table, size_t columns)
+{
+    const char *heads[CLI_COLUMNS_MAX] = {0};
+    struct buffer json = {0}, pretty = {0};
+    size_t count = 0;
+
+    json_open(&json, '[');
+    for (const char *cell = table->data; cell < table->data + table->size;
+         cell += strlen(cell) + 1, count++) {
+        if (count < columns) {
+            heads[count] = cell;
+            continue;
+        }
+        if (count % columns == 0) {
+            json_open(&json, '{');
+        }
+        json_member_text(&json, heads[count % columns], cell);
+        buffer_append_text(&json, count % columns == columns - 1 ? "}" : "");
+    }
+    buffer_append_char(&json, ']');
+    json_indent(&pretty, buffer_slice(&json));
+    (void)printf("%.*s", (int)pretty.size, buffer_slice(&pretty).data);
+    buffer_deinit(&json);
+    buffer_deinit(&pretty);
+}
+
+void cli_print_table(const struct cli_call *call, const struct buffer *table, size_t columns)
+{
+    int widths[CLI_COLUMNS_MAX] = {0};
+    const char *const end = table->data + table->size;
+    size_t column = 0;
+
+    assert(columns > 0 && columns <= CLI_COLUMNS_MAX);
+    if (cli_wants_json(call)) {
+        table_print_json(table, columns);
+        return;
+    }
+    for (const char *cell = table->data; cell < end; cell += strlen(cell) + 1) {
+        const int width = (int)rune_count(slice_from_text(cell));
+
+        widths[column] = width > widths[column] ? width : widths[column];
+        column = (column + 1) % columns;
+    }
+    for (const char *cell = table->data; cell < end; cell += strlen(cell) + 1) {
+        column = (column + 1) % columns;
+        if (column == 0) {
+            (void)printf("%s\n", cell);
+        } else {
+            (void)printf("%s%*s", cell,
+                         widths[column - 1] - (int)rune_count(slice_from_text(cell)) + 2, "");
+        }
+    }
+}

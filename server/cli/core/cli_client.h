@@ -1,0 +1,97 @@
+#ifndef SERVER_CLI_CORE_CLI_CLIENT_H
+#define SERVER_CLI_CORE_CLI_CLIENT_H
+
+/* Helpers for commands that contact an agent: connection options, HTTP requests and table output.
+ * All requests block until they complete. */
+
+#include <jansson.h>
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "server/cli/core/cli_call.h"
+
+enum {
+    /* maximum size of a response that a command reads into memory */
+    CLI_ANSWER_BYTES_MAX = 256 * 1024 * 1024,
+    /* maximum size of a command's ACL token, including the terminating NUL */
+    CLI_TOKEN_BYTES_MAX = 4096,
+    /* default time without any data transfer after which a command's HTTP request fails */
+    CLI_TIMEOUT_S = 120,
+    CLI_COLUMNS_MAX = 8, /* maximum number of columns in a table that a command prints */
+};
+
+/* The connection options, which every command that contacts an agent accepts. */
+extern const struct cli_option cli_client_options[];
+
+/* Returns true if `text` is a valid boolean for Go's strconv.ParseBool. */
+bool cli_is_bool(const char *text);
+
+struct cli_request {
+    const char *method;
+    /* The request path. It starts with a slash and may include a query. ?dc and ?stale are added
+     * according to the command's options. */
+    const char *path;
+    struct slice body; /* may be empty */
+    int body_fd;       /* file to send as the body instead of `body`, or -1 */
+    int answer_fd; /* file that receives the body of a 200 response, or -1 to keep it in memory */
+    /* label for cli_progress() while a file is transferred, or NULL to show no progress */
+    const char *progress;
+    unsigned silence_s; /* inactivity timeout in seconds; 0 means CLI_TIMEOUT_S */
+    bool tokenless;     /* Send no ACL token, even if the command has one. */
+};
+
+struct cli_answer {
+    int status;
+    uint64_t index; /* value of X-Consul-Index, or 0 if absent */
+    struct buffer body;
+};
+
+/* Sends a GET request, which may be a blocking query, and parses the JSON response. `silence_s` is
+ * the inactivity timeout in seconds (0 means CLI_TIMEOUT_S). Stores the status and index in
+ * `answer`, but leaves answer->body empty. Returns a value to release with json_decref(), or NULL
+ * with a message in `err`. A 404 response yields an empty array. The "Flags" of KV entries are
+ * converted to strings, because they can exceed jansson's integer range. */
+json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
+                       struct cli_answer *answer, struct errmsg *err);
+
+/* Validates the agent address and TLS settings from the options and the environment, without
+ * connecting. Returns false with a message in `err` if they are invalid. */
+bool cli_client_check(const struct cli_call *call, struct errmsg *err);
+
+/* Sends one request to the agent and reads the response into `out`. The agent's address comes from
+ * the options or the environment. The caller must free `out->body`, even after a failure. Returns 0
+ * if the status is 200. Otherwise returns -1 and fills `err` with the message that Consul's client
+ * would give, such as "Unexpected response code: 500 (...)". */
+int cli_send(const struct cli_call *call, const struct cli_request *request, struct cli_answer *out,
+             struct errmsg *err);
+/* Like cli_send(), for a request and a response whose bodies are both held in memory. */
+int cli_ask(const struct cli_call *call, const char *method, const char *path, struct slice body,
+            struct cli_answer *out, struct errmsg *err);
+/* Like cli_fetch_next() with the default timeout. Returns a value to release with json_decref(), or
+ * NULL with a message in `err`. */
+json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err);
+
+/* Reads the data that a command-line argument refers to, and appends it to `out`. "@FILE" reads a
+ * file, and "-" reads standard input. Any other argument is the data itself. Prints an error and
+ * returns false if reading fails. */
+bool cli_read_data(const char *argument, struct buffer *out);
+
+/* Appends `text`, percent-encoded for use as a query value or a path segment. Sets `out->failed` if
+ * out of memory. */
+void cli_put_escaped(struct buffer *out, const char *text);
+
+/* Appends "/v1/kv/KEY", escaping the key as Go escapes a URL path. Sets `out->failed` if out of
+ * memory. */
+void cli_put_key(struct buffer *out, const char *key);
+
+/* Appends a copy of `text` as the next cell. A table is a buffer of NUL-terminated cells in row
+ * order. Sets `table->failed` if out of memory. */
+void cli_put_cell(struct buffer *table, const char *text);
+/* Prints the table to stdout in aligned columns. The first row holds the headings, and `columns`
+ * must not exceed CLI_COLUMNS_MAX. With -format=json, prints an array with one object per data row,
+ * keyed by the headings. The caller keeps ownership of `table`. */
+void cli_print_table(const struct cli_call *call, const struct buffer *table, size_t columns);
+
+#endif

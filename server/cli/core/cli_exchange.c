@@ -1,0 +1,327 @@
+/* Performs one blocking HTTP request on a private event loop. */
+
+#include "server/cli/core/cli_exchange.h"
+
+#include <errno.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include "kv/util/decimal.h"
+#include "server/net/http_response.h"
+#include "server/net/http_writer.h"
+#include "server/net/resolve.h"
+#include "server/net/stream.h"
+
+enum { EXCHANGE_PIECE_BYTES = 256 * 1024 };
+
+struct exchange {
+    uint64_t file_bytes; /* bytes transferred from or to a file, for the progress line */
+    uv_loop_t loop;
+    uv_timer_t timer;
+    struct stream stream;
+    const struct cli_request *request;
+    struct cli_answer *answer;
+    struct answer parser;
+    struct stream_write write;
+    bool connected;
+    bool written;
+    bool answered;
+    bool closed;
+    int status; /* libuv error that ended the request, or 0 */
+    struct errmsg *err;
+    char room[EXCHANGE_PIECE_BYTES];
+    char chunk[HTTP_CHUNK_BEFORE_BYTES + EXCHANGE_PIECE_BYTES + HTTP_CHUNK_AFTER_BYTES];
+};
+
+/* --- event loop callbacks --- */
+
+static void exchange_on_timer(uv_timer_t *timer)
+{
+    struct exchange *exchange = timer->data;
+
+    exchange->status = UV_ETIMEDOUT;
+}
+
+/* Restarts the request's inactivity timeout. It is called whenever the request makes progress. */
+static void exchange_moved(struct exchange *exchange)
+{
+    const uint64_t silence_s =
+        exchange->request->silence_s == 0 ? CLI_TIMEOUT_S : exchange->request->silence_s;
+
+    (void)uv_timer_start(&exchange->timer, exchange_on_timer, silence_s * 1000, 0);
+}
+
+static void exchange_on_connect(struct stream *stream, int status)
+{
+    struct exchange *exchange = stream->context;
+
+    exchange->connected = status == 0;
+    exchange->status = status;
+}
+
+static uv_buf_t exchange_on_alloc(struct stream *stream)
+{
+    struct exchange *exchange = stream->context;
+
+    return uv_buf_init(exchange->room, sizeof(exchange->room));
+}
+
+/* Moves the received body bytes from the parser to the output file or the response buffer. Only the
+ * body of a 200 response goes to the file, because any other body is an error message. */
+static int exchange_take_body(struct exchange *exchange)
+{
+    struct slice body = answer_body(&exchange->parser);
+    const int fd = exchange->request->answer_fd;
+
+    if (!answer_has_status(&exchange->parser) || body.size == 0) {
+        return 0;
+    }
+    if (fd < 0 || answer_status(&exchange->parser) != 200) {
+        buffer_append_slice(&exchange->answer->body, body);
+        answer_drop_body(&exchange->parser);
+        return exchange->answer->body.failed || exchange->answer->body.size > CLI_ANSWER_BYTES_MAX
+                   ? errmsg_set(exchange->err, -1, "the response is too large")
+                   : 0;
+    }
+    cli_progress((exchange->file_bytes += body.size) / 1024, exchange->request->progress);
+    while (body.size > 0) {
+        const ssize_t count = write(fd, body.data, body.size);
+
+        if (count < 0 && errno != EINTR) {
+            return errmsg_set_errno(exchange->err, -1, "write");
+        }
+        if (count > 0) {
+            body = slice_from(body.data + count, body.size - (size_t)count);
+        }
+    }
+    answer_drop_body(&exchange->parser);
+    return 0;
+}
+
+static void exchange_on_read(struct stream *stream, ssize_t count)
+{
+    struct exchange *exchange = stream->context;
+    const char *problem = NULL;
+
+    if (exchange->answered || exchange->status != 0) {
+        return;
+    }
+    if (count < 0) {
+        exchange->answered = count == UV_EOF && answer_end(&exchange->parser);
+        exchange->status = exchange->answered ? 0 : (int)count;
+        return;
+    }
+    exchange_moved(exchange);
+    exchange->answered =
+        answer_feed(&exchange->parser, slice_from(exchange->room, (size_t)count), &problem);
+    if (problem != NULL || exchange_take_body(exchange) != 0) {
+        exchange->status = UV_ECANCELED;
+        if (problem != NULL) {
+            (void)errmsg_set(exchange->err, -1, "%s", problem);
+        }
+    }
+}
+
+static void exchange_on_written(struct stream_write *write, int status)
+{
+    struct exchange *exchange = write->context;
+
+    /* A write error is ignored. A server that rejects a large body may respond and close early, and
+     * the read callback reports the outcome. */
+    (void)status;
+    exchange->written = true;
+    exchange_moved(exchange);
+}
+
+static void exchange_on_closed(struct stream *stream)
+{
+    ((struct exchange *)stream->context)->closed = true;
+}
+
+/* --- connecting and sending --- */
+
+/* Runs the event loop until the condition holds or the request fails. */
+#define exchange_await(exchange, condition)                                                        \
+    while (!(condition) && (exchange)->status == 0) {                                              \
+        (void)uv_run(&(exchange)->loop, UV_RUN_ONCE);                                              \
+    }
+
+static int exchange_try(struct exchange *exchange, const struct sockaddr *address)
+{
+    static const struct stream_handlers handlers = {
+        .on_connect = exchange_on_connect,
+        .on_secure = exchange_on_connect,
+        .on_alloc = exchange_on_alloc,
+        .on_read = exchange_on_read,
+        .on_close = exchange_on_closed,
+    };
+
+    exchange->closed = false;
+    exchange->status =
+        stream_connect(&exchange->stream, &exchange->loop, address, &handlers, exchange);
+    exchange_moved(exchange);
+    exchange_await(exchange, exchange->connected);
+    return exchange->status;
+}
+
+static void exchange_close(struct exchange *exchange)
+{
+    stream_close(&exchange->stream);
+    while (!exchange->closed) {
+        (void)uv_run(&exchange->loop, UV_RUN_ONCE);
+    }
+}
+
+static int exchange_connect_local(struct exchange *exchange, const struct cli_place *place)
+{
+    struct sockaddr_un name = {.sun_family = AF_UNIX};
+    int rc = UV_ENAMETOOLONG;
+
+    if (strlen(place->text) < sizeof(name.sun_path)) {
+        memcpy(name.sun_path, place->text, strlen(place->text));
+        rc = exchange_try(exchange, (const struct sockaddr *)&name);
+    }
+    return rc == 0 ? 0
+                   : errmsg_set(exchange->err, -1, "dial unix %.120s: connect: %s", place->text,
+                                uv_strerror(rc));
+}
+
+static int exchange_connect_tcp(struct exchange *exchange, const struct cli_place *place)
+{
+    struct resolve_result found;
+    uint64_t port;
+
+    if (!decimal_parse(slice_from_text(place->port), UINT16_MAX, &port)) {
+        return errmsg_set(exchange->err, -1, "dial tcp: address %s: invalid port", place->port);
+    }
+    int rc = resolve_blocking(place->host, (uint16_t)port, &found);
+
+    if (rc != 0) {
+        return errmsg_set(exchange->err, -1, "dial tcp: lookup %.200s: %s", place->host,
+                          resolve_strerror(rc));
+    }
+    uv_update_time(&exchange->loop); /* The lookup does not count against the request's timeout. */
+    for (size_t i = 0; i < found.count && !exchange->connected; i++) {
+        if (i > 0) {
+            exchange_close(exchange);
+        }
+        rc = exchange_try(exchange, &found.addresses[i].any);
+    }
+    return rc == 0 ? 0
+                   : errmsg_set(exchange->err, -1, "dial tcp %.200s: connect: %s", place->text,
+                                uv_strerror(rc));
+}
+
+static int exchange_secure(struct exchange *exchange, const struct cli_place *place)
+{
+    struct tls *tls = tls_client_new(place->tls, place->server_name, place->skip_verify);
+
+    exchange->connected = false;
+    exchange->status = tls == NULL ? UV_ENOMEM : stream_secure(&exchange->stream, tls);
+    exchange_await(exchange, exchange->connected);
+    return exchange->status == 0 ? 0
+                                 : errmsg_set(exchange->err, -1, "%s",
+                                              stream_strerror(&exchange->stream, exchange->status));
+}
+
+/* Writes the bytes and waits until the write completes or the server has responded. */
+static void exchange_write(struct exchange *exchange, struct slice bytes)
+{
+    const uv_buf_t part = stream_part(bytes);
+
+    if (bytes.size == 0 || exchange->status != 0 || exchange->answered) {
+        return;
+    }
+    exchange->written = false;
+    exchange->write = (struct stream_write){.on_written = exchange_on_written, .context = exchange};
+    if (stream_write(&exchange->stream, &exchange->write, &part, 1) != 0) {
+        /* The write failed because the server has closed the connection. It may have sent a
+         * response first, so let the read callback report the outcome. */
+        exchange->written = true;
+    }
+    exchange_await(exchange, exchange->written || exchange->answered);
+}
+
+/* Sends the file with chunked encoding, so that its size need not be known in advance. */
+static int exchange_write_file(struct exchange *exchange, int fd)
+{
+    char *piece = exchange->chunk + HTTP_CHUNK_BEFORE_BYTES;
+    ssize_t count = 1;
+
+    while (count > 0 && exchange->status == 0 && !exchange->answered) {
+        do {
+            count = read(fd, piece, EXCHANGE_PIECE_BYTES);
+        } while (count < 0 && errno == EINTR);
+        if (count < 0) {
+            return errmsg_set_errno(exchange->err, -1, "read");
+        }
+        cli_progress((exchange->file_bytes += (uint64_t)count) / 1024, exchange->request->progress);
+        exchange_write(exchange, http_chunk_frame(exchange->chunk, (uint32_t)count));
+    }
+    return 0;
+}
+
+static int exchange_run(struct exchange *exchange, const struct cli_place *place, struct slice head)
+{
+    const int rc = place->local ? exchange_connect_local(exchange, place)
+                                : exchange_connect_tcp(exchange, place);
+
+    if (rc != 0 || (place->tls != NULL && exchange_secure(exchange, place) != 0)) {
+        return -1;
+    }
+    answer_begin(&exchange->parser, false, SIZE_MAX / 2, UINT64_MAX);
+    exchange->status = stream_read_start(&exchange->stream);
+    exchange_write(exchange, head);
+    exchange_write(exchange, exchange->request->body);
+    if (exchange->request->body_fd >= 0 &&
+        exchange_write_file(exchange, exchange->request->body_fd) != 0) {
+        return -1;
+    }
+    exchange_await(exchange, exchange->answered);
+    if (exchange->status != 0) {
+        /* UV_ECANCELED means that the read callback has already set `err`. */
+        return exchange->status == UV_ECANCELED ? -1
+               : exchange->status == UV_EOF
+                   ? errmsg_set(exchange->err, -1, "EOF")
+                   : errmsg_set(exchange->err, -1, "%s",
+                                stream_strerror(&exchange->stream, exchange->status));
+    }
+    exchange->answer->status = (int)answer_status(&exchange->parser);
+    exchange->answer->index = answer_index(&exchange->parser);
+    return 0;
+}
+
+int cli_exchange(const struct cli_place *place, struct slice head,
+                 const struct cli_request *request, struct cli_answer *answer, struct errmsg *err)
+{
+    struct exchange *exchange = calloc(1, sizeof(*exchange));
+    void (*const on_broken_pipe)(int) = signal(SIGPIPE, SIG_IGN);
+    int rc = exchange == NULL ? UV_ENOMEM : uv_loop_init(&exchange->loop);
+
+    if (rc != 0) {
+        (void)errmsg_set(err, -1, "dial: %s", uv_strerror(rc));
+    } else {
+        exchange->request = request;
+        exchange->answer = answer;
+        exchange->err = err;
+        exchange->closed = true;
+        (void)uv_timer_init(&exchange->loop, &exchange->timer); /* cannot fail */
+        exchange->timer.data = exchange;
+        rc = exchange_run(exchange, place, head);
+        exchange_close(exchange);
+        uv_close((uv_handle_t *)&exchange->timer, NULL);
+        (void)uv_run(&exchange->loop, UV_RUN_DEFAULT);
+        (void)uv_loop_close(&exchange->loop); /* All handles are closed, so this cannot fail. */
+        answer_deinit(&exchange->parser);
+    }
+    free(exchange);
+    if (request->progress != NULL) {
+        cli_progress(0, NULL);
+    }
+    (void)signal(SIGPIPE, on_broken_pipe);
+    return rc == 0 ? 0 : -1;
+}

@@ -1,0 +1,31 @@
+#ifndef SERVER_CLI_CORE_CLI_EXCHANGE_H
+#define SERVER_CLI_CORE_CLI_EXCHANGE_H
+
+/* Performs one HTTP request for the command line on a new TCP or Unix socket connection, with or
+ * without TLS. Large bodies are streamed from and to files. */
+
+#include <stdbool.h>
+
+#include "server/cli/core/cli_client.h"
+#include "server/net/tls.h"
+
+struct cli_place {
+    char text[300]; /* the address as given: "host:port" or a socket path */
+    char host[256];
+    char port[32];
+    bool local;              /* true for a Unix socket */
+    struct tls_context *tls; /* NULL for plain HTTP */
+    const char *server_name; /* name that the server's certificate must match */
+    bool skip_verify;
+};
+
+/* Connects to `place`, sends `head` and the request's body, and blocks until the response is
+ * complete. `head` holds the request line and all headers, including the final blank line. `answer`
+ * must be zeroed, and the caller must free its body.
+ *
+ * Returns 0 for a response with any status. Otherwise returns -1 with a message in Go's wording in
+ * `err`, such as "dial tcp 127.0.0.1:8500: connect: connection refused". */
+int cli_exchange(const struct cli_place *place, struct slice head,
+                 const struct cli_request *request, struct cli_answer *answer, struct errmsg *err);
+
+#endif

@@ -1,0 +1,693 @@
+/* The `migrate` command. It replaces Consul servers with Proconsul servers while the Consul agents
+ * keep running (docs/internals/migration.md).
+ *
+ * To switch, the command asks the last Consul server to leave. That server then rejects writes but
+ * serves snapshots for five more seconds, and the agents retry their failed requests for seven
+ * seconds. Within that window, the command copies the state, compares the copy with the original,
+ * and records the switch, which ends the standby of the Proconsul servers.
+ *
+ * The command keeps no state of its own. Each run reads the phase from the Proconsul servers, so an
+ * interrupted run can be repeated. */
+
+#include "server/cli/migrate/cli_migrate_internal.h"
+
+#include <inttypes.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "server/base/duration.h"
+#include "server/base/json.h"
+#include "server/base/version.h"
+#include "server/base/wall.h"
+#include "server/cli/migrate/cli_migrate.h"
+
+enum {
+    MIGRATE_LEAVE_MS = 60 * 1000,  /* time to wait for the Consul server to stop accepting writes */
+    MIGRATE_GOSSIP_MS = 40 * 1000, /* time to wait for a change of tags; includes one push/pull */
+    MIGRATE_SILENCE_S = 5,         /* time after which a Consul server counts as not responding */
+    /* A Consul agent ignores the name of an expelled server, and repeats the expulsion in each
+     * push/pull, until it forgets that member. Consul 1.8 never does. The agents count as having
+     * forgotten after this time without a repetition, plus two seconds for each member. */
+    MIGRATE_FORGET_S = 120,
+    MIGRATE_POLL_US = 50 * 1000,
+    /* After Consul has stopped accepting writes, its state is copied again as long as its Raft
+     * log is ahead of the copy, but at most this many times in total. Any log entries that appear
+     * even later are the leader's own internal writes. */
+    MIGRATE_COPIES = 3,
+};
+
+/* --- the state of the site --- */
+
+/* Sends a request to one cluster and returns the HTTP status, or 0 if there is no response within
+ * `seconds`. */
+static int ask(struct migration *migration, const struct cli_call *side, const char *method,
+               const char *path, unsigned seconds)
+{
+    struct cli_answer answer = {0};
+
+    (void)cli_send(
+        side,
+        &(struct cli_request){
+            .method = method, .path = path, .body_fd = -1, .answer_fd = -1, .silence_s = seconds},
+        &answer, &migration->err);
+    buffer_deinit(&answer.body);
+    return answer.status;
+}
+
+/* Replaces `*value` with the response. Returns false if the request fails. */
+static bool refetch(struct migration *migration, const struct cli_call *side, const char *path,
+                    json_t **value)
+{
+    struct cli_answer answer;
+
+    json_decref(*value);
+    *value = cli_fetch_next(side, path, side == &migration->consul ? MIGRATE_SILENCE_S : 0, &answer,
+                            &migration->err);
+    return *value != NULL;
+}
+
+/* Reads the phase and the members from Proconsul. */
+static bool look_at_proconsul(struct migration *migration)
+{
+    if (!refetch(migration, migration->proconsul, "/v1/operator/takeover", &migration->record) ||
+        !refetch(migration, migration->proconsul, "/v1/agent/members", &migration->members)) {
+        return false;
+    }
+    (void)json_object_clear(migration->consul_servers);
+    for (size_t i = 0; i < json_array_size(migration->members); i++) {
+        const json_t *member = json_array_get(migration->members, i);
+
+        if (migration_is(member, "Tags.role", "consul") && !migration_is_new_server(member) &&
+            json_object_set_new(migration->consul_servers, migration_text(member, "Name"),
+                                json_integer(migration_status(member))) != 0) {
+            return errmsg_set(&migration->err, false, "out of memory");
+        }
+    }
+    return json_is_object(migration->record) ||
+           errmsg_set(&migration->err, false,
+                      "-http-addr must be the address of a Proconsul server of this version");
+}
+
+static bool look_at_consul(struct migration *migration)
+{
+    if (cli_option_text(migration->proconsul, "from") == NULL) {
+        return errmsg_set(&migration->err, false, "-from must be the address of a Consul server");
+    }
+    return refetch(migration, &migration->consul, "/v1/agent/self", &migration->consul_self);
+}
+
+static bool phase_is(const struct migration *migration, const char *phase)
+{
+    return migration_is(migration->record, "Phase", phase);
+}
+
+static bool proconsul_serves(const struct migration *migration)
+{
+    return json_is_false(migration_at(migration->record, "Standby"));
+}
+
+/* Returns whether the -from server has begun to leave. Gossip may not show that yet. */
+static bool source_leaves(const struct migration *migration)
+{
+    return migration_status(migration_at(migration->consul_self, "Member")) > SERF_ALIVE;
+}
+
+/* Returns whether a Consul server is a live member and has not begun to leave. */
+static bool consul_is_member(const struct migration *migration)
+{
+    const char *name;
+    json_t *status;
+
+    json_object_foreach(migration->consul_servers, name, status)
+    {
+        if (json_integer_value(status) == SERF_ALIVE &&
+            !(source_leaves(migration) &&
+              migration_is(migration->consul_self, "Config.NodeName", name))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool source_is_member(const struct migration *migration)
+{
+    const char *name = migration_text(migration->consul_self, "Config.NodeName");
+
+    return !source_leaves(migration) &&
+           json_integer_value(json_object_get(migration->consul_servers, name)) == SERF_ALIVE;
+}
+
+/* Returns who serves the site according to the last look, and what the operator must do. */
+static const char *site_state(const struct migration *migration)
+{
+    if (proconsul_serves(migration)) {
+        return phase_is(migration, "switched")
+                   ? "Proconsul serves the site."
+                   : "The Proconsul servers are not part of a Consul cluster. Nothing was changed.";
+    }
+    if (consul_is_member(migration)) {
+        return source_is_member(migration) &&
+                       !migration_is(migration->consul_self, "Stats.consul.leader_addr", "")
+                   ? "Consul still serves the site."
+                   : "Proconsul is in standby, and the server at -from does not confirm that "
+                     "Consul "
+                     "serves the site. CHECK NOW that Consul has a leader.";
+    }
+    if (phase_is(migration, "none") || phase_is(migration, "established")) {
+        return "The Proconsul servers have not joined a Consul cluster. Nothing was changed.";
+    }
+    if (phase_is(migration, "returning")) {
+        return "THE SITE IS DOWN: -back was interrupted. No data was lost. Run it again NOW, or "
+               "stay "
+               "with Proconsul by running the command with -switch.";
+    }
+    if (migration->consul_self != NULL && !source_leaves(migration)) {
+        return "THE SITE MAY BE DOWN: Proconsul is in standby, and the Consul server at -from is "
+               "running but is not a member. Run `proconsul join` with its address NOW.";
+    }
+    if (phase_is(migration, "returned")) {
+        return "THE SITE IS DOWN: the data was given back to Consul, but no Consul server is a "
+               "member. Start the Consul servers NOW, and run `proconsul join` with the address of "
+               "one.";
+    }
+    return "THE SITE IS DOWN: Proconsul is in standby and no Consul server is a member. No data "
+           "was "
+           "lost. Start the last Consul server again NOW with its data directory and with "
+           "-retry-join set to a Proconsul server, then run this command again. If that server "
+           "cannot be started, `proconsul migrate -switch -accept-loss=recent-writes` makes "
+           "Proconsul serve its last copy.";
+}
+
+/* Prints the error and the state of the site, which is read again. Returns the exit status. */
+static int fail(struct migration *migration)
+{
+    (void)cli_fail("Error: %s.", migration->err.text);
+    (void)look_at_consul(migration); /* site_state allows for a server that does not respond. */
+    if (!look_at_proconsul(migration)) {
+        return cli_fail("The state of the site is unknown, because the Proconsul servers did not "
+                        "report it. Run this command again as soon as they have a leader.");
+    }
+    return cli_fail("%s", site_state(migration));
+}
+
+/* --- phases --- */
+
+/* Records the phase, unless another run has changed the record since this run read it. Any other
+ * run then fails at its next step. */
+static bool set_phase(struct migration *migration, const char *phase)
+{
+    struct cli_answer answer = {0};
+    char path[96];
+
+    (void)snprintf(path, sizeof(path), "/v1/operator/takeover?phase=%s&cas=%" PRIu64, phase,
+                   migration->serial);
+    const bool ok =
+        cli_ask(migration->proconsul, "PUT", path, SLICE_EMPTY, &answer, &migration->err) == 0 &&
+        (slice_starts_with(buffer_slice(&answer.body), SLICE_LITERAL("true")) ||
+         errmsg_set(&migration->err, false,
+                    "another `proconsul migrate` has started since this one"));
+
+    migration->serial += ok;
+    buffer_deinit(&answer.body);
+    return ok;
+}
+
+/* Waits until `side` sees that every live Proconsul server has reached the phase. On the way back,
+ * a failed server counts too, because it would expel Consul's servers when it recovers. */
+static bool await_phase(struct migration *migration, const struct cli_call *side, const char *phase)
+{
+    const bool all = strcmp(phase, "returning") == 0;
+    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_GOSSIP_MS;
+    json_t *members = NULL;
+    bool reached = false;
+
+    while (!reached && wall_now_ms() < deadline_ms &&
+           refetch(migration, side, "/v1/agent/members", &members)) {
+        reached = true;
+        for (size_t i = 0; reached && i < json_array_size(members); i++) {
+            const json_t *member = json_array_get(members, i);
+
+            if (migration_is_new_server(member) &&
+                (all ? migration_status(member) != SERF_LEFT
+                     : migration_status(member) == SERF_ALIVE) &&
+                !migration_is(member, "Tags.takeover", phase)) {
+                reached = errmsg_set(&migration->err, false,
+                                     "the Proconsul server %s has not reached the phase \"%s\"",
+                                     migration_text(member, "Name"), phase);
+                (void)usleep(MIGRATE_POLL_US);
+            }
+        }
+    }
+    json_decref(members);
+    return reached;
+}
+
+/* An interruption between two phases would leave the agents without any server. */
+static void block_signals(void)
+{
+    sigset_t all;
+
+    (void)sigfillset(&all);
+    (void)sigprocmask(SIG_BLOCK, &all, NULL);
+}
+
+/* --- the rehearsal --- */
+
+static bool preflight(struct migration *migration)
+{
+    if (proconsul_serves(migration) || !source_is_member(migration)) {
+        return errmsg_set(&migration->err, false,
+                          "-from must be the address of a running Consul server, and the Proconsul "
+                          "servers must have joined it");
+    }
+    /* A later phase is kept, because the agents already know the servers. A server that has just
+     * seen Consul records the standby itself, so the first attempt may lose to it. */
+    const char *phase = phase_is(migration, "switching")  ? "switching"
+                        : phase_is(migration, "returned") ? "returned"
+                                                          : "standby";
+
+    if (migration->serial == 0 && !set_phase(migration, phase)) {
+        migration->serial = 1;
+    }
+    if (!set_phase(migration, phase) || !await_phase(migration, migration->proconsul, phase) ||
+        !await_phase(migration, &migration->consul, phase) || !look_at_proconsul(migration) ||
+        !migration_check_members(migration)) {
+        return false;
+    }
+    migration_check_settings(migration, false);
+    migration_check_certificates(migration);
+    return migration->obstacles == 0 ||
+           errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
+}
+
+/* Returns true if the switch from Consul to Proconsul can proceed. Otherwise prints the steps that
+ * the operator must take first. `copy_ms` is how long the trial copy took, including its checks. */
+static bool is_ready(struct migration *migration, uint64_t copy_ms)
+{
+    const json_t *self = migration->consul_self;
+    int64_t drain_ns = 0;
+    unsigned steps = 0;
+    const char *name;
+    json_t *value;
+
+    json_object_foreach(migration->consul_servers, name, value)
+    {
+        if (!migration_is(self, "Config.NodeName", name) &&
+            json_integer_value(value) != SERF_LEFT) {
+            migration_say(migration,
+                          json_integer_value(value) == SERF_ALIVE
+                              ? "Next: run `consul leave` on %s. Its settings were not checked; to "
+                                "check them, first rehearse with its address as -from"
+                              : "Next: run `consul force-leave %s`",
+                          name);
+            steps++;
+        }
+    }
+    if (steps == 0 && !migration_is(self, "Stats.consul.leader", "true")) {
+        migration_say(migration, "Next: wait until the last Consul server is the leader");
+        steps++;
+    }
+    if (!duration_parse(json_slice(migration_at(self, "DebugConfig.LeaveDrainTime")), &drain_ns,
+                        NULL) ||
+        (int64_t)copy_ms * 2 > drain_ns / 1000000) {
+        migration_say(
+            migration,
+            "Next: on the last Consul server, set performance.leave_drain_time to %" PRIu64
+            "s to allow time for the copy. Requests will fail during the copy",
+            1 + copy_ms * 3 / 1000);
+        steps++;
+    }
+    json_object_foreach(migration->losses, name, value)
+    {
+        migration_say(migration,
+                      "Next: if you do not need the items marked [%s], add -accept-loss=%s", name,
+                      name);
+        steps++;
+    }
+    return (steps == 0 && migration->obstacles == 0) ||
+           errmsg_set(&migration->err, false,
+                      "not ready to switch; complete the steps above first");
+}
+
+/* --- the switch --- */
+
+/* Makes the Proconsul servers visible to the agents, and then asks the last Consul server to leave.
+ * Consul takes seconds to leave, during which gossip carries the servers' tags to every agent. */
+static bool dismiss(struct migration *migration)
+{
+    if (!set_phase(migration, "switching") ||
+        !await_phase(migration, &migration->consul, "switching")) {
+        return false;
+    }
+    block_signals();
+    migration_say(migration, "Asking the last Consul server to leave");
+    /* Consul responds to this request only after the server has left, so wait for just one second
+     * and accept a timeout. */
+    const int status = ask(migration, &migration->consul, "PUT", "/v1/agent/leave", 1);
+
+    return status == 0 || status == 200;
+}
+
+/* Checks that the leaving server has no successor. A Consul server that has returned since the
+ * preflight may have taken over as the leader, and would accept writes after the final copy. */
+static bool source_is_last(struct migration *migration)
+{
+    const char *name;
+    json_t *status;
+
+    if (migration_is(migration->consul_self, "Stats.consul.leader", "true")) {
+        return true;
+    }
+    if (!look_at_proconsul(migration)) {
+        return false;
+    }
+    json_object_foreach(migration->consul_servers, name, status)
+    {
+        if (json_integer_value(status) != SERF_LEFT &&
+            !migration_is(migration->consul_self, "Config.NodeName", name)) {
+            return errmsg_set(&migration->err, false,
+                              "the Consul server %s has returned; run the command again with its "
+                              "address as -from",
+                              name);
+        }
+    }
+    return true;
+}
+
+/* Waits until the leaving Consul server rejects requests that need a leader. */
+static bool await_freeze(struct migration *migration)
+{
+    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_LEAVE_MS;
+    int status;
+
+    do {
+        (void)usleep(MIGRATE_POLL_US);
+        status = ask(migration, &migration->consul, "GET", "/v1/session/node/-", 1);
+        if (status == 0 && strstr(migration->err.text, "connection refused") != NULL) {
+            return false;
+        }
+    } while ((status == 0 || status == 200) && wall_now_ms() < deadline_ms);
+    if (status == 200) {
+        return errmsg_set(&migration->err, false, "the Consul server has not left");
+    }
+    /* A server that has merely lost its leadership could accept writes again. */
+    migration->frozen =
+        status == 500 && strstr(migration->err.text, "No cluster leader") != NULL &&
+        look_at_consul(migration) &&
+        (source_leaves(migration) ||
+         errmsg_set(&migration->err, false, "the Consul server has no leader, but has not left")) &&
+        source_is_last(migration);
+    if (migration->frozen) {
+        migration_say(migration, "Consul has stopped accepting writes");
+    }
+    return migration->frozen;
+}
+
+/* Makes the final copy. A write that Consul accepted at the last moment may commit after the
+ * copy was taken. The copy is therefore repeated until it includes Consul's last log index, but
+ * at most MIGRATE_COPIES times. */
+static bool copy_last(struct migration *migration)
+{
+    bool copied = false, whole = false;
+
+    for (unsigned i = 0; i < MIGRATE_COPIES && !whole; i++) {
+        (void)usleep(2 * MIGRATE_POLL_US);
+        copied = migration_copy(migration, false);
+        const char *last = copied && look_at_consul(migration)
+                               ? migration_text(migration->consul_self, "Stats.raft.last_log_index")
+                               : "";
+
+        whole = last[0] != '\0' && strtoull(last, NULL, 10) <= migration->index;
+    }
+    /* Compare the two clusters if possible, but accept the copy if the comparison's requests fail.
+     * A leaving Consul server that has never been a follower rejects all stale reads except
+     * snapshots. */
+    if (copied && !migration_compare(migration) && migration->differences == 0) {
+        migration_say(migration,
+                      "Skipped the final comparison; the copy was verified only by the snapshot's "
+                      "checksums: %s",
+                      migration->err.text);
+    }
+    return copied && migration->differences == 0;
+}
+
+/* Removes the Consul servers from the member lists. Returns the exit status. */
+static int finish(struct migration *migration)
+{
+    struct buffer path = {0};
+    const char *name;
+    json_t *status;
+
+    json_object_foreach(migration->consul_servers, name, status)
+    {
+        buffer_clear(&path);
+        buffer_append_text(&path, "/v1/agent/force-leave/");
+        cli_put_escaped(&path, name);
+        buffer_append(&path, "?prune", sizeof("?prune"));
+        /* A member that has left does no harm if it stays in the lists. */
+        if (path.failed || ask(migration, migration->proconsul, "PUT", path.data, 0) != 200) {
+            migration_say(migration, "Next: run `proconsul force-leave -prune %s`", name);
+        }
+    }
+    buffer_deinit(&path);
+    migration_say(migration, "Switched: the agents use Proconsul. Disable the Consul servers, and "
+                             "remove them from every retry_join");
+    return 0;
+}
+
+static int complete_switch(struct migration *migration)
+{
+    return await_freeze(migration) && copy_last(migration) && set_phase(migration, "switched")
+               ? finish(migration)
+               : fail(migration);
+}
+
+static int migrate(struct migration *migration, bool switches)
+{
+    if (phase_is(migration, "switched")) {
+        return finish(migration);
+    }
+    if (switches && phase_is(migration, "returning")) {
+        return set_phase(migration, "switched") ? finish(migration) : fail(migration);
+    }
+    const bool responds = look_at_consul(migration);
+    const bool down = !proconsul_serves(migration) && !consul_is_member(migration);
+
+    if (down && switches && phase_is(migration, "switching") && source_leaves(migration)) {
+        block_signals();
+        migration_say(migration, "Resuming: the last Consul server is leaving");
+        return set_phase(migration, "switching") ? complete_switch(migration) : fail(migration);
+    }
+    if (down && switches && migration_accepts(migration, "recent-writes")) {
+        if (responds && !source_leaves(migration)) {
+            (void)errmsg_set(&migration->err, 0,
+                             "the Consul server at -from is running; join it or stop it");
+            return fail(migration);
+        }
+        migration_say(migration, "Accepted: whatever Consul stored after the last copy is lost");
+        return set_phase(migration, "switched") ? finish(migration) : fail(migration);
+    }
+    if (!responds || !preflight(migration)) {
+        return fail(migration);
+    }
+    const uint64_t copy_began_ms = wall_now_ms();
+
+    if (!migration_copy(migration, false) || !migration_compare(migration)) {
+        return fail(migration);
+    }
+    const uint64_t copy_ms = wall_now_ms() - copy_began_ms;
+
+    migration_check_default_token(migration);
+    if (!is_ready(migration, copy_ms)) {
+        return switches || migration->obstacles > 0 ? fail(migration) : 0;
+    }
+    if (!switches) {
+        migration_say(migration, "Ready: run this command again with -switch to migrate");
+        return 0;
+    }
+    return dismiss(migration) ? complete_switch(migration) : fail(migration);
+}
+
+/* --- going back --- */
+
+/* Checks that the -from server belongs to an unused Consul cluster that can take the site over. */
+static bool back_preflight(struct migration *migration)
+{
+    const json_t *self = migration->consul_self;
+    json_t *members = cli_fetch(&migration->consul, "/v1/agent/members", &migration->err);
+
+    if (members == NULL) {
+        return false;
+    }
+    if (!migration_is(self, "Member.Tags.role", "consul") ||
+        migration_is_new_server(migration_at(self, "Member")) ||
+        migration_is(self, "Stats.consul.leader_addr", "") ||
+        !migration_is(json_array_get(migration->members, 0), "Tags.dc",
+                      migration_text(self, "Config.Datacenter"))) {
+        migration_object(migration, NULL,
+                         "-from must be a Consul server of this datacenter that has a leader");
+    }
+    for (size_t i = 0; i < json_array_size(members); i++) {
+        const json_t *member = json_array_get(members, i);
+
+        if (migration_status(member) == SERF_ALIVE &&
+            !migration_is(member, "Tags.role", "consul")) {
+            migration_object(migration, NULL,
+                             "agent %s uses the Consul cluster, whose data would be replaced",
+                             migration_text(member, "Name"));
+        }
+    }
+    json_decref(members);
+    for (size_t i = 0; i < json_array_size(migration->members); i++) {
+        const json_t *member = json_array_get(migration->members, i);
+
+        if (migration_is_new_server(member) && migration_status(member) != SERF_ALIVE &&
+            migration_status(member) != SERF_LEFT) {
+            migration_object(
+                migration, NULL,
+                "the Proconsul server %s is down, and would expel the Consul servers "
+                "when it recovers; start it, or remove it permanently with `proconsul force-leave`",
+                migration_text(member, "Name"));
+        }
+        /* A release of Consul adds its revision to this tag. */
+        if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member) &&
+            migration_is(member, "Tags.build", PROCONSUL_CONSUL_VERSION ":")) {
+            migration_object(migration, "agents",
+                             "agent %s (%s) would be cut off: it runs Proconsul",
+                             migration_text(member, "Name"), migration_text(member, "Addr"));
+        }
+    }
+    const json_int_t age_s =
+        json_integer_value(migration_at(migration->record, "SecondsSinceExpulsion"));
+    const json_int_t forget_s =
+        MIGRATE_FORGET_S + 2 * (json_int_t)json_array_size(migration->members);
+
+    if (age_s >= 0 && age_s < forget_s) {
+        migration_object(migration, "expelled-names",
+                         "agents may ignore the name of a Consul server that was expelled; give "
+                         "the Consul servers node names that this site has not used");
+    }
+    if (json_is_true(migration_at(self, "DebugConfig.AutoEncryptAllowTLS"))) {
+        migration_object(migration, "certificates",
+                         "the CA of auto_encrypt is not copied to Consul, so each agent that uses "
+                         "it may fail until it is restarted");
+    }
+    migration_check_settings(migration, true);
+    return migration->obstacles == 0 ||
+           errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
+}
+
+/* Makes `side` join the given element of /v1/agent/members. */
+static bool join_member(struct migration *migration, const struct cli_call *side,
+                        const json_t *member)
+{
+    const char *address = migration_text(member, "Addr");
+    const bool ipv6 = strchr(address, ':') != NULL;
+    char path[128];
+
+    (void)snprintf(path, sizeof(path), "/v1/agent/join/%s%s%s:%d", ipv6 ? "%5B" : "", address,
+                   ipv6 ? "%5D" : "", (int)json_integer_value(migration_at(member, "Port")));
+    return ask(migration, side, "PUT", path, 0) == 200;
+}
+
+static bool back_join(struct migration *migration)
+{
+    if (!join_member(migration, migration->proconsul,
+                     migration_at(migration->consul_self, "Member"))) {
+        return false;
+    }
+    /* The agents may remember that a server of the same name has left. The server must hear that
+     * from an agent to refute it, which otherwise takes up to 30 s. */
+    for (size_t i = 0; i < json_array_size(migration->members); i++) {
+        const json_t *member = json_array_get(migration->members, i);
+
+        if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member) &&
+            join_member(migration, &migration->consul, member)) {
+            break;
+        }
+    }
+    return true;
+}
+
+static int go_back(struct migration *migration)
+{
+    if (!look_at_consul(migration)) {
+        return fail(migration);
+    }
+    const bool served = proconsul_serves(migration);
+
+    if (!served && consul_is_member(migration)) {
+        migration_say(migration, "Nothing to do. %s", site_state(migration));
+        return 0;
+    }
+    /* In any other case Consul has the newer data, which the copy would overwrite. */
+    if (!served && !phase_is(migration, "returning")) {
+        (void)errmsg_set(&migration->err, 0, "Proconsul has only a copy of Consul's data");
+        return fail(migration);
+    }
+    if (!back_preflight(migration)) {
+        return fail(migration);
+    }
+    block_signals();
+    if (!set_phase(migration, "returning")) {
+        return fail(migration);
+    }
+    migration_say(migration, "Proconsul has stopped accepting writes");
+    /* A server advertises the phase once it refuses requests. The second change of the record then
+     * commits after the writes that the servers had already accepted. */
+    if (!await_phase(migration, migration->proconsul, "returning") ||
+        !set_phase(migration, "returning") || !migration_copy(migration, true)) {
+        const struct errmsg reason = migration->err;
+
+        (void)set_phase(migration, "switched"); /* fail() reports the outcome. */
+        migration->err = reason;
+        return fail(migration);
+    }
+    if (!set_phase(migration, "returned") ||
+        !await_phase(migration, migration->proconsul, "returned") || !back_join(migration)) {
+        return fail(migration);
+    }
+    migration_say(migration, "Switched back: the agents use Consul. Run `proconsul leave` on each "
+                             "Proconsul server");
+    return 0;
+}
+
+int cli_migrate(const struct cli_call *call)
+{
+    static const struct cli_option address = {"http-addr", CLI_TEXT, NULL, ""};
+    const bool switches = cli_option_on(call, "switch"), back = cli_option_on(call, "back");
+    const char *from = cli_option_text(call, "from"), *kind;
+    struct migration migration = {.proconsul = call, .consul = *call, .began_ms = wall_now_ms()};
+
+    if ((from == NULL && !(switches && migration_accepts(&migration, "recent-writes"))) ||
+        call->given_count == CLI_GIVEN_MAX) {
+        return cli_misuse(call, "-from must be the address of a Consul server");
+    }
+    if (switches && back) {
+        return cli_misuse(call, "-switch and -back exclude each other");
+    }
+    for (size_t position = 0; (kind = cli_option_next(call, "accept-loss", &position)) != NULL;) {
+        if (!migration_kind_exists(kind)) {
+            return cli_misuse(call, "-accept-loss: \"%s\" is not a kind of loss", kind);
+        }
+    }
+    /* OpenSSL writes to its socket without MSG_NOSIGNAL. */
+    (void)signal(SIGPIPE, SIG_IGN);
+    migration.consul.given[migration.consul.given_count++] = (struct cli_given){&address, from};
+    migration.consul_servers = json_object();
+    migration.losses = json_object();
+    const bool seen = look_at_proconsul(&migration);
+
+    migration.serial = (uint64_t)json_integer_value(migration_at(migration.record, "Serial"));
+    const int status = !seen  ? fail(&migration)
+                       : back ? go_back(&migration)
+                              : migrate(&migration, switches);
+
+    json_decref(migration.consul_self);
+    json_decref(migration.record);
+    json_decref(migration.members);
+    json_decref(migration.consul_servers);
+    json_decref(migration.losses);
+    return status;
+}

@@ -1,0 +1,200 @@
+/* Copies the data between Consul and Proconsul for the `migrate` command, and compares the copy
+ * with the original. */
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "kv/util/percent.h"
+#include "server/base/json.h"
+#include "server/cli/migrate/cli_migrate_internal.h"
+
+enum { MIGRATE_DIFFERENCES_SHOWN = 10 };
+
+bool migration_copy(struct migration *migration, bool back)
+{
+    /* The snapshot contains secrets, so it is kept in memory instead of on disk. */
+    const int fd = memfd_create("snapshot", MFD_CLOEXEC);
+    struct cli_answer saved = {0}, restored = {0};
+    char path[64], *rest = NULL;
+
+    if (fd < 0) {
+        return errmsg_set_errno(&migration->err, false,
+                                "failed to create an in-memory file for the snapshot");
+    }
+    (void)snprintf(path, sizeof(path), "/v1/snapshot?takeover=%" PRIu64, migration->serial);
+    const struct cli_request save = {.method = "GET",
+                                     .path =
+                                         back ? "/v1/snapshot?format=consul" : "/v1/snapshot?stale",
+                                     .body_fd = -1,
+                                     .answer_fd = fd,
+                                     .progress = "KiB received"};
+    const struct cli_request restore = {.method = "PUT",
+                                        .path = back ? "/v1/snapshot" : path,
+                                        .body_fd = fd,
+                                        .answer_fd = -1,
+                                        .progress = "KiB sent"};
+    const struct cli_call *source = back ? migration->proconsul : &migration->consul;
+    const struct cli_call *target = back ? &migration->consul : migration->proconsul;
+    const bool ok = cli_send(source, &save, &saved, &migration->err) == 0 &&
+                    lseek(fd, 0, SEEK_SET) == 0 &&
+                    cli_send(target, &restore, &restored, &migration->err) == 0;
+
+    migration->index = saved.index;
+    buffer_append_char(&restored.body, '\0');
+    for (char *line = ok && !restored.body.failed ? strtok_r(restored.body.data, "\n", &rest)
+                                                  : NULL;
+         line != NULL; line = strtok_r(NULL, "\n", &rest)) {
+        if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("From Consul:"))) {
+            migration_say(migration, "%s", line);
+        } else {
+            migration_lose(migration, line);
+        }
+    }
+    buffer_deinit(&saved.body);
+    buffer_deinit(&restored.body);
+    (void)close(fd); /* Closing an in-memory file cannot lose data. */
+    return ok;
+}
+
+/* Serializes the fields of a record that must be equal in Consul and Proconsul. The resulting
+ * string serves as a lookup key, and the caller frees it. */
+static char *essence(const json_t *record)
+{
+    static const char *const members[] = {"Key",
+                                          "Value",
+                                          "Flags",
+                                          "Session",
+                                          "LockIndex",
+                                          "ID",
+                                          "Node",
+                                          "TTL",
+                                          "Behavior",
+                                          "NodeChecks",
+                                          "ServiceID",
+                                          "ServiceTags",
+                                          "ServiceAddress",
+                                          "ServicePort",
+                                          "ModifyIndex"};
+    json_t *list = json_array();
+
+    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
+        /* A missing member is skipped. */
+        (void)json_array_append(list, json_object_get(record, members[i]));
+    }
+    char *text = json_dumps(list, JSON_COMPACT);
+
+    json_decref(list);
+    return text;
+}
+
+/* Reports what would not work with a record of Consul's after the switch. Returns false if the
+ * record disappears. */
+static bool record_survives(struct migration *migration, const json_t *record, const char *name)
+{
+    const json_t *limit =
+        json_object_get(migration_at(migration->record, "Settings"), "limits.txn_max_req_len");
+    const char *node = migration_text(record, "Node");
+    const bool survives = json_object_get(migration->consul_servers, node) == NULL;
+    char line[ERRMSG_BYTES_MAX];
+
+    if (!survives) {
+        (void)snprintf(line, sizeof(line),
+                       "Left out: %.128s, because it belongs to the Consul server %.128s", name,
+                       node);
+        migration_lose(migration, line);
+    } else if (!migration_is(record, "ServiceKind", "")) {
+        (void)snprintf(line, sizeof(line), "Left out: the service mesh, which %.128s uses", name);
+        migration_lose(migration, line);
+    }
+    /* Consul applies the size limit on each agent, so an agent's limit may exceed the servers'. */
+    if (!migration->frozen && json_string_length(migration_at(record, "Value")) / 4 * 3 >
+                                  (size_t)json_integer_value(limit) + 2) {
+        migration_object(migration, "limits.txn_max_req_len",
+                         "key %s is too large to be written again; raise limits.kv_max_value_size "
+                         "and limits.txn_max_req_len in Proconsul",
+                         name);
+    }
+    return survives;
+}
+
+/* Fetches the list at `path` from both clusters and looks up each Consul record in Proconsul's
+ * list. Adds the number of matches to `*same`. `name` is the JSON member that identifies a record
+ * in messages. Returns false if a request fails. */
+static bool compare_list(struct migration *migration, const char *path, const char *name,
+                         unsigned *same)
+{
+    struct cli_answer answer;
+    json_t *consul = cli_fetch_next(&migration->consul, path, 0, &answer, &migration->err);
+    json_t *proconsul =
+        consul == NULL ? NULL
+                       : cli_fetch_next(migration->proconsul, path, 0, &answer, &migration->err);
+    json_t *known = json_object(), *record;
+    const bool ok = proconsul != NULL;
+    size_t i;
+
+    json_array_foreach(proconsul, i, record)
+    {
+        char *text = essence(record);
+
+        /* If this insertion fails, the matching Consul record is not found below and is reported as
+         * different. */
+        (void)json_object_set_new(known, text, json_true());
+        free(text);
+    }
+    for (i = 0; ok && (record = json_array_get(consul, i)) != NULL; i++) {
+        if (!record_survives(migration, record, migration_text(record, name))) {
+            continue;
+        }
+        char *text = essence(record);
+
+        if (json_object_get(known, text) != NULL) {
+            ++*same;
+        } else if ((migration->frozen || (uint64_t)json_integer_value(migration_at(
+                                             record, "ModifyIndex")) <= migration->index) &&
+                   migration->differences++ < MIGRATE_DIFFERENCES_SHOWN) {
+            migration_say(migration, "Mismatch: %s in %s", migration_text(record, name), path);
+        }
+        free(text);
+    }
+    json_decref(known);
+    json_decref(consul);
+    json_decref(proconsul);
+    return ok;
+}
+
+bool migration_compare(struct migration *migration)
+{
+    json_t *names = cli_fetch(&migration->consul, "/v1/catalog/services?stale", &migration->err),
+           *tags;
+    unsigned keys = 0, sessions = 0, services = 0;
+    bool ok = names != NULL &&
+              compare_list(migration, "/v1/kv/?recurse&stale&takeover", "Key", &keys) &&
+              compare_list(migration, "/v1/session/list?stale&takeover", "ID", &sessions);
+    struct buffer path = {0};
+    const char *name;
+
+    json_object_foreach(names, name, tags)
+    {
+        buffer_clear(&path);
+        buffer_append_text(&path, "/v1/catalog/service/");
+        percent_encode(&path, slice_from_text(name), PERCENT_LOWER_CASE);
+        buffer_append(&path, "?stale&takeover", sizeof("?stale&takeover"));
+        ok = ok && !path.failed &&
+             (strcmp(name, "consul") == 0 ||
+              compare_list(migration, path.data, "ServiceID", &services));
+    }
+    buffer_deinit(&path);
+    json_decref(names);
+    if (ok && migration->differences == 0) {
+        migration_say(migration,
+                      "Consul and Proconsul match at index %" PRIu64
+                      ": %u keys, %u sessions, %u services",
+                      migration->index, keys, sessions, services);
+    }
+    return ok &&
+           (migration->differences == 0 ||
+            errmsg_set(&migration->err, false, "%u records differ between Consul and Proconsul",
+                       migration->differences));
+}

@@ -1,0 +1,112 @@
+/* Checks for the `migrate` command that the Proconsul servers have certificates like Consul's. No
+ * endpoint shows a server's certificate or an agent's CAs, so the command compares the certificates
+ * that the server ports present. Nothing is sent over these connections. */
+
+#include <openssl/x509v3.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "kv/util/decimal.h"
+#include "server/base/json.h"
+#include "server/cli/migrate/cli_migrate_internal.h"
+#include "server/cli/migrate/tls_peek.h"
+#include "server/net/port.h"
+#include "server/net/stream.h"
+
+enum { CERTIFICATE_TIMEOUT_S = 5 };
+
+/* Returns a socket on which the server expects a TLS handshake, or -1. */
+static int certificate_connect(const json_t *member)
+{
+    const struct timeval timeout = {.tv_sec = CERTIFICATE_TIMEOUT_S};
+    const char byte = PORT_BYTE_TLS;
+    struct sockaddr_storage address;
+    uint64_t port;
+
+    if (!decimal_parse(slice_from_text(migration_text(member, "Tags.port")), UINT16_MAX, &port) ||
+        stream_address(migration_text(member, "Addr"), (uint16_t)port, &address) != 0) {
+        return -1;
+    }
+    int fd = socket(address.ss_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
+    /* On Linux, the send timeout also limits connect(). */
+    if (fd >= 0 && (setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout)) != 0 ||
+                    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof(timeout)) != 0 ||
+                    connect(fd, (const struct sockaddr *)&address, sizeof(address)) != 0 ||
+                    send(fd, &byte, 1, MSG_NOSIGNAL) != 1)) {
+        (void)close(fd); /* Nothing of value was sent. */
+        fd = -1;
+    }
+    return fd;
+}
+
+/* Returns the certificate of a member's server port, to be freed with X509_free, or NULL. */
+static X509 *certificate_fetch(const json_t *member)
+{
+    const int fd = certificate_connect(member);
+    X509 *certificate = fd < 0 ? NULL : tls_peek_certificate(fd);
+
+    if (fd >= 0) {
+        (void)close(fd); /* Nothing of value was sent. */
+    }
+    return certificate;
+}
+
+/* Returns why an agent that accepts the certificate `consul` may reject `proconsul`, or NULL. */
+static const char *certificate_objection(X509 *consul, X509 *proconsul, const char *server_name)
+{
+    if (proconsul == NULL) {
+        return "its server port presents no certificate";
+    }
+    const ASN1_OCTET_STRING *there = X509_get0_authority_key_id(consul);
+    const ASN1_OCTET_STRING *here = X509_get0_authority_key_id(proconsul);
+
+    if (X509_NAME_cmp(X509_get_issuer_name(consul), X509_get_issuer_name(proconsul)) != 0 ||
+        (there != NULL && here != NULL && ASN1_OCTET_STRING_cmp(there, here) != 0)) {
+        return "its certificate has another issuer than Consul's";
+    }
+    if (X509_check_host(consul, server_name, 0, 0, NULL) == 1 &&
+        X509_check_host(proconsul, server_name, 0, 0, NULL) != 1) {
+        return "its certificate lacks the name server.DATACENTER.DOMAIN";
+    }
+    return X509_cmp_current_time(X509_get0_notAfter(proconsul)) > 0 ? NULL
+                                                                    : "its certificate has expired";
+}
+
+void migration_check_certificates(struct migration *migration)
+{
+    const json_t *self = migration->consul_self;
+    char server_name[512];
+
+    if (!migration_is(self, "Member.Tags.use_tls", "1")) {
+        return;
+    }
+    X509 *consul = certificate_fetch(migration_at(self, "Member"));
+
+    if (consul == NULL) {
+        migration_object(migration, "certificates",
+                         "Consul uses TLS, but its certificate could not be read from %s, port %s",
+                         migration_text(self, "Member.Addr"),
+                         migration_text(self, "Member.Tags.port"));
+        return;
+    }
+    (void)snprintf(server_name, sizeof(server_name), "server.%s.%s",
+                   migration_text(self, "Config.Datacenter"),
+                   migration_text(migration->record, "Settings.domain"));
+    for (size_t i = 0; i < json_array_size(migration->members); i++) {
+        const json_t *member = json_array_get(migration->members, i);
+
+        if (migration_is_new_server(member) && migration_status(member) == SERF_ALIVE) {
+            X509 *proconsul = certificate_fetch(member);
+            const char *objection = certificate_objection(consul, proconsul, server_name);
+
+            if (objection != NULL) {
+                migration_object(migration, "certificates",
+                                 "agents that use TLS may reject the Proconsul server %s: %s",
+                                 migration_text(member, "Name"), objection);
+            }
+            X509_free(proconsul);
+        }
+    }
+    X509_free(consul);
+}

@@ -1,0 +1,152 @@
+/* Reports a missing leader, the health of the Patroni clusters and packet loss on a server. */
+
+#include "server/report/server_report.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "raft/raft.h"
+#include "server/base/log.h"
+#include "server/base/wall.h"
+#include "session/session.h"
+
+/* pause between two scans of the store for the patroni.* metrics */
+enum { SERVER_SURVEY_MS = 2000 };
+enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
+
+static void server_log_leaderless(const struct server_report *report)
+{
+    struct replica_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = replica_peers(report->replica, peers, RAFT_SERVERS_MAX);
+    struct buffer missing = {0};
+    char since[WALL_TEXT_BYTES];
+    size_t voters = 0, here = 0;
+
+    for (const struct replica_peer *peer = peers; peer < peers + count; peer++) {
+        voters += peer->voter;
+        here += peer->voter && peer->connected;
+        if (peer->voter && !peer->connected) {
+            buffer_printf(&missing, "%s%s (%s)", missing.size > 0 ? ", " : "", peer->name,
+                          peer->address);
+        }
+    }
+    log_write(LOG_ERROR, "agent.server",
+              "No cluster leader, %s: since=%s voters=%zu missing=\"%.*s\" see=%s",
+              voters == 0         ? "this server has not joined a cluster yet"
+              : here > voters / 2 ? "no server has won an election"
+                                  : "a majority of the voters is unreachable",
+              wall_format(wall_now_ms() - report->leaderless_ms, since), voters, (int)missing.size,
+              buffer_slice(&missing).data,
+              voters == 0 ? "docs/how-to/deploy.md#how-hosts-join"
+                          : "docs/how-to/troubleshooting.md#the-cluster-has-no-leader");
+    buffer_deinit(&missing);
+}
+
+/* Does one step of the "survey", an incremental scan that counts the Patroni clusters in the store
+ * by their health. When the scan is complete, publishes the counts as the patroni.* gauges. Only
+ * the leader does this, because a server that is cut off would raise alerts from old data. */
+static void server_survey(struct server_report *report, uint64_t elapsed_ms)
+{
+    static const struct caller anyone = {.unrestricted = true};
+    struct metrics *metrics = report->metrics;
+    struct patroni_survey *survey = &report->survey;
+    struct store_txn txn;
+    bool done = false;
+    int rc = STORE_ENOTFOUND;
+
+    report->survey_age_ms += elapsed_ms;
+    if (replica_is_leader(report->replica)) {
+        if (report->survey_age_ms < SERVER_SURVEY_MS) {
+            return;
+        }
+        survey->caller = &anyone;
+        survey->key_access = ACCESS_READ;
+        survey->only_passing = report->config->dns.only_passing;
+        if ((rc = store_read_begin(report->store, &txn)) == STORE_OK) {
+            rc = patroni_survey_step(survey, &txn, NULL, &done);
+            store_read_end(&txn);
+        }
+    }
+    if (rc != STORE_OK) {
+        metrics_gauge_end(metrics, METRIC_PATRONI_CLUSTERS);
+        metrics_gauge_end(metrics, METRIC_PATRONI_NO_PRIMARY);
+        metrics_gauge_end(metrics, METRIC_PATRONI_NAME_MISMATCH);
+        patroni_survey_deinit(survey);
+    } else if (done) {
+        const unsigned *counts = survey->counts;
+        const unsigned mismatches =
+            counts[PATRONI_WRONG_NAME] + counts[PATRONI_NOT_IN_DNS] + counts[PATRONI_STALE_CLAIM];
+
+        metrics_gauge(metrics, METRIC_PATRONI_CLUSTERS,
+                      counts[PATRONI_OK] + counts[PATRONI_NO_PRIMARY] + mismatches);
+        metrics_gauge(metrics, METRIC_PATRONI_NO_PRIMARY, counts[PATRONI_NO_PRIMARY]);
+        metrics_gauge(metrics, METRIC_PATRONI_NAME_MISMATCH, mismatches);
+        patroni_survey_deinit(survey);
+        report->survey_age_ms = 0;
+    }
+}
+
+void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
+{
+    struct replica_freshness freshness;
+
+    server_survey(report, elapsed_ms);
+    replica_freshness(report->replica, &freshness);
+    if (freshness.known_leader) {
+        report->leaderless_ms = report->leaderless_log_ms = 0;
+        return;
+    }
+    metrics_count(report->metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
+    report->leaderless_ms += elapsed_ms;
+    if (report->leaderless_ms >= report->leaderless_log_ms + SERVER_LEADERLESS_LOG_FIRST_MS) {
+        report->leaderless_log_ms = report->leaderless_ms + SERVER_LEADERLESS_LOG_MS;
+        server_log_leaderless(report);
+    }
+}
+
+static bool server_node_has_session(struct server_report *report, struct slice node)
+{
+    struct store_txn txn;
+    struct session_scan scan;
+    struct session session;
+    bool found = false;
+
+    if (store_read_begin(report->store, &txn) != STORE_OK) {
+        return false;
+    }
+    if (session_scan_begin_node(&scan, &txn, node) == STORE_OK) {
+        found = session_scan_next(&scan, &session) == STORE_OK;
+        session_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    return found;
+}
+
+bool server_report_loss(struct server_report *report, const char *ip, double ratio,
+                        uint64_t period_ms)
+{
+    const struct membership *membership = report->membership;
+    char share[16];
+
+    (void)snprintf(share, sizeof(share), "%.0f%%", 100 * ratio);
+    for (size_t i = 0; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+        const struct slice name = slice_from_text(member->name);
+
+        if (strcmp(member->address, ip) == 0 && server_node_has_session(report, name)) {
+            replica_note(
+                report->replica,
+                &(struct journal_entry){
+                    .kind = JOURNAL_SERVER_UNREACHABLE,
+                    .since_ms = wall_now_ms() - period_ms,
+                    .text = {[JOURNAL_NODE] = name, [JOURNAL_STATUS] = slice_from_text(share)}});
+            return true;
+        }
+    }
+    return false;
+}
+
+void server_report_deinit(struct server_report *report)
+{
+    patroni_survey_deinit(&report->survey);
+}

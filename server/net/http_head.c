@@ -2,6 +2,8 @@
 
 #include "server/net/http_head.h"
 
+#include "kv/util/decimal.h"
+
 enum {
     /* A status line starts like "HTTP/1.1 200". These are the offset and the end of its code. */
     STATUS_CODE_AT = 9,
@@ -85,12 +87,20 @@ bool http_head_collect(struct buffer *head, struct slice *input)
 
 /* --- lines and headers --- */
 
+/* The loops in this file inline this function, because it runs for every line of every request. */
+static inline struct slice line_next(struct slice *lines)
+{
+    const char *lf = lines->size == 0 ? NULL : memchr(lines->data, '\n', lines->size);
+    const struct slice line = {lines->data,
+                               lf == NULL ? lines->size : (size_t)(lf - lines->data) + 1};
+
+    *lines = slice_from(line.data + line.size, lines->size - line.size);
+    return line;
+}
+
 struct slice http_line_next(struct slice *lines)
 {
-    const char *start = lines->data;
-
-    *lines = text_after(*lines, offset_of(*lines, '\n'));
-    return slice_from(start, (size_t)(lines->data - start));
+    return line_next(lines);
 }
 
 struct slice http_line_text(struct slice line)
@@ -107,7 +117,7 @@ struct slice http_line_text(struct slice line)
 bool http_header_next(struct slice *lines, struct http_header *out)
 {
     struct slice rest = *lines;
-    const struct slice line = http_line_next(&rest);
+    const struct slice line = line_next(&rest);
     const struct slice text = http_line_text(line);
 
     if (text.size == 0) {
@@ -127,7 +137,7 @@ bool http_header_next(struct slice *lines, struct http_header *out)
 static bool header_find(struct slice *lines, struct slice name, struct slice *value)
 {
     for (;;) {
-        const struct slice text = http_line_text(http_line_next(lines));
+        const struct slice text = http_line_text(line_next(lines));
 
         if (text.size == 0) {
             return false;
@@ -164,8 +174,9 @@ bool http_head_closes(struct slice head)
 bool http_is_token(struct slice text)
 {
     for (size_t i = 0; i < text.size; i++) {
-        const char c = slice_lower(text.data[i]);
-        const bool usual = (c >= 'a' && c <= 'z') || c == '-' || (c >= '0' && c <= '9');
+        const char c = text.data[i];
+        const bool usual =
+            (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || c == '-' || (c >= '0' && c <= '9');
 
         if (!usual && (c == '\0' || strchr("!#$%&'*+.^_`|~", c) == NULL)) {
             return false;
@@ -204,20 +215,17 @@ struct slice http_trim(struct slice text)
 unsigned http_head_status(struct slice head)
 {
     const struct slice line = http_line_text(http_line_next(&head));
-    unsigned status = 0;
+    uint64_t status;
 
     if (line.size < STATUS_CODE_END || !slice_starts_with(line, SLICE_LITERAL("HTTP/")) ||
         line.data[STATUS_CODE_AT - 1] != ' ' ||
         (line.size > STATUS_CODE_END && line.data[STATUS_CODE_END] != ' ')) {
         return 0;
     }
-    for (size_t i = STATUS_CODE_AT; i < STATUS_CODE_END; i++) {
-        if (line.data[i] < '0' || line.data[i] > '9') {
-            return 0;
-        }
-        status = status * 10 + (unsigned)(line.data[i] - '0');
-    }
-    return status;
+    const struct slice code =
+        slice_from(line.data + STATUS_CODE_AT, STATUS_CODE_END - STATUS_CODE_AT);
+
+    return decimal_parse(code, UINT64_MAX, &status) ? (unsigned)status : 0;
 }
 
 struct slice http_head_reason(struct slice head)

@@ -5,6 +5,8 @@
 
 #include "server/net/http_parser.h"
 
+#include "kv/util/decimal.h"
+
 /* The state of one call into this file. llhttp's callbacks find it in llhttp_t.data. */
 struct run {
     llhttp_t *llhttp;
@@ -151,22 +153,6 @@ static struct slice run_target(struct run *run, struct slice *rest)
     return slice_from(data, size);
 }
 
-static bool parse_content_length(struct slice value, uint64_t *out)
-{
-    uint64_t number = 0;
-
-    for (size_t i = 0; i < value.size; i++) {
-        const char c = value.data[i];
-
-        if (c < '0' || c > '9' || number > (INT64_MAX - 9) / 10) {
-            return false;
-        }
-        number = number * 10 + (uint64_t)(c - '0');
-    }
-    *out = number;
-    return value.size > 0;
-}
-
 /* Records a header that determines where the message or the connection ends, and passes on any
  * other. Returns 0, or an error status with its message in `*text`. */
 static int request_take_header(const struct http_header *header,
@@ -175,7 +161,8 @@ static int request_take_header(const struct http_header *header,
                                const char **text)
 {
     if (slice_equal_nocase(header->name, SLICE_LITERAL("content-length"))) {
-        if (out->has_content_length || !parse_content_length(header->value, &out->content_length)) {
+        if (out->has_content_length ||
+            !decimal_parse(header->value, INT64_MAX, &out->content_length)) {
             *text = "400 Bad Request: bad Content-Length";
             return 400;
         }

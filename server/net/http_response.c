@@ -5,6 +5,8 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
+
 enum {
     /* Maximum size of the head of an HTTP response. */
     ANSWER_HEAD_BYTES_MAX = 1024 * 1024,
@@ -24,12 +26,9 @@ static void answer_on_header(void *context, struct slice name, struct slice valu
     struct answer *answer = context;
 
     if (slice_equal_nocase(name, SLICE_LITERAL("x-consul-index"))) {
+        /* A malformed index counts as absent. */
         answer->index = 0;
-        for (size_t i = 0; i < value.size && value.data[i] >= '0' && value.data[i] <= '9'; i++) {
-            /* Too many digits make the unsigned number wrap around, which only yields a wrong
-             * index. */
-            answer->index = answer->index * 10 + (uint64_t)(value.data[i] - '0');
-        }
+        (void)decimal_take(&value, UINT64_MAX, &answer->index);
     } else if (slice_equal_nocase(name, SLICE_LITERAL("x-consul-results-filtered-by-acls"))) {
         answer->filtered = true;
     }

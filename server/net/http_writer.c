@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "server/base/json.h"
 
@@ -53,7 +54,7 @@ static const char *status_text(int status)
         {503, "Service Unavailable"},
     };
 
-    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(texts); i++) {
         if (texts[i].status == status) {
             return texts[i].text;
         }

@@ -7,6 +7,7 @@
 
 #include <cmocka.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "tests/unit/support/unit.h"
 
@@ -48,7 +49,7 @@ static void decoding_reports_and_copies_malformed_escapes(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct buffer out = {0};
 
         if (percent_decode_append(&out, slice_from_text(cases[i].text), cases[i].plus) !=

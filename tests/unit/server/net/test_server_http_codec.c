@@ -8,6 +8,7 @@
 
 #include <cmocka.h>
 
+#include "kv/util/macros.h"
 #include "server/net/http_response.h"
 #include "server/net/http_writer.h"
 #include "tests/unit/support/unit.h"
@@ -47,7 +48,7 @@ static void check_every_split(describer describe, const struct parse_case *test)
     struct slice bytes[256];
     const size_t size = strlen(test->input);
 
-    assert_in_range(size, 1, sizeof(bytes) / sizeof(bytes[0]));
+    assert_in_range(size, 1, ARRAY_COUNT(bytes));
     for (size_t at = 0; at < size; at++) {
         const struct slice halves[] = {{test->input, at}, {test->input + at, size - at}};
 
@@ -164,7 +165,7 @@ static void requests_parse_the_same_at_every_split(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         check_every_split(describe_request, &cases[i]);
     }
 }
@@ -236,7 +237,7 @@ static void responses_parse_the_same_at_every_split(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         check_every_split(describe_response, &cases[i]);
     }
 }

@@ -305,22 +305,13 @@ static void a_cached_service_is_correct_after_any_changes(void **state)
     dns_zone_free(other);
 }
 
-/* A query examines at most DNS_INSTANCES_MAX instances of a service. A service with more instances
- * must be cached too, or every query would read all of them from the store. With the same random
- * seed, the cache must pick the same instances as an uncached lookup. */
-static void large_services_are_cached(void **state)
+/* Registers the service "huge", which has more instances than a query examines. */
+static void register_huge_service(void)
 {
-    enum { COUNT = DNS_INSTANCES_MAX + 100, QUESTIONS = 24 };
-    static const char *const questions[] = {"huge.service.consul A", "huge.service.consul SRV",
-                                            "one.huge.service.consul SRV",
-                                            "two.huge.service.consul A"};
-    struct dns_zone *zone = dns_zone_new(&fixture.config);
-    struct dns_zone *other = dns_zone_new(&fixture.config);
     char node[32], address[32], own[32];
 
-    (void)state;
     dns_fixture_begin(&fixture);
-    for (unsigned i = 0; i < COUNT; i++) {
+    for (unsigned i = 0; i < DNS_INSTANCES_MAX + 100; i++) {
         (void)snprintf(node, sizeof(node), "huge-%u", i);
         (void)snprintf(address, sizeof(address), "10.9.%u.%u", i / 3 / 250, i / 3 % 250);
         (void)snprintf(own, sizeof(own), "10.8.%u.%u", i / 2 / 250, i / 2 % 250);
@@ -334,6 +325,22 @@ static void large_services_are_cached(void **state)
                                                     .node_check = i % 7 == 0 ? "critical" : NULL});
     }
     dns_fixture_commit(&fixture);
+}
+
+/* A query examines at most DNS_INSTANCES_MAX instances of a service. A service with more instances
+ * must be cached too, or every query would read all of them from the store. With the same random
+ * seed, the cache must pick the same instances as an uncached lookup. */
+static void large_services_are_cached(void **state)
+{
+    enum { QUESTIONS = 24 };
+    static const char *const questions[] = {"huge.service.consul A", "huge.service.consul SRV",
+                                            "one.huge.service.consul SRV",
+                                            "two.huge.service.consul A"};
+    struct dns_zone *zone = dns_zone_new(&fixture.config);
+    struct dns_zone *other = dns_zone_new(&fixture.config);
+
+    (void)state;
+    register_huge_service();
     dns_cache_flush(kept->cache);
     renew();
     for (unsigned i = 0; i < QUESTIONS; i++) {
@@ -385,8 +392,8 @@ static void reverse_lookups_are_cached(void **state)
     dns_zone_free(zone);
 }
 
-/* Each instance of the service "led" has the address "huge.service.consul", which names the large,
- * cached service from the previous test. An SRV query for "led" must resolve that name only a
+/* Each instance of the service "led" has the address "huge.service.consul", which names a large,
+ * cached service. An SRV query for "led" must resolve that name only a
  * bounded number of times. */
 static void cached_cname_targets_are_examined_within_a_bound(void **state)
 {
@@ -396,6 +403,7 @@ static void cached_cname_targets_are_examined_within_a_bound(void **state)
     char node[32];
 
     (void)state;
+    register_huge_service();
     dns_fixture_begin(&fixture);
     for (unsigned i = 0; i < LED; i++) {
         (void)snprintf(node, sizeof(node), "led-%u", i);

@@ -14,6 +14,8 @@ unit_tests=$(find tests/unit -name 'test_*.c' | xargs basename -s .c |
 # (dnsmasq) and one that does not (unbound).
 e2e_tests='test_patroni or test_host_names or (test_dns_clients and recursor)'
 e2e_tests="$e2e_tests or (follows_a_failover and (dnsmasq or unbound))"
+# The releases also differ in Python and OpenSSL.
+e2e_tests="$e2e_tests or test_verify_incoming_closes_open"
 
 case ${1:-} in
 install)
@@ -33,7 +35,7 @@ unit)
 e2e)
     PROCONSUL_BINARY=/usr/bin/proconsul python3 tests/tally.py pytest build/e2e.xml -n 3 \
         -k "$e2e_tests" tests/e2e/test_patroni.py tests/e2e/test_dns_clients.py \
-        tests/e2e/test_dns_recipes.py tests/e2e/test_host_names.py
+        tests/e2e/test_dns_recipes.py tests/e2e/test_host_names.py tests/e2e/test_reload.py
     ;;
 *)
     echo "usage: other_release.sh install|build|unit|e2e" >&2

@@ -1,6 +1,7 @@
 """Tests that a reload ignores no change silently. The cases come from the table of configuration
 keys: a reload must name each changed key as needing a restart, or else the key needs a probe here
 that shows its effect."""
+import concurrent.futures
 import http.client
 import json
 import os
@@ -222,6 +223,8 @@ def test_verify_incoming_closes_open_https_connections(server):
     without, certified = (http.client.HTTPSConnection(server.address, 8501, context=ours.context(files), timeout=30) for files in (None, ours.files("cli")))
     assert reload(server, {})[0] == 200 and leader(without)
     assert reload(server, {"verify_incoming_https": True})[0] == 200 and leader(certified)
-    with pytest.raises(OSError):
-        leader(without)
+    # Python 3.13 leaves this failure in OpenSSL's error queue, and raises it again for the thread's next
+    # read on any connection. See findings/python-ssl-fails-a-healthy-connection.sh.
+    with concurrent.futures.ThreadPoolExecutor() as other_thread, pytest.raises(OSError):
+        other_thread.submit(leader, without).result()
     assert reload(server, {"verify_incoming_https": True})[0] == 200 and leader(certified)

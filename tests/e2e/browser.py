@@ -5,7 +5,6 @@ import os
 from selenium import webdriver
 from selenium.common.exceptions import WebDriverException
 from selenium.webdriver.chrome.service import Service
-from selenium.webdriver.common.by import By
 
 from cluster import HTTP_PORT, ROOT, wait_for
 
@@ -41,10 +40,13 @@ class Browser(webdriver.Chrome):
         """Waits for an element that matches `selector` and contains `text`, and clicks the first
         one."""
         def done():
-            with contextlib.suppress(WebDriverException, StopIteration, IndexError):
-                at = next(at for at, one in enumerate(self.texts(selector)) if text in one)
-                self.find_elements(By.CSS_SELECTOR, selector)[at].click()
-                return True
+            # One script finds the element, because the page may be redrawn between two commands.
+            script = "return [...document.querySelectorAll(arguments[0])].find(one => (one.value || one.innerText).includes(arguments[1]))"
+            with contextlib.suppress(WebDriverException):
+                element = self.execute_script(script, selector, text)
+                if element is not None:
+                    element.click()
+                    return True
             return False
         wait_for("a click on %r" % text, done, 90)
 

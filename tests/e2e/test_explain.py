@@ -6,6 +6,7 @@ have one member each, so that their incidents can run concurrently."""
 import json
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import types
@@ -117,9 +118,17 @@ def test_a_switchover_and_a_killed_primary_as_the_page_shows_them(site):
         assert "pg1 released" in explained(site, "switchover", first.key)
         page.sees("Held by pg-ha-cluster-pg2 on db-12")
         wait_for("a replica", lambda: first.server.get_json("/v1/health/service/%s?passing&tag=replica&filter=Node.Node==`db-11`" % PAIR), 180)
+        # The promotion can make pg2's check critical until Patroni registers its new role. The kill is
+        # explained only if it changes the check.
+        wait_for("the primary's check", lambda: first.server.get_json("/v1/health/service/%s?passing&tag=master&filter=Node.Node==`db-12`" % PAIR), 180)
+        # Patroni renews its session every other second. The lock is held for 20 s after the last renewal,
+        # which must therefore follow the acquisition.
+        wait_for("a renewal", lambda: first.server.get_json("/v1/operator/explain/key/" + first.key)["Spans"][-1]["Seconds"] > 6, 60)
         second.kill()
         words = explained(site, "holder-stopped", first.key)
-        assert "from 10.213.77.12, through agent db-12, on server server-" in words and "refused" in words
+        assert "from 10.213.77.12, through agent db-12, on server server-" in words
+        # The connection is not refused if a check is in progress at the moment of the kill.
+        assert re.search(r"Check service:%s/pg2 became critical .*(connection refused|connection reset by peer|EOF)" % PAIR, words)
         page.sees("Held by pg-ha-cluster-pg1 on db-11")
         page.click("Services")
         page.click(PAIR)

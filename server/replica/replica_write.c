@@ -527,9 +527,9 @@ void replica_on_proposed(struct replica *replica, struct slice payload)
 
 /* --- work in each event loop iteration --- */
 
-/* Fails the queued writes that this server must refuse. A malformed command must never reach the
- * log, because every server would exit when applying it. */
-static void write_refuse_queued(struct replica *replica)
+/* Moves the queued writes that this server must refuse to `refused`. A malformed command must never
+ * reach the log, because every server would exit when applying it. */
+static void write_take_refused(struct replica *replica, struct replica_proposals *refused)
 {
     struct replica_proposal *next;
 
@@ -537,7 +537,8 @@ static void write_refuse_queued(struct replica *replica)
         struct replica_proposal *proposal = TAILQ_LAST(&replica->writes.queued, replica_proposals);
 
         write_unqueue(replica, proposal);
-        write_fail(proposal, REPLICA_EBUSY);
+        proposal->refusal = REPLICA_EBUSY;
+        TAILQ_INSERT_TAIL(refused, proposal, entry);
     }
     for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued); proposal != NULL;
          proposal = next) {
@@ -549,21 +550,30 @@ static void write_refuse_queued(struct replica *replica)
         }
         if (refusal != REPLICA_OK) {
             write_unqueue(replica, proposal);
-            write_fail(proposal, refusal);
+            proposal->refusal = refusal;
+            TAILQ_INSERT_TAIL(refused, proposal, entry);
         }
     }
 }
 
 void replica_write_turn(struct replica *replica)
 {
-    if (!TAILQ_EMPTY(&replica->writes.queued)) {
-        write_refuse_queued(replica);
-    }
+    struct replica_proposals refused = TAILQ_HEAD_INITIALIZER(refused);
+    struct replica_proposal *next;
+
+    write_take_refused(replica, &refused);
     if (replica->role == RAFT_LEADER) {
         write_turn_leader(replica);
     } else if (!TAILQ_EMPTY(&replica->writes.queued) && replica->leader != 0 &&
                peers_is_up(replica->peers, replica->leader)) {
         write_turn_follower(replica);
+    }
+    /* Report the refusals last. A callback may queue another write, such as a client's next
+     * pipelined request, and that write must not be proposed before it has been checked. */
+    for (struct replica_proposal *proposal = TAILQ_FIRST(&refused); proposal != NULL;
+         proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        write_fail(proposal, proposal->refusal);
     }
 }
 

@@ -59,6 +59,7 @@ struct replica_proposal {
     uint32_t position; /* PROPOSAL_SENT: the command's position in the message */
     uint64_t term;     /* PROPOSAL_LOGGED: the term and index of the command's log entry */
     uint64_t index;
+    enum replica_error refusal; /* why this server refuses the command; see write_take_refused */
     struct command_result result;
     size_t command_size;
     char command[];

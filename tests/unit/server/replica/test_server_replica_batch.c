@@ -334,9 +334,35 @@ static void a_request_newer_than_the_loop_time_has_not_timed_out(void **state)
     cluster_free(cluster);
 }
 
+/* Expects a refusal. Until the last request, proposes another command that must be refused. */
+static void on_refused(void *context, enum replica_error error, const struct command_result *result)
+{
+    struct cluster *cluster = context;
+
+    (void)result;
+    assert_int_equal(error, REPLICA_EMALFORMED);
+    if (--cluster->open > 0) {
+        replica_propose(cluster->servers[0].replica, SLICE_LITERAL("bad"), on_refused, cluster);
+    }
+}
+
+/* Regression test: a write that was queued by the callback of a refused write skipped all checks,
+ * and was proposed in the same event loop iteration. */
+static void a_write_that_follows_a_refusal_is_checked_too(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+
+    (void)state;
+    cluster->open = 3;
+    replica_propose(cluster->servers[0].replica, SLICE_LITERAL("bad"), on_refused, cluster);
+    cluster_wait(cluster, all_is_answered);
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_write_that_follows_a_refusal_is_checked_too),
         cmocka_unit_test(a_batch_of_writes_is_one_message),
         cmocka_unit_test(a_commit_waits_only_for_an_expected_batch_and_less_than_5_ms),
         cmocka_unit_test(a_write_is_committed_before_a_read_after_a_delay_or_at_shutdown),

@@ -267,6 +267,7 @@ int peers_set(struct peers *peers, raft_id id, const char *address, struct errms
         return rc;
     }
     if (peer == NULL) {
+        assert(peers->count < PEERS_MAX);
         peer = &peers->peers[peers->count++];
         peer->id = id;
     } else {
@@ -290,6 +291,7 @@ void peers_forget(struct peers *peers, raft_id id)
     link_free(peer->link);
     *peer = peers->peers[--peers->count];
     memset(&peers->peers[peers->count], 0, sizeof(peers->peers[peers->count]));
+    assert(peers_find(peers, id) == NULL); /* No server has two slots. */
 }
 
 size_t peers_list(const struct peers *peers, raft_id *out)
@@ -344,6 +346,7 @@ bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slic
 {
     struct peer *peer = peers_find(peers, to);
 
+    assert(due_ns != 0); /* peers_flush would never write the frame. */
     if (peer == NULL || peer->link == NULL || !link_send(peer->link, type, payload)) {
         return false;
     }

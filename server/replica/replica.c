@@ -212,6 +212,8 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
     struct buffer *out = &replica->scratch;
     struct raft_message sent = *message;
 
+    assert(message->from == replica->id);
+    assert(message->entry_count == 0 || message->type == RAFT_APPEND_REQUEST);
     if (!peers_is_up(replica->peers, sent.to) || !replica_catch_up_sends(replica, message)) {
         return; /* The message would be dropped, so do not read its entries. */
     }
@@ -281,6 +283,7 @@ static void replica_note_leader_changed(struct replica *replica)
 
 static void replica_act_on_leader_changed(struct replica *replica)
 {
+    assert(replica->loop.in_turn);
     if (!replica->leader_changed) {
         return;
     }
@@ -301,6 +304,7 @@ static void replica_leadership_changed(struct replica *replica, const struct raf
     const bool was_leader = replica->role == RAFT_LEADER;
     char name[GOSSIP_NAME_BYTES_MAX + 1];
 
+    assert(term >= replica->term);
     if (update->role == RAFT_LEADER && (!was_leader || term != replica->term)) {
         log_write(LOG_INFO, REPLICA_LOG, "election won, entering leader state: term=%llu",
                   (unsigned long long)term);
@@ -358,12 +362,19 @@ void replica_take(struct replica *replica, const struct raft_update *update)
     for (size_t i = 0; i < update->message_count; i++) {
         replica_send(replica, &update->messages[i]);
     }
+    assert(wal_last_index(replica->wal) == raft_last_index(replica->raft));
     assert(update->apply_index >= replica->apply.index);
+    assert(update->apply_index >= replica->apply_index);
+    assert(update->apply_index <= update->commit_index);
     replica->apply_index = update->apply_index;
     replica->raft_deadline_ms = update->deadline_ms;
     if (update->leadership_changed) {
         replica_leadership_changed(replica, update);
     }
+    assert(replica->role == update->role);
+    assert(replica->leader == update->leader);
+    assert(replica->term == update->term);
+    assert((replica->role == RAFT_LEADER) == (replica->leader == replica->id));
     for (size_t i = 0; i < update->read_count; i++) {
         replica_read_answered(replica, &update->reads[i]);
     }
@@ -447,6 +458,10 @@ static void replica_turn(struct replica *replica)
     if (!uv_is_active((uv_handle_t *)replica->loop.idle) || replica->stopping) {
         return; /* There is no pending work. */
     }
+    assert(!replica->loop.in_turn);
+    assert(replica->apply.index <= replica->apply_index);
+    assert(replica->apply_index <= raft_commit_index(replica->raft));
+    assert(replica->apply_index <= raft_durable_index(replica->raft));
     /* The idle handle is active while there is work. Stop it now; replica_wake starts it again if
      * more work arrives. */
     (void)uv_idle_stop(replica->loop.idle);
@@ -674,6 +689,7 @@ static int replica_open_peers(struct replica *replica, struct errmsg *err)
                                             .on_up = replica_on_peer_up,
                                             .on_down = replica_on_peer_down};
 
+    assert(replica->peers == NULL);
     self.cluster_id = replica->cluster.id;
     self.required_level = (uint8_t)replica->feature_level.cluster;
     const int rc = peers_new(replica->options.loop, replica->options.bind_addr, self.server_port,
@@ -831,6 +847,7 @@ void replica_stop(struct replica *replica)
      * from the Raft log. */
     (void)replica_apply_flush(replica);
     replica_snapshot_stop(replica);
+    assert(!replica->apply.batch.open);
     peers_free(replica->peers);
     replica->peers = NULL;
     wal_close(replica->wal); /* The log writer thread uses durable_async until this returns. */
@@ -844,6 +861,9 @@ void replica_free(struct replica *replica)
         return;
     }
     replica_stop(replica);
+    /* No worker thread may outlive the store. */
+    assert(replica->worker_job == NULL);
+    assert(replica->snapshots.work == NULL);
     raft_free(replica->raft);
     replica_snapshot_deinit(replica);
     store_close(replica->store);

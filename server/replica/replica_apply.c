@@ -67,6 +67,10 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
     size_t records = 0;
     size_t bytes = 0;
 
+    assert(!replica->apply.batch.open); /* Nothing may commit a partly applied command. */
+    assert(*reached == replica->apply.index);
+    assert(last > replica->apply.index);
+    assert(last <= replica->apply_index);
     observer.context = replica;
     for (raft_index index = replica->apply.index + 1; index <= last; index++) {
         struct replica_proposal *proposal = replica_write_at(replica, index);
@@ -92,6 +96,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
             }
             observer.answers = result == &ignored ? NULL : answers;
             replica_metrics_applying(replica, &run, command);
+            assert(index == *reached + 1);
             rc = command_apply(txn, entry.term, index, command, &observer, result);
             if (rc == COMMAND_EUNKNOWN) {
                 replica_apply_unknown(index, result);
@@ -152,6 +157,8 @@ void replica_apply_succeeded(struct replica *replica)
  * the term of the applied entry, because another leader has then overwritten it. */
 static void replica_apply_answer(struct replica *replica, raft_index first, raft_index last)
 {
+    assert(first <= last);
+    assert(last <= replica->apply_index);
     for (raft_index index = first; index <= last && replica->writes.logged_count > 0; index++) {
         replica_write_applied(replica, index, raft_term_at(replica->raft, index));
     }
@@ -163,6 +170,8 @@ static int replica_apply_end(struct replica *replica, int rc)
 {
     struct replica_applying *applying = &replica->apply.batch;
 
+    assert(!replica->apply.held);
+    assert(applying->index <= replica->apply.index);
     applying->open = false;
     if (rc == STORE_OK && replica->apply.index > applying->index) {
         rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
@@ -186,7 +195,10 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
 {
     struct replica_applying *applying = &replica->apply.batch;
 
+    assert(!replica->apply.held); /* A worker thread may be writing to the store. */
+    assert(!replica->apply.stalled);
     if (applying->open) {
+        assert(applying->index < replica->apply.index);
         /* Reuse the open transaction, but mark it as not open while commands are applied. Otherwise
          * replica_apply_flush could commit a partly applied command. */
         applying->open = false;
@@ -219,6 +231,7 @@ void replica_apply(struct replica *replica)
     struct buffer answers = {0};
     int rc;
 
+    assert(replica->loop.in_turn);
     if (replica->apply.stalled && now_ms >= replica->apply.retry_ms) {
         replica->apply.stalled = false;
     }
@@ -237,6 +250,8 @@ void replica_apply(struct replica *replica)
     }
     struct store_txn noted = store_changes_take(&replica->apply.batch.txn);
 
+    assert(replica->apply.index == before);
+    assert(reached <= last);
     replica->apply.index = reached;
     replica->apply.batch.open =
         rc == STORE_OK && reached > before && replica_apply_may_stay_open(replica);
@@ -254,6 +269,7 @@ void replica_apply(struct replica *replica)
         replica_session_applied(replica);
         return;
     }
+    assert(replica->apply.index == reached);
     wal_applied(replica->wal, reached);
     replica_apply_succeeded(replica);
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_FSM_APPLY, uv_hrtime() - start_ns);
@@ -281,12 +297,15 @@ void replica_apply(struct replica *replica)
 
 void replica_apply_advance(struct replica *replica, raft_index index, raft_term term)
 {
+    assert(!replica->apply.batch.open);
     replica->apply.index = index;
     replica->apply.term = term;
 }
 
 void replica_apply_hold(struct replica *replica, bool held)
 {
+    assert(!replica->apply.batch.open); /* The store allows only one writer. */
+    assert(held || replica->apply.held);
     replica->apply.held = held;
 }
 

@@ -121,6 +121,8 @@ static void autopilot_watch_all(struct replica *replica, uint64_t now_ms)
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
     struct replica_watched servers[RAFT_SERVERS_MAX];
 
+    assert(replica->role == RAFT_LEADER);
+    assert(replica->autopilot.term == replica->term);
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *server = &configuration->servers[i];
         const struct replica_watched *known = autopilot_find(replica, server->id);
@@ -175,6 +177,7 @@ static bool autopilot_stable(const struct replica *replica, uint64_t since_ms, u
 
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms)
 {
+    assert(replica->role == RAFT_LEADER);
     if (replica->autopilot.term != replica->term) {
         return 0;
     }
@@ -238,6 +241,7 @@ static bool autopilot_may_give_up(const struct replica *replica)
 
 raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms)
 {
+    assert(replica->role == RAFT_LEADER);
     if (replica->autopilot.term != replica->term) {
         return 0;
     }
@@ -245,6 +249,7 @@ raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms
         const struct replica_watched *watched = &replica->autopilot.servers[i];
         const struct raft_server *server = autopilot_server(replica, watched->id);
 
+        assert(watched->id != replica->id || watched->dead_ms == 0);
         if (server == NULL) {
             continue;
         }
@@ -296,6 +301,7 @@ void replica_health_encode(struct replica *replica, struct buffer *out)
     size_t healthy_voters = 0;
     size_t healthy = 0;
 
+    assert(replica->role == RAFT_LEADER); /* Only the leader knows the progress of the others. */
     for (size_t i = 0; i < configuration->count; i++) {
         const struct replica_watched *watched =
             autopilot_find(replica, configuration->servers[i].id);

@@ -89,6 +89,9 @@ static void bootstrap_write(struct replica *replica, const struct raft_configura
     struct raft_update update;
     int rc;
 
+    /* A server that has Raft state never bootstraps again. */
+    assert(raft_last_index(replica->raft) == 0);
+    assert(raft_term_now(replica->raft) == 0);
     memset(&update, 0, sizeof(update));
     rc = raft_bootstrap(replica->raft, configuration, replica_now_ms(replica), &update);
     if (rc != RAFT_OK) {
@@ -101,6 +104,7 @@ static void bootstrap_write(struct replica *replica, const struct raft_configura
      * earlier votes. In a new cluster there are no earlier votes, so lift that restriction. */
     replica_catch_up_end(replica);
     replica_take(replica, &update);
+    assert(raft_last_index(replica->raft) == 1);
     membership_bootstrapped(replica->membership);
 }
 
@@ -151,6 +155,7 @@ static bool bootstrap_candidates(struct replica *replica, uint32_t expect,
         }
         if (at < RAFT_SERVERS_MAX) {
             *count += *count < RAFT_SERVERS_MAX;
+            assert(at < *count);
             memmove(&out[at + 1], &out[at], (*count - at - 1) * sizeof(struct member *));
             out[at] = member;
         }
@@ -202,6 +207,8 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
         link_endpoint(endpoint, sizeof(endpoint), member->address, member->server_port);
         (void)replica_configuration_add(&configuration, &member->id, member->name, endpoint);
     }
+    assert(configuration.count == expect);
+    assert(replica->peer_statuses.choice == replica->id);
     bootstrap_write(replica, &configuration);
 }
 

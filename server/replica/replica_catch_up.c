@@ -59,6 +59,8 @@ static int catch_up_write(const struct replica *replica, const char *path, struc
     char text[CATCH_UP_FILE_BYTES_MAX];
     int size = snprintf(text, sizeof(text), "%s", catch_up_text);
 
+    assert(replica->catch_up.chosen_count <= CATCH_UP_CHOSEN_MAX);
+    assert(replica->catch_up.active != replica->catch_up.voted);
     for (size_t i = 0; i < replica->catch_up.chosen_count; i++) {
         size += snprintf(text + size, sizeof(text) - (size_t)size, "%016" PRIx64 "\n",
                          replica->catch_up.chosen[i]);
@@ -99,6 +101,7 @@ static void catch_up_remove(const struct replica *replica)
 {
     char path[CATCH_UP_PATH_BYTES_MAX];
 
+    assert(!replica->catch_up.active); /* Without the file, a restart would let this server vote. */
     if (replica->options.data_dir == NULL) {
         return;
     }
@@ -160,6 +163,7 @@ int replica_catch_up_forget(const struct replica *replica, struct errmsg *err)
 {
     char path[CATCH_UP_PATH_BYTES_MAX];
 
+    assert(replica->raft == NULL);
     catch_up_path(replica, path);
     if ((unlink(path) != 0 && errno != ENOENT) ||
         (errno = file_sync_directory(replica->options.data_dir)) != 0) {
@@ -218,6 +222,8 @@ static void catch_up_vote(struct replica *replica)
     char path[CATCH_UP_PATH_BYTES_MAX];
     struct errmsg err;
 
+    assert(replica->catch_up.active);
+    assert(raft_last_index(replica->raft) == 0);
     replica->catch_up.active = false;
     replica->catch_up.voted = true;
     catch_up_path(replica, path);
@@ -259,6 +265,7 @@ bool replica_catch_up_sends(const struct replica *replica, const struct raft_mes
 
 void replica_catch_up_heard(struct replica *replica, const struct raft_message *message)
 {
+    assert(replica->catch_up.term <= replica->term);
     if (replica->catch_up.voted && replica->apply_index > 0) {
         replica->catch_up.voted = false;
         catch_up_remove(replica);

@@ -6,6 +6,7 @@
 
 #include "server/replica/replica_disk.h"
 
+#include <assert.h>
 #include <inttypes.h>
 #include <string.h>
 
@@ -33,6 +34,7 @@ void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size
     const uint64_t before_us = atomic_load(&replica->disk.sync_us);
 
     atomic_store(&replica->disk.sync_us, before_us == 0 ? sync_us : (3 * before_us + sync_us) / 4);
+    assert(slow->count < REPLICA_SLOW_SYNCS);
     slow->count++;
     slow->sum_us += sync_us;
     if (slow->count < REPLICA_SLOW_SYNCS) {
@@ -59,6 +61,7 @@ static void disk_hand_over(struct replica *replica, uint64_t now_ms)
 {
     struct replica_disk *disk = &replica->disk;
 
+    assert(disk->stalled);
     if (now_ms < disk->retry_ms) {
         return;
     }
@@ -79,6 +82,9 @@ void replica_disk_turn(struct replica *replica, uint64_t now_ms)
     const uint64_t limit_ms = replica->options.disk_stall_timeout_ms;
     const uint64_t age_ms = wal_oldest_us(replica->wal) / 1000;
 
+    assert(!disk->stalled || disk->suspected);
+    assert(!disk->helpless || disk->stalled);
+    assert(disk->commit_index <= raft_commit_index(replica->raft));
     if (limit_ms == 0 || age_ms < limit_ms || atomic_load(&replica->log.full)) {
         if (disk->stalled) {
             log_write(LOG_INFO, REPLICA_LOG, "the disk of the Raft log is responding again");

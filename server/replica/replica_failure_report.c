@@ -8,6 +8,7 @@
 
 #include "server/replica/replica_failure_report.h"
 
+#include <assert.h>
 #include <string.h>
 
 #include "server/base/duration.h"
@@ -20,6 +21,7 @@ static bool failure_report_has(const struct buffer *ids, const struct uuid *id)
     size_t begin = 0;
     size_t end = ids->size / UUID_BYTES;
 
+    assert(ids->size % UUID_BYTES == 0);
     while (begin < end) {
         const size_t middle = begin + (end - begin) / 2;
         const int order = memcmp(ids->data + middle * UUID_BYTES, id->bytes, UUID_BYTES);
@@ -149,6 +151,7 @@ size_t replica_failure_reporters(const struct replica *replica, const struct uui
                     failure_report_has(&replica->failure_reports.reporters[k].failed_ids, member);
             }
         }
+        assert(count <= before + 1); /* No voter counts twice. */
         if (names != NULL && count > before) {
             buffer_printf(names, "%s%s", before > 0 ? ", " : "",
                           replica_server_name(replica, id, name, sizeof(name)));

@@ -7,6 +7,8 @@
 
 #include "server/replica/replica_fitness.h"
 
+#include <assert.h>
+
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_apply.h"
@@ -44,6 +46,7 @@ static uint64_t fitness_majority_silent_ms(const struct replica *replica, uint64
     uint64_t silent_ms[RAFT_SERVERS_MAX];
     size_t voters = 0;
 
+    assert(replica->role == RAFT_LEADER);
     for (size_t i = 0; i < configuration->count; i++) {
         struct raft_progress progress;
 

@@ -29,6 +29,7 @@ int replica_transfer(struct replica *replica, bool short_too)
     size_t count;
     int rc;
 
+    assert(replica->role == RAFT_LEADER);
     for (size_t i = 0; i < configuration->count; i++) {
         const struct replica_peer_status *peer_status =
             replica_peer_status_of(replica, configuration->servers[i].id);
@@ -47,6 +48,7 @@ int replica_transfer(struct replica *replica, bool short_too)
     if (rc == RAFT_EINVAL && short_too && count > catching_up_count) {
         rc = handover_step(replica, avoid, catching_up_count);
     }
+    assert(rc != RAFT_ENOTLEADER);
     return rc;
 }
 

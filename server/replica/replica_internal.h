@@ -8,7 +8,12 @@
  * completed disk writes, or passes them to the Raft core. At the end of the iteration, replica_turn
  * handles them as a batch: it proposes commands, applies entries, responds to clients and writes to
  * the peers. The "sweep" is the part of replica_turn that runs only every REPLICA_SWEEP_MS, for
- * timeouts and periodic work. */
+ * timeouts and periodic work.
+ *
+ * Three things limit what the replica's code may assume, and therefore what it may assert:
+ * - Any event that is passed to the Raft core can end this server's leadership.
+ * - A callback to another module may submit new requests, cancel reads and read the store.
+ * - Reading the store commits its open transaction. If that fails, apply.index moves back. */
 
 #include <assert.h>
 #include <stdatomic.h>
@@ -44,6 +49,10 @@
 #include "server/replica/replica_write.h"
 
 #define REPLICA_LOG "agent.server.raft"
+
+/* For assertions: whether `item`, which has been inserted into a TAILQ through its field `entry`,
+ * is still in that list. */
+#define REPLICA_IS_LISTED(item) (*(item)->entry.tqe_prev == (item))
 
 enum {
     REPLICA_ELECTION_MS = 1000, /* election timeout; multiplied by raft_multiplier, as in Consul */

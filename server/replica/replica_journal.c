@@ -4,6 +4,7 @@
 
 #include "server/replica/replica_journal.h"
 
+#include <assert.h>
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -135,11 +136,14 @@ static void journal_on_noted(void *context, enum replica_error error,
     struct reader it = reader_from(buffer_slice(notes));
 
     (void)result;
+    assert(replica->journal.noting);
+    assert(notes->size > 0);
     replica->journal.noting = false;
     /* After an error, the entry stays queued and is retried later. A duplicate entry is better than
      * a lost one. */
     if (error == REPLICA_OK) {
         (void)reader_string(&it);
+        assert(!it.failed);
         notes->size = (size_t)(it.end - it.at);
         memmove(notes->data, it.at, notes->size);
         replica_journal_turn(replica);
@@ -182,6 +186,7 @@ void replica_journal_servers_changed(struct replica *replica)
     const size_t count = replica_peers(replica, peers, RAFT_SERVERS_MAX);
     struct buffer names = {0};
 
+    assert(replica->role == RAFT_LEADER);
     for (size_t i = 0; i < count; i++) {
         buffer_printf(&names, "%s%s%s", i > 0 ? ", " : "", peers[i].name,
                       peers[i].voter ? "" : " (no vote)");
@@ -225,6 +230,7 @@ void replica_journal_leader(struct replica *replica, raft_id leader)
     const uint64_t now_ms = replica_now_ms(replica);
     char name[GOSSIP_NAME_BYTES_MAX + 1], refused[24];
 
+    assert(leader != replica->leader);
     if (replica->leader != 0) {
         const uint64_t silent_ms = raft_last_contact_ms(replica->raft, now_ms);
 

@@ -54,8 +54,11 @@ static int membership_propose(struct replica *replica, const struct raft_configu
     const raft_index expected = raft_last_index(replica->raft) + 1;
     int rc;
 
+    assert(replica->role == RAFT_LEADER);
     replica_step(replica, &event, &rc);
     if (rc == RAFT_OK) {
+        assert(raft_configuration(replica->raft)->index == expected);
+        assert(raft_configuration(replica->raft)->count == next->count);
         *index = expected;
     }
     return rc;
@@ -95,6 +98,8 @@ int replica_membership_remove(struct replica *replica, raft_id id, raft_index *i
     memmove(server, server + 1, behind * sizeof(*server));
     next.count--;
     memset(&next.servers[next.count], 0, sizeof(next.servers[next.count]));
+    assert(membership_find_server(&next, id) == NULL);
+    assert(membership_voters(&next) > 0);
     return membership_propose(replica, &next, index);
 }
 
@@ -281,6 +286,8 @@ static bool membership_add(struct replica *replica, const struct member *member,
     struct raft_server *server;
     raft_index index;
 
+    assert(!member->self);
+    assert(membership_find_server(&next, peers_id(&member->id)) == NULL);
     if (next.count == RAFT_SERVERS_MAX) {
         if (!replica->admission.too_many_logged) {
             log_write(LOG_ERROR, MEMBERSHIP_LOG, "too many servers (limit %d), not adding: name=%s",
@@ -364,6 +371,7 @@ static bool membership_prune(struct replica *replica, uint64_t now_ms)
     if (server == NULL) {
         return false;
     }
+    assert(id != replica->id); /* Autopilot never removes the leader. */
     if (member != NULL && member->status == MEMBER_FAILED) {
         /* As in Consul, do not remove the failed server directly, but force it to leave the gossip
          * pool. membership_remove_left later sees that it has left, and removes it from the Raft

@@ -3,6 +3,8 @@
 
 #include "server/replica/replica_metrics.h"
 
+#include <assert.h>
+
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_autopilot.h"
 #include "server/replica/replica_bootstrap.h"
@@ -44,6 +46,7 @@ static void replica_metrics_contact(struct replica *replica, struct metrics *met
     const uint64_t now_ms = replica_now_ms(replica);
     struct raft_progress progress;
 
+    assert(replica->role == RAFT_LEADER);
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *server = &configuration->servers[i];
 

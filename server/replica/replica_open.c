@@ -70,6 +70,7 @@ static int open_log(struct replica *replica, struct raft_state *state, struct er
     char message[WAL_ERROR_BYTES_MAX];
     const struct wal_options options = open_log_options(replica, path);
 
+    assert(replica->wal == NULL);
     if (wal_open(&options, &replica->wal, state, message) != WAL_OK) {
         return errmsg_set(err, STORE_EIO, "cannot open the Raft log: %s", message);
     }
@@ -278,6 +279,8 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
     if (rc != RAFT_OK) {
         return errmsg_set(err, STORE_ENOMEM, "cannot start Raft: %s", raft_strerror(rc));
     }
+    assert(replica->apply.index <= raft_commit_index(replica->raft));
+    assert(wal_last_index(replica->wal) == raft_last_index(replica->raft));
     replica->role = raft_role(replica->raft);
     replica_metrics_role(replica, replica->role);
     replica->term = raft_term_now(replica->raft);

@@ -25,6 +25,7 @@ static struct replica_request *operator_new(struct replica *replica,
 {
     struct replica_request *request = calloc(1, sizeof(*request) + argument.size);
 
+    assert(argument.size <= REPLICA_OPERATE_BYTES_MAX);
     if (request == NULL) {
         replica_fatal("out of memory");
     }
@@ -79,6 +80,8 @@ static struct slice operator_argument(const struct replica_request *request)
 static void operator_finish(struct replica *replica, struct replica_request *request,
                             const char *failure, struct slice answer)
 {
+    assert(REPLICA_IS_LISTED(request));
+    assert(request->from == 0 || request->state != REQUEST_SENT); /* It is forwarded only once. */
     /* The leader and the server that forwarded the request both do this, because the other one may
      * run version 0.4.0. */
     if (failure == NULL && operator_removes(request)) {
@@ -150,6 +153,7 @@ static void operator_remove(struct replica *replica, struct replica_request *req
         log_write(LOG_WARN, OPERATOR_LOG, "removed Raft peer: peer=%.*s",
                   (int)request->argument_size, request->argument);
         replica_membership_ban(replica, id, now_ms);
+        assert(index == raft_configuration(replica->raft)->index);
         request->state = REQUEST_CHANGING;
         request->term = replica->term;
         request->index = index;
@@ -207,6 +211,8 @@ static void operator_health(struct replica *replica, struct replica_request *req
 
 static void operator_lead(struct replica *replica, struct replica_request *request, uint64_t now_ms)
 {
+    assert(replica->role == RAFT_LEADER);
+    assert(request->state == REQUEST_QUEUED);
     switch (request->operation) {
     case REPLICA_HEALTH:
         operator_health(replica, request);
@@ -254,6 +260,9 @@ void replica_on_operate(struct replica *replica, raft_id from, struct slice payl
 
 static void operator_forward(struct replica *replica, struct replica_request *request)
 {
+    assert(replica->leader != replica->id);
+    assert(request->state == REQUEST_QUEUED);
+    assert(request->from == 0);
     if (replica->leader == 0 || !peers_is_up(replica->peers, replica->leader)) {
         return;
     }
@@ -327,6 +336,8 @@ void replica_operator_peer_lost(struct replica *replica, raft_id id)
  * leadership. */
 static void operator_changing(struct replica *replica, struct replica_request *request)
 {
+    assert(request->index > 0);
+    assert(request->term <= replica->term);
     if (raft_commit_index(replica->raft) >= request->index) {
         const bool kept = raft_term_at(replica->raft, request->index) == request->term;
 
@@ -339,6 +350,8 @@ static void operator_changing(struct replica *replica, struct replica_request *r
 
 static void operator_transferring(struct replica *replica, struct replica_request *request)
 {
+    assert(request->operation == REPLICA_TRANSFER);
+    assert(request->term <= replica->term);
     if (replica->role != RAFT_LEADER || replica->term != request->term) {
         if (replica->leader != 0) {
             operator_finish(replica, request, NULL, SLICE_EMPTY);
@@ -411,6 +424,7 @@ void replica_operator_drop_queued(struct replica *replica)
 
 void replica_operator_stop(struct replica *replica)
 {
+    assert(replica->stopping);
     while (!TAILQ_EMPTY(&replica->operators.requests)) {
         struct replica_request *request;
 

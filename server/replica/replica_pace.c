@@ -7,6 +7,7 @@
 
 #include "server/replica/replica_pace.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <sys/timerfd.h>
 #include <unistd.h>
@@ -89,6 +90,7 @@ static uint64_t pace_batch_due_ns(const struct replica_pace *pace)
     const uint64_t latest_ns = pace_after(pace->since_ns, PACE_BATCH_US_MAX);
     const uint64_t lull_ns = pace_after(pace->stirred_ns, PACE_LULL_US);
 
+    assert(pace->waiting > 0);
     if (pace->waiting >= PACE_BATCH_WRITES ||
         (pace->flying == 0 && pace->waiting >= pace->expected)) {
         return pace->since_ns;
@@ -101,6 +103,7 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
     struct replica_pace *pace = &replica->pace;
     const uint64_t now_ns = uv_hrtime();
 
+    assert(replica->role == RAFT_LEADER);
     if (waiting > 0 && pace->waiting == 0) {
         const bool busy = pace->flying > 0 || now_ns < pace_after(pace->stirred_ns, PACE_BUSY_US);
 
@@ -145,6 +148,7 @@ void replica_pace_flush(struct replica *replica)
     const uint64_t now_ns = uv_hrtime();
     uint64_t due_ns = peers_flush(replica->peers, now_ns);
 
+    assert(replica->loop.in_turn);
     if (replica->role != RAFT_LEADER) {
         pace->flying = pace->waiting = 0;
     } else if (pace->flying > 0 && replica->apply.index == raft_last_index(replica->raft)) {
@@ -203,6 +207,7 @@ void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index la
 {
     struct replica_paced *server = pace_of(replica, from);
 
+    assert(last > replica->apply.index);
     if (server != NULL) {
         server->awaited_index = last;
     }

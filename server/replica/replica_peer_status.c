@@ -9,6 +9,7 @@
 
 #include "server/replica/replica_peer_status.h"
 
+#include <assert.h>
 #include <string.h>
 
 #include "server/base/duration.h"
@@ -142,6 +143,7 @@ static struct replica_peer_status *peer_status_slot(struct replica *replica, raf
 {
     struct replica_peer_status *slot = &replica->peer_statuses.list[0];
 
+    assert(replica->peer_statuses.count <= PEERS_MAX);
     for (size_t i = 0; i < replica->peer_statuses.count; i++) {
         if (replica->peer_statuses.list[i].id == id) {
             return &replica->peer_statuses.list[i];

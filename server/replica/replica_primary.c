@@ -7,6 +7,7 @@
 
 #include "server/replica/replica_primary.h"
 
+#include <assert.h>
 #include <stdio.h>
 
 #include "server/base/duration.h"
@@ -88,6 +89,8 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
     struct primary_tie tie;
     struct catalog_check check;
 
+    assert(replica->sessions.timers_term == replica->term); /* The timers hold the renewals. */
+    assert(replica->primary.proposals == 0);
     if (primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
         return;
     }
@@ -123,6 +126,7 @@ static void primary_on_proposed(void *context, enum replica_error error,
     /* Errors are ignored, because the next replica_primary_turn proposes the command again. */
     (void)error;
     (void)result;
+    assert(replica->primary.proposals > 0);
     replica->primary.proposals--;
 }
 
@@ -195,6 +199,7 @@ static void primary_gauge_instance(struct replica *replica, const struct primary
             *c = '_'; /* The statsd protocol has no way to escape these characters. */
         }
     }
+    assert(primary->series_count <= REPLICA_OMITTED_SERIES_MAX);
     while (at < primary->series_count && strcmp(primary->series[at].label, label) != 0) {
         at++;
     }

@@ -53,6 +53,14 @@ bool replica_is_caught_up(const struct replica *replica)
            replica->apply.index >= commit_index;
 }
 
+static void read_remove(struct replica *replica, struct replica_read *read)
+{
+    assert(read->state != READ_DONE);
+    assert(read->consistency != REPLICA_STALE);
+    assert(REPLICA_IS_LISTED(read));
+    TAILQ_REMOVE(&replica->reads.waiting, read, entry);
+}
+
 /* Calls the read's callback. The read must not be in the waiting list. */
 static void read_finish(struct replica *replica, struct replica_read *read,
                         enum replica_error error)
@@ -66,6 +74,7 @@ static void read_finish(struct replica *replica, struct replica_read *read,
     if (replica_apply_flush(replica) != STORE_OK && read->consistency != REPLICA_STALE) {
         error = REPLICA_EFULLHERE;
     }
+    assert(!replica->apply.batch.open);
     if (read->consistency == REPLICA_CONSISTENT) {
         metrics_time_ns(replica->options.metrics, METRIC_RPC_CONSISTENT_READ,
                         uv_hrtime() - read->start_ns);
@@ -89,6 +98,8 @@ static bool read_ask_core(struct replica *replica, raft_id from, uint64_t reques
                                      .read_quorum = quorum};
     int rc;
 
+    assert(replica->role == RAFT_LEADER);
+    assert(replica->reads.token_count <= REPLICA_TOKENS_MAX);
     if (replica->reads.token_count == REPLICA_TOKENS_MAX) {
         return false;
     }
@@ -96,6 +107,7 @@ static bool read_ask_core(struct replica *replica, raft_id from, uint64_t reques
         .token = event.read_token, .from = from, .request = from == 0 ? event.read_token : request};
     replica_step(replica, &event, &rc);
     if (rc != RAFT_OK) {
+        assert(replica->reads.tokens[replica->reads.token_count - 1].token == event.read_token);
         replica->reads.token_count--;
         return false;
     }
@@ -153,7 +165,7 @@ void replica_read(struct replica *replica, struct replica_read *read,
 void replica_read_cancel(struct replica *replica, struct replica_read *read)
 {
     if (read->state != READ_DONE) {
-        TAILQ_REMOVE(&replica->reads.waiting, read, entry);
+        read_remove(replica, read);
         read->state = READ_DONE;
     }
 }
@@ -164,6 +176,7 @@ static void read_answer_local(struct replica *replica, uint64_t request, bool ok
 {
     for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
          read = TAILQ_NEXT(read, entry)) {
+        assert(read->state != READ_DONE);
         if (read->state != READ_SENT || read->index != request) {
             continue;
         }
@@ -210,6 +223,7 @@ static void read_ask(struct replica *replica, bool quorum)
         asked = peers_send(replica->peers, replica->leader, MESSAGE_READ,
                            buffer_slice(&replica->scratch));
     }
+    assert(replica->last_request == request); /* The reads carry the number that was sent. */
     if (!asked) {
         read_answer_local(replica, request, false, 0);
         /* Sending failed. Do not retry at once; replica_read_sweep triggers the retry. */
@@ -235,7 +249,7 @@ static bool read_serve(struct replica *replica)
         for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
              read = TAILQ_NEXT(read, entry)) {
             if (read->state == READ_WAITING && read->index <= replica->apply.index) {
-                TAILQ_REMOVE(&replica->reads.waiting, read, entry);
+                read_remove(replica, read);
                 read_finish(replica, read, REPLICA_OK);
                 any = served = true;
                 break;
@@ -247,6 +261,7 @@ static bool read_serve(struct replica *replica)
 
 void replica_read_turn(struct replica *replica)
 {
+    assert(replica->loop.in_turn);
     if (!replica->reads.dirty) {
         return;
     }
@@ -281,6 +296,8 @@ void replica_read_turn(struct replica *replica)
 /* Handles the Raft core's response to read_ask_core. */
 void replica_read_answered(struct replica *replica, const struct raft_read *answer)
 {
+    assert(answer->status == RAFT_OK || answer->status == RAFT_ENOTLEADER);
+    assert(answer->index <= raft_commit_index(replica->raft));
     for (size_t i = 0; i < replica->reads.token_count; i++) {
         const struct replica_token token = replica->reads.tokens[i];
         struct message_answer reply = {.request = token.request,
@@ -348,6 +365,8 @@ void replica_on_read_at(struct replica *replica, struct slice payload)
 /* Requeues the reads that were sent to the old leader, so that they go to the new one. */
 void replica_read_leader_changed(struct replica *replica)
 {
+    /* The Raft core fails all waiting reads when this server steps down. */
+    assert(replica->role == RAFT_LEADER || replica->reads.token_count == 0);
     for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
          read = TAILQ_NEXT(read, entry)) {
         if (read->state == READ_SENT) {
@@ -367,7 +386,7 @@ void replica_read_sweep(struct replica *replica, uint64_t now_ms)
         for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
              read = TAILQ_NEXT(read, entry)) {
             if (now_ms >= read->deadline_ms) {
-                TAILQ_REMOVE(&replica->reads.waiting, read, entry);
+                read_remove(replica, read);
                 read_finish(replica, read,
                             replica->apply.failed ? REPLICA_EFULLHERE : REPLICA_ENOLEADER);
                 replica_journal_refused(replica);
@@ -399,11 +418,12 @@ void replica_read_drop_waiting(struct replica *replica)
 
 void replica_read_stop(struct replica *replica)
 {
+    assert(replica->stopping);
     while (!TAILQ_EMPTY(&replica->reads.waiting)) {
         struct replica_read *read;
 
         read = TAILQ_FIRST(&replica->reads.waiting);
-        TAILQ_REMOVE(&replica->reads.waiting, read, entry);
+        read_remove(replica, read);
         read_finish(replica, read, REPLICA_ESTOPPED);
     }
 }

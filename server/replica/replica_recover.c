@@ -204,6 +204,7 @@ int replica_recover_write(struct replica *replica, const struct raft_state *stat
     char path[RECOVER_PATH_BYTES_MAX];
     int rc;
 
+    assert(replica->raft == NULL); /* The core must not see its log change. */
     if (!replica_recover_path(replica, path, sizeof(path))) {
         return 0;
     }

@@ -70,6 +70,8 @@ void replica_session_start_timers(struct replica *replica)
     struct store_txn txn;
     int rc = store_read_begin(replica->store, &txn);
 
+    assert(replica->role == RAFT_LEADER);
+    assert(replica->sessions.timers_term <= replica->term);
     if (rc != STORE_OK) {
         return; /* timers_term stays unset, so the next iteration retries. */
     }
@@ -118,6 +120,7 @@ static void session_on_expiry_done(void *context, enum replica_error error,
         (void)session_timers_retry(replica->sessions.timers, &expiry->id,
                                    replica_now_ms(replica) + REPLICA_STALL_RETRY_MS);
     }
+    assert(replica->sessions.expiries > 0);
     replica->sessions.expiries--;
     free(expiry);
 }
@@ -132,6 +135,8 @@ static bool session_waits(const struct replica *replica)
 
 static bool session_hold(struct replica *replica, uint64_t now_ms)
 {
+    assert(replica->role == RAFT_LEADER);
+    assert(replica->sessions.timers_term == replica->term);
     if (session_waits(replica)) {
         if (replica->sessions.held_ms == 0) {
             replica->sessions.held_ms = now_ms;
@@ -171,6 +176,8 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
 {
     struct uuid id;
 
+    assert(replica->loop.in_turn);
+    assert(replica->sessions.expiries <= REPLICA_EXPIRIES_MAX);
     if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
         replica->sessions.held_ms = 0;
         return;
@@ -182,10 +189,10 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
            session_timers_next_ms(replica->sessions.timers) <= now_ms) {
         struct session_renewal *last = session_timers_take_renewal(replica->sessions.timers);
         const struct journal_entry evidence = session_evidence(replica, last);
+        const bool expired = session_timers_expire(replica->sessions.timers, now_ms, &id);
         struct session_expiry *expiry;
 
-        /* The loop condition checked that a timer is due. */
-        (void)session_timers_expire(replica->sessions.timers, now_ms, &id);
+        assert(expired); /* The loop condition checked that a timer is due. */
         expiry = malloc(sizeof(*expiry));
         if (expiry == NULL) {
             replica_fatal("out of memory");
@@ -267,6 +274,7 @@ void replica_session_reap(struct replica *replica)
                 (REPLICA_REAP_MARKS - 1) * sizeof(replica->sessions.reap_marks[0]));
         replica->sessions.reap_mark_count--;
     }
+    assert(replica->sessions.reap_mark_count < REPLICA_REAP_MARKS);
     replica->sessions.reap_marks[replica->sessions.reap_mark_count].at_ms = now_ms;
     replica->sessions.reap_marks[replica->sessions.reap_mark_count].index = replica->apply.index;
     replica->sessions.reap_mark_count++;
@@ -296,6 +304,7 @@ static int session_touch(struct replica *replica, const struct uuid *id, struct 
     struct store_txn txn;
     int rc = store_read_begin(replica->store, &txn);
 
+    assert(replica->role == RAFT_LEADER); /* Only the leader has timers. */
     if (rc != STORE_OK) {
         return rc;
     }
@@ -331,6 +340,9 @@ static void session_answer_remote(struct replica *replica,
                                           .index = replica->apply.index,
                                           .found = found};
 
+    assert(remote->from != 0);
+    assert(status == MESSAGE_OK || !found);
+    assert(status != MESSAGE_OK || replica->role == RAFT_LEADER);
     buffer_clear(&replica->scratch);
     message_put_answer(&replica->scratch, &answer);
     (void)peers_send(replica->peers, remote->from, MESSAGE_RENEWED,
@@ -346,6 +358,8 @@ static void session_on_remote_read(void *context, enum replica_error error,
     bool found = false;
 
     (void)freshness;
+    assert(remote->read.state == READ_DONE); /* The read is freed with the renewal. */
+    assert(REPLICA_IS_LISTED(remote));
     TAILQ_REMOVE(&replica->sessions.remote_renewals, remote, entry);
     if (error != REPLICA_OK || replica->role != RAFT_LEADER ||
         session_touch(replica, &remote->id, slice_from(remote->sender, remote->sender_size),
@@ -420,6 +434,9 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
 static void session_finish(struct replica *replica, struct replica_renewal *renewal,
                            enum replica_error error)
 {
+    assert(REPLICA_IS_LISTED(renewal));
+    assert(renewal->state != READ_DONE);
+    assert(error != REPLICA_OK || renewal->state == READ_WAITING);
     TAILQ_REMOVE(&replica->sessions.renewals, renewal, entry);
     metrics_time_ns(replica->options.metrics, METRIC_SESSION_RENEW,
                     uv_hrtime() - renewal->start_ns);
@@ -479,6 +496,9 @@ static void session_on_local_read(void *context, enum replica_error error,
     struct replica *replica = local->replica;
 
     (void)freshness;
+    assert(local->from == 0);
+    assert(local->read.state == READ_DONE); /* The read is freed with the renewal. */
+    assert(REPLICA_IS_LISTED(local));
     TAILQ_REMOVE(&replica->sessions.remote_renewals, local, entry);
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
          renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
@@ -506,6 +526,8 @@ static void session_ask_here(struct replica *replica, struct replica_renewal *re
 {
     struct replica_remote_renewal *local = calloc(1, sizeof(*local));
 
+    assert(replica->role == RAFT_LEADER);
+    assert(renewal->state == READ_QUEUED);
     if (local == NULL) {
         replica_fatal("out of memory");
     }
@@ -519,6 +541,8 @@ static void session_ask_here(struct replica *replica, struct replica_renewal *re
 
 static void session_ask_leader(struct replica *replica, struct replica_renewal *renewal)
 {
+    assert(replica->leader != replica->id);
+    assert(renewal->state == READ_QUEUED);
     if (replica->leader == 0 || !peers_is_up(replica->peers, replica->leader)) {
         return;
     }
@@ -605,6 +629,7 @@ void replica_session_sweep(struct replica *replica, uint64_t now_ms)
 
 void replica_session_stop(struct replica *replica)
 {
+    assert(replica->stopping);
     while (!TAILQ_EMPTY(&replica->sessions.renewals)) {
         struct replica_renewal *renewal;
 
@@ -614,15 +639,8 @@ void replica_session_stop(struct replica *replica)
         buffer_deinit(&renewal->sender);
         free(renewal);
     }
-    while (!TAILQ_EMPTY(&replica->sessions.remote_renewals)) {
-        struct replica_remote_renewal *remote;
-
-        remote = TAILQ_FIRST(&replica->sessions.remote_renewals);
-        TAILQ_REMOVE(&replica->sessions.remote_renewals, remote, entry);
-        /* The read embedded in `remote` needs no cancelling, because replica_read_stop has ended
-         * it. */
-        free(remote);
-    }
+    /* Each of these renewals waits for a read, and replica_read_stop has ended all reads. */
+    assert(TAILQ_EMPTY(&replica->sessions.remote_renewals));
 }
 
 bool replica_session_init(struct replica *replica)

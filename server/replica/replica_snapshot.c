@@ -69,6 +69,7 @@ static void snapshot_on_worked(uv_work_t *request, int status)
     struct replica *replica = work->replica;
 
     (void)status;
+    assert(replica->snapshots.work == work);
     replica->snapshots.work = NULL;
     if (!replica->stopping) {
         switch (work->step) {
@@ -97,6 +98,11 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     struct replica_snapshot_work *work = calloc(1, sizeof(*work));
 
     assert(replica->snapshots.work == NULL);
+    assert((step == SNAPSHOT_TAKE) == (writer != NULL));
+    assert((step == SNAPSHOT_FINISH) == (receive != NULL));
+    /* A load writes to the store, so nothing else may. */
+    assert(step != SNAPSHOT_LOAD || replica->apply.held);
+    assert(step != SNAPSHOT_LOAD || replica->worker_job == NULL);
     if (work == NULL) {
         replica_fatal("out of memory");
     }
@@ -163,6 +169,7 @@ static raft_index snapshot_trim_index(struct replica *replica, raft_index low)
     const size_t bytes_max = (size_t)snapshot_trailing_bytes(replica);
     raft_index high = last;
 
+    assert(low <= last);
     if (last > wal_last_index(replica->wal)) {
         return low;
     }
@@ -191,12 +198,14 @@ static void snapshot_trim_log(struct replica *replica)
     wal_snapshot_synced(replica->wal, replica->snapshots.newest.index,
                         replica->snapshots.newest.term);
     keep = snapshot_trim_index(replica, keep > trailing ? keep - trailing : 0);
+    assert(keep <= replica->snapshots.newest.index); /* Only a snapshot can replace entries. */
     if (keep == 0) {
         return;
     }
     if (raft_compact(replica->raft, keep) != RAFT_OK) {
         return; /* The log is not durable up to that index yet. Trim it after the next snapshot. */
     }
+    assert(raft_first_index(replica->raft) > keep); /* The core will not send these entries. */
     if (wal_trim(replica->wal, keep + 1, message) != WAL_OK) {
         log_write(LOG_WARN, SNAPSHOT_LOG, "cannot trim the log: %s", message);
     }
@@ -230,6 +239,7 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
     struct snapshot_writer *writer;
     struct errmsg err;
 
+    assert(!replica->apply.held);
     if (now_ms < replica->snapshots.next_ms) {
         return;
     }
@@ -319,6 +329,7 @@ static void snapshot_ask(struct replica *replica, uint64_t now_ms)
                                         .checksum = replica->snapshots.fetch.meta.checksum,
                                         .data = SLICE_EMPTY};
 
+    assert(replica->snapshots.fetch.from != 0);
     if (replica->snapshots.fetch.receive != NULL) {
         question.offset = snapshot_receive_offset(replica->snapshots.fetch.receive);
     }
@@ -364,6 +375,7 @@ void replica_snapshot_want(struct replica *replica, raft_id from, raft_index ind
         log_write(LOG_INFO, SNAPSHOT_LOG, "fetching a snapshot from the leader: index>=%llu",
                   (unsigned long long)index);
     }
+    assert(replica->snapshots.fetch.receive == NULL);
     replica->snapshots.fetch.from = from;
     replica->snapshots.fetch.index = index;
     snapshot_ask(replica, now_ms);
@@ -379,6 +391,8 @@ static bool snapshot_fetch_begin(struct replica *replica, const struct message_s
                                   .checksum = chunk->checksum};
     struct errmsg err;
 
+    assert(replica->snapshots.fetch.from != 0);
+    assert(replica->snapshots.load_waits.index == 0);
     if (replica->snapshots.fetch.receive != NULL &&
         replica->snapshots.fetch.meta.index == offer.index &&
         replica->snapshots.fetch.meta.term == offer.term &&
@@ -448,6 +462,8 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
                                             .configuration = &work->meta.configuration}};
     int rc;
 
+    assert(replica->snapshots.fetch.from == 0);
+    assert(replica->snapshots.load_waits.index == 0);
     if (work->rc != SNAPSHOT_OK) {
         log_write(LOG_ERROR, SNAPSHOT_LOG, "failed to verify and store the received snapshot: %s",
                   work->err.text);
@@ -469,6 +485,7 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
          * now. The Raft core will request it again. */
         return;
     }
+    assert(!replica->apply.held);
     /* Commit the store's open transaction before the snapshot replaces the state. A failed commit
      * is harmless, because the snapshot contains the same writes. */
     (void)replica_apply_flush(replica);
@@ -480,6 +497,8 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
                   raft_strerror(rc));
         return;
     }
+    assert(replica->apply_index >= work->meta.index);
+    assert(replica->snapshots.newest.index >= work->meta.index);
     snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &work->meta);
 }
 
@@ -504,6 +523,9 @@ void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *
 
 static void snapshot_loaded(struct replica *replica, struct replica_snapshot_work *work)
 {
+    assert(replica->apply.held);
+    assert(work->meta.index > replica->apply.index);
+    assert(work->meta.index <= replica->apply_index);
     if (work->rc == SNAPSHOT_EFULL || work->rc == SNAPSHOT_ENOMEM) {
         replica_snapshot_wait(replica, &work->meta, work->rc, work->err.text, work->start_ms);
         return;
@@ -532,6 +554,8 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
     if (replica->snapshots.dir == NULL) {
         return;
     }
+    assert(replica->snapshots.load_waits.index == 0 || replica->apply.held);
+    assert(replica->worker_job == NULL || replica->apply.held);
     if (replica->snapshots.fetch.from != 0 &&
         duration_since_ms(replica->snapshots.fetch.asked_ms, now_ms) >= REPLICA_SNAPSHOT_ASK_MS) {
         if (replica->role == RAFT_LEADER || replica->snapshots.fetch.from != replica->leader) {
@@ -555,6 +579,7 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
  * store is about to be closed. */
 void replica_snapshot_stop(struct replica *replica)
 {
+    assert(replica->stopping); /* Otherwise the loop below could start new jobs. */
     if (replica->snapshots.work != NULL) {
         atomic_store(&replica->snapshots.work->task.cancel, true);
     }

@@ -8,6 +8,7 @@
 
 #include "server/replica/replica_space.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/statvfs.h>
@@ -61,6 +62,7 @@ void replica_space_check(struct replica *replica, size_t bytes)
     space->low = usage.used_bytes + 2 * REPLICA_STATE_RESERVE_BYTES > usage.limit_bytes ||
                  usage.disk_free_bytes < 2 * REPLICA_DISK_RESERVE_BYTES ||
                  space_of_log(replica) < 2 * REPLICA_DISK_RESERVE_BYTES;
+    assert(!full || space->low);
     if (full != space->store_full) {
         log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
                   full ? "the store is almost full, so this server refuses writes while it is the "
@@ -111,6 +113,7 @@ void replica_on_space(struct replica *replica, raft_id from, struct slice payloa
         return;
     }
     replica_space_forget(replica, from);
+    assert(!replica_space_is_short(replica, from)); /* No server is listed twice. */
     if (payload.data[0] != 0 && space->short_count < RAFT_SERVERS_MAX) {
         space->short_ids[space->short_count++] = from;
     }
@@ -145,6 +148,7 @@ static void space_hand_over(struct replica *replica, uint64_t now_ms)
     struct replica_space *space = &replica->space;
     const uint64_t election_ms = REPLICA_ELECTION_MS * replica->options.raft_multiplier;
 
+    assert(space->tries <= SPACE_TRIES_MAX);
     if (now_ms < space->retry_ms) {
         return;
     }

@@ -85,6 +85,7 @@ static void worker_failed(struct replica *replica, const struct replica_worker_j
 {
     const bool logged = replica->apply.failed;
 
+    assert(job->rc != STORE_OK);
     replica_apply_replace_failed(replica, job->rc, job->start_ms);
     if (job->replaces && !logged) {
         log_write(LOG_ERROR, RESTORE_LOG,
@@ -120,6 +121,7 @@ static void worker_applied(struct replica *replica, struct replica_worker_job *j
     struct uuid id;
     struct slice cause;
 
+    assert(job->index <= replica->apply_index);
     replica_apply_succeeded(replica);
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_FSM_APPLY, uv_hrtime() - job->start_ns);
     replica_apply_advance(replica, job->index, job->term);
@@ -157,6 +159,8 @@ static void worker_on_done(uv_work_t *request, int status)
     struct replica *replica = job->replica;
 
     (void)status;
+    assert(replica->worker_job == job);
+    assert(job->index == replica->apply.index + 1); /* Nothing else was applied meanwhile. */
     replica->worker_job = NULL;
     replica_apply_hold(replica, false);
     if (job->rc == COMMAND_EUNKNOWN) {
@@ -179,6 +183,8 @@ void replica_worker_start(struct replica *replica)
     struct raft_entry entry;
 
     assert(!replica->apply.held);
+    assert(replica->worker_job == NULL);
+    assert(replica->apply.index < replica->apply_index);
     if (!replica_log_entry(replica, replica->apply.index + 1, &entry)) {
         replica_apply_postpone(replica);
         return;
@@ -189,7 +195,7 @@ void replica_worker_start(struct replica *replica)
     }
     job->request.data = job;
     job->replica = replica;
-    job->index = entry.index;
+    job->index = replica->apply.index + 1;
     job->start_ms = replica_now_ms(replica);
     job->start_ns = uv_hrtime();
     job->term = entry.term;

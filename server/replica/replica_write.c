@@ -44,6 +44,15 @@ static size_t write_bytes(const struct replica_proposal *proposal)
     return sizeof(*proposal) + proposal->command_size;
 }
 
+static void write_enqueue(struct replica *replica, struct replica_proposal *proposal)
+{
+    assert(proposal->state == PROPOSAL_UNLISTED);
+    proposal->state = PROPOSAL_QUEUED;
+    TAILQ_INSERT_TAIL(&replica->writes.queued, proposal, entry);
+    replica->writes.queued_bytes += write_bytes(proposal);
+    replica->writes.queued_count++;
+}
+
 void replica_propose(struct replica *replica, struct slice command, replica_propose_done done,
                      void *context)
 {
@@ -55,7 +64,7 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     }
     proposal->done = done;
     proposal->context = context;
-    proposal->state = PROPOSAL_QUEUED;
+    proposal->state = PROPOSAL_UNLISTED;
     proposal->start_ms = replica_now_ms(replica);
     proposal->start_ns = uv_hrtime();
     proposal->malformed = !command_valid(command);
@@ -67,45 +76,66 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     proposal->index = 0;
     proposal->command_size = command.size;
     memcpy(proposal->command, command.data, command.size);
-    TAILQ_INSERT_TAIL(&replica->writes.queued, proposal, entry);
-    replica->writes.queued_bytes += write_bytes(proposal);
-    replica->writes.queued_count++;
+    write_enqueue(replica, proposal);
     replica_wake(replica);
 }
 
 /* Reports `error` and frees the proposal, which must not be in any list. */
 static void write_fail(struct replica_proposal *proposal, enum replica_error error)
 {
+    assert(proposal->state == PROPOSAL_UNLISTED);
+    assert(error != REPLICA_OK);
     proposal->done(proposal->context, error, NULL);
     free(proposal);
 }
 
 static void write_unqueue(struct replica *replica, struct replica_proposal *proposal)
 {
+    assert(proposal->state == PROPOSAL_QUEUED);
+    assert(REPLICA_IS_LISTED(proposal));
     TAILQ_REMOVE(&replica->writes.queued, proposal, entry);
     assert(TAILQ_FIRST(&replica->writes.queued) != proposal);
     assert(TAILQ_LAST(&replica->writes.queued, replica_proposals) != proposal);
     assert(replica->writes.queued_bytes >= write_bytes(proposal));
     replica->writes.queued_bytes -= write_bytes(proposal);
     replica->writes.queued_count--;
-}
-
-static void write_requeue(struct replica *replica, struct replica_proposal *proposal)
-{
-    proposal->state = PROPOSAL_QUEUED;
-    TAILQ_INSERT_TAIL(&replica->writes.queued, proposal, entry);
-    replica->writes.queued_bytes += write_bytes(proposal);
-    replica->writes.queued_count++;
+    proposal->state = PROPOSAL_UNLISTED;
+    assert((replica->writes.queued_count == 0) == TAILQ_EMPTY(&replica->writes.queued));
+    assert((replica->writes.queued_count == 0) == (replica->writes.queued_bytes == 0));
 }
 
 static void write_logged(struct replica *replica, struct replica_proposal *proposal, uint64_t term,
                          uint64_t index)
 {
+    assert(proposal->state == PROPOSAL_UNLISTED);
+    assert(index > replica->apply.index); /* Otherwise nothing would complete the write. */
     proposal->state = PROPOSAL_LOGGED;
     proposal->term = term;
     proposal->index = index;
     TAILQ_INSERT_TAIL(&replica->writes.logged[write_bucket(index)], proposal, entry);
     replica->writes.logged_count++;
+}
+
+static void write_remove_sent(struct replica *replica, struct replica_proposal *proposal)
+{
+    assert(proposal->state == PROPOSAL_SENT);
+    assert(REPLICA_IS_LISTED(proposal));
+    TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
+    assert(TAILQ_FIRST(&replica->writes.sent) != proposal);
+    proposal->state = PROPOSAL_UNLISTED;
+}
+
+static void write_remove_logged(struct replica *replica, struct replica_proposal *proposal)
+{
+    const size_t bucket = write_bucket(proposal->index);
+
+    assert(proposal->state == PROPOSAL_LOGGED);
+    assert(REPLICA_IS_LISTED(proposal));
+    assert(replica->writes.logged_count > 0);
+    TAILQ_REMOVE(&replica->writes.logged[bucket], proposal, entry);
+    proposal->state = PROPOSAL_UNLISTED;
+    replica->writes.logged_count--;
+    assert(replica->writes.logged_count > 0 || TAILQ_EMPTY(&replica->writes.logged[bucket]));
 }
 
 /* --- refusals --- */
@@ -150,6 +180,8 @@ static void write_answer_remote(struct replica *replica, const struct replica_re
         .term = term,
         .index = index};
 
+    assert((status == MESSAGE_FAILED) == (error != REPLICA_OK));
+    assert((status == MESSAGE_OK) == (index != 0));
     buffer_clear(&replica->scratch);
     message_put_answer(&replica->scratch, &answer);
     (void)peers_send(replica->peers, batch->from, MESSAGE_PROPOSED,
@@ -204,6 +236,8 @@ void replica_on_propose(struct replica *replica, raft_id from, struct slice payl
     if (replica->writes.remote_bytes.failed) {
         replica_fatal("out of memory");
     }
+    assert(replica->writes.remote_count < replica->writes.remote_capacity);
+    assert(batch.offset + batch.size == replica->writes.remote_bytes.size);
     replica->writes.remote[replica->writes.remote_count++] = batch;
     /* The exact index is not known yet, but the follower must count as waiting when the entries are
      * sent. */
@@ -216,6 +250,7 @@ static void write_batch_add(struct replica *replica, size_t *count, char *comman
     const bool stamped = command_stamp(command, size, replica_now_ms(replica));
 
     assert(stamped); /* The command was validated earlier. */
+    assert(*count < REPLICA_BATCH_MAX);
     if (command_type_of(slice_from(command, size)) == COMMAND_ATTESTED) {
         command_stamp_wall(command, wall_now_ms());
     }
@@ -243,6 +278,7 @@ static void write_collect_start(struct replica *replica, struct write_turn *turn
     size_t ends[4];
     size_t at = 0;
 
+    assert(turn->count == 0); /* The commands that start the term come first. */
     buffer_clear(&replica->command);
     command_encode_leader_start(&replica->command);
     ends[0] = replica->command.size;
@@ -277,6 +313,7 @@ static void write_collect_remote(struct replica *replica, struct write_turn *tur
                                 turn->bytes + batch->size > REPLICA_TURN_COMMAND_BYTES_MAX)) {
             return;
         }
+        assert(batch->offset + batch->size <= replica->writes.remote_bytes.size);
         assert(turn->count + batch->count <= REPLICA_BATCH_MAX);
         reader =
             reader_from(slice_from(replica->writes.remote_bytes.data + batch->offset, batch->size));
@@ -300,6 +337,8 @@ static void write_collect_local(struct replica *replica, struct write_turn *turn
          proposal != NULL && turn->count < REPLICA_TURN_COMMANDS_MAX &&
          turn->bytes < REPLICA_TURN_COMMAND_BYTES_MAX;
          proposal = TAILQ_NEXT(proposal, entry)) {
+        assert(!proposal->malformed);
+        assert(proposal->command_size <= REPLICA_COMMAND_BYTES_MAX);
         write_batch_add(replica, &turn->count, proposal->command, proposal->command_size);
         turn->bytes += proposal->command_size;
         turn->local_taken++;
@@ -346,6 +385,8 @@ static void write_remote_drop(struct replica *replica, size_t taken)
     for (size_t i = 0; i < replica->writes.remote_count; i++) {
         replica->writes.remote[i].offset -= offset;
     }
+    assert(replica->writes.remote_count > 0 ? replica->writes.remote[0].offset == 0
+                                            : replica->writes.remote_bytes.size == 0);
 }
 
 /* Tells each proposer the term and index of its commands. The entries start at index `first`, in
@@ -356,6 +397,8 @@ static void write_accepted(struct replica *replica, const struct write_turn *tur
 {
     raft_index index = first + turn->remote_at;
 
+    assert(turn->remote_taken <= replica->writes.remote_count);
+    assert(turn->local_taken <= replica->writes.queued_count);
     replica->writes.start_pending = false;
     for (size_t i = 0; i < turn->remote_taken; i++) {
         write_answer_remote(replica, &replica->writes.remote[i], MESSAGE_OK, REPLICA_OK, term,
@@ -363,10 +406,13 @@ static void write_accepted(struct replica *replica, const struct write_turn *tur
         index += replica->writes.remote[i].count;
         replica_pace_forwarded(replica, replica->writes.remote[i].from, index - 1);
     }
+    assert(index <= first + turn->count);
     index = first + turn->local_at;
     for (size_t i = 0; i < turn->local_taken; i++) {
         struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
 
+        /* A wrong index would give this client the result of another command. */
+        assert(replica->writes.batch[turn->local_at + i].data == proposal->command);
         write_unqueue(replica, proposal);
         write_logged(replica, proposal, term, index++);
     }
@@ -384,6 +430,7 @@ static void write_turn_leader(struct replica *replica)
 
     size_t waiting = replica->writes.queued_count + replica->writes.start_pending;
 
+    assert(replica->role == RAFT_LEADER);
     for (size_t i = 0; i < replica->writes.remote_count; i++) {
         waiting += replica->writes.remote[i].count;
     }
@@ -401,6 +448,8 @@ static void write_turn_leader(struct replica *replica)
          * transfer is in progress. The commands stay queued. */
         return;
     }
+    assert(raft_last_index(replica->raft) == first + turn.count - 1);
+    assert(raft_term_at(replica->raft, first) == term);
     metrics_count(replica->options.metrics, METRIC_RAFT_APPLY, turn.count);
     metrics_gauge(replica->options.metrics, METRIC_RAFT_LEADER_DISPATCH_NUM_LOGS,
                   (double)turn.count);
@@ -423,10 +472,16 @@ static bool write_forward(struct replica *replica, uint32_t count)
 
     const uint64_t request = replica_next_request(replica);
 
+    assert(replica->leader != replica->id);
+    assert(count > 0);
+    assert(count <= replica->writes.queued_count);
+    assert(count <= MESSAGE_COMMANDS_MAX);
     buffer_clear(out);
     message_put_propose(out, request, count);
     proposal = TAILQ_FIRST(&replica->writes.queued);
     for (uint32_t i = 0; i < count; i++, proposal = TAILQ_NEXT(proposal, entry)) {
+        assert(!proposal->malformed);
+        assert(!proposal->alone || count == 1);
         buffer_put_string(out, slice_from(proposal->command, proposal->command_size));
     }
     if (out->failed ||
@@ -481,9 +536,10 @@ static void write_turn_follower(struct replica *replica)
 static void write_refused(struct replica *replica, struct replica_proposal *proposal,
                           enum replica_error error)
 {
+    assert(!proposal->alone || !proposal->batched); /* A write is resent this way only once. */
     if (proposal->batched && error != REPLICA_EBUSY) {
         proposal->alone = true;
-        write_requeue(replica, proposal);
+        write_enqueue(replica, proposal);
     } else {
         write_fail(proposal, error);
     }
@@ -504,7 +560,7 @@ void replica_on_proposed(struct replica *replica, struct slice payload)
         if (proposal->request != answer.request) {
             continue;
         }
-        TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
+        write_remove_sent(replica, proposal);
         switch (answer.status) {
         case MESSAGE_OK:
             if (answer.index + proposal->position <= replica->apply.index) {
@@ -516,7 +572,7 @@ void replica_on_proposed(struct replica *replica, struct slice payload)
             }
             break;
         case MESSAGE_NOT_LEADER:
-            write_requeue(replica, proposal);
+            write_enqueue(replica, proposal);
             break;
         case MESSAGE_FAILED:
             write_refused(replica, proposal, replica_error_from(answer.error));
@@ -561,6 +617,8 @@ void replica_write_turn(struct replica *replica)
     struct replica_proposals refused = TAILQ_HEAD_INITIALIZER(refused);
     struct replica_proposal *next;
 
+    assert(replica->loop.in_turn);
+    assert(TAILQ_EMPTY(&replica->writes.completed));
     write_take_refused(replica, &refused);
     if (replica->role == RAFT_LEADER) {
         write_turn_leader(replica);
@@ -592,6 +650,7 @@ struct replica_proposal *replica_write_at(struct replica *replica, raft_index in
              TAILQ_FIRST(&replica->writes.logged[write_bucket(index)]);
          proposal != NULL; proposal = TAILQ_NEXT(proposal, entry)) {
         if (proposal->index == index && proposal->term == term) {
+            assert(proposal->state == PROPOSAL_LOGGED);
             return proposal;
         }
     }
@@ -604,6 +663,7 @@ void replica_write_applied(struct replica *replica, raft_index index, uint64_t t
 {
     struct replica_proposal *next;
 
+    assert(index <= replica->apply_index);
     for (struct replica_proposal *proposal =
              TAILQ_FIRST(&replica->writes.logged[write_bucket(index)]);
          proposal != NULL; proposal = next) {
@@ -611,13 +671,13 @@ void replica_write_applied(struct replica *replica, raft_index index, uint64_t t
         if (proposal->index != index) {
             continue;
         }
-        TAILQ_REMOVE(&replica->writes.logged[write_bucket(index)], proposal, entry);
-        replica->writes.logged_count--;
+        write_remove_logged(replica, proposal);
         if (proposal->term != term) {
             /* Another leader's entry replaced this proposal. Term 0 makes replica_write_complete
              * report it as lost. */
             proposal->term = 0;
         }
+        proposal->state = PROPOSAL_COMPLETED;
         TAILQ_INSERT_TAIL(&replica->writes.completed, proposal, entry);
     }
 }
@@ -628,13 +688,13 @@ void replica_write_skipped(struct replica *replica, raft_index last)
 {
     struct replica_proposal *next;
 
+    assert(last == replica->apply.index);
     for (size_t i = 0; i < REPLICA_BUCKETS && replica->writes.logged_count > 0; i++) {
         for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.logged[i]);
              proposal != NULL; proposal = next) {
             next = TAILQ_NEXT(proposal, entry);
             if (proposal->index <= last) {
-                TAILQ_REMOVE(&replica->writes.logged[i], proposal, entry);
-                replica->writes.logged_count--;
+                write_remove_logged(replica, proposal);
                 write_fail(proposal, REPLICA_ELOST);
             }
         }
@@ -647,7 +707,11 @@ void replica_write_complete(struct replica *replica)
         struct replica_proposal *proposal;
 
         proposal = TAILQ_FIRST(&replica->writes.completed);
+        assert(proposal->state == PROPOSAL_COMPLETED);
+        assert(proposal->index <= replica->apply_index); /* Only a committed write succeeds. */
         TAILQ_REMOVE(&replica->writes.completed, proposal, entry);
+        assert(TAILQ_FIRST(&replica->writes.completed) != proposal);
+        proposal->state = PROPOSAL_UNLISTED;
         if (proposal->term == 0) {
             write_fail(proposal, REPLICA_ELOST);
             continue;
@@ -689,7 +753,7 @@ void replica_write_peer_lost(struct replica *replica, raft_id id)
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (proposal->sent_to == id) {
-            TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
+            write_remove_sent(replica, proposal);
             write_fail(proposal, REPLICA_ELOST);
         }
     }
@@ -723,10 +787,10 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (duration_since_ms(proposal->start_ms, now_ms) >= REPLICA_COMMIT_MS) {
-            TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
+            write_remove_sent(replica, proposal);
             write_fail(proposal, REPLICA_EUNANSWERED);
         } else if (write_is_abandoned(replica, proposal, now_ms)) {
-            TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
+            write_remove_sent(replica, proposal);
             write_fail(proposal, REPLICA_ELOST);
         }
     }
@@ -739,8 +803,7 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
             if (waited_ms < hold_ms || (replica->leader != 0 && waited_ms < REPLICA_COMMIT_MS)) {
                 continue;
             }
-            TAILQ_REMOVE(&replica->writes.logged[i], proposal, entry);
-            replica->writes.logged_count--;
+            write_remove_logged(replica, proposal);
             write_fail(proposal, replica->leader == 0 ? REPLICA_ENOLEADER : REPLICA_EUNCOMMITTED);
         }
     }
@@ -759,32 +822,34 @@ void replica_write_drop_queued(struct replica *replica)
 
 void replica_write_stop(struct replica *replica)
 {
+    assert(replica->stopping);
     while (!TAILQ_EMPTY(&replica->writes.queued)) {
         struct replica_proposal *proposal;
 
         proposal = TAILQ_FIRST(&replica->writes.queued);
-        TAILQ_REMOVE(&replica->writes.queued, proposal, entry);
-        replica->writes.queued_bytes -= write_bytes(proposal);
-        replica->writes.queued_count--;
+        write_unqueue(replica, proposal);
         write_fail(proposal, REPLICA_ESTOPPED);
     }
     while (!TAILQ_EMPTY(&replica->writes.sent)) {
         struct replica_proposal *proposal;
 
         proposal = TAILQ_FIRST(&replica->writes.sent);
-        TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
+        write_remove_sent(replica, proposal);
         write_fail(proposal, REPLICA_ESTOPPED);
     }
     for (size_t i = 0; i < REPLICA_BUCKETS; i++) {
-        while (!TAILQ_EMPTY(&replica->writes.logged[i])) {
-            struct replica_proposal *proposal;
+        struct replica_proposal *next;
 
-            proposal = TAILQ_FIRST(&replica->writes.logged[i]);
-            TAILQ_REMOVE(&replica->writes.logged[i], proposal, entry);
-            replica->writes.logged_count--;
+        for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.logged[i]);
+             proposal != NULL; proposal = next) {
+            next = TAILQ_NEXT(proposal, entry);
+            write_remove_logged(replica, proposal);
             write_fail(proposal, REPLICA_ESTOPPED);
         }
     }
+    /* The callbacks can only have queued new writes. */
+    assert(TAILQ_EMPTY(&replica->writes.sent));
+    assert(replica->writes.logged_count == 0);
 }
 
 bool replica_write_init(struct replica *replica)

@@ -39,7 +39,14 @@ static_assert(REPLICA_TURN_COMMAND_BYTES_MAX + REPLICA_COMMAND_BYTES_MAX + 64 * 
                   REPLICA_REMOTE_BYTES_MAX,
               "a follower's turn is never too large for the leader");
 
-enum replica_proposal_state { PROPOSAL_QUEUED, PROPOSAL_SENT, PROPOSAL_LOGGED };
+/* Says which list of struct replica_writes holds a proposal. */
+enum replica_proposal_state {
+    PROPOSAL_UNLISTED, /* none; the proposal is about to enter a list or to be freed */
+    PROPOSAL_QUEUED,
+    PROPOSAL_SENT,
+    PROPOSAL_LOGGED,
+    PROPOSAL_COMPLETED,
+};
 
 /* A write that a client sent to this server. The struct exists from replica_propose until the
  * `done` callback has been called. */

@@ -135,8 +135,6 @@ if(MUTANT_FILES)
   # The copies are generated code, so their warnings are suppressed.
   set_source_files_properties(${MUTANT_COPIES} PROPERTIES COMPILE_OPTIONS "-w")
   # The copies are linked before the libraries, so they replace the original object files.
-  set(UNWOVEN ${SIM_SOURCES})
-  list(REMOVE_ITEM UNWOVEN ${MUTANT_ORIGINALS})
   foreach(program sim site)
     execute_process(COMMAND ${Python3_EXECUTABLE} ${MUTANTS_DIR}/weave.py --files ${program} OUTPUT_VARIABLE copies
                     OUTPUT_STRIP_TRAILING_WHITESPACE)
@@ -144,7 +142,7 @@ if(MUTANT_FILES)
     list(TRANSFORM copies PREPEND ${CMAKE_CURRENT_BINARY_DIR}/woven/)
     add_executable(${program}_mutants EXCLUDE_FROM_ALL ${copies} sim/mutants/mutant.c)
   endforeach()
-  target_sources(sim_mutants PRIVATE ${UNWOVEN})
+  target_sources(sim_mutants PRIVATE ${SIM_SOURCES})
   target_link_libraries(sim_mutants PRIVATE reconcile)
   target_link_libraries(site_mutants PRIVATE site)
   add_dependencies(sim_mutants site_mutants) # sim/mutants/run needs both.

@@ -26,6 +26,10 @@ def read(path=os.path.join(HERE, "mutants.toml")):
             raise Fault("%s: duplicate mutant name" % mutant["name"])
         if mutant["mode"] not in table["mode"]:
             raise Fault("%s: unknown mode %s" % (mutant["name"], mutant["mode"]))
+        for change in mutant["change"]:
+            if os.path.normpath(change["file"]).startswith("tests/"):
+                raise Fault("%s: changes %s, but only a defect in the program shows what the tests detect" % (
+                    mutant["name"], change["file"]))
     return table["mode"], mutants
 
 

@@ -30,6 +30,8 @@ struct patroni {
     bool asked_to_yield; /* A switchover has been requested. */
     uint64_t yields_until;
     uint64_t renewed_at;
+    uint64_t
+        session_at;   /* when it sent the last successful request to create or renew its session */
     char session[40]; /* the id of its Consul session; empty if it has none */
 };
 
@@ -60,9 +62,10 @@ struct site {
     /* State of the scenario's random generator. It is separate from the simulated kernel's, so that
      * the agents cannot influence the choice of faults. */
     uint64_t random;
-    bool rule;  /* The configuration setting primary_follows_lock is on. */
-    bool busy;  /* An application changes the catalog twice a second. */
-    bool eager; /* Patroni registers a new role even if it cannot reach the servers. */
+    bool rule;      /* The configuration setting primary_follows_lock is on. */
+    bool busy;      /* An application changes the catalog twice a second. */
+    bool eager;     /* Patroni registers a new role even if it cannot reach the servers. */
+    bool snapshots; /* The servers take snapshots often, and keep no entries that one contains. */
     size_t server_count, node_count;
     struct node nodes[HOSTS_MAX]; /* the servers, then the databases, then the applications */
     struct node *databases, *applications;
@@ -70,6 +73,9 @@ struct site {
     uint64_t paused_until; /* The Patroni cluster is in maintenance mode until then. */
     /* When the last snapshot restore ended, or NEVER while one is in progress. */
     uint64_t restored_at;
+    /* Since when nothing but its TTL can have ended a session. NEVER from a restore, a rebuild or
+     * an agent's graceful leave until the site has settled. */
+    uint64_t sessions_safe_since;
     bool partitioned, write_failed, finished;
 };
 
@@ -117,6 +123,8 @@ void patroni_main(void *context);
 void scenario_main(void *context);
 /* Returns whether `name` is a kind of fault. */
 bool fault_exists(const char *name);
+/* Returns whether the fault `name` needs site.snapshots. Returns false for NULL. */
+bool fault_needs_snapshots(const char *name);
 
 /* --- site_check.c --- */
 
@@ -139,6 +147,16 @@ const char *check_unsettled(void);
 void check_burst(const struct node *node, unsigned first);
 /* Records the outcome of a write through the first application's agent. */
 void check_write(uint64_t began_at, bool failed);
+/* Reports a violation if the session of the node's Patroni, which has turned out to be gone, should
+ * still have had time. */
+void check_session_ended(const struct node *node, uint64_t ttl);
+/* Reports a violation unless `server` is still the leader in `term`. */
+void check_leader_kept(const struct node *server, uint64_t term);
+/* Reads `key` through the agent of `node`. A write of that key must have been acknowledged. Reports
+ * a violation if the key is missing. Blocks the calling thread. */
+void check_read(const struct node *node, const char *key);
+/* Reports a violation if two servers have applied the same entries but have different states. */
+void check_states(void);
 /* Prints the longest time for which each check was violated. */
 void check_print_survey(void);
 /* Returns whether `name` is a check. */

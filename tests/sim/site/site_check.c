@@ -42,6 +42,10 @@ enum check {
     CHECK_MOVE,
     CHECK_BURST,
     CHECK_EXIT,
+    CHECK_SESSION,
+    CHECK_LEADER,
+    CHECK_READ,
+    CHECK_STATE,
     CHECKS
 };
 
@@ -61,6 +65,10 @@ static struct {
     [CHECK_MOVE] = {.name = "move", .allowed = 2 * SECOND},
     [CHECK_BURST] = {.name = "burst"},
     [CHECK_EXIT] = {.name = "exit"},
+    [CHECK_SESSION] = {.name = "session"},
+    [CHECK_LEADER] = {.name = "leader"},
+    [CHECK_READ] = {.name = "read"},
+    [CHECK_STATE] = {.name = "state"},
 };
 
 static const char *const names[NAMES] = {"master." SCOPE, "replica." SCOPE};
@@ -162,7 +170,7 @@ void check_print_survey(void)
 static bool server_works(const struct node *node)
 {
     return node_runs(node) && node->wanted && node->replica != NULL && !node->host->disk_full &&
-           !node->host->disk_hangs;
+           !node->host->disk_hangs && !node->host->commits_fail;
 }
 
 static unsigned followers_of(const struct node *candidate)
@@ -572,6 +580,78 @@ const char *check_unsettled(void)
         }
     }
     return NULL;
+}
+
+/* --- sessions, leadership and the servers' states --- */
+
+void check_session_ended(const struct node *node, uint64_t ttl)
+{
+    const uint64_t renewed_at = node->patroni->session_at;
+
+    if (renewed_at >= site.sessions_safe_since && now - renewed_at < ttl &&
+        exceeds(CHECK_SESSION, 1)) {
+        fail("session: the session of %s has ended, although it was renewed %" PRIu64 " ms ago",
+             node->host->name, (now - renewed_at) / MS);
+    }
+}
+
+void check_leader_kept(const struct node *server, uint64_t term)
+{
+    struct replica_stats stats;
+
+    replica_stats(server->replica, &stats);
+    if ((!replica_is_leader(server->replica) || stats.term != term) && exceeds(CHECK_LEADER, 1)) {
+        fail("leader: %s has lost its leadership in an outage that was shorter than an election "
+             "timeout",
+             server->host->name);
+    }
+}
+
+void check_read(const struct node *node, const char *key)
+{
+    char target[128];
+
+    (void)snprintf(target, sizeof(target), "/v1/kv/%s", key);
+    if (http_call(node->host, "GET", target, SLICE_EMPTY, SECOND, NULL) == 404 &&
+        exceeds(CHECK_READ, 1)) {
+        fail("read: %s does not have the acknowledged key %s", node->host->name, key);
+    }
+}
+
+/* Reads what a server has committed to its store. Returns false if the server is not running. */
+static bool read_state(const struct node *server, uint64_t *index, uint64_t *checksum)
+{
+    struct store_txn txn;
+    uint64_t term;
+
+    if (!node_runs(server) || server->replica == NULL ||
+        store_read_begin(replica_store(server->replica), &txn) != STORE_OK) {
+        return false;
+    }
+    if (store_applied_get(&txn, &term, index) != STORE_OK ||
+        store_checksum(&txn, checksum) != STORE_OK) {
+        fail("state: the store of %s cannot be read", server->host->name);
+    }
+    store_read_end(&txn);
+    return true;
+}
+
+void check_states(void)
+{
+    uint64_t indexes[HOSTS_MAX] = {0}, checksums[HOSTS_MAX] = {0};
+
+    for (size_t i = 0; i < site.server_count; i++) {
+        if (!read_state(&site.nodes[i], &indexes[i], &checksums[i]) || indexes[i] == 0) {
+            continue;
+        }
+        for (size_t k = 0; k < i; k++) {
+            if (indexes[k] == indexes[i] && checksums[k] != checksums[i] &&
+                exceeds(CHECK_STATE, 1)) {
+                fail("state: %s and %s differ at index %" PRIu64, hosts[k].name, hosts[i].name,
+                     indexes[i]);
+            }
+        }
+    }
 }
 
 /* --- scheduling --- */

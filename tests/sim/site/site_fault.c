@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "server/replica/replica.h"
 #include "tests/sim/site/site.h"
 
 enum {
@@ -12,12 +13,18 @@ enum {
     LARGE_TAG_BYTES = 7000,
     BULK_WRITES = 16,
     BULK_BYTES = 8192,
+    BLIPS = 3,
+    COMMIT_FAILURES = 5,
     TEXT_BYTES = 256
 };
 
 #define SETTLE_TIME_MAX (90 * SECOND)
 #define OPERATOR_TIMEOUT (10 * SECOND)
 #define LONG_OUTAGE (60 * SECOND)
+#define SESSION_LIFETIME (20 * SECOND) /* The leader allows twice the TTL of Patroni's session. */
+/* TCP retransmits after 200, 600 and 1400 ms. Without stream repair, an outage of this length
+ * therefore silences a link for longer than the election timeout of one second. */
+#define BLIP_TIME (700 * MS)
 #define REBALANCE_TIME (180 * SECOND) /* Every client agent rebalances within this time. */
 
 static unsigned faults_running;
@@ -219,7 +226,7 @@ static void restore(const struct buffer *snapshot)
 {
     trace("a snapshot is being restored");
     site.paused_until = one_in(2) ? now + pick(10 * SECOND, 20 * SECOND) : 0;
-    site.restored_at = NEVER;
+    site.restored_at = site.sessions_safe_since = NEVER;
     operate("PUT", "/v1/snapshot", buffer_slice(snapshot), NULL);
     site.restored_at = now;
     trace("the snapshot has been restored");
@@ -244,6 +251,7 @@ static void fault_rebuild(void)
 
     operate("GET", "/v1/snapshot", SLICE_EMPTY, &snapshot);
     endure(pick_duration());
+    site.sessions_safe_since = NEVER;
     for (struct node *node = site.nodes; node < site.databases; node++) {
         node_kill(node, power);
         node->generation++;
@@ -422,6 +430,110 @@ static void fault_overflow(void)
     bursts(2, LARGE_TAG_BYTES);
 }
 
+/* Cuts off the leader several times, for less than an election timeout. */
+static void fault_blip(void)
+{
+    for (unsigned i = 0; i < BLIPS; i++) {
+        struct replica_stats stats;
+
+        /* A write before the outage makes the leader's last contact recent, and one during the
+         * outage loses a packet at once. */
+        operate("PUT", "/v1/kv/blip", SLICE_EMPTY, NULL);
+        const struct node *leader = check_leader();
+
+        replica_stats(leader->replica, &stats);
+        trace("%s is cut off briefly", leader->host->name);
+        block(1U << leader->host->index, TRAFFIC_ALL);
+        (void)http_call(leader->host, "PUT", "/v1/kv/blip", SLICE_EMPTY, BLIP_TIME, NULL);
+        block(0, 0);
+        thread_sleep(pick(2 * SECOND, 3 * SECOND));
+        check_leader_kept(leader, stats.term);
+    }
+}
+
+static void transfer_to(const struct node *server)
+{
+    struct replica_peer peers[HOSTS_MAX];
+    const size_t count = replica_peers(server->replica, peers, HOSTS_MAX);
+    char target[TEXT_BYTES];
+
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(peers[i].name, server->host->name) == 0) {
+            trace("the leadership is transferred to %s", server->host->name);
+            (void)snprintf(target, sizeof(target), "/v1/operator/raft/transfer-leader?id=%s",
+                           peers[i].id);
+            operate("POST", target, SLICE_EMPTY, NULL);
+        }
+    }
+}
+
+/* Moves the leadership away and back, so that a server leads again after the session timers of its
+ * earlier term would have expired. */
+static void fault_transfer(void)
+{
+    const struct node *first = check_leader();
+    const size_t other = (first->host->index + pick(1, site.server_count - 1)) % site.server_count;
+
+    transfer_to(&site.nodes[other]);
+    endure(pick(SESSION_LIFETIME, SESSION_LIFETIME + 5 * SECOND));
+    transfer_to(first);
+    thread_sleep(3 * SECOND); /* Every Patroni renews its session within this time. */
+}
+
+static bool key_writer_runs;
+
+/* Writes new keys in quick succession, so that the servers' transactions span several batches, and
+ * reads each key back through any server. */
+static void write_keys(void *context)
+{
+    static unsigned count;
+    char key[32], text[TEXT_BYTES];
+
+    (void)context;
+    while (key_writer_runs) {
+        const struct node *writer = &site.nodes[pick(0, site.server_count - 1)];
+
+        (void)snprintf(key, sizeof(key), "keys/%u", ++count);
+        /* This transaction fails, because the key does not exist yet. It would succeed on a server
+         * that applied it again after the next write. */
+        (void)snprintf(text, sizeof(text),
+                       "[{\"KV\":{\"Verb\":\"get\",\"Key\":\"%s\"}},"
+                       "{\"KV\":{\"Verb\":\"set\",\"Key\":\"%s/again\"}}]",
+                       key, key);
+        (void)http_call(writer->host, "PUT", "/v1/txn", slice_from_text(text), SECOND, NULL);
+        (void)snprintf(text, sizeof(text), "/v1/kv/%s", key);
+        if (http_call(writer->host, "PUT", text, SLICE_EMPTY, SECOND, NULL) == 200) {
+            check_read(&site.nodes[pick(0, site.server_count - 1)], key);
+        }
+        check_states();
+        thread_sleep(pick(MS, 100 * MS));
+    }
+    faults_running--;
+}
+
+/* Makes the commits of one server after another fail for a moment, under a load of writes. Some of
+ * these servers also crash. */
+static void fault_commit(void)
+{
+    key_writer_runs = true;
+    faults_running++;
+    (void)thread_start(write_keys, NULL);
+    for (unsigned i = 0; i < COMMIT_FAILURES; i++) {
+        struct node *node = &site.nodes[pick(0, site.server_count - 1)];
+
+        thread_sleep(pick(SECOND, 2 * SECOND));
+        trace("the commits of %s fail", node->host->name);
+        node->host->commits_fail = true;
+        thread_sleep(pick(100 * MS, 2 * SECOND));
+        node->host->commits_fail = false;
+        if (one_in(3)) {
+            crash_and_restart(node);
+        }
+    }
+    thread_sleep(2 * SECOND);
+    key_writer_runs = false;
+}
+
 /* Two faults can overlap if they are of different kinds, and neither is KIND_ALONE. */
 enum kind { KIND_ALONE, KIND_NETWORK, KIND_PROCESS, KIND_STATE, KIND_DISK, KIND_PATRONI };
 
@@ -446,7 +558,17 @@ static struct fault faults[] = {
     {"overflow", fault_overflow, KIND_ALONE},
 };
 
-enum { FAULTS = sizeof(faults) / sizeof(faults[0]) };
+/* These faults test the servers alone, and run only if they are selected with --fault. */
+static struct fault server_faults[] = {
+    {"blip", fault_blip, KIND_ALONE},
+    {"transfer", fault_transfer, KIND_ALONE},
+    {"commit", fault_commit, KIND_ALONE},
+};
+
+enum {
+    FAULTS = sizeof(faults) / sizeof(faults[0]),
+    SERVER_FAULTS = sizeof(server_faults) / sizeof(server_faults[0])
+};
 
 static struct fault *fault_named(const char *name)
 {
@@ -455,12 +577,22 @@ static struct fault *fault_named(const char *name)
             return &faults[i];
         }
     }
+    for (size_t i = 0; i < SERVER_FAULTS; i++) {
+        if (strcmp(server_faults[i].name, name) == 0) {
+            return &server_faults[i];
+        }
+    }
     return NULL;
 }
 
 bool fault_exists(const char *name)
 {
     return fault_named(name) != NULL;
+}
+
+bool fault_needs_snapshots(const char *name)
+{
+    return name != NULL && fault_named(name)->inject == fault_commit;
 }
 
 /* --- the scenario --- */
@@ -511,6 +643,10 @@ static void settle(void)
         since = missing != NULL ? now : since;
     }
     trace("the site has settled");
+    check_states();
+    if (site.sessions_safe_since == NEVER) {
+        site.sessions_safe_since = now;
+    }
 }
 
 /* Changes an unrelated node through the local agent, so that the catalog's indexes keep moving. */

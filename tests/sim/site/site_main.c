@@ -84,6 +84,7 @@ static int run(const char *rule)
     kernel_seed(~site.seed);
     site.random = site.seed;
     site.rule = rule != NULL ? strcmp(rule, "on") == 0 : site.seed % 2 == 1;
+    site.snapshots = fault_needs_snapshots(site.only_fault);
     site.busy = random_from(&site.random, 0, 2) > 0;
     site.eager = random_from(&site.random, 0, 3) > 0;
     site.server_count = random_from(&site.random, 0, 5) > 0 ? 3 : 5;

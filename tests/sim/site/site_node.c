@@ -74,6 +74,10 @@ static void node_put_config(struct buffer *out, const struct node *node)
         buffer_append_text(out, "ports { serf_wan = -1 }\n");
         buffer_printf(out, "primary_follows_lock = %s\n", site.rule ? "true" : "false");
     }
+    if (node->server && site.snapshots) {
+        buffer_append_text(out, "raft_snapshot_threshold = 32\nraft_snapshot_interval = \"1s\"\n"
+                                "raft_trailing_logs = 1\n");
+    }
     buffer_append_char(out, '\0');
 }
 
@@ -151,6 +155,7 @@ void node_terminate(struct node *node)
     node->wanted = false;
     if (node_runs(node)) {
         node->terminated = true;
+        site.sessions_safe_since = NEVER;
         loop_signal(node->agent, SIGTERM);
     }
 }
@@ -170,6 +175,29 @@ WRAP(void, replica_stop, (struct replica * replica))
 {
     node_current()->replica = NULL;
     REAL(replica_stop)(replica);
+}
+
+/* --- failing commits. A transaction fails at its last write or at the commit itself. --- */
+
+static void node_fail_transaction(struct store_txn *txn)
+{
+    const struct node *node = node_current();
+
+    if (node->host->commits_fail && node->replica != NULL && kernel_random(0, 1) == 0) {
+        txn->failure = STORE_EFULL;
+    }
+}
+
+WRAP(int, store_applied_set, (struct store_txn * txn, uint64_t term, uint64_t index))
+{
+    node_fail_transaction(txn);
+    return txn->failure != 0 ? txn->failure : REAL(store_applied_set)(txn, term, index);
+}
+
+WRAP(int, store_write_commit, (struct store_txn * txn))
+{
+    node_fail_transaction(txn);
+    return REAL(store_write_commit)(txn);
 }
 
 /* --- repeatable addresses. A watch table seeds its hash with its own address, and the hash decides

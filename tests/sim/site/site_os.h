@@ -38,6 +38,7 @@ struct host {
     bool off; /* The host has no power, so it does not even reset connections. */
     bool disk_full;
     bool disk_hangs;
+    bool commits_fail; /* The store cannot commit, although the disk reports free space. */
     /* For each other host, the kinds of traffic (an enum traffic mask) that cannot pass between it
      * and this host. */
     unsigned blocked[HOSTS_MAX];

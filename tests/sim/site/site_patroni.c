@@ -10,7 +10,7 @@
 
 /* The next three values correspond to Patroni's settings ttl: 20, loop_wait: 2 and retry_timeout:
  * 5. Patroni gives its Consul session half of its ttl. */
-#define SESSION_TTL "10s"
+#define SESSION_TTL_S 10
 #define LOOP_WAIT (2 * SECOND)
 #define RETRY_TIMEOUT (5 * SECOND)
 /* After a switchover, the former primary does not compete for the leader lock for this long. */
@@ -56,21 +56,26 @@ static int call(const char *method, const char *target, const char *body, struct
 static bool patroni_keep_session(const struct node *node, struct buffer *response)
 {
     struct patroni *patroni = node->patroni;
+    const uint64_t began = now;
     char text[TEXT_BYTES];
 
     if (patroni->session[0] != '\0') {
         (void)snprintf(text, sizeof(text), "/v1/session/renew/%s", patroni->session);
         const int status = call("PUT", text, "", NULL);
 
+        if (status == 200) {
+            patroni->session_at = began;
+        }
         if (status != 404) {
             return status == 200;
         }
+        check_session_ended(node, SESSION_TTL_S * SECOND);
         patroni->session[0] = '\0';
     }
     (void)snprintf(text, sizeof(text),
-                   "{\"Name\":\"" SCOPE "-%s\",\"TTL\":\"" SESSION_TTL "\",\"Checks\":[],"
+                   "{\"Name\":\"" SCOPE "-%s\",\"TTL\":\"%ds\",\"Checks\":[],"
                    "\"LockDelay\":\"0.001s\",\"Behavior\":\"delete\"}",
-                   node->host->name);
+                   node->host->name, SESSION_TTL_S);
     if (call("PUT", "/v1/session/create", text, response) != 200) {
         return false;
     }
@@ -79,6 +84,7 @@ static bool patroni_keep_session(const struct node *node, struct buffer *respons
     (void)snprintf(patroni->session, sizeof(patroni->session), "%s",
                    json_string_value(json_object_get(created, "ID")));
     json_decref(created);
+    patroni->session_at = began;
     return true;
 }
 

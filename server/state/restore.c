@@ -5,154 +5,29 @@
 #include <assert.h>
 #include <string.h>
 
-#include "kv/catalog/query.h"
-#include "kv/kv.h"
 #include "kv/util/hash.h"
-#include "server/state/acl.h"
 #include "server/state/catalog_internal.h"
-#include "server/state/coordinate.h"
-#include "server/state/journal.h"
 #include "server/state/primary_write.h"
-#include "server/state/session_check.h"
+#include "server/state/restore_internal.h"
 
 enum {
     /* A write invalidates a scan of the same table, so a restore first copies records to memory, in
      * batches of this many bytes, and then writes. */
     RESTORE_BATCH_BYTES = 1024 * 1024,
-    /* Maximum length of a KV key in a backup. */
-    RESTORE_KEY_BYTES_MAX = 64 * 1024,
     RESTORE_SERVICE_INDEX_PREFIX_BYTES = sizeof("service.") - 1,
 };
 
-/* The tables that a restore transfers, in the order in which they are sent, checked and replaced.
- * Among the KV tables, and among the catalog tables, each table comes before the tables that refer
- * to it. */
-static const enum store_table restore_tables[] = {
-    STORE_LOCK_DELAY, STORE_SESSION, STORE_KV,      STORE_NODE,    STORE_SERVICE, STORE_CHECK,
-    STORE_COORDINATE, STORE_ACL,     STORE_JOURNAL, STORE_PRIMARY, STORE_QUERY,
-};
-enum { RESTORE_TABLE_COUNT = sizeof(restore_tables) / sizeof(restore_tables[0]) };
-
 bool restore_takes(enum store_table table)
 {
-    for (size_t i = 0; i < RESTORE_TABLE_COUNT; i++) {
-        if (restore_tables[i] == table) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* --- single records --- */
-
-static bool lock_delay_valid(struct slice value)
-{
-    struct reader reader = reader_from(value);
-
-    (void)reader_u64(&reader);
-    (void)reader_u64(&reader);
-    (void)reader_u64(&reader);
-    return reader_done(&reader);
-}
-
-static bool indexes_valid(uint64_t create_index, uint64_t modify_index)
-{
-    return create_index > 0 && create_index <= modify_index;
-}
-
-static bool session_valid(struct slice key, struct slice value)
-{
-    struct session session;
-
-    return session_decode(value, &session) && key.size == UUID_BYTES &&
-           memcmp(key.data, session.id.bytes, UUID_BYTES) == 0 && !uuid_is_zero(&session.id) &&
-           catalog_name_valid(session.node) &&
-           indexes_valid(session.create_index, session.modify_index);
-}
-
-static bool node_valid(struct slice key, struct slice value)
-{
-    struct catalog_node node;
-    struct catalog_key own, id;
-
-    return catalog_node_decode(value, &node) && catalog_key_begin(&own, node.name) &&
-           slice_equal(key, catalog_key_slice(&own)) &&
-           (node.id.size == 0 || catalog_key_begin(&id, node.id)) &&
-           indexes_valid(node.create_index, node.modify_index);
-}
-
-static bool service_valid(struct slice key, struct slice value)
-{
-    struct catalog_service service;
-    struct catalog_key own;
-
-    return catalog_service_decode(value, &service) && catalog_key_begin(&own, service.node) &&
-           catalog_key_add(&own, service.id) && slice_equal(key, catalog_key_slice(&own)) &&
-           catalog_name_valid(service.name) &&
-           indexes_valid(service.create_index, service.modify_index);
-}
-
-static bool check_valid(struct slice key, struct slice value)
-{
-    struct catalog_check check;
-    struct catalog_key own;
-
-    return catalog_check_decode(value, &check) && catalog_key_begin(&own, check.node) &&
-           catalog_key_add(&own, check.id) && slice_equal(key, catalog_key_slice(&own)) &&
-           (check.service_id.size == 0 || catalog_name_valid(check.service_id)) &&
-           indexes_valid(check.create_index, check.modify_index);
-}
-
-static bool coordinate_record_valid(struct slice key, struct slice value)
-{
-    struct coordinate coordinate;
-    struct catalog_key own;
-
-    return coordinate_decode(value, &coordinate) && catalog_key_begin(&own, coordinate.node) &&
-           slice_equal(key, catalog_key_slice(&own));
-}
-
-static bool query_valid(struct slice key, struct slice value)
-{
-    struct query query;
-
-    return query_decode(value, &query) && !uuid_is_zero(&query.id) &&
-           slice_equal(key, slice_from((const char *)query.id.bytes, UUID_BYTES)) &&
-           indexes_valid(query.create_index, query.modify_index);
+    return restore_table_find(table) != NULL;
 }
 
 bool restore_record_valid(enum store_table table, struct slice key, struct slice value)
 {
-    struct kv_entry entry;
+    const struct restore_table *rules = restore_table_find(table);
 
-    assert(restore_takes(table));
-    switch (table) {
-    case STORE_LOCK_DELAY:
-        return key.size > 0 && key.size <= RESTORE_KEY_BYTES_MAX && lock_delay_valid(value);
-    case STORE_SESSION:
-        return session_valid(key, value);
-    case STORE_KV:
-        return key.size > 0 && key.size <= RESTORE_KEY_BYTES_MAX &&
-               kv_entry_decode(key, value, &entry) == STORE_OK;
-    case STORE_NODE:
-        return node_valid(key, value);
-    case STORE_SERVICE:
-        return service_valid(key, value);
-    case STORE_CHECK:
-        return check_valid(key, value);
-    case STORE_COORDINATE:
-        return coordinate_record_valid(key, value);
-    case STORE_ACL:
-        return acl_entry_valid(key, value);
-    case STORE_JOURNAL:
-        return journal_record_valid(key, value);
-    case STORE_PRIMARY:
-        return primary_record_valid(key, value);
-    case STORE_QUERY:
-        return query_valid(key, value);
-    default:
-        return false;
-    }
+    assert(rules != NULL);
+    return rules->valid(key, value);
 }
 
 /* --- chunks --- */
@@ -439,106 +314,17 @@ static int walk_next(struct restore_walk *walk, struct slice *key, struct slice 
 
 /* --- verification --- */
 
-/* Returns 0 if a record with this key has been staged, and STORE_ENOTFOUND if not. */
-static int staged_has(struct store_txn *txn, enum store_table table, struct slice key)
+static int staged_fits(struct store_txn *txn, enum store_table table, struct slice key,
+                       struct slice value, struct errmsg *err)
 {
-    struct buffer staged = {0};
-    struct slice value;
-
-    buffer_put_u8(&staged, (uint8_t)table);
-    buffer_append_slice(&staged, key);
-    const int rc =
-        staged.failed ? STORE_ENOMEM : store_get(txn, STORE_STAGED, buffer_slice(&staged), &value);
-
-    buffer_deinit(&staged);
-    return rc;
-}
-
-static int staged_has_node(struct store_txn *txn, struct slice name)
-{
-    struct catalog_key key;
-
-    return catalog_key_begin(&key, name) ? staged_has(txn, STORE_NODE, catalog_key_slice(&key))
-                                         : STORE_ENOTFOUND;
-}
-
-/* A zero ID means that the record has no session, so nothing is missing. */
-static int staged_has_session(struct store_txn *txn, const struct uuid *id)
-{
-    return uuid_is_zero(id)
-               ? STORE_OK
-               : staged_has(txn, STORE_SESSION, slice_from((const char *)id->bytes, UUID_BYTES));
-}
-
-/* Checks the record's reference to a node, service or session. Returns 0 if the referenced record
- * has also been staged, and STORE_ENOTFOUND if not. */
-static int record_fits(struct store_txn *txn, enum store_table table, struct slice key,
-                       struct slice value)
-{
-    struct session session;
-    struct kv_entry entry;
-    struct catalog_service service;
-    struct catalog_check check;
-    struct catalog_key owner;
-    struct query query;
-
-    switch (table) {
-    case STORE_QUERY:
-        return query_decode(value, &query) ? staged_has_session(txn, &query.session)
-                                           : STORE_ECORRUPT;
-    case STORE_SESSION:
-        return session_decode(value, &session) ? staged_has_node(txn, session.node)
-                                               : STORE_ECORRUPT;
-    case STORE_KV:
-        return kv_entry_decode(key, value, &entry) == STORE_OK
-                   ? staged_has_session(txn, &entry.session)
-                   : STORE_ECORRUPT;
-    case STORE_SERVICE:
-        return catalog_service_decode(value, &service) ? staged_has_node(txn, service.node)
-                                                       : STORE_ECORRUPT;
-    case STORE_CHECK:
-        if (!catalog_check_decode(value, &check)) {
-            return STORE_ECORRUPT;
-        }
-        if (check.service_id.size == 0) {
-            return staged_has_node(txn, check.node);
-        }
-        return catalog_key_begin(&owner, check.node) && catalog_key_add(&owner, check.service_id)
-                   ? staged_has(txn, STORE_SERVICE, catalog_key_slice(&owner))
-                   : STORE_ENOTFOUND;
-    default:
-        return STORE_OK;
-    }
-}
-
-/* Rejects a second node with the same ID. The two nodes would share one STORE_NODE_ID record, so
- * removing one node would break the other. The IDs seen so far are recorded in STORE_STAGED, under
- * a table number that backups cannot use. */
-static int node_id_claim(struct store_txn *txn, struct slice key, struct slice value,
-                         struct errmsg *err)
-{
-    struct catalog_node node;
-    struct catalog_key id;
-    struct buffer staged = {0};
-    struct slice holder;
-
-    if (!catalog_node_decode(value, &node)) {
-        return STORE_ECORRUPT;
-    }
-    if (!catalog_key_begin(&id, node.id)) {
-        return STORE_OK;
-    }
-    buffer_put_u8(&staged, STORE_NODE_ID);
-    buffer_append_slice(&staged, catalog_key_slice(&id));
-    int rc =
-        staged.failed ? STORE_ENOMEM : store_get(txn, STORE_STAGED, buffer_slice(&staged), &holder);
+    const struct restore_table *rules = restore_table_find(table);
+    const int rc = rules->fits == NULL ? STORE_OK : rules->fits(txn, key, value, err);
 
     if (rc == STORE_ENOTFOUND) {
-        rc = store_put(txn, STORE_STAGED, buffer_slice(&staged), key);
-    } else if (rc == STORE_OK && !slice_equal(holder, key)) {
-        rc = errmsg_set(err, RESTORE_EINVAL, "the snapshot contains two nodes with the same ID");
+        return errmsg_set(
+            err, RESTORE_EINVAL,
+            "the snapshot refers to a node, service or session that it does not contain");
     }
-    buffer_deinit(&staged);
     return rc;
 }
 
@@ -558,7 +344,7 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
 
         if (staged.size == 0 || staged.data[0] == (char)STORE_NODE_ID) {
             /* Skip the entries that are not backup records: the head record, which has an empty
-             * key, and the node IDs that node_id_claim has recorded. */
+             * key, and the node IDs that node_fits has recorded. */
             continue;
         }
         if (!staged_key_split(staged, &table, &key)) {
@@ -566,15 +352,7 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
             break;
         }
         restore_sum_add(&sum, table, key, value);
-        rc = record_fits(txn, table, key, value);
-        if (rc == STORE_ENOTFOUND) {
-            rc = errmsg_set(
-                err, RESTORE_EINVAL,
-                "the snapshot refers to a node, service or session that it does not contain");
-        }
-        if (rc == STORE_OK && table == STORE_NODE) {
-            rc = node_id_claim(txn, key, value, err);
-        }
+        rc = staged_fits(txn, table, key, value, err);
         if (rc != STORE_OK) {
             break;
         }
@@ -649,160 +427,41 @@ static int origin_apply(struct store_txn *txn, const struct restore_origin *orig
                : autopilot_set(txn, *index, AUTOPILOT_SET, 0, &origin->autopilot, &done);
 }
 
-/* Copies a record that is imported from Consul to `out`, keeping its indexes. The only change is
- * that a check gets its service's name and tags, as in Consul's own restore. */
-static bool record_adopt(struct store_txn *txn, enum store_table table, struct slice value,
-                         struct buffer *out)
-{
-    struct catalog_service service;
-    struct catalog_check check;
-
-    buffer_clear(out);
-    if (table != STORE_CHECK || !catalog_check_decode(value, &check) ||
-        check.service_id.size == 0) {
-        buffer_append_slice(out, value);
-    } else if (catalog_service_get(txn, check.node, check.service_id, &service) == STORE_OK) {
-        check.service_name = service.name;
-        check.service_tags = service.tags;
-        catalog_check_encode(out, &check);
-    }
-    return out->size > 0 && !out->failed;
-}
-
 /* --- replacing --- */
 
-static uint64_t at_most(uint64_t value, uint64_t limit)
+/* Stores a record of the backup, unless the table already holds the same one. `adopts` is true for
+ * a state imported from Consul, whose records keep their indexes. `scratch` is working memory. */
+static int record_put(struct store_txn *txn, const struct restore_table *rules, struct slice key,
+                      struct slice value, uint64_t index, bool adopts, struct buffer *scratch)
 {
-    return value < limit ? value : limit;
-}
+    struct slice previous;
+    const int rc = store_get(txn, rules->table, key, &previous);
+    bool ok = true;
 
-/* Prepares a record from a backup that differs from the current state. Encodes it into `out`, with
- * `index` as its ModifyIndex. Returns false if the record is malformed or memory runs out. */
-static bool record_adapt(enum store_table table, struct slice key, struct slice value,
-                         uint64_t index, struct buffer *out)
-{
-    struct session session;
-    struct kv_entry entry;
-    struct catalog_node node;
-    struct catalog_service service;
-    struct catalog_check check;
-    struct query query;
-
-    buffer_clear(out);
-    switch (table) {
-    case STORE_QUERY:
-        if (!query_decode(value, &query)) {
-            return false;
-        }
-        query.create_index = at_most(query.create_index, index);
-        query.modify_index = index;
-        query_encode(out, &query);
-        break;
-    case STORE_KV:
-        if (kv_entry_decode(key, value, &entry) != STORE_OK) {
-            return false;
-        }
-        entry.create_index = at_most(entry.create_index, index);
-        entry.modify_index = index;
-        kv_entry_encode(out, &entry);
-        break;
-    case STORE_SESSION:
-        if (!session_decode(value, &session)) {
-            return false;
-        }
-        session.create_index = at_most(session.create_index, index);
-        session.modify_index = index;
-        session_encode(out, &session);
-        break;
-    case STORE_NODE:
-        if (!catalog_node_decode(value, &node)) {
-            return false;
-        }
-        node.create_index = at_most(node.create_index, index);
-        node.modify_index = index;
-        catalog_node_encode(out, &node);
-        break;
-    case STORE_SERVICE:
-        if (!catalog_service_decode(value, &service)) {
-            return false;
-        }
-        service.create_index = at_most(service.create_index, index);
-        service.modify_index = index;
-        catalog_service_encode(out, &service);
-        break;
-    case STORE_CHECK:
-        if (!catalog_check_decode(value, &check)) {
-            return false;
-        }
-        check.create_index = at_most(check.create_index, index);
-        check.modify_index = index;
-        catalog_check_encode(out, &check);
-        break;
-    case STORE_LOCK_DELAY:
-        if (!lock_delay_valid(value)) {
-            return false;
-        }
-        /* Replace the lock-delay's Raft term with 0. No leader has that term, so the delay starts
-         * again at its full length. */
-        buffer_put_u64(out, 0);
-        buffer_append_slice(out, slice_from(value.data + 8, value.size - 8));
-        break;
-    default:
-        buffer_append_slice(out, value);
-        break;
+    if (rc != STORE_ENOTFOUND && (rc != STORE_OK || slice_equal(previous, value))) {
+        return rc;
     }
-    return !out->failed;
-}
-
-/* Writes the secondary index entries for a record. */
-static int record_derive(struct store_txn *txn, enum store_table table, struct slice key,
-                         struct slice value, uint64_t index)
-{
-    struct kv_entry entry;
-    struct session session;
-    struct catalog_node node;
-    struct catalog_service service;
-    struct catalog_key first;
-    struct query query;
-    struct buffer name = {0};
-    int rc = STORE_OK;
-
-    if (table == STORE_KV && kv_entry_decode(key, value, &entry) == STORE_OK &&
-        !uuid_is_zero(&entry.session)) {
-        buffer_append(&name, entry.session.bytes, UUID_BYTES);
-        buffer_append_slice(&name, key);
-        rc = store_put(txn, STORE_SESSION_KEY, buffer_slice(&name), SLICE_EMPTY);
-    } else if (table == STORE_SESSION && session_decode(value, &session) &&
-               catalog_key_begin(&first, session.node)) {
-        buffer_append_slice(&name, catalog_key_slice(&first));
-        buffer_append_char(&name, '\0');
-        buffer_append_slice(&name, key);
-        rc = store_put(txn, STORE_SESSION_NODE, buffer_slice(&name), SLICE_EMPTY);
-    } else if (table == STORE_NODE && catalog_node_decode(value, &node) &&
-               catalog_key_begin(&first, node.id)) {
-        rc = store_put(txn, STORE_NODE_ID, catalog_key_slice(&first), key);
-    } else if (table == STORE_SERVICE && catalog_service_decode(value, &service) &&
-               catalog_key_begin(&first, service.name) && catalog_key_add(&first, service.node) &&
-               catalog_key_add(&first, service.id)) {
-        rc = store_put(txn, STORE_SERVICE_NAME, catalog_key_slice(&first), SLICE_EMPTY);
-        if (rc == STORE_OK && catalog_index_key(&first, service.name)) {
-            rc = store_index_set(txn, catalog_key_slice(&first), index);
-        }
-    } else if (table == STORE_QUERY && query_decode(value, &query)) {
-        rc = query_link(txn, &query);
-        rc = rc != STORE_OK ? rc : query_changed(txn, index);
+    buffer_clear(scratch);
+    if (adopts && rules->adopt != NULL) {
+        ok = rules->adopt(txn, value, scratch);
+    } else if (!adopts && rules->adapt != NULL) {
+        ok = rules->adapt(key, value, index, scratch);
+    } else {
+        buffer_append_slice(scratch, value);
     }
-    rc = name.failed ? STORE_ENOMEM : rc;
-    buffer_deinit(&name);
-    return rc;
+    if (!ok) {
+        return STORE_ECORRUPT;
+    }
+    return scratch->failed ? STORE_ENOMEM
+                           : store_put(txn, rules->table, key, buffer_slice(scratch));
 }
 
-/* Copies the backup's records for `table` from STORE_STAGED into `table`. `adopts` is true for a
- * state imported from Consul, whose records keep their indexes. */
-static int table_put(struct store_txn *txn, enum store_table table, uint64_t index, bool adopts)
+/* Copies the backup's records for one table from STORE_STAGED into that table. */
+static int table_put(struct store_txn *txn, const struct restore_table *rules, uint64_t index,
+                     bool adopts)
 {
-    const char prefix[1] = {(char)table};
-    struct buffer adapted = {0};
+    const char prefix[1] = {(char)rules->table};
+    struct buffer scratch = {0};
     struct restore_walk walk;
     struct slice staged;
     struct slice value;
@@ -811,52 +470,39 @@ static int table_put(struct store_txn *txn, enum store_table table, uint64_t ind
     walk_begin(&walk, txn, STORE_STAGED, slice_from(prefix, 1));
     while ((rc = walk_next(&walk, &staged, &value)) == STORE_OK) {
         const struct slice key = slice_from(staged.data + 1, staged.size - 1);
-        struct slice previous;
 
-        rc = store_get(txn, table, key, &previous);
-        if (table == STORE_JOURNAL) {
-            rc = journal_merge(txn, index, key, value);
-        } else if (rc == STORE_ENOTFOUND || (rc == STORE_OK && !slice_equal(previous, value))) {
-            rc = !(adopts ? record_adopt(txn, table, value, &adapted)
-                          : record_adapt(table, key, value, index, &adapted))
-                     ? STORE_ENOMEM
-                     : store_put(txn, table, key, buffer_slice(&adapted));
+        if (rules->merge != NULL) {
+            rc = rules->merge(txn, index, key, value);
+        } else {
+            rc = record_put(txn, rules, key, value, index, adopts, &scratch);
         }
-        if (rc == STORE_OK) {
-            rc = record_derive(txn, table, key, value, index);
+        if (rc == STORE_OK && rules->derive != NULL) {
+            rc = rules->derive(txn, key, value, index);
         }
         if (rc != STORE_OK) {
             break;
         }
     }
     walk_end(&walk);
-    buffer_deinit(&adapted);
+    buffer_deinit(&scratch);
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
 /* Removes the table's records that are not part of the restore. */
-static int table_prune(struct store_txn *txn, enum store_table table, uint64_t index)
+static int table_prune(struct store_txn *txn, const struct restore_table *rules, uint64_t index)
 {
     struct restore_walk walk;
-    struct buffer number = {0};
     struct slice key;
     struct slice value;
     int rc;
 
-    buffer_put_u64(&number, index);
-    walk_begin(&walk, txn, table, SLICE_EMPTY);
+    walk_begin(&walk, txn, rules->table, SLICE_EMPTY);
     while ((rc = walk_next(&walk, &key, &value)) == STORE_OK) {
-        rc = staged_has(txn, table, key);
+        rc = restore_staged_has(txn, rules->table, key);
         if (rc == STORE_ENOTFOUND) {
-            rc = store_delete(txn, table, key);
-            /* indexes_settle does not advance this index. */
-            if (rc == STORE_OK && table == STORE_QUERY) {
-                rc = query_changed(txn, index);
-            }
-            if (rc == STORE_OK && table == STORE_KV) {
-                /* Leave a tombstone, so that the index of a listing does not go backwards. */
-                rc = number.failed ? STORE_ENOMEM
-                                   : store_put(txn, STORE_TOMBSTONE, key, buffer_slice(&number));
+            rc = store_delete(txn, rules->table, key);
+            if (rc == STORE_OK && rules->deleted != NULL) {
+                rc = rules->deleted(txn, key, index);
             }
         }
         if (rc != STORE_OK) {
@@ -864,29 +510,38 @@ static int table_prune(struct store_txn *txn, enum store_table table, uint64_t i
         }
     }
     walk_end(&walk);
-    buffer_deinit(&number);
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-/* Advances the indexes of all tables, and removes the indexes of service names that no longer have
- * instances. */
-static int indexes_settle(struct store_txn *txn, uint64_t index)
+static int table_replace(struct store_txn *txn, const struct restore_table *rules, uint64_t index,
+                         bool adopts)
 {
-    static const char *const always[] = {
-        "kvs",      "tombstones", "sessions",    "nodes",
-        "services", "checks",     "coordinates", "service_last_extinction",
-        "acl"};
+    int rc = STORE_OK;
+
+    if (rules->secondary != STORE_META) {
+        rc = store_table_clear(txn, rules->secondary);
+    }
+    if (rc == STORE_OK && rules->merge == NULL) {
+        rc = table_prune(txn, rules, index);
+    }
+    if (rc == STORE_OK) {
+        rc = table_put(txn, rules, index, adopts);
+    }
+    for (size_t i = 0; rc == STORE_OK && i < RESTORE_INDEXES_MAX && rules->indexes[i] != NULL;
+         i++) {
+        rc = store_index_set(txn, slice_from_text(rules->indexes[i]), index);
+    }
+    return rc;
+}
+
+/* Removes the indexes of service names that no longer have instances. */
+static int service_indexes_prune(struct store_txn *txn)
+{
     struct restore_walk walk;
     struct slice name;
     struct slice value;
-    int rc = STORE_OK;
+    int rc;
 
-    for (size_t i = 0; rc == STORE_OK && i < sizeof(always) / sizeof(always[0]); i++) {
-        rc = store_index_set(txn, slice_from_text(always[i]), index);
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
     walk_begin(&walk, txn, STORE_INDEX, CATALOG_INDEX_SERVICE_PREFIX);
     while ((rc = walk_next(&walk, &name, &value)) == STORE_OK) {
         const struct slice service = slice_from(name.data + RESTORE_SERVICE_INDEX_PREFIX_BYTES,
@@ -913,22 +568,13 @@ static int indexes_settle(struct store_txn *txn, uint64_t index)
 static int state_replace(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                          bool adopts)
 {
-    static const enum store_table derived[] = {STORE_SESSION_NODE, STORE_SESSION_KEY, STORE_NODE_ID,
-                                               STORE_SERVICE_NAME, STORE_QUERY_NAME};
     int rc = STORE_OK;
 
-    for (size_t i = 0; rc == STORE_OK && i < sizeof(derived) / sizeof(derived[0]); i++) {
-        rc = store_table_clear(txn, derived[i]);
-    }
-    for (size_t i = 0; rc == STORE_OK && i < RESTORE_TABLE_COUNT; i++) {
-        rc = restore_tables[i] == STORE_JOURNAL ? STORE_OK
-                                                : table_prune(txn, restore_tables[i], index);
-        if (rc == STORE_OK) {
-            rc = table_put(txn, restore_tables[i], index, adopts);
-        }
+    for (size_t i = 0; rc == STORE_OK && i < restore_table_count; i++) {
+        rc = table_replace(txn, &restore_tables[i], index, adopts);
     }
     if (rc == STORE_OK) {
-        rc = indexes_settle(txn, index);
+        rc = service_indexes_prune(txn);
     }
     return rc != STORE_OK ? rc : session_lock_delay_restart(txn, stamp);
 }

@@ -1,0 +1,54 @@
+#ifndef SERVER_STATE_RESTORE_INTERNAL_H
+#define SERVER_STATE_RESTORE_INTERNAL_H
+
+/* Declarations shared by restore.c, which runs a restore, and restore_table.c, which describes each
+ * table that a restore transfers. */
+
+#include "server/state/restore.h"
+
+/* Maximum number of index names in a descriptor. */
+enum { RESTORE_INDEXES_MAX = 2 };
+
+/* Describes how a table is restored. Only `table` and `valid` are required. The functions borrow
+ * their arguments, and those that return int return 0 or a store error. `index` is the index of the
+ * restore's final command. */
+struct restore_table {
+    enum store_table table;
+    /* The table that `derive` fills, and that is emptied first. STORE_META, which is 0, means
+     * none. */
+    enum store_table secondary;
+    /* The names in STORE_INDEX that every restore advances. */
+    const char *indexes[RESTORE_INDEXES_MAX];
+
+    /* Returns true if the record is well-formed and its key matches its contents. The other
+     * functions receive only valid records. */
+    bool (*valid)(struct slice key, struct slice value);
+    /* Checks the record against the other staged records. Returns STORE_ENOTFOUND if it refers to
+     * one that is missing, or RESTORE_EINVAL with a message in `err` for any other conflict. */
+    int (*fits)(struct store_txn *txn, struct slice key, struct slice value, struct errmsg *err);
+    /* Appends to `out` the value to store for a record that differs from the current state. Returns
+     * false if the record is malformed. Without this function, the value is stored unchanged. */
+    bool (*adapt)(struct slice key, struct slice value, uint64_t index, struct buffer *out);
+    /* Replaces `adapt` for a state that is imported from Consul, whose records keep their
+     * indexes. */
+    bool (*adopt)(struct store_txn *txn, struct slice value, struct buffer *out);
+    /* Writes the record's secondary entries. It is called for every record of the backup. */
+    int (*derive)(struct store_txn *txn, struct slice key, struct slice value, uint64_t index);
+    /* Is called after a record has been deleted because the backup lacks it. */
+    int (*deleted)(struct store_txn *txn, struct slice key, uint64_t index);
+    /* If this function is set, the table keeps its records, and the function adds each record of
+     * the backup to them. */
+    int (*merge)(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);
+};
+
+/* The tables that a restore transfers, in the order in which they are replaced. */
+extern const struct restore_table restore_tables[];
+extern const size_t restore_table_count;
+
+/* Returns the descriptor of `table`, or NULL if a restore does not transfer that table. */
+const struct restore_table *restore_table_find(enum store_table table);
+
+/* Returns 0 if a record with this key has been staged, STORE_ENOTFOUND if not, or a store error. */
+int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key);
+
+#endif

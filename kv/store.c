@@ -72,6 +72,14 @@ static const char *const store_dbi_names[STORE_DBI_COUNT] = {
     [STORE_FOLDERS] = "folders",
 };
 
+static_assert(STORE_QUERY_NAME == 20, "snapshot files contain the numbers of the tables");
+
+const char *store_table_name(enum store_table table)
+{
+    assert(table < STORE_TABLE_COUNT);
+    return store_dbi_names[table];
+}
+
 const char *store_strerror(int code)
 {
     switch ((enum store_error)code) {

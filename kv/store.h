@@ -53,8 +53,8 @@ enum { STORE_BOOT_ID_BYTES = 64 };
 /* Disk space that is allocated in advance for future writes; see store_allocate_ahead. */
 enum { STORE_AHEAD_BYTES = 16 * 1024 * 1024 };
 
-/* The store's tables, each described as key -> value. Raft commands contain some of these numbers,
- * so add new tables at the end. */
+/* The store's tables, each described as key -> value. Snapshot files and Raft commands contain
+ * these numbers, so add new tables at the end. */
 enum store_table {
     STORE_META,       /* Format version, applied position and internal counters; not replicated. */
     STORE_INDEX,      /* table or topic name -> Raft index of its last change */
@@ -84,6 +84,8 @@ enum store_table {
     STORE_QUERY_NAME, /* a query's name or session -> query UUID */
     STORE_TABLE_COUNT
 };
+/* Returns the static name of a table, such as "lock-delay". */
+const char *store_table_name(enum store_table table);
 
 /* The kinds of change that a blocking query can wait for (watch.h). A change is identified by its
  * topic and a key, which the comments below describe. */

@@ -577,18 +577,13 @@ static int archive_translate(struct archive *archive, enum store_table *table, s
 int archive_record(struct archive *archive, enum store_table *table, struct slice *key,
                    struct slice *value, struct errmsg *err)
 {
-    const struct snapshot_table *found;
-
     if (archive->mapped != NULL) {
         return archive_translate(archive, table, key, value, err);
     }
     archive->reader.err = err;
-    const int rc = snapshot_reader_next(&archive->reader, &found, key, value);
+    const int rc = snapshot_reader_next(&archive->reader, table, key, value);
 
     archive->reader.err = NULL;
-    if (rc == SNAPSHOT_OK) {
-        *table = found->table;
-    }
     return rc;
 }
 

@@ -72,8 +72,8 @@ static void inspect_header(const struct snapshot_meta *meta, const char *name, F
 
 static int inspect_records(struct snapshot_reader *reader, bool records, FILE *out)
 {
-    const struct snapshot_table *table = NULL;
-    const struct snapshot_table *last = NULL;
+    enum store_table table = STORE_META;
+    enum store_table last = STORE_META; /* No snapshot contains this table. */
     struct slice key = SLICE_EMPTY;
     struct slice value = SLICE_EMPTY;
     uint64_t count = 0;
@@ -82,9 +82,9 @@ static int inspect_records(struct snapshot_reader *reader, bool records, FILE *o
 
     for (;;) {
         rc = snapshot_reader_next(reader, &table, &key, &value);
-        if (last != NULL && (rc != SNAPSHOT_OK || table != last)) {
-            (void)fprintf(out, "  table %s records=%" PRIu64 " bytes=%" PRIu64 "\n", last->name,
-                          count, bytes);
+        if (last != STORE_META && (rc != SNAPSHOT_OK || table != last)) {
+            (void)fprintf(out, "  table %s records=%" PRIu64 " bytes=%" PRIu64 "\n",
+                          store_table_name(last), count, bytes);
             (void)fflush(out); /* Show progress, because a large snapshot takes a while. */
             count = 0;
             bytes = 0;
@@ -96,7 +96,7 @@ static int inspect_records(struct snapshot_reader *reader, bool records, FILE *o
         count++;
         bytes += key.size + value.size;
         if (records) {
-            (void)fprintf(out, "    %s ", table->name);
+            (void)fprintf(out, "    %s ", store_table_name(table));
             inspect_text(out, key);
             (void)fprintf(out, " size=%zu\n", value.size);
         }

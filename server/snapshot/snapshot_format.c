@@ -12,32 +12,6 @@
 
 static const char snapshot_magic[8] = {'P', 'C', 'S', 'N', 'A', 'P', 'S', 'H'};
 
-const struct snapshot_table snapshot_tables[] = {
-    {1, STORE_INDEX, "index"},
-    {2, STORE_KV, "kv"},
-    {3, STORE_TOMBSTONE, "tombstone"},
-    {4, STORE_LOCK_DELAY, "lock-delay"},
-    {5, STORE_SESSION, "session"},
-    {6, STORE_SESSION_NODE, "session-node"},
-    {7, STORE_SESSION_KEY, "session-key"},
-    {8, STORE_NODE, "node"},
-    {9, STORE_NODE_ID, "node-id"},
-    {10, STORE_SERVICE, "service"},
-    {11, STORE_SERVICE_NAME, "service-name"},
-    {12, STORE_CHECK, "check"},
-    {13, STORE_COORDINATE, "coordinate"},
-    {14, STORE_STAGED, "staged"},
-    {15, STORE_SETTING, "setting"},
-    {16, STORE_ACL, "acl"},
-    {17, STORE_JOURNAL, "journal"},
-    {18, STORE_PRIMARY, "primary"},
-    {19, STORE_QUERY, "query"},
-    {20, STORE_QUERY_NAME, "query-name"},
-};
-const size_t snapshot_table_count = sizeof(snapshot_tables) / sizeof(snapshot_tables[0]);
-static_assert(sizeof(snapshot_tables) / sizeof(snapshot_tables[0]) == STORE_TABLE_COUNT - 1,
-              "a snapshot holds every table but STORE_META");
-
 const char *snapshot_strerror(int code)
 {
     switch ((enum snapshot_error)code) {
@@ -61,15 +35,6 @@ const char *snapshot_strerror(int code)
         return "the snapshot operation was cancelled";
     }
     return "unknown snapshot error";
-}
-
-const struct snapshot_table *snapshot_table_find(uint16_t number)
-{
-    if (number < 1 || number > snapshot_table_count) {
-        return NULL;
-    }
-    assert(snapshot_tables[number - 1].number == number);
-    return &snapshot_tables[number - 1];
 }
 
 static void snapshot_set_u32(char *at, uint32_t value)

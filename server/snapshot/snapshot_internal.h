@@ -32,18 +32,6 @@ enum {
         SNAPSHOT_HEAD_BYTES + RAFT_CONFIGURATION_BYTES_MAX + SNAPSHOT_HEAD_END_BYTES,
 };
 
-/* A table in the snapshot file. snapshot_tables lists the tables in file order. `number` is part of
- * the file format and must never change, even if enum store_table is renumbered. */
-struct snapshot_table {
-    uint16_t number;
-    enum store_table table;
-    const char *name;
-};
-extern const struct snapshot_table snapshot_tables[];
-extern const size_t snapshot_table_count;
-/* Returns the table with this number, or NULL if there is none. */
-const struct snapshot_table *snapshot_table_find(uint16_t number);
-
 void snapshot_header_encode(const struct crc32c *crc32c, const struct snapshot_meta *meta,
                             struct buffer *out);
 /* Fills in the 16-byte block header at the start of `bytes`. The payload must already follow it. */
@@ -144,10 +132,10 @@ struct snapshot_reader {
     struct snapshot_meta meta;
     size_t header_bytes;
     uint32_t header_crc;
-    uint64_t offset;  /* file offset of the next block */
-    uint32_t crc;     /* CRC of all bytes before `offset` */
-    uint64_t records; /* number of records returned so far */
-    const struct snapshot_table *table;
+    uint64_t offset;        /* file offset of the next block */
+    uint32_t crc;           /* CRC of all bytes before `offset` */
+    uint64_t records;       /* number of records returned so far */
+    enum store_table table; /* the table of `block`, or STORE_META before the first block */
     struct buffer block;
     struct reader at;  /* read position in `block` */
     uint32_t left;     /* number of unread records in `block` */
@@ -160,8 +148,8 @@ int snapshot_reader_open(struct snapshot_reader *reader, struct snapshot_dir *di
                          struct snapshot_task *task, struct errmsg *err);
 /* Returns the next record, which is valid until the next call. SNAPSHOT_ENOTFOUND means that no
  * records are left and the whole file has been verified. */
-int snapshot_reader_next(struct snapshot_reader *reader, const struct snapshot_table **table,
-                         struct slice *key, struct slice *value);
+int snapshot_reader_next(struct snapshot_reader *reader, enum store_table *table, struct slice *key,
+                         struct slice *value);
 /* Moves the reader back to the first record. */
 void snapshot_reader_rewind(struct snapshot_reader *reader);
 void snapshot_reader_close(struct snapshot_reader *reader);

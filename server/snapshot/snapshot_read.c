@@ -53,7 +53,7 @@ void snapshot_reader_rewind(struct snapshot_reader *reader)
     reader->crc = reader->header_crc;
     reader->records = 0;
     reader->left = 0;
-    reader->table = NULL;
+    reader->table = STORE_META;
 }
 
 /* Parses the fixed header fields. `*configuration_size` receives the size of the Raft configuration
@@ -263,16 +263,15 @@ static int snapshot_reader_block(struct snapshot_reader *reader)
     if (crc != crc32c_update(&reader->dir->crc32c, 0, bytes + 4, reader->block.size - 4)) {
         return snapshot_reader_corrupt(reader, reader->offset, "damaged block (checksum mismatch)");
     }
-    const struct snapshot_table *table = snapshot_table_find(number);
-    if (table == NULL || count == 0 || head[14] != 0 || head[15] != 0 ||
-        (reader->table != NULL && number < reader->table->number)) {
+    if (number == STORE_META || number >= STORE_TABLE_COUNT || number < reader->table ||
+        count == 0 || head[14] != 0 || head[15] != 0) {
         return snapshot_reader_corrupt(reader, reader->offset,
                                        "invalid block header, or block out of order");
     }
-    if (table != reader->table) {
+    if (number != reader->table) {
         buffer_clear(&reader->key);
     }
-    reader->table = table;
+    reader->table = (enum store_table)number;
     reader->left = count;
     reader->at = reader_from(slice_from(bytes + sizeof(head), size));
     reader->crc = crc32c_update(&reader->dir->crc32c, reader->crc, bytes, reader->block.size);
@@ -286,10 +285,10 @@ static int snapshot_reader_block(struct snapshot_reader *reader)
     return SNAPSHOT_OK;
 }
 
-int snapshot_reader_next(struct snapshot_reader *reader, const struct snapshot_table **table,
-                         struct slice *key, struct slice *value)
+int snapshot_reader_next(struct snapshot_reader *reader, enum store_table *table, struct slice *key,
+                         struct slice *value)
 {
-    const struct snapshot_table *const table_before = reader->table;
+    const enum store_table table_before = reader->table;
 
     if (reader->left == 0) {
         const int rc = snapshot_reader_block(reader);
@@ -325,7 +324,7 @@ int snapshot_reader_next(struct snapshot_reader *reader, const struct snapshot_t
 
 static int snapshot_reader_drain(struct snapshot_reader *reader)
 {
-    const struct snapshot_table *table;
+    enum store_table table;
     struct slice key;
     struct slice value;
     int rc;
@@ -410,7 +409,7 @@ static int snapshot_load_check_room(const struct snapshot_reader *reader, struct
 
 static int snapshot_load_records(struct snapshot_reader *reader, struct store *store)
 {
-    const struct snapshot_table *table = NULL;
+    enum store_table table = STORE_META;
     struct store_load load;
     struct slice key = SLICE_EMPTY;
     struct slice value = SLICE_EMPTY;
@@ -422,8 +421,7 @@ static int snapshot_load_records(struct snapshot_reader *reader, struct store *s
     }
     while (store_rc == STORE_OK &&
            (rc = snapshot_reader_next(reader, &table, &key, &value)) == SNAPSHOT_OK) {
-        assert(table != NULL); /* Every record belongs to a table. */
-        store_rc = store_load_put(&load, table->table, key, value);
+        store_rc = store_load_put(&load, table, key, value);
     }
     if (store_rc == STORE_OK && rc == SNAPSHOT_ENOTFOUND) {
         store_rc = store_load_commit(&load, reader->meta.term, reader->meta.index);

@@ -230,7 +230,7 @@ int snapshot_receive_chunk(struct snapshot_receive *receive, uint64_t offset, st
 static int snapshot_receive_check(struct snapshot_receive *receive, struct snapshot_meta *meta,
                                   struct errmsg *err)
 {
-    const struct snapshot_table *table;
+    enum store_table table;
     struct snapshot_reader reader;
     struct slice key;
     struct slice value;

@@ -161,13 +161,13 @@ static int snapshot_writer_block_end(struct snapshot_writer *writer, uint16_t nu
     return rc;
 }
 
-static int snapshot_writer_table(struct snapshot_writer *writer, const struct snapshot_table *table)
+static int snapshot_writer_table(struct snapshot_writer *writer, enum store_table table)
 {
     struct store_scan scan;
     struct slice key = SLICE_EMPTY;
     struct slice value = SLICE_EMPTY;
     int rc = SNAPSHOT_OK;
-    int store_rc = store_scan_begin(&scan, &writer->txn, table->table, SLICE_EMPTY);
+    int store_rc = store_scan_begin(&scan, &writer->txn, table, SLICE_EMPTY);
 
     snapshot_writer_block_begin(writer);
     while (rc == SNAPSHOT_OK && store_rc == STORE_OK &&
@@ -176,7 +176,7 @@ static int snapshot_writer_table(struct snapshot_writer *writer, const struct sn
             rc = errmsg_set(
                 writer->err, SNAPSHOT_EINVAL,
                 "a record of table %s has %zu bytes, which exceeds the snapshot record limit",
-                table->name, key.size + value.size);
+                store_table_name(table), key.size + value.size);
             break;
         }
         buffer_put_string(&writer->block, key);
@@ -185,16 +185,16 @@ static int snapshot_writer_table(struct snapshot_writer *writer, const struct sn
         writer->records++;
         if (writer->block.failed ||
             writer->block.size - SNAPSHOT_BLOCK_HEAD_BYTES >= SNAPSHOT_BLOCK_BYTES) {
-            rc = snapshot_writer_block_end(writer, table->number);
+            rc = snapshot_writer_block_end(writer, (uint16_t)table);
         }
     }
     store_scan_end(&scan);
     if (rc == SNAPSHOT_OK && store_rc != STORE_ENOTFOUND) {
         rc = errmsg_set(writer->err, store_rc == STORE_ENOMEM ? SNAPSHOT_ENOMEM : SNAPSHOT_EIO,
-                        "cannot read table %s of the state: %s", table->name,
+                        "cannot read table %s of the state: %s", store_table_name(table),
                         store_strerror(store_rc));
     }
-    return rc == SNAPSHOT_OK ? snapshot_writer_block_end(writer, table->number) : rc;
+    return rc == SNAPSHOT_OK ? snapshot_writer_block_end(writer, (uint16_t)table) : rc;
 }
 
 static int snapshot_writer_content(struct snapshot_writer *writer)
@@ -203,8 +203,9 @@ static int snapshot_writer_content(struct snapshot_writer *writer)
 
     snapshot_header_encode(&writer->dir->crc32c, &writer->meta, &bytes);
     int rc = snapshot_writer_put(writer, &bytes);
-    for (size_t i = 0; rc == SNAPSHOT_OK && i < snapshot_table_count; i++) {
-        rc = snapshot_writer_table(writer, &snapshot_tables[i]);
+    /* STORE_META is not replicated. */
+    for (int table = STORE_META + 1; rc == SNAPSHOT_OK && table < STORE_TABLE_COUNT; table++) {
+        rc = snapshot_writer_table(writer, (enum store_table)table);
     }
     if (rc == SNAPSHOT_OK) {
         writer->meta.checksum = writer->crc;

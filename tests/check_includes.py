@@ -38,7 +38,7 @@ MODULES = (
     ("server/snapshot", "snapshot.h archive.h inspect.h", BASE + " raft server/state"),
     ("server/config", "config.h metadata.h policy.h", BASE + " dns/dns.h server/regex server/state"),
     ("server/json", "*", BASE + " session server/state server/config/policy.h"),
-    ("server/consul/records", "record_pack.h", "kv/util server/base"),
+    ("server/consul/records", "record_pack.h", BASE),
     ("server/gossip/core", "gossip.h gossip_message.h keyring.h", BASE),
     ("server/gossip", "membership.h pool.h events.h wan.h", BASE + " server/net server/gossip/core"),
     ("server/consul/bridge", "bridge.h", BASE + " server/net server/state server/json server/consul/records server/gossip/events.h"),

@@ -46,7 +46,7 @@ enum {
 };
 
 /* All slices in the following records borrow from the transaction or the command that they were
- * decoded from. */
+ * decoded from. Each member has a row in a table of fields (catalog_fields.h). */
 struct catalog_locality {
     struct slice region;
     struct slice zone;

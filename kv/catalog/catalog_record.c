@@ -1,8 +1,89 @@
-/* Binary encoding of catalog records, used both in the store and in Raft commands. */
+/* The fields of catalog records, and their binary encoding in the store and in Raft commands. */
 
 #include <stdlib.h>
 
-#include "kv/catalog/catalog.h"
+#include "kv/catalog/catalog_fields.h"
+
+/* --- fields --- */
+
+/* These macros give a row's type and offset. They do not compile if the member has another type. */
+#define FIELD(record, type, member)                                                                \
+    CATALOG_##type, _Generic(((record *)NULL)->member, C_TYPE_##type: offsetof(record, member))
+#define NODE(type, member) FIELD(struct catalog_node, type, member)
+#define SERVICE(type, member) FIELD(struct catalog_service, type, member)
+#define CHECK(type, member) FIELD(struct catalog_check, type, member)
+#define C_TYPE_INDEX uint64_t
+#define C_TYPE_NUMBER uint32_t
+#define C_TYPE_BOOL bool
+#define C_TYPE_STRING struct slice
+#define C_TYPE_LIST struct strings
+#define C_TYPE_MAP struct strings
+#define C_TYPE_ADDRESSES struct strings
+#define C_TYPE_LOCALITY struct catalog_locality
+
+/* The columns are: type and member, name, instance name, protobuf number, feature level. The order
+ * of the rows is the stored format. */
+static const struct catalog_field node_fields[] = {
+    {NODE(INDEX, create_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {NODE(INDEX, modify_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {NODE(STRING, id), "ID", "ID", 1, FEATURE_LEVEL_0_4},
+    {NODE(STRING, name), "Node", NULL, 2, FEATURE_LEVEL_0_4},
+    {NODE(STRING, address), "Address", "Address", 3, FEATURE_LEVEL_0_4},
+    {NODE(STRING, datacenter), "Datacenter", "Datacenter", 4, FEATURE_LEVEL_0_4},
+    {NODE(MAP, tagged_addresses), "TaggedAddresses", "TaggedAddresses", 5, FEATURE_LEVEL_0_4},
+    {NODE(MAP, meta), "Meta", "NodeMeta", 6, FEATURE_LEVEL_0_4},
+    /* Optional fields. Add new ones at the end. */
+    {NODE(LOCALITY, locality), "Locality", NULL, 10, FEATURE_LEVEL_0_4},
+};
+
+static const struct catalog_field service_fields[] = {
+    {SERVICE(INDEX, create_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {SERVICE(INDEX, modify_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {SERVICE(STRING, node), NULL, "Node", 0, FEATURE_LEVEL_0_4},
+    {SERVICE(STRING, kind), "Kind", "ServiceKind", 1, FEATURE_LEVEL_0_4},
+    {SERVICE(STRING, id), "ID", "ServiceID", 2, FEATURE_LEVEL_0_4},
+    {SERVICE(STRING, name), "Service", "ServiceName", 3, FEATURE_LEVEL_0_4},
+    {SERVICE(LIST, tags), "Tags", "ServiceTags", 4, FEATURE_LEVEL_0_4},
+    {SERVICE(MAP, meta), "Meta", "ServiceMeta", 6, FEATURE_LEVEL_0_4},
+    {SERVICE(STRING, address), "Address", "ServiceAddress", 5, FEATURE_LEVEL_0_4},
+    {SERVICE(ADDRESSES, tagged_addresses), "TaggedAddresses", "ServiceTaggedAddresses", 15,
+     FEATURE_LEVEL_0_4},
+    {SERVICE(NUMBER, port), "Port", "ServicePort", 7, FEATURE_LEVEL_0_4},
+    {SERVICE(NUMBER, weight_passing), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {SERVICE(NUMBER, weight_warning), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {SERVICE(BOOL, enable_tag_override), "EnableTagOverride", "ServiceEnableTagOverride", 9,
+     FEATURE_LEVEL_0_4},
+    {SERVICE(STRING, extra), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    /* Optional fields. Add new ones at the end. */
+};
+
+static const struct catalog_field check_fields[] = {
+    {CHECK(INDEX, create_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {CHECK(INDEX, modify_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, node), "Node", NULL, 1, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, id), "CheckID", NULL, 2, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, name), "Name", NULL, 3, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, status), "Status", NULL, 4, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, notes), "Notes", NULL, 5, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, output), "Output", NULL, 6, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, service_id), "ServiceID", NULL, 7, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, service_name), "ServiceName", NULL, 8, FEATURE_LEVEL_0_4},
+    {CHECK(LIST, service_tags), "ServiceTags", NULL, 9, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, type), "Type", NULL, 12, FEATURE_LEVEL_0_4},
+    {CHECK(STRING, definition), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    /* Optional fields. Add new ones at the end. */
+};
+
+#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
+const struct catalog_schema catalog_node_schema = {node_fields, COUNT(node_fields), 8};
+const struct catalog_schema catalog_service_schema = {service_fields, COUNT(service_fields), 15};
+const struct catalog_schema catalog_check_schema = {check_fields, COUNT(check_fields), 13};
+
+static_assert(COUNT(node_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
+static_assert(COUNT(service_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
+static_assert(COUNT(check_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
+
+/* --- values --- */
 
 enum { PAIR_WIDTH = 2, TRIPLE_WIDTH = 3 };
 
@@ -115,161 +196,230 @@ static bool bool_read(struct reader *reader)
     return value == 1;
 }
 
-/* The locality is the optional last part of a node or a registration. */
-static void locality_put(struct buffer *out, const struct catalog_locality *locality)
+/* DNS queries and listings process many records. The functions below are therefore inlined, and the
+ * loops over required fields are unrolled. For a constant schema, that gives straight-line code. */
+#define ALWAYS_INLINE inline __attribute__((always_inline))
+
+static ALWAYS_INLINE void field_put(struct buffer *out, const struct catalog_field *field,
+                                    const void *record)
 {
-    if (catalog_locality_is_set(locality)) {
-        buffer_put_string(out, locality->region);
-        buffer_put_string(out, locality->zone);
+    const void *value = catalog_field_value(field, record);
+
+    switch (field->type) {
+    case CATALOG_INDEX:
+        buffer_put_u64(out, *(const uint64_t *)value);
+        break;
+    case CATALOG_NUMBER:
+        buffer_put_u32(out, *(const uint32_t *)value);
+        break;
+    case CATALOG_BOOL:
+        buffer_put_u8(out, *(const bool *)value ? 1 : 0);
+        break;
+    case CATALOG_STRING:
+        buffer_put_string(out, *(const struct slice *)value);
+        break;
+    case CATALOG_LIST:
+        buffer_put_strings(out, *(const struct strings *)value);
+        break;
+    case CATALOG_MAP:
+        map_put(out, *(const struct strings *)value, PAIR_WIDTH);
+        break;
+    case CATALOG_ADDRESSES:
+        map_put(out, *(const struct strings *)value, TRIPLE_WIDTH);
+        break;
+    case CATALOG_LOCALITY:
+        buffer_put_string(out, ((const struct catalog_locality *)value)->region);
+        buffer_put_string(out, ((const struct catalog_locality *)value)->zone);
+        break;
     }
 }
 
-static void locality_read(struct reader *reader, struct catalog_locality *out)
+static ALWAYS_INLINE void field_read(struct reader *reader, const struct catalog_field *field,
+                                     void *record)
 {
-    if (!reader_done(reader)) {
-        out->region = reader_string(reader);
-        out->zone = reader_string(reader);
-        reader->failed = reader->failed || !catalog_locality_is_set(out);
+    void *target = catalog_field_target(field, record);
+
+    switch (field->type) {
+    case CATALOG_INDEX:
+        *(uint64_t *)target = reader_u64(reader);
+        break;
+    case CATALOG_NUMBER:
+        *(uint32_t *)target = reader_u32(reader);
+        break;
+    case CATALOG_BOOL:
+        *(bool *)target = bool_read(reader);
+        break;
+    case CATALOG_STRING:
+        *(struct slice *)target = reader_string(reader);
+        break;
+    case CATALOG_LIST:
+        *(struct strings *)target = reader_strings(reader);
+        break;
+    case CATALOG_MAP:
+        *(struct strings *)target = map_read(reader, PAIR_WIDTH);
+        break;
+    case CATALOG_ADDRESSES:
+        *(struct strings *)target = map_read(reader, TRIPLE_WIDTH);
+        break;
+    case CATALOG_LOCALITY:
+        ((struct catalog_locality *)target)->region = reader_string(reader);
+        ((struct catalog_locality *)target)->zone = reader_string(reader);
+        break;
     }
 }
 
-static void node_put(struct buffer *out, const struct catalog_node *node)
+/* --- records --- */
+
+static ALWAYS_INLINE void required_put(struct buffer *out, const struct catalog_schema *schema,
+                                       const void *record)
 {
-    buffer_put_u64(out, node->create_index);
-    buffer_put_u64(out, node->modify_index);
-    buffer_put_string(out, node->id);
-    buffer_put_string(out, node->name);
-    buffer_put_string(out, node->address);
-    buffer_put_string(out, node->datacenter);
-    map_put(out, node->tagged_addresses, PAIR_WIDTH);
-    map_put(out, node->meta, PAIR_WIDTH);
+#pragma GCC unroll 16
+    for (size_t i = 0; i < schema->required_count; i++) {
+        field_put(out, &schema->fields[i], record);
+    }
+}
+
+static void optional_put(struct buffer *out, const struct catalog_schema *schema,
+                         const void *record)
+{
+    const size_t count = catalog_record_field_count(schema, record);
+
+    for (size_t i = schema->required_count; i < count; i++) {
+        field_put(out, &schema->fields[i], record);
+    }
+}
+
+static ALWAYS_INLINE void required_read(struct reader *reader, const struct catalog_schema *schema,
+                                        void *record)
+{
+#pragma GCC unroll 16
+    for (size_t i = 0; i < schema->required_count; i++) {
+        field_read(reader, &schema->fields[i], record);
+    }
+}
+
+/* Reads optional fields until the input ends. The last one must be set. Otherwise the record would
+ * need a higher feature level than catalog_record_level reports. */
+static ALWAYS_INLINE void optional_read(struct reader *reader, const struct catalog_schema *schema,
+                                        void *record)
+{
+    size_t count = schema->required_count;
+
+    while (count < schema->count && reader->at < reader->end) {
+        field_read(reader, &schema->fields[count++], record);
+    }
+    if (count != catalog_record_field_count(schema, record)) {
+        reader->failed = true;
+    }
+}
+
+static ALWAYS_INLINE bool record_decode(struct slice bytes, const struct catalog_schema *schema,
+                                        void *record)
+{
+    struct reader reader = reader_from(bytes);
+
+    required_read(&reader, schema, record);
+    if (reader.at < reader.end) {
+        optional_read(&reader, schema, record);
+    }
+    return reader_done(&reader);
+}
+
+void catalog_record_encode(struct buffer *out, const struct catalog_schema *schema,
+                           const void *record)
+{
+    required_put(out, schema, record);
+    optional_put(out, schema, record);
+}
+
+bool catalog_record_decode(struct slice bytes, const struct catalog_schema *schema, void *record)
+{
+    for (size_t i = schema->required_count; i < schema->count; i++) {
+        catalog_field_clear(&schema->fields[i], record);
+    }
+    return record_decode(bytes, schema, record);
 }
 
 void catalog_node_encode(struct buffer *out, const struct catalog_node *node)
 {
-    node_put(out, node);
-    locality_put(out, &node->locality);
-}
-
-static void node_read(struct reader *reader, struct catalog_node *out)
-{
-    *out = (struct catalog_node){0};
-    out->create_index = reader_u64(reader);
-    out->modify_index = reader_u64(reader);
-    out->id = reader_string(reader);
-    out->name = reader_string(reader);
-    out->address = reader_string(reader);
-    out->datacenter = reader_string(reader);
-    out->tagged_addresses = map_read(reader, PAIR_WIDTH);
-    out->meta = map_read(reader, PAIR_WIDTH);
+    required_put(out, &catalog_node_schema, node);
+    optional_put(out, &catalog_node_schema, node);
 }
 
 bool catalog_node_decode(struct slice bytes, struct catalog_node *out)
 {
-    struct reader reader = reader_from(bytes);
-
-    node_read(&reader, out);
-    locality_read(&reader, &out->locality);
-    return reader_done(&reader);
+    *out = (struct catalog_node){0};
+    return record_decode(bytes, &catalog_node_schema, out);
 }
 
 void catalog_service_encode(struct buffer *out, const struct catalog_service *service)
 {
-    buffer_put_u64(out, service->create_index);
-    buffer_put_u64(out, service->modify_index);
-    buffer_put_string(out, service->node);
-    buffer_put_string(out, service->kind);
-    buffer_put_string(out, service->id);
-    buffer_put_string(out, service->name);
-    buffer_put_strings(out, service->tags);
-    map_put(out, service->meta, PAIR_WIDTH);
-    buffer_put_string(out, service->address);
-    map_put(out, service->tagged_addresses, TRIPLE_WIDTH);
-    buffer_put_u32(out, service->port);
-    buffer_put_u32(out, service->weight_passing);
-    buffer_put_u32(out, service->weight_warning);
-    buffer_put_u8(out, service->enable_tag_override ? 1 : 0);
-    buffer_put_string(out, service->extra);
-}
-
-static void service_read(struct reader *reader, struct catalog_service *out)
-{
-    *out = (struct catalog_service){0};
-    out->create_index = reader_u64(reader);
-    out->modify_index = reader_u64(reader);
-    out->node = reader_string(reader);
-    out->kind = reader_string(reader);
-    out->id = reader_string(reader);
-    out->name = reader_string(reader);
-    out->tags = reader_strings(reader);
-    out->meta = map_read(reader, PAIR_WIDTH);
-    out->address = reader_string(reader);
-    out->tagged_addresses = map_read(reader, TRIPLE_WIDTH);
-    out->port = reader_u32(reader);
-    out->weight_passing = reader_u32(reader);
-    out->weight_warning = reader_u32(reader);
-    out->enable_tag_override = bool_read(reader);
-    out->extra = reader_string(reader);
+    required_put(out, &catalog_service_schema, service);
+    optional_put(out, &catalog_service_schema, service);
 }
 
 bool catalog_service_decode(struct slice bytes, struct catalog_service *out)
 {
-    struct reader reader = reader_from(bytes);
-
-    service_read(&reader, out);
-    return reader_done(&reader);
+    *out = (struct catalog_service){0};
+    return record_decode(bytes, &catalog_service_schema, out);
 }
 
 void catalog_check_encode(struct buffer *out, const struct catalog_check *check)
 {
-    buffer_put_u64(out, check->create_index);
-    buffer_put_u64(out, check->modify_index);
-    buffer_put_string(out, check->node);
-    buffer_put_string(out, check->id);
-    buffer_put_string(out, check->name);
-    buffer_put_string(out, check->status);
-    buffer_put_string(out, check->notes);
-    buffer_put_string(out, check->output);
-    buffer_put_string(out, check->service_id);
-    buffer_put_string(out, check->service_name);
-    buffer_put_strings(out, check->service_tags);
-    buffer_put_string(out, check->type);
-    buffer_put_string(out, check->definition);
+    required_put(out, &catalog_check_schema, check);
+    optional_put(out, &catalog_check_schema, check);
 }
 
 bool catalog_check_decode(struct slice bytes, struct catalog_check *out)
 {
-    struct reader reader = reader_from(bytes);
-
     *out = (struct catalog_check){0};
-    out->create_index = reader_u64(&reader);
-    out->modify_index = reader_u64(&reader);
-    out->node = reader_string(&reader);
-    out->id = reader_string(&reader);
-    out->name = reader_string(&reader);
-    out->status = reader_string(&reader);
-    out->notes = reader_string(&reader);
-    out->output = reader_string(&reader);
-    out->service_id = reader_string(&reader);
-    out->service_name = reader_string(&reader);
-    out->service_tags = reader_strings(&reader);
-    out->type = reader_string(&reader);
-    out->definition = reader_string(&reader);
-    return reader_done(&reader);
+    return record_decode(bytes, &catalog_check_schema, out);
+}
+
+/* --- registrations ---
+ *
+ * The encoding is: skip_node_update (u8), the service's form (u8), the node's required fields, the
+ * service, check_count (u32), the checks (string), and the node's optional fields. */
+
+enum service_form {
+    SERVICE_ABSENT,
+    SERVICE_REQUIRED_ONLY, /* The service's required fields follow without a size. */
+    SERVICE_WITH_OPTIONAL, /* The whole service follows as a string. */
+};
+
+static enum service_form service_form_of(const struct catalog_registration *registration)
+{
+    const struct catalog_schema *schema = &catalog_service_schema;
+
+    if (!registration->has_service) {
+        return SERVICE_ABSENT;
+    }
+    return catalog_record_field_count(schema, &registration->service) == schema->required_count
+               ? SERVICE_REQUIRED_ONLY
+               : SERVICE_WITH_OPTIONAL;
 }
 
 void catalog_registration_encode(struct buffer *out,
                                  const struct catalog_registration *registration)
 {
+    const enum service_form form = service_form_of(registration);
+
     buffer_put_u8(out, registration->skip_node_update ? 1 : 0);
-    buffer_put_u8(out, registration->has_service ? 1 : 0);
-    node_put(out, &registration->node);
-    if (registration->has_service) {
+    buffer_put_u8(out, (uint8_t)form);
+    required_put(out, &catalog_node_schema, &registration->node);
+    if (form == SERVICE_REQUIRED_ONLY) {
         catalog_service_encode(out, &registration->service);
+    } else if (form == SERVICE_WITH_OPTIONAL) {
+        struct buffer service = {0};
+
+        catalog_service_encode(&service, &registration->service);
+        buffer_put_string(out, buffer_slice(&service));
+        out->failed |= service.failed;
+        buffer_deinit(&service);
     }
     buffer_put_u32(out, registration->check_count);
     buffer_put_string(out, registration->checks);
-    locality_put(out, &registration->node.locality);
+    optional_put(out, &catalog_node_schema, &registration->node);
 }
 
 bool catalog_registration_decode(struct slice bytes, struct catalog_registration *out)
@@ -279,15 +429,20 @@ bool catalog_registration_decode(struct slice bytes, struct catalog_registration
 
     *out = (struct catalog_registration){0};
     out->skip_node_update = bool_read(&reader);
-    out->has_service = bool_read(&reader);
-    node_read(&reader, &out->node);
-    if (out->has_service) {
-        service_read(&reader, &out->service);
+    const uint8_t form = reader_u8(&reader);
+
+    out->has_service = form != SERVICE_ABSENT;
+    required_read(&reader, &catalog_node_schema, &out->node);
+    if (form == SERVICE_REQUIRED_ONLY) {
+        required_read(&reader, &catalog_service_schema, &out->service);
+    } else if (form == SERVICE_WITH_OPTIONAL &&
+               !catalog_service_decode(reader_string(&reader), &out->service)) {
+        return false;
     }
     out->check_count = reader_u32(&reader);
     out->checks = reader_string(&reader);
-    locality_read(&reader, &out->node.locality);
-    if (!reader_done(&reader)) {
+    optional_read(&reader, &catalog_node_schema, &out->node);
+    if (!reader_done(&reader) || form != service_form_of(out)) {
         return false;
     }
 
@@ -300,6 +455,8 @@ bool catalog_registration_decode(struct slice bytes, struct catalog_registration
     }
     return reader_done(&checks);
 }
+
+/* --- checks --- */
 
 bool catalog_check_is_passing(const struct catalog_check *check)
 {

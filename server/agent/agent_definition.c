@@ -80,22 +80,12 @@ static const struct json_field service_check_fields[] = {
     {"ProxyGRPC", JSON_FIELD_ANY, 0},
 };
 
-/* Decodes a service or check definition into `out`. If it comes from a file, every field may also
- * be spelled in snake_case ("service_id"). */
-static bool agent_definition_decode(enum agent_origin origin, const json_t *json,
-                                    const struct json_field *fields, size_t count, void *out,
-                                    struct errmsg *err)
-{
-    return (origin == AGENT_ORIGIN_FILE ? json_decode_file : json_decode)(json, "", fields, count,
-                                                                          out, err);
-}
-
 static const struct json_field service_fields[] = {
-    SERVICE_JSON_FIELDS(struct agent_service_definition, common, "Name"),
+    SERVICE_JSON_MEMBERS,
     {"tagged_addresses", JSON_FIELD_OBJECT,
      offsetof(struct agent_service_definition, common.tagged_addresses)},
     {"enable_tag_override", JSON_FIELD_BOOL,
-     offsetof(struct agent_service_definition, common.enable_tag_override)},
+     offsetof(struct agent_service_definition, common.fields.record.service.enable_tag_override)},
     {"Check", JSON_FIELD_OBJECT, offsetof(struct agent_service_definition, check)},
     {"Checks", JSON_FIELD_ARRAY, offsetof(struct agent_service_definition, checks)},
     {"Token", JSON_FIELD_ANY, 0},
@@ -150,7 +140,12 @@ int agent_definition_read_check(const json_t *json, enum agent_origin origin,
         .h2ping_use_tls = true,
         .os_service = SLICE_EMPTY,
     };
-    if (!agent_definition_decode(origin, json, fields, count, out, &cause)) {
+    /* In a file, every field may also be spelled in snake_case ("service_id"). */
+    const bool decoded = origin == AGENT_ORIGIN_FILE
+                             ? json_decode_file(json, "", fields, count, out, &cause)
+                             : json_decode(json, "", fields, count, out, &cause);
+
+    if (!decoded) {
         return agent_definition_decode_error(origin, &cause, err);
     }
     if (json_array_size(out->script_args) > 0) {
@@ -180,10 +175,17 @@ int agent_definition_read_service(const json_t *json, enum agent_origin origin,
         .origin = origin == AGENT_ORIGIN_FILE ? AGENT_ORIGIN_FILE : AGENT_ORIGIN_API_SERVICE_CHECK,
         .err = err,
     };
+    const struct fields_json_request request = {
+        .schema = &catalog_service_schema,
+        .members = service_fields,
+        .member_count = COUNT(service_fields),
+        .rename_from = "Service",
+        .rename_to = "Name",
+        .from_file = origin == AGENT_ORIGIN_FILE,
+    };
 
-    *out = (struct agent_service_definition){.common = SERVICE_JSON_EMPTY};
-    if (!agent_definition_decode(origin, json, service_fields, COUNT(service_fields), out,
-                                 &cause) ||
+    *out = (struct agent_service_definition){0};
+    if (!fields_json_decode(&request, json, "", &out->common.fields, &cause) ||
         !service_json_check(&out->common, &cause)) {
         return agent_definition_decode_error(origin, &cause, err);
     }
@@ -351,12 +353,13 @@ static bool agent_definition_is_mesh(const struct agent_service_definition *serv
 {
     static const char *const kinds[] = {"connect-proxy", "mesh-gateway", "terminating-gateway",
                                         "ingress-gateway", "api-gateway"};
+    const struct slice kind = service->common.fields.record.service.kind;
     const json_t *sidecar = service->common.connect == NULL
                                 ? NULL
                                 : json_find(service->common.connect, "SidecarService");
 
     for (size_t i = 0; i < COUNT(kinds); i++) {
-        if (slice_equal(service->common.kind, slice_from_text(kinds[i]))) {
+        if (slice_equal(kind, slice_from_text(kinds[i]))) {
             return true;
         }
     }
@@ -390,15 +393,17 @@ static int agent_definition_check_record(const struct agent_service_definition *
 int agent_definition_check_service(const struct agent_service_definition *service,
                                    enum agent_origin origin, struct errmsg *err)
 {
+    const struct catalog_service *record = &service->common.fields.record.service;
+
     if (agent_definition_is_mesh(service)) {
         return errmsg_set(err, AGENT_EINVAL,
                           "Connect (service mesh) is not part of Proconsul: proxies, gateways and "
                           "sidecars cannot be registered");
     }
-    if (service->common.name.size == 0) {
+    if (record->name.size == 0) {
         return errmsg_set(err, AGENT_EINVAL, "Missing service name");
     }
-    if (origin != AGENT_ORIGIN_FILE && agent_definition_is_wildcard(service->common.address)) {
+    if (origin != AGENT_ORIGIN_FILE && agent_definition_is_wildcard(record->address)) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid service address");
     }
     const char *problem = agent_definition_weights_problem(&service->common);
@@ -412,7 +417,7 @@ int agent_definition_check_service(const struct agent_service_definition *servic
                           SERVICE_PORT_MAX);
     }
     struct errmsg cause;
-    if (!metadata_check(service->common.meta, &cause)) {
+    if (!metadata_check(fields_json_list(&service->common.fields, "Meta"), &cause)) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid Service Meta: %s", cause.text);
     }
     return agent_definition_check_record(service, err);
@@ -442,40 +447,18 @@ json_t *agent_definition_copy_without(const json_t *json, const char *const *nam
 void agent_definition_encode_service(struct buffer *out,
                                      const struct agent_service_definition *service)
 {
-    struct buffer tags = {0};
-    struct buffer meta = {0};
-    struct buffer tagged = {0};
-    const struct service_json_weights weights = service_json_weights(&service->common);
-    char *extra = service_json_extra(&service->common);
-
-    struct service_json addresses = service->common;
+    struct catalog_service_buffers buffers = {0};
+    struct service_json common = service->common;
+    struct slice *address = &common.fields.record.service.address;
 
     /* A configuration file may give a wildcard address, which the catalog rejects. Such a service
      * is reachable at the node's address. */
-    if (agent_definition_is_wildcard(addresses.address)) {
-        addresses.address = SLICE_EMPTY;
+    if (agent_definition_is_wildcard(*address)) {
+        *address = SLICE_EMPTY;
     }
-    const struct catalog_service record = {
-        .node = SLICE_EMPTY,
-        .kind = service->common.kind,
-        .id = service->common.id.size > 0 ? service->common.id : service->common.name,
-        .name = service->common.name,
-        .tags = catalog_json_pack_list(&tags, service->common.tags),
-        .meta = catalog_json_pack_map(&meta, service->common.meta),
-        .address = addresses.address,
-        .tagged_addresses = service_json_pack_addresses(&tagged, &addresses, true),
-        .port = (uint32_t)service_json_port(&service->common),
-        .weight_passing = (uint32_t)weights.passing,
-        .weight_warning = (uint32_t)weights.warning,
-        .enable_tag_override = service->common.enable_tag_override,
-        .extra = extra == NULL ? SLICE_EMPTY : slice_from_text(extra),
-    };
+    const struct catalog_service record = service_json_record(&common, true, &buffers);
+
     catalog_service_encode(out, &record);
-    if (tags.failed || meta.failed || tagged.failed) {
-        out->failed = true;
-    }
-    buffer_deinit(&tags);
-    buffer_deinit(&meta);
-    buffer_deinit(&tagged);
-    free(extra);
+    out->failed |= buffers.fields.failed;
+    catalog_service_buffers_deinit(&buffers);
 }

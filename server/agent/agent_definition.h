@@ -86,7 +86,7 @@ struct agent_check_definition {
 };
 
 struct agent_service_definition {
-    struct service_json common;
+    struct service_json common; /* Must be first, for fields_json_decode. */
     const json_t *check;
     const json_t *checks;
 };

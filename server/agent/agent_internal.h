@@ -428,6 +428,7 @@ struct agent_service_input {
     struct agent_scripts scripts; /* which script checks are allowed */
     struct agent_service_definition spec;
     struct slice id;
+    struct slice name;
     bool from_config;
     bool keep;
     bool replace_checks;

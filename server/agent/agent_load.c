@@ -23,9 +23,8 @@ int agent_load_config(struct agent *agent, const struct config *config, struct e
         struct agent_service_input input = {
             .agent = agent, .scripts = agent->scripts, .from_config = true, .err = &cause};
         if (agent_service_add(&input, item, AGENT_ORIGIN_FILE) != AGENT_OK) {
-            return errmsg_set(
-                err, AGENT_EINVAL, "service definition %zu (%.100s): %.300s", i + 1,
-                input.spec.common.name.data == NULL ? "" : input.spec.common.name.data, cause.text);
+            return errmsg_set(err, AGENT_EINVAL, "service definition %zu (%.100s): %.300s", i + 1,
+                              input.name.data, cause.text);
         }
     }
     json_array_foreach(config->checks, i, item)

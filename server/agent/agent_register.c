@@ -209,14 +209,14 @@ static int agent_service_authorize_check(void *context, const json_t *json)
  * the new service, and for every existing service and check that the registration would replace. */
 static int agent_service_authorize(struct agent_service_input *input)
 {
-    int rc = agent_authorize_name(input->agent, input->client, input->spec.common.name, input->err);
+    int rc = agent_authorize_name(input->agent, input->client, input->name, input->err);
 
     if (rc == AGENT_OK && agent_authorize_spellings(input->agent, input->client, false, input->id,
                                                     input->err) != AGENT_OK) {
         /* Like Consul, do not reveal the name of the existing service with this id. */
         rc = errmsg_set(input->err, AGENT_EDENIED,
-                        "Permission denied: Missing service:write on %.*s",
-                        (int)input->spec.common.name.size, input->spec.common.name.data);
+                        "Permission denied: Missing service:write on %.*s", (int)input->name.size,
+                        input->name.data);
     }
     if (rc == AGENT_OK) {
         rc = agent_definition_visit_checks(&input->spec, agent_service_authorize_check, input);
@@ -245,7 +245,7 @@ static int agent_service_add_check(void *context, const json_t *json)
         buffer_append_slice(&name, check.name);
     } else {
         buffer_append_text(&name, "Service '");
-        buffer_append_slice(&name, input->spec.common.name);
+        buffer_append_slice(&name, input->name);
         buffer_append_text(&name, "' check");
     }
     const struct agent_check_input add = {
@@ -303,11 +303,9 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     static const char *const own[] = {"ID", "Check", "Checks", "Token", NULL};
     struct agent *agent = input->agent;
     struct buffer encoded = {0};
-    struct agent_service_definition spec = input->spec;
     json_t *definition = agent_definition_copy_without(json, own);
 
-    spec.common.id = input->id;
-    agent_definition_encode_service(&encoded, &spec);
+    agent_definition_encode_service(&encoded, &input->spec);
     if (definition == NULL || encoded.failed || !agent_keep_token(definition, input->token) ||
         json_object_set_new(definition, "ID", json_stringn(input->id.data, input->id.size)) != 0) {
         goto fail;
@@ -347,7 +345,10 @@ fail:
 int agent_service_add(struct agent_service_input *input, const json_t *json,
                       enum agent_origin origin)
 {
+    const struct catalog_service *given = &input->spec.common.fields.record.service;
     int rc = agent_definition_read_service(json, origin, &input->spec, input->err);
+
+    input->name = given->name; /* Also after an error, so that the caller can name the service. */
     if (rc == AGENT_OK) {
         rc = agent_definition_check_service(&input->spec, origin, input->err);
     }
@@ -357,8 +358,8 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
     if (rc != AGENT_OK) {
         return rc;
     }
-    input->id = input->spec.common.id.size > 0 ? input->spec.common.id : input->spec.common.name;
-    if (!agent_id_is_kept(input->id) || !agent_id_is_kept(input->spec.common.name)) {
+    input->id = given->id.size > 0 ? given->id : given->name;
+    if (!agent_id_is_kept(input->id) || !agent_id_is_kept(input->name)) {
         return errmsg_set(input->err, AGENT_EINVAL,
                           "service ID or name is longer than %d bytes or contains a NUL byte",
                           AGENT_ID_BYTES_MAX);

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/catalog/catalog_fields.h"
 #include "server/agent/agent_internal.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
@@ -75,37 +76,43 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
     json_decref(pairs);
 }
 
-static bool agent_strings_equal(struct strings a, struct strings b)
-{
-    return a.count == b.count && slice_equal(a.packed, b.packed);
-}
+/* The next three functions compare a local record with the catalog's record of the same key. Each
+ * first copies the fields that it ignores, so that any new field is compared. */
 
 static bool agent_node_equal(const struct catalog_node *ours, const struct catalog_node *theirs)
 {
-    return slice_equal(ours->id, theirs->id) && slice_equal(ours->address, theirs->address) &&
-           agent_strings_equal(ours->tagged_addresses, theirs->tagged_addresses) &&
-           agent_strings_equal(ours->meta, theirs->meta);
+    struct catalog_node other = *theirs;
+
+    other.name = ours->name;
+    other.datacenter = ours->datacenter;
+    other.locality = ours->locality; /* Only the catalog API sets it. */
+    return catalog_record_equal(&catalog_node_schema, ours, &other);
 }
 
-/* Returns whether two services are equal, ignoring their Raft indexes. */
-static bool agent_service_equal(const struct catalog_service *a, const struct catalog_service *b)
+static bool agent_service_equal(const struct catalog_service *ours,
+                                const struct catalog_service *theirs)
 {
-    return slice_equal(a->kind, b->kind) && slice_equal(a->id, b->id) &&
-           slice_equal(a->name, b->name) && agent_strings_equal(a->tags, b->tags) &&
-           agent_strings_equal(a->meta, b->meta) && slice_equal(a->address, b->address) &&
-           agent_strings_equal(a->tagged_addresses, b->tagged_addresses) && a->port == b->port &&
-           a->weight_passing == b->weight_passing && a->weight_warning == b->weight_warning &&
-           a->enable_tag_override == b->enable_tag_override && slice_equal(a->extra, b->extra);
+    struct catalog_service other = *theirs;
+
+    other.node = ours->node;
+    return catalog_record_equal(&catalog_service_schema, ours, &other);
 }
 
-/* Compares two checks. The service name and tags are ignored, because the catalog fills them in. */
 static bool agent_check_equal(const struct catalog_check *ours, const struct catalog_check *theirs,
                               bool with_output)
 {
-    return slice_equal(ours->name, theirs->name) && slice_equal(ours->status, theirs->status) &&
-           slice_equal(ours->notes, theirs->notes) && slice_equal(ours->type, theirs->type) &&
-           slice_equal(ours->service_id, theirs->service_id) &&
-           (!with_output || slice_equal(ours->output, theirs->output));
+    struct catalog_check other = *theirs;
+
+    other.node = ours->node;
+    other.id = ours->id;
+    other.definition = ours->definition;
+    /* The catalog fills in the service's name and tags. */
+    other.service_name = ours->service_name;
+    other.service_tags = ours->service_tags;
+    if (!with_output) {
+        other.output = ours->output;
+    }
+    return catalog_record_equal(&catalog_check_schema, ours, &other);
 }
 
 /* --- the full comparison --- */

@@ -165,6 +165,12 @@ static bool json_decode_field(const json_t *value, const char *type_name,
         }
         *(int64_t *)target = json_integer_value(value);
         return true;
+    case JSON_FIELD_U32:
+        if (!json_is_integer(value) || (uint64_t)json_integer_value(value) > UINT32_MAX) {
+            return json_decode_mismatch(value, type_name, field->name, "uint32", err);
+        }
+        *(uint32_t *)target = (uint32_t)json_integer_value(value);
+        return true;
     case JSON_FIELD_DURATION_ONLY:
         if (!json_is_string(value) && !json_is_number(value)) {
             return json_decode_mismatch(value, type_name, field->name, "duration", err);

@@ -193,15 +193,15 @@ static bool match_run(struct evaluation *evaluation, const struct filter_match *
                       struct value value, size_t piece, size_t element)
 {
     while (piece < match->selector.count) {
-        const struct filter_field *field = match->path[piece];
+        const struct filter_field *field = &match->path[piece];
 
-        value = field == NULL ? value_find(&value, match->selector.pieces[piece])
-                              : evaluation_field(evaluation, field, &value, element);
+        value = field->name == NULL ? value_find(&value, match->selector.pieces[piece])
+                                    : evaluation_field(evaluation, field, &value, element);
         piece++;
         if (value.missing) {
             return match->comparison != OPERATOR_EQUAL && match->comparison != OPERATOR_IN;
         }
-        if (field != NULL && field->type == TYPE_LIST && piece < match->selector.count) {
+        if (field->name != NULL && field->type == TYPE_LIST && piece < match->selector.count) {
             const size_t count = field->source == SOURCE_CHECKS ? evaluation->record->check_count
                                                                 : json_array_size(value.json);
 
@@ -220,7 +220,7 @@ static bool match_run(struct evaluation *evaluation, const struct filter_match *
 bool filter_selects_checks(const struct filter *filter)
 {
     for (size_t i = 0; i < filter->match_count; i++) {
-        if (filter->matches[i].path[0]->source == SOURCE_CHECKS) {
+        if (filter->matches[i].path[0].source == SOURCE_CHECKS) {
             return true;
         }
     }

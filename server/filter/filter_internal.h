@@ -19,6 +19,10 @@ enum filter_type {
     TYPE_MAP,    /* map of strings, or of structs if `fields` is set */
     TYPE_STRUCT, /* struct described by `fields` */
     TYPE_LIST,   /* list of structs described by `fields` */
+    /* The next two occur only in tables. An entry of such a type stands for all fields of the
+     * catalog record in `source` (kv/catalog/catalog_fields.h). */
+    TYPE_RECORD,          /* the fields under their names */
+    TYPE_INSTANCE_RECORD, /* the fields under their instance names */
 };
 
 /* Where the value of a field is kept. */
@@ -43,6 +47,9 @@ struct filter_field {
 
 /* Returns the static table of selectable fields for a kind of object. */
 const struct filter_field *filter_fields(enum filter_kind kind);
+/* Copies the field called `name` from a table to `out`. Returns false if there is none. */
+bool filter_field_find(const struct filter_field *fields, struct slice name,
+                       struct filter_field *out);
 
 /* --- programs --- */
 
@@ -71,8 +78,8 @@ struct filter_selector {
 struct filter_match {
     enum filter_comparison comparison;
     enum filter_type type;
-    /* The field that each component of the selector names, or NULL for a map key. */
-    const struct filter_field *path[FILTER_PIECES_MAX];
+    /* The field that each component of the selector names. For a map key, its name is NULL. */
+    struct filter_field path[FILTER_PIECES_MAX];
     struct filter_selector selector;
     struct slice value;
     int64_t number;

@@ -60,23 +60,16 @@ static bool match_resolve(const struct filter_field *fields, struct filter_match
     }
     for (size_t i = 0; i < match->selector.count; i++) {
         if (type == TYPE_MAP) {
-            match->path[i] = NULL;
+            match->path[i].name = NULL;
             type = fields == NULL ? TYPE_STRING : TYPE_STRUCT;
             continue;
         }
-        if (type != TYPE_STRUCT && type != TYPE_LIST) {
+        if ((type != TYPE_STRUCT && type != TYPE_LIST) ||
+            !filter_field_find(fields, match->selector.pieces[i], &match->path[i])) {
             return false;
         }
-        while (fields->name != NULL &&
-               !slice_equal(slice_from_text(fields->name), match->selector.pieces[i])) {
-            fields++;
-        }
-        if (fields->name == NULL) {
-            return false;
-        }
-        match->path[i] = fields;
-        type = fields->type;
-        fields = fields->fields;
+        type = match->path[i].type;
+        fields = match->path[i].fields;
     }
     match->type = type;
     return true;

@@ -3,13 +3,11 @@
 
 #include <assert.h>
 
+#include "kv/catalog/catalog_fields.h"
 #include "server/filter/filter_internal.h"
 
-/* The member must be a struct slice for TYPE_STRING, a uint32_t for TYPE_INT, a bool for TYPE_BOOL,
- * and a struct strings for TYPE_STRINGS and TYPE_MAP. */
-#define NODE(member) SOURCE_NODE, offsetof(struct catalog_node, member)
-#define SERVICE(member) SOURCE_SERVICE, offsetof(struct catalog_service, member)
-#define CHECK(member) SOURCE_CHECK, offsetof(struct catalog_check, member)
+#define RECORD(source) {"", TYPE_RECORD, (source), 0, NULL}
+#define INSTANCE_RECORD(source) {"", TYPE_INSTANCE_RECORD, (source), 0, NULL}
 
 static const struct filter_field address_fields[] = {
     {"Address", TYPE_STRING, SOURCE_ENTRY, 0, NULL},
@@ -17,8 +15,8 @@ static const struct filter_field address_fields[] = {
     {0},
 };
 static const struct filter_field weights_fields[] = {
-    {"Passing", TYPE_INT, SERVICE(weight_passing), NULL},
-    {"Warning", TYPE_INT, SERVICE(weight_warning), NULL},
+    {"Passing", TYPE_INT, SOURCE_SERVICE, offsetof(struct catalog_service, weight_passing), NULL},
+    {"Warning", TYPE_INT, SOURCE_SERVICE, offsetof(struct catalog_service, weight_warning), NULL},
     {0},
 };
 static const struct filter_field connect_fields[] = {
@@ -62,61 +60,26 @@ static const struct filter_field proxy_fields[] = {
     {0},
 };
 static const struct filter_field node_fields[] = {
-    {"Address", TYPE_STRING, NODE(address), NULL},
-    {"Datacenter", TYPE_STRING, NODE(datacenter), NULL},
-    {"ID", TYPE_STRING, NODE(id), NULL},
-    {"Meta", TYPE_MAP, NODE(meta), NULL},
-    {"Node", TYPE_STRING, NODE(name), NULL},
-    {"TaggedAddresses", TYPE_MAP, NODE(tagged_addresses), NULL},
+    RECORD(SOURCE_NODE),
     {0},
 };
 static const struct filter_field node_service_fields[] = {
-    {"Address", TYPE_STRING, SERVICE(address), NULL},
+    RECORD(SOURCE_SERVICE),
     {"Connect", TYPE_STRUCT, SOURCE_EXTRA, 0, connect_fields},
-    {"EnableTagOverride", TYPE_BOOL, SERVICE(enable_tag_override), NULL},
-    {"ID", TYPE_STRING, SERVICE(id), NULL},
-    {"Kind", TYPE_STRING, SERVICE(kind), NULL},
-    {"Meta", TYPE_MAP, SERVICE(meta), NULL},
-    {"Port", TYPE_INT, SERVICE(port), NULL},
     {"Proxy", TYPE_STRUCT, SOURCE_EXTRA, 0, proxy_fields},
-    {"Service", TYPE_STRING, SERVICE(name), NULL},
-    {"TaggedAddresses", TYPE_MAP, SERVICE(tagged_addresses), address_fields},
-    {"Tags", TYPE_STRINGS, SERVICE(tags), NULL},
     {"Weights", TYPE_STRUCT, SOURCE_NESTED, 0, weights_fields},
     {0},
 };
 static const struct filter_field instance_fields[] = {
-    {"Address", TYPE_STRING, NODE(address), NULL},
-    {"Datacenter", TYPE_STRING, NODE(datacenter), NULL},
-    {"ID", TYPE_STRING, NODE(id), NULL},
-    {"Node", TYPE_STRING, SERVICE(node), NULL},
-    {"NodeMeta", TYPE_MAP, NODE(meta), NULL},
-    {"ServiceAddress", TYPE_STRING, SERVICE(address), NULL},
+    INSTANCE_RECORD(SOURCE_NODE),
+    INSTANCE_RECORD(SOURCE_SERVICE),
     {"ServiceConnect", TYPE_STRUCT, SOURCE_EXTRA, 0, connect_fields},
-    {"ServiceEnableTagOverride", TYPE_BOOL, SERVICE(enable_tag_override), NULL},
-    {"ServiceID", TYPE_STRING, SERVICE(id), NULL},
-    {"ServiceKind", TYPE_STRING, SERVICE(kind), NULL},
-    {"ServiceMeta", TYPE_MAP, SERVICE(meta), NULL},
-    {"ServiceName", TYPE_STRING, SERVICE(name), NULL},
-    {"ServicePort", TYPE_INT, SERVICE(port), NULL},
     {"ServiceProxy", TYPE_STRUCT, SOURCE_EXTRA, 0, proxy_fields},
-    {"ServiceTaggedAddresses", TYPE_MAP, SERVICE(tagged_addresses), address_fields},
-    {"ServiceTags", TYPE_STRINGS, SERVICE(tags), NULL},
     {"ServiceWeights", TYPE_STRUCT, SOURCE_NESTED, 0, weights_fields},
-    {"TaggedAddresses", TYPE_MAP, NODE(tagged_addresses), NULL},
     {0},
 };
 static const struct filter_field check_fields[] = {
-    {"CheckID", TYPE_STRING, CHECK(id), NULL},
-    {"Name", TYPE_STRING, CHECK(name), NULL},
-    {"Node", TYPE_STRING, CHECK(node), NULL},
-    {"Notes", TYPE_STRING, CHECK(notes), NULL},
-    {"Output", TYPE_STRING, CHECK(output), NULL},
-    {"ServiceID", TYPE_STRING, CHECK(service_id), NULL},
-    {"ServiceName", TYPE_STRING, CHECK(service_name), NULL},
-    {"ServiceTags", TYPE_STRINGS, CHECK(service_tags), NULL},
-    {"Status", TYPE_STRING, CHECK(status), NULL},
-    {"Type", TYPE_STRING, CHECK(type), NULL},
+    RECORD(SOURCE_CHECK),
     {0},
 };
 static const struct filter_field health_fields[] = {
@@ -158,4 +121,74 @@ const struct filter_field *filter_fields(enum filter_kind kind)
     }
     assert(false);
     return NULL;
+}
+
+/* Sets the type of `out` to that of a catalog field. Returns false if filters cannot select it. */
+static bool field_set_type(struct filter_field *out, enum catalog_type type)
+{
+    switch (type) {
+    case CATALOG_NUMBER:
+        out->type = TYPE_INT;
+        return true;
+    case CATALOG_BOOL:
+        out->type = TYPE_BOOL;
+        return true;
+    case CATALOG_STRING:
+        out->type = TYPE_STRING;
+        return true;
+    case CATALOG_LIST:
+        out->type = TYPE_STRINGS;
+        return true;
+    case CATALOG_MAP:
+        out->type = TYPE_MAP;
+        return true;
+    case CATALOG_ADDRESSES:
+        out->type = TYPE_MAP;
+        out->fields = address_fields;
+        return true;
+    case CATALOG_INDEX:
+    case CATALOG_LOCALITY:
+        break;
+    }
+    return false;
+}
+
+/* Looks for `name` among the fields of the catalog record that `entry` stands for. */
+static bool record_find(const struct filter_field *entry, struct slice name,
+                        struct filter_field *out)
+{
+    static const struct catalog_schema *const schemas[] = {
+        [SOURCE_NODE] = &catalog_node_schema,
+        [SOURCE_SERVICE] = &catalog_service_schema,
+        [SOURCE_CHECK] = &catalog_check_schema,
+    };
+    const struct catalog_schema *schema = schemas[entry->source];
+
+    for (size_t i = 0; i < schema->count; i++) {
+        const struct catalog_field *field = &schema->fields[i];
+        const char *own = entry->type == TYPE_RECORD ? field->name : field->instance_name;
+
+        if (own != NULL && slice_equal(slice_from_text(own), name)) {
+            *out = (struct filter_field){
+                .name = own, .source = entry->source, .offset = field->offset};
+            return field_set_type(out, field->type);
+        }
+    }
+    return false;
+}
+
+bool filter_field_find(const struct filter_field *fields, struct slice name,
+                       struct filter_field *out)
+{
+    for (const struct filter_field *entry = fields; entry->name != NULL; entry++) {
+        if (entry->type == TYPE_RECORD || entry->type == TYPE_INSTANCE_RECORD) {
+            if (record_find(entry, name, out)) {
+                return true;
+            }
+        } else if (slice_equal(slice_from_text(entry->name), name)) {
+            *out = *entry;
+            return true;
+        }
+    }
+    return false;
 }

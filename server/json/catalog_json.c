@@ -80,14 +80,56 @@ static void catalog_json_datacenter(struct buffer *out, const struct catalog_nod
                        node->datacenter.size > 0 ? node->datacenter : slice_from_text(datacenter));
 }
 
-void catalog_json_locality(struct buffer *out, const struct catalog_node *node)
+static void catalog_json_value(struct buffer *out, enum catalog_type type, const void *value)
 {
-    if (catalog_locality_is_set(&node->locality)) {
-        json_member_open(out, "Locality", '{');
-        json_member_string(out, "Region", node->locality.region);
-        json_member_string(out, "Zone", node->locality.zone);
+    switch (type) {
+    case CATALOG_NUMBER:
+        json_put_u64(out, *(const uint32_t *)value);
+        break;
+    case CATALOG_BOOL:
+        json_put_bool(out, *(const bool *)value);
+        break;
+    case CATALOG_STRING:
+        json_put_string(out, *(const struct slice *)value);
+        break;
+    case CATALOG_LIST:
+        json_put_strings(out, *(const struct strings *)value);
+        break;
+    case CATALOG_MAP:
+        json_put_map(out, *(const struct strings *)value);
+        break;
+    case CATALOG_LOCALITY:
+        json_open(out, '{');
+        json_member_string(out, "Region", ((const struct catalog_locality *)value)->region);
+        json_member_string(out, "Zone", ((const struct catalog_locality *)value)->zone);
         buffer_append_char(out, '}');
+        break;
+    case CATALOG_INDEX:
+    case CATALOG_ADDRESSES:
+        assert(false); /* Only required fields have these types. */
+        break;
     }
+}
+
+/* Like catalog_json_optional, but uses the instance names if `instance` is set. */
+static void catalog_json_optional_as(struct buffer *out, const struct catalog_schema *schema,
+                                     const void *record, bool instance)
+{
+    for (size_t i = schema->required_count; i < schema->count; i++) {
+        const struct catalog_field *field = &schema->fields[i];
+        const char *name = instance ? field->instance_name : field->name;
+
+        if (name != NULL && catalog_field_is_set(field, record)) {
+            json_member(out, name);
+            catalog_json_value(out, field->type, catalog_field_value(field, record));
+        }
+    }
+}
+
+void catalog_json_optional(struct buffer *out, const struct catalog_schema *schema,
+                           const void *record)
+{
+    catalog_json_optional_as(out, schema, record, false);
 }
 
 void catalog_json_node(struct buffer *out, const struct catalog_node *node, const char *datacenter)
@@ -99,7 +141,7 @@ void catalog_json_node(struct buffer *out, const struct catalog_node *node, cons
     catalog_json_datacenter(out, node, datacenter);
     json_member_map(out, "TaggedAddresses", node->tagged_addresses);
     json_member_map(out, "Meta", node->meta);
-    catalog_json_locality(out, node);
+    catalog_json_optional(out, &catalog_node_schema, node);
     catalog_json_indexes(out, node->create_index, node->modify_index);
     buffer_append_char(out, '}');
 }
@@ -173,6 +215,7 @@ static void catalog_json_service_with(struct buffer *out, const struct catalog_s
     catalog_json_weights(out, service);
     json_member_bool(out, "EnableTagOverride", service->enable_tag_override);
     catalog_json_extra(out, service, "");
+    catalog_json_optional(out, &catalog_service_schema, service);
     catalog_json_indexes(out, service->create_index, service->modify_index);
     buffer_append_char(out, '}');
 }
@@ -203,6 +246,7 @@ void catalog_json_instance(struct buffer *out, const struct catalog_node *node,
     catalog_json_datacenter(out, node, datacenter);
     json_member_map(out, "TaggedAddresses", node->tagged_addresses);
     json_member_map(out, "NodeMeta", node->meta);
+    catalog_json_optional_as(out, &catalog_node_schema, node, true);
     json_member_string(out, "ServiceKind", service->kind);
     json_member_string(out, "ServiceID", service->id);
     json_member_string(out, "ServiceName", service->name);
@@ -220,6 +264,7 @@ void catalog_json_instance(struct buffer *out, const struct catalog_node *node,
     json_member_u64(out, "ServicePort", service->port);
     json_member_bool(out, "ServiceEnableTagOverride", service->enable_tag_override);
     catalog_json_extra(out, service, "Service");
+    catalog_json_optional_as(out, &catalog_service_schema, service, true);
     catalog_json_indexes(out, service->create_index, service->modify_index);
     buffer_append_char(out, '}');
 }
@@ -264,6 +309,7 @@ static void catalog_json_check_with(struct buffer *out, const struct catalog_che
         json_member(out, "Definition");
         catalog_json_definition(out, check);
     }
+    catalog_json_optional(out, &catalog_check_schema, check);
     catalog_json_indexes(out, check->create_index, check->modify_index);
     buffer_append_char(out, '}');
 }

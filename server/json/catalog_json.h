@@ -8,7 +8,7 @@
 #include <jansson.h>
 #include <stdbool.h>
 
-#include "kv/catalog/catalog.h"
+#include "kv/catalog/catalog_fields.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
@@ -33,8 +33,10 @@ void catalog_json_check_stored(struct buffer *out, const struct catalog_check *c
  * Consul agents distinguish that case when they compare services. */
 void catalog_json_service_exact(struct buffer *out, const struct catalog_service *service);
 
-/* Appends the member Locality to an open object, if the node has one. */
-void catalog_json_locality(struct buffer *out, const struct catalog_node *node);
+/* Appends the record's optional fields that are set, as members of an open object. The required
+ * fields are written by hand, because their order and their empty values differ by endpoint. */
+void catalog_json_optional(struct buffer *out, const struct catalog_schema *schema,
+                           const void *record);
 /* Appends a service's tagged addresses, such as {"lan":{"Address":..,"Port":..}}. An address
  * with an invalid port is omitted with a warning. */
 void catalog_json_tagged_addresses(struct buffer *out, const struct catalog_service *service);

@@ -17,12 +17,7 @@
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 struct register_request {
-    struct slice datacenter;
-    struct slice id;
-    struct slice node;
-    struct slice address;
-    const json_t *tagged_addresses;
-    const json_t *node_meta;
+    struct fields_json node;
     const json_t *locality;
     const json_t *service;
     const json_t *check;
@@ -40,12 +35,6 @@ struct register_request {
 #define REGISTER_FIELD(name, type, member)                                                         \
     {(name), (type), offsetof(struct register_request, member)}
 static const struct json_field register_fields[] = {
-    REGISTER_FIELD("Datacenter", JSON_FIELD_STRING, datacenter),
-    REGISTER_FIELD("ID", JSON_FIELD_STRING, id),
-    REGISTER_FIELD("Node", JSON_FIELD_STRING, node),
-    REGISTER_FIELD("Address", JSON_FIELD_STRING, address),
-    REGISTER_FIELD("TaggedAddresses", JSON_FIELD_STRING_MAP, tagged_addresses),
-    REGISTER_FIELD("NodeMeta", JSON_FIELD_STRING_MAP, node_meta),
     REGISTER_FIELD("Service", JSON_FIELD_OBJECT, service),
     REGISTER_FIELD("Check", JSON_FIELD_OBJECT, check),
     REGISTER_FIELD("Checks", JSON_FIELD_ARRAY, checks),
@@ -54,6 +43,13 @@ static const struct json_field register_fields[] = {
     REGISTER_FIELD("Locality", JSON_FIELD_OBJECT, locality),
     CATALOG_ELSEWHERE_FIELDS,
 };
+static const struct fields_json_request register_request = {
+    .schema = &catalog_node_schema,
+    .members = register_fields,
+    .member_count = COUNT(register_fields),
+    .rename_from = "Meta",
+    .rename_to = "NodeMeta",
+};
 
 struct service_request {
     struct service_json common;
@@ -61,39 +57,25 @@ struct service_request {
 };
 
 static const struct json_field service_fields[] = {
-    SERVICE_JSON_FIELDS(struct service_request, common, "Service"),
+    SERVICE_JSON_MEMBERS,
     {"ModifyIndex", JSON_FIELD_INT, offsetof(struct service_request, modify_index)},
     {"CreateIndex", JSON_FIELD_ANY, 0},
     CATALOG_ELSEWHERE_FIELDS,
 };
+static const struct fields_json_request service_request = {
+    .schema = &catalog_service_schema,
+    .members = service_fields,
+    .member_count = COUNT(service_fields),
+};
 
 struct check_request {
-    struct slice node;
-    struct slice id;
-    struct slice name;
-    struct slice status;
-    struct slice notes;
-    struct slice output;
-    struct slice service_id;
-    struct slice service_name;
-    const json_t *service_tags;
-    struct slice type;
+    struct fields_json fields;
     const json_t *definition;
     int64_t modify_index;
 };
 
 #define CHECK_FIELD(name, type, member) {(name), (type), offsetof(struct check_request, member)}
 static const struct json_field check_fields[] = {
-    CHECK_FIELD("Node", JSON_FIELD_STRING, node),
-    CHECK_FIELD("CheckID", JSON_FIELD_STRING, id),
-    CHECK_FIELD("Name", JSON_FIELD_STRING, name),
-    CHECK_FIELD("Status", JSON_FIELD_STRING, status),
-    CHECK_FIELD("Notes", JSON_FIELD_STRING, notes),
-    CHECK_FIELD("Output", JSON_FIELD_STRING, output),
-    CHECK_FIELD("ServiceID", JSON_FIELD_STRING, service_id),
-    CHECK_FIELD("ServiceName", JSON_FIELD_STRING, service_name),
-    CHECK_FIELD("ServiceTags", JSON_FIELD_STRINGS, service_tags),
-    CHECK_FIELD("Type", JSON_FIELD_STRING, type),
     CHECK_FIELD("Definition", JSON_FIELD_OBJECT, definition),
     CHECK_FIELD("ModifyIndex", JSON_FIELD_INT, modify_index),
     {"CreateIndex", JSON_FIELD_ANY, 0},
@@ -102,6 +84,11 @@ static const struct json_field check_fields[] = {
     {"Timeout", JSON_FIELD_ANY, 0},
     {"ExposedPort", JSON_FIELD_ANY, 0},
     CATALOG_ELSEWHERE_FIELDS,
+};
+static const struct fields_json_request check_request = {
+    .schema = &catalog_check_schema,
+    .members = check_fields,
+    .member_count = COUNT(check_fields),
 };
 
 struct definition_request {
@@ -189,19 +176,9 @@ static const struct json_field txn_definition_fields[] = {
     JSON_FIELD_OTHERS,
 };
 
-void catalog_service_buffers_deinit(struct catalog_service_buffers *buffers)
-{
-    buffer_deinit(&buffers->tags);
-    buffer_deinit(&buffers->meta);
-    buffer_deinit(&buffers->tagged);
-    free(buffers->extra);
-    buffers->extra = NULL;
-}
-
 void registration_form_deinit(struct registration_form *form)
 {
-    buffer_deinit(&form->tagged);
-    buffer_deinit(&form->node_meta);
+    fields_json_buffers_deinit(&form->node);
     catalog_service_buffers_deinit(&form->service);
     buffer_deinit(&form->checks);
 }
@@ -212,10 +189,10 @@ bool registration_json_read_service(const json_t *json, const char *type_name,
                                     struct catalog_service_buffers *buffers,
                                     struct catalog_service *out, struct errmsg *err)
 {
-    struct service_request request = {.common = SERVICE_JSON_EMPTY};
+    struct service_request request = {0};
     const struct service_json *service = &request.common;
 
-    if (!json_decode(json, type_name, service_fields, COUNT(service_fields), &request, err) ||
+    if (!fields_json_decode(&service_request, json, type_name, &request.common.fields, err) ||
         !service_json_check(service, err)) {
         return false;
     }
@@ -227,27 +204,15 @@ bool registration_json_read_service(const json_t *json, const char *type_name,
         return false;
     }
     const struct service_json_weights weights = service_json_weights(service);
+
+    *out = service_json_record(service, false, buffers);
+    out->modify_index = request.modify_index < 0 ? 0 : (uint64_t)request.modify_index;
     /* Consul stores any weights. Here, weights that do not fit in a DNS SRV record are replaced by
      * the default. */
-    const bool weights_ok = weights.passing >= 1 && weights.passing <= SERVICE_WEIGHT_MAX &&
-                            weights.warning >= 0 && weights.warning <= SERVICE_WEIGHT_MAX;
-    buffers->extra = service_json_extra(service);
-    *out = (struct catalog_service){
-        .node = SLICE_EMPTY,
-        .kind = service->kind,
-        .id = service->id.size > 0 ? service->id : service->name,
-        .name = service->name,
-        .tags = catalog_json_pack_list(&buffers->tags, service->tags),
-        .meta = catalog_json_pack_map(&buffers->meta, service->meta),
-        .address = service->address,
-        .tagged_addresses = service_json_pack_addresses(&buffers->tagged, service, false),
-        .port = (uint32_t)service_json_port(service),
-        .weight_passing = weights_ok ? (uint32_t)weights.passing : 1,
-        .weight_warning = weights_ok ? (uint32_t)weights.warning : 1,
-        .enable_tag_override = service->enable_tag_override,
-        .extra = buffers->extra == NULL ? SLICE_EMPTY : slice_from_text(buffers->extra),
-        .modify_index = request.modify_index < 0 ? 0 : (uint64_t)request.modify_index,
-    };
+    if (weights.passing < 1 || weights.passing > SERVICE_WEIGHT_MAX || weights.warning < 0 ||
+        weights.warning > SERVICE_WEIGHT_MAX) {
+        out->weight_passing = out->weight_warning = 1;
+    }
     return true;
 }
 
@@ -418,49 +383,34 @@ bool registration_json_read_check(const json_t *json, bool in_txn, struct slice 
                                   struct buffer *out, struct errmsg *err)
 {
     const char *type_name = in_txn ? "api.HealthCheck" : "structs.HealthCheck";
-    struct check_request check = {
-        .node = SLICE_EMPTY,
-        .id = SLICE_EMPTY,
-        .name = SLICE_EMPTY,
-        .status = SLICE_EMPTY,
-        .notes = SLICE_EMPTY,
-        .output = SLICE_EMPTY,
-        .service_id = SLICE_EMPTY,
-        .service_name = SLICE_EMPTY,
-        .type = SLICE_EMPTY,
-    };
-    struct buffer tags = {0};
+    struct check_request check = {0};
+    struct fields_json_buffers lists = {0};
     struct buffer encoded = {0};
     char *definition;
     char schedule[CHECK_SCHEDULE_BYTES];
 
-    if (!json_decode(json, type_name, check_fields, COUNT(check_fields), &check, err) ||
-        !catalog_read_definition(check.definition, in_txn, &definition, &check.type, err)) {
+    if (!fields_json_decode(&check_request, json, type_name, &check.fields, err) ||
+        !catalog_read_definition(check.definition, in_txn, &definition,
+                                 &check.fields.record.check.type, err)) {
         return false;
     }
-    const struct catalog_check record = {
-        .node = check.node.size > 0 ? check.node : node,
-        .id = check.id.size > 0 ? check.id : check.name,
-        .name = check.name,
-        .status = check.status.size > 0 ? check.status : SLICE_LITERAL("critical"),
-        .notes = check.notes,
-        .output = check.output,
-        .service_id = check.service_id,
-        .service_name = check.service_name,
-        .service_tags = catalog_json_pack_list(&tags, check.service_tags),
-        .type = check.type,
-        .definition = definition != NULL
-                          ? slice_from_text(definition)
-                          : check_schedule_format(catalog_read_duration(json, "Interval"),
-                                                  catalog_read_duration(json, "Timeout"), schedule),
-        .modify_index = check.modify_index < 0 ? 0 : (uint64_t)check.modify_index,
-    };
+    struct catalog_check record = fields_json_pack(&check.fields, &lists).check;
+
+    record.node = record.node.size > 0 ? record.node : node;
+    record.id = record.id.size > 0 ? record.id : record.name;
+    record.status = record.status.size > 0 ? record.status : SLICE_LITERAL("critical");
+    record.definition =
+        definition != NULL
+            ? slice_from_text(definition)
+            : check_schedule_format(catalog_read_duration(json, "Interval"),
+                                    catalog_read_duration(json, "Timeout"), schedule);
+    record.modify_index = check.modify_index < 0 ? 0 : (uint64_t)check.modify_index;
     catalog_check_encode(&encoded, &record);
     buffer_put_u32(out, (uint32_t)encoded.size);
     buffer_append_slice(out, buffer_slice(&encoded));
-    out->failed = out->failed || encoded.failed || tags.failed;
+    out->failed = out->failed || encoded.failed || lists.failed;
     buffer_deinit(&encoded);
-    buffer_deinit(&tags);
+    fields_json_buffers_deinit(&lists);
     free(definition);
     return true;
 }
@@ -469,6 +419,7 @@ bool registration_json_read_check(const json_t *json, bool in_txn, struct slice 
 static bool catalog_read_checks(const struct register_request *input, struct buffer *checks,
                                 uint32_t *count, struct errmsg *err)
 {
+    const struct slice node = input->node.record.node.name;
     size_t i;
     json_t *item;
 
@@ -482,13 +433,13 @@ static bool catalog_read_checks(const struct register_request *input, struct buf
         if (json_is_null(item)) {
             continue;
         }
-        if (!registration_json_read_check(item, false, input->node, checks, err)) {
+        if (!registration_json_read_check(item, false, node, checks, err)) {
             return false;
         }
         (*count)++;
     }
     if (input->check != NULL) {
-        if (!registration_json_read_check(input->check, false, input->node, checks, err)) {
+        if (!registration_json_read_check(input->check, false, node, checks, err)) {
             return false;
         }
         (*count)++;
@@ -537,36 +488,23 @@ static bool catalog_check_elsewhere(const json_t *json, struct errmsg *err)
 
 bool registration_form_read(struct registration_form *form, const json_t *json, struct errmsg *err)
 {
-    struct register_request input = {
-        .datacenter = SLICE_EMPTY, .id = SLICE_EMPTY, .node = SLICE_EMPTY, .address = SLICE_EMPTY};
+    struct register_request input = {0};
     struct catalog_registration *registration = &form->registration;
-    struct catalog_locality locality;
 
     if (!catalog_check_elsewhere(json, err) ||
-        !json_decode(json, "structs.RegisterRequest", register_fields, COUNT(register_fields),
-                     &input, err) ||
+        !fields_json_decode(&register_request, json, "structs.RegisterRequest", &input.node, err) ||
         (input.service != NULL &&
          !registration_json_read_service(input.service, "structs.NodeService", &form->service,
                                          &registration->service, err)) ||
-        !service_json_read_locality(input.locality, &locality, err) ||
+        !service_json_read_locality(input.locality, &input.node.record.node.locality, err) ||
         !catalog_read_checks(&input, &form->checks, &registration->check_count, err)) {
         return false;
     }
-    registration->node = (struct catalog_node){
-        .id = input.id,
-        .name = input.node,
-        .address = input.address,
-        .datacenter = input.datacenter,
-        .tagged_addresses = catalog_json_pack_map(&form->tagged, input.tagged_addresses),
-        .meta = catalog_json_pack_map(&form->node_meta, input.node_meta),
-        .locality = locality,
-    };
+    registration->node = fields_json_pack(&input.node, &form->node).node;
     registration->skip_node_update = input.skip_node_update;
     registration->has_service = input.service != NULL;
-    registration->service.node = input.node;
+    registration->service.node = registration->node.name;
     registration->checks = buffer_slice(&form->checks);
-    form->out_of_memory = form->tagged.failed || form->node_meta.failed || form->checks.failed ||
-                          form->service.tags.failed || form->service.meta.failed ||
-                          form->service.tagged.failed;
+    form->out_of_memory = form->node.failed || form->service.fields.failed || form->checks.failed;
     return true;
 }

@@ -8,14 +8,9 @@
 
 #include "kv/catalog/catalog.h"
 #include "kv/util/errmsg.h"
+#include "server/json/service_json.h"
 #include "server/state/catalog_write.h"
 
-/* The memory that a parsed service points into, in addition to the JSON document. Initialize it to
- * zero. */
-struct catalog_service_buffers {
-    struct buffer tags, meta, tagged;
-    char *extra;
-};
 /* Parses a service, including its ModifyIndex. The ID defaults to the name. `*out` borrows from
  * `json` and `buffers`. On invalid input, returns false with Go's message in `err`. `type_name` is
  * the Go type to name in that message. The caller must call catalog_service_buffers_deinit whatever
@@ -23,8 +18,6 @@ struct catalog_service_buffers {
 bool registration_json_read_service(const json_t *json, const char *type_name,
                                     struct catalog_service_buffers *buffers,
                                     struct catalog_service *out, struct errmsg *err);
-/* Frees the buffers, which invalidates the service that was parsed into them. */
-void catalog_service_buffers_deinit(struct catalog_service_buffers *buffers);
 /* Parses a check and appends it to `out` as a u32 size followed by catalog_check_encode's bytes.
  * `node` is the default for the check's node. Set `in_txn` for a transaction, which accepts fewer
  * definition members. On invalid input, returns false with Go's message in `err`. */
@@ -39,8 +32,9 @@ struct registration_form {
     struct catalog_registration registration;
 
     bool out_of_memory; /* A list of the registration is incomplete. */
-    struct buffer tagged, node_meta, checks;
+    struct fields_json_buffers node;
     struct catalog_service_buffers service;
+    struct buffer checks;
 };
 /* Decodes a registration. Returns false with Go's message in `err` if a member is unknown, has the
  * wrong type, or selects a namespace, partition or peer. */

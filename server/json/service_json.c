@@ -113,7 +113,9 @@ struct service_json_weights service_json_weights(const struct service_json *serv
 
 /* --- ports --- */
 
-int64_t service_json_port(const struct service_json *service)
+/* Returns the service's "Port" if it is nonzero. Otherwise returns the port of the default entry in
+ * "Ports", or 0 if there is no such entry. The range is not checked. */
+static int64_t service_json_port(const struct service_json *service)
 {
     struct service_json_named_port port;
     struct errmsg ignored; /* service_json_check() has already validated the value. */
@@ -177,14 +179,15 @@ static size_t service_json_add_own(const struct service_json *service,
                                    struct service_json_address *out)
 {
     static const char *const names[] = {"lan_ipv4", "lan_ipv6", "wan_ipv4", "wan_ipv6"};
-    const char *family = service_json_family(service->address);
+    const struct slice address = service->fields.record.service.address;
+    const char *family = service_json_family(address);
     size_t added = 0;
 
     for (size_t i = 0; family != NULL && i < COUNT(names); i++) {
         if (strcmp(names[i] + strlen("lan_"), family) == 0 &&
             json_object_get(service->tagged_addresses, names[i]) == NULL) {
-            out[added++] = (struct service_json_address){names[i], service->address,
-                                                         service_json_port(service)};
+            out[added++] =
+                (struct service_json_address){names[i], address, service_json_port(service)};
         }
     }
     return added;
@@ -289,7 +292,10 @@ static json_t *service_json_copy_locality(const json_t *json)
     return copy;
 }
 
-char *service_json_extra(const struct service_json *service)
+/* Returns the text of a JSON object with the fields that Proconsul stores but does not interpret:
+ * Proxy, Connect, SocketPath, Ports and Locality. The caller frees the text with free(). Returns
+ * NULL if none of these fields is set or memory runs out. */
+static char *service_json_extra(const struct service_json *service)
 {
     json_t *extra = json_object();
 
@@ -305,4 +311,35 @@ char *service_json_extra(const struct service_json *service)
     char *text = json_object_size(extra) == 0 ? NULL : json_dumps(extra, JSON_COMPACT);
     json_decref(extra);
     return text;
+}
+
+/* --- the record --- */
+
+struct catalog_service service_json_record(const struct service_json *service, bool own,
+                                           struct catalog_service_buffers *buffers)
+{
+    const struct service_json_weights weights = service_json_weights(service);
+    struct catalog_service record = fields_json_pack(&service->fields, &buffers->fields).service;
+
+    if (record.id.size == 0) {
+        record.id = record.name;
+    }
+    record.tagged_addresses = service_json_pack_addresses(&buffers->tagged, service, own);
+    buffers->fields.failed |= buffers->tagged.failed;
+    record.port = (uint32_t)service_json_port(service);
+    record.weight_passing = (uint32_t)weights.passing;
+    record.weight_warning = (uint32_t)weights.warning;
+    buffers->extra = service_json_extra(service);
+    if (buffers->extra != NULL) {
+        record.extra = slice_from_text(buffers->extra);
+    }
+    return record;
+}
+
+void catalog_service_buffers_deinit(struct catalog_service_buffers *buffers)
+{
+    fields_json_buffers_deinit(&buffers->fields);
+    buffer_deinit(&buffers->tagged);
+    free(buffers->extra);
+    buffers->extra = NULL;
 }

@@ -14,6 +14,7 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 #include "server/base/json_decode.h"
+#include "server/json/fields_json.h"
 
 enum {
     /* Maximum service weight, which is the most that an SRV record can hold. */
@@ -25,13 +26,9 @@ enum {
 /* A decoded service. All slices and pointers point into the JSON document. Missing fields are
  * empty, NULL or 0. */
 struct service_json {
-    struct slice kind;
-    struct slice id;
-    struct slice name;
-    struct slice address;
+    struct fields_json fields;
+    /* The other members have another form in the request than in the record. */
     struct slice socket_path; /* This field, `ports` and `locality` were added after Consul 1.8. */
-    const json_t *tags;
-    const json_t *meta;
     const json_t *tagged_addresses;
     const json_t *weights;
     const json_t *proxy;
@@ -39,40 +36,25 @@ struct service_json {
     const json_t *ports;
     const json_t *locality;
     int64_t port;
-    bool enable_tag_override;
 };
 
-#define SERVICE_JSON_EMPTY                                                                         \
-    {.kind = SLICE_EMPTY,                                                                          \
-     .id = SLICE_EMPTY,                                                                            \
-     .name = SLICE_EMPTY,                                                                          \
-     .address = SLICE_EMPTY,                                                                       \
-     .socket_path = SLICE_EMPTY}
-
-/* Expands to the json_decode() table entries for a struct `type` whose field `member` is a struct
- * service_json. `name_text` is the JSON key of the service's name. */
-#define SERVICE_JSON_FIELDS(type, member, name_text)                                               \
-    {"Kind", JSON_FIELD_STRING, offsetof(type, member.kind)},                                      \
-        {"ID", JSON_FIELD_STRING, offsetof(type, member.id)},                                      \
-        {(name_text), JSON_FIELD_STRING, offsetof(type, member.name)},                             \
-        {"Address", JSON_FIELD_STRING, offsetof(type, member.address)},                            \
-        {"SocketPath", JSON_FIELD_STRING, offsetof(type, member.socket_path)},                     \
-        {"Tags", JSON_FIELD_STRINGS, offsetof(type, member.tags)},                                 \
-        {"Meta", JSON_FIELD_STRING_MAP, offsetof(type, member.meta)},                              \
-        {"TaggedAddresses", JSON_FIELD_OBJECT, offsetof(type, member.tagged_addresses)},           \
-        {"Weights", JSON_FIELD_OBJECT, offsetof(type, member.weights)},                            \
-        {"Proxy", JSON_FIELD_OBJECT, offsetof(type, member.proxy)},                                \
-        {"Connect", JSON_FIELD_OBJECT, offsetof(type, member.connect)},                            \
-        {"Ports", JSON_FIELD_ARRAY, offsetof(type, member.ports)},                                 \
-        {"Locality", JSON_FIELD_OBJECT, offsetof(type, member.locality)},                          \
-        {"Port", JSON_FIELD_INT, offsetof(type, member.port)},                                     \
+/* Expands to the entries of fields_json_request.members for a struct that begins with a struct
+ * service_json. */
+#define SERVICE_JSON_MEMBERS                                                                       \
+    {"SocketPath", JSON_FIELD_STRING, offsetof(struct service_json, socket_path)},                 \
+        {"TaggedAddresses", JSON_FIELD_OBJECT, offsetof(struct service_json, tagged_addresses)},   \
+        {"Weights", JSON_FIELD_OBJECT, offsetof(struct service_json, weights)},                    \
+        {"Proxy", JSON_FIELD_OBJECT, offsetof(struct service_json, proxy)},                        \
+        {"Connect", JSON_FIELD_OBJECT, offsetof(struct service_json, connect)},                    \
+        {"Ports", JSON_FIELD_ARRAY, offsetof(struct service_json, ports)},                         \
+        {"Locality", JSON_FIELD_OBJECT, offsetof(struct service_json, locality)},                  \
     {                                                                                              \
-        "EnableTagOverride", JSON_FIELD_BOOL, offsetof(type, member.enable_tag_override)           \
+        "Port", JSON_FIELD_INT, offsetof(struct service_json, port)                                \
     }
 
 /* Checks the types of the nested values: weights, tagged addresses, ports and locality. Call it
- * right after json_decode(), because the functions below rely on it. Returns false with Go's error
- * message in `err` if a type is wrong. */
+ * right after fields_json_decode(), because the functions below rely on it. Returns false with Go's
+ * error message in `err` if a type is wrong. */
 bool service_json_check(const struct service_json *service, struct errmsg *err);
 
 /* Decodes the Locality of a service or node. `json` may be NULL, and `out` borrows from it. Reports
@@ -88,9 +70,6 @@ struct service_json_weights {
  * of the two is missing, that one is 0. */
 struct service_json_weights service_json_weights(const struct service_json *service);
 
-/* Returns the service's "Port" if it is nonzero. Otherwise returns the port of the default entry in
- * "Ports", or 0 if there is no such entry. The range is not checked. */
-int64_t service_json_port(const struct service_json *service);
 /* Returns whether Port and all entries of Ports are between 0 and SERVICE_PORT_MAX. */
 bool service_json_ports_in_range(const struct service_json *service);
 
@@ -104,9 +83,19 @@ bool service_json_ports_in_range(const struct service_json *service);
 struct strings service_json_pack_addresses(struct buffer *buffer,
                                            const struct service_json *service, bool own);
 
-/* Returns the text of a JSON object with the fields that Proconsul stores but does not interpret:
- * Proxy, Connect, SocketPath, Ports and Locality. The caller frees the text with free(). Returns
- * NULL if none of these fields is set or memory runs out. */
-char *service_json_extra(const struct service_json *service);
+/* The memory that a service record points into, in addition to the JSON document. Initialize it to
+ * zero. */
+struct catalog_service_buffers {
+    struct fields_json_buffers fields; /* `fields.failed` covers `tagged` too. */
+    struct buffer tagged;
+    char *extra;
+};
+/* Returns the catalog record of a service, without checking the range of its port and weights. The
+ * ID defaults to the name. `own` is as in service_json_pack_addresses. The record borrows from the
+ * JSON document and from `buffers`. Sets buffers->fields.failed if memory runs out. */
+struct catalog_service service_json_record(const struct service_json *service, bool own,
+                                           struct catalog_service_buffers *buffers);
+/* Frees the buffers, which invalidates the record. */
+void catalog_service_buffers_deinit(struct catalog_service_buffers *buffers);
 
 #endif

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/catalog/catalog_fields.h"
 #include "server/base/duration.h"
 #include "server/base/rune.h"
 #include "server/state/catalog_internal.h"
@@ -243,6 +244,15 @@ static void drop_large_list(struct strings *list)
     *list = list->packed.size > FIELD_BYTES_KEPT ? STRINGS_NULL : *list;
 }
 
+static void drop_large_optional(const struct catalog_schema *schema, void *record)
+{
+    for (size_t i = schema->required_count; i < schema->count; i++) {
+        if (catalog_field_bytes(&schema->fields[i], record) > FIELD_BYTES_KEPT) {
+            catalog_field_clear(&schema->fields[i], record);
+        }
+    }
+}
+
 /* Node metadata has the bounds of service metadata. Its keys may contain any character, as in
  * Consul's catalog. */
 static const char *node_pair_fault(struct slice key, struct slice value)
@@ -286,15 +296,13 @@ static void review_node(struct review *review, struct catalog_node *node)
 {
     review_name(review, node->name);
     review_meta(review, &node->meta, node_pair_fault);
-    if (review_rejects_size(review, node->address.size + node->datacenter.size +
-                                        node->locality.region.size + node->locality.zone.size +
-                                        node->tagged_addresses.packed.size +
-                                        node->meta.packed.size)) {
+    /* Names and IDs do not count, here and below, because they have a limit of their own. */
+    if (review_rejects_size(review, catalog_record_bytes(&catalog_node_schema, node) -
+                                        node->id.size - node->name.size)) {
         drop_large_text(&node->address);
         drop_large_text(&node->datacenter);
-        drop_large_text(&node->locality.region);
-        drop_large_text(&node->locality.zone);
         drop_large_list(&node->tagged_addresses);
+        drop_large_optional(&catalog_node_schema, node);
     }
 }
 
@@ -322,15 +330,15 @@ static void review_service(struct review *review, struct catalog_service *servic
     }
     review_json(review, &service->extra, validate_parse_extra,
                 "Proxy, Connect, Ports, Locality or SocketPath is malformed or nested too deeply");
-    if (review_rejects_size(review, service->kind.size + service->tags.packed.size +
-                                        service->meta.packed.size + service->address.size +
-                                        service->tagged_addresses.packed.size +
-                                        service->extra.size)) {
+    if (review_rejects_size(review, catalog_record_bytes(&catalog_service_schema, service) -
+                                        service->node.size - service->id.size -
+                                        service->name.size)) {
         drop_large_text(&service->kind);
         drop_large_text(&service->address);
         drop_large_text(&service->extra);
         drop_large_list(&service->tags);
         drop_large_list(&service->tagged_addresses);
+        drop_large_optional(&catalog_service_schema, service);
     }
 }
 
@@ -349,8 +357,8 @@ static void review_service_address(struct review *review, struct catalog_service
 size_t validate_check_bytes(const struct catalog_check *check)
 {
     /* The service's name and tags do not count, because the catalog fills them in. */
-    return check->name.size + check->status.size + check->notes.size + check->output.size +
-           check->type.size + check->definition.size;
+    return catalog_record_bytes(&catalog_check_schema, check) - check->node.size - check->id.size -
+           check->service_id.size - check->service_name.size - check->service_tags.packed.size;
 }
 
 static void review_check(struct review *review, struct catalog_check *check)
@@ -366,6 +374,7 @@ static void review_check(struct review *review, struct catalog_check *check)
         drop_large_text(&check->output);
         drop_large_text(&check->type);
         drop_large_text(&check->definition);
+        drop_large_optional(&catalog_check_schema, check);
         if (check->status.size > FIELD_BYTES_KEPT) {
             check->status = SLICE_LITERAL("critical");
         }

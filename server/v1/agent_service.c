@@ -138,6 +138,7 @@ void v1_agent_put_service(struct buffer *out, const struct agent_service *servic
         json_next(out);
         buffer_append(out, record->extra.data + 1, record->extra.size - 2);
     }
+    catalog_json_optional(out, &catalog_service_schema, record);
     json_member_text(out, "Datacenter", datacenter);
     if (hash) {
         json_member(out, "ContentHash");

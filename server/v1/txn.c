@@ -62,25 +62,19 @@ static const struct json_field txn_check_fields[] = {
 };
 
 struct txn_node_json {
-    struct slice id;
-    struct slice name;
-    struct slice address;
-    struct slice datacenter;
-    const json_t *tagged_addresses;
-    const json_t *meta;
+    struct fields_json fields;
     const json_t *locality;
     int64_t modify_index;
 };
 static const struct json_field txn_node_record_fields[] = {
-    {"ID", JSON_FIELD_STRING, offsetof(struct txn_node_json, id)},
-    {"Node", JSON_FIELD_STRING, offsetof(struct txn_node_json, name)},
-    {"Address", JSON_FIELD_STRING, offsetof(struct txn_node_json, address)},
-    {"Datacenter", JSON_FIELD_STRING, offsetof(struct txn_node_json, datacenter)},
-    {"TaggedAddresses", JSON_FIELD_STRING_MAP, offsetof(struct txn_node_json, tagged_addresses)},
-    {"Meta", JSON_FIELD_STRING_MAP, offsetof(struct txn_node_json, meta)},
     {"Locality", JSON_FIELD_OBJECT, offsetof(struct txn_node_json, locality)},
     {"ModifyIndex", JSON_FIELD_INT, offsetof(struct txn_node_json, modify_index)},
     {"CreateIndex", JSON_FIELD_ANY, 0},
+};
+static const struct fields_json_request txn_node_request = {
+    .schema = &catalog_node_schema,
+    .members = txn_node_record_fields,
+    .member_count = COUNT(txn_node_record_fields),
 };
 
 struct txn_op_json {
@@ -204,38 +198,27 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
 static bool txn_read_node(struct txn_read *read, const json_t *json)
 {
     struct txn_record_json input = {.verb = SLICE_EMPTY};
-    struct txn_node_json node = {
-        .id = SLICE_EMPTY, .name = SLICE_EMPTY, .address = SLICE_EMPTY, .datacenter = SLICE_EMPTY};
-    struct buffer tagged = {0};
-    struct buffer meta = {0};
+    struct txn_node_json node = {0};
+    struct fields_json_buffers buffers = {0};
 
     if (!json_decode(json, "api.NodeTxnOp", txn_node_fields, COUNT(txn_node_fields), &input,
                      &read->err) ||
         !txn_text_fits(read, "Verb", input.verb) ||
-        (input.record != NULL && !json_decode(input.record, "api.Node", txn_node_record_fields,
-                                              COUNT(txn_node_record_fields), &node, &read->err))) {
+        !fields_json_decode(&txn_node_request, input.record != NULL ? input.record : json_null(),
+                            "api.Node", &node.fields, &read->err) ||
+        !service_json_read_locality(node.locality, &node.fields.record.node.locality, &read->err)) {
         return false;
     }
-    struct catalog_locality locality;
+    struct txn_op op = {.kind = TXN_NODE,
+                        .index = node.modify_index < 0 ? 0 : (uint64_t)node.modify_index,
+                        .node = fields_json_pack(&node.fields, &buffers).node};
 
-    if (!service_json_read_locality(node.locality, &locality, &read->err)) {
-        return false;
+    if (op.node.datacenter.size == 0) {
+        op.node.datacenter = slice_from_text(read->config->datacenter);
     }
-    struct txn_op op = {
-        .kind = TXN_NODE,
-        .index = node.modify_index < 0 ? 0 : (uint64_t)node.modify_index,
-        .node = {.id = node.id,
-                 .name = node.name,
-                 .address = node.address,
-                 .locality = locality,
-                 .datacenter = node.datacenter.size > 0 ? node.datacenter
-                                                        : slice_from_text(read->config->datacenter),
-                 .tagged_addresses = catalog_json_pack_map(&tagged, node.tagged_addresses),
-                 .meta = catalog_json_pack_map(&meta, node.meta)}};
     txn_put_op(read, &op, input.verb);
-    read->ops.failed = read->ops.failed || tagged.failed || meta.failed;
-    buffer_deinit(&tagged);
-    buffer_deinit(&meta);
+    read->ops.failed = read->ops.failed || buffers.failed;
+    fields_json_buffers_deinit(&buffers);
     return true;
 }
 
@@ -263,8 +246,7 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
         op.service.node = input.node;
         op.index = op.service.modify_index;
         txn_put_op(read, &op, input.verb);
-        read->ops.failed =
-            read->ops.failed || buffers.tags.failed || buffers.meta.failed || buffers.tagged.failed;
+        read->ops.failed = read->ops.failed || buffers.fields.failed;
     }
     catalog_service_buffers_deinit(&buffers);
     json_decref(none);

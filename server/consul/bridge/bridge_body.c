@@ -3,6 +3,7 @@
  * Consul's servers trust their agents, and crash on some malformed calls. A record is therefore
  * always an object here, and a list has no null items. */
 
+#include "kv/catalog/catalog_fields.h"
 #include "server/base/duration.h"
 #include "server/base/random.h"
 #include "server/consul/bridge/bridge_internal.h"
@@ -43,6 +44,29 @@ static struct slice find_word(const char *words, struct slice name)
     return SLICE_EMPTY;
 }
 
+/* Returns Consul's spelling of a member's name, or `name` itself if it is unknown. Sets `*is_data`
+ * if the member is a map with free-form keys. */
+static struct slice spell_member(struct slice name, bool *is_data)
+{
+    struct slice known = find_word(data_members, name);
+
+    *is_data = known.size > 0;
+    if (known.size == 0) {
+        known = find_word(members, name);
+    }
+    if (known.size > 0) {
+        return known;
+    }
+    const struct catalog_field *field = catalog_field_find_optional(name);
+
+    if (field == NULL || field->name == NULL ||
+        !slice_equal_nocase(slice_from_text(field->name), name)) {
+        return name;
+    }
+    *is_data = field->type == CATALOG_MAP;
+    return slice_from_text(field->name);
+}
+
 /* Returns a copy of `value` in Consul's spelling and without null items. The keys of `value` itself
  * are kept if `free_keys` is set. Returns NULL if the value is too deep or memory runs out. */
 static json_t *respell(json_t *value, bool free_keys, unsigned depth)
@@ -65,14 +89,13 @@ static json_t *respell(json_t *value, bool free_keys, unsigned depth)
     json_object_foreach(value, key, item)
     {
         const struct slice name = slice_from_text(key);
-        const struct slice data = free_keys ? SLICE_EMPTY : find_word(data_members, name);
-        const struct slice known = free_keys || data.size > 0 ? data : find_word(members, name);
-        const struct slice spelled = known.size > 0 ? known : name;
-        const bool addresses = slice_equal(known, SLICE_LITERAL("TaggedAddresses"));
+        bool is_data = false;
+        const struct slice spelled = free_keys ? name : spell_member(name, &is_data);
+        const bool addresses = !free_keys && slice_equal(spelled, SLICE_LITERAL("TaggedAddresses"));
 
         ok = ok && json_object_setn_new(copy, spelled.data, spelled.size,
-                                        data.size > 0 ? json_incref(item)
-                                                      : respell(item, addresses, depth + 1)) == 0;
+                                        is_data ? json_incref(item)
+                                                : respell(item, addresses, depth + 1)) == 0;
     }
     if (!ok) {
         json_decref(copy);

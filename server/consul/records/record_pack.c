@@ -6,6 +6,7 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "kv/catalog/catalog_fields.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/pack.h"
@@ -53,12 +54,17 @@ static enum form form_of(struct slice name, enum form parent)
                                       slice_equal(name, SLICE_LITERAL("Timeout")))) {
         return FORM_DURATION;
     }
-    for (size_t i = 0; parent != FORM_DATA && i < sizeof(members) / sizeof(members[0]); i++) {
+    if (parent == FORM_DATA) {
+        return FORM_DATA;
+    }
+    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
         if (slice_equal(members[i].name, name)) {
             return members[i].form;
         }
     }
-    return parent == FORM_DATA ? FORM_DATA : FORM_RECORD;
+    const struct catalog_field *field = catalog_field_find_optional(name);
+
+    return field != NULL && field->type == CATALOG_MAP ? FORM_DATA : FORM_RECORD;
 }
 
 /* --- to JSON; each helper returns whether its value is nonzero --- */

@@ -104,7 +104,7 @@ static bool put_registration(struct exporter *exporter, struct slice name,
     json_member_string(json, "Datacenter", node.datacenter);
     json_member_map(json, "TaggedAddresses", node.tagged_addresses);
     json_member_map(json, "NodeMeta", node.meta);
-    catalog_json_locality(json, &node);
+    catalog_json_optional(json, &catalog_node_schema, &node);
     json_member_u64(json, "CreateIndex", node.create_index);
     json_member_u64(json, "ModifyIndex", node.modify_index);
     if (service != NULL) {

@@ -6,6 +6,7 @@
 
 #include <stdlib.h>
 
+#include "kv/catalog/catalog_fields.h"
 #include "server/consul/subscribe/subscribe_internal.h"
 #include "server/net/protobuf.h"
 #include "server/state/check_schedule.h"
@@ -113,25 +114,65 @@ static void put_addresses(struct buffer *out, uint32_t field, struct strings tri
     }
 }
 
+static void put_locality(struct buffer *out, uint32_t field,
+                         const struct catalog_locality *locality)
+{
+    const size_t start = protobuf_begin(out, field);
+
+    protobuf_put_text(out, 1, locality->region);
+    protobuf_put_text(out, 2, locality->zone);
+    protobuf_end(out, start);
+}
+
+/* Appends the record's fields that have a protobuf number and are set. */
+static void put_fields(struct buffer *out, const struct catalog_schema *schema, const void *record)
+{
+    for (size_t i = 0; i < schema->count; i++) {
+        const struct catalog_field *field = &schema->fields[i];
+        const void *value = catalog_field_value(field, record);
+
+        if (field->protobuf == 0 || !catalog_field_is_set(field, record)) {
+            continue;
+        }
+        switch (field->type) {
+        case CATALOG_INDEX:
+            protobuf_put_number(out, field->protobuf, *(const uint64_t *)value);
+            break;
+        case CATALOG_NUMBER:
+            protobuf_put_number(out, field->protobuf, *(const uint32_t *)value);
+            break;
+        case CATALOG_BOOL:
+            protobuf_put_number(out, field->protobuf, *(const bool *)value);
+            break;
+        case CATALOG_STRING:
+            protobuf_put_text(out, field->protobuf, *(const struct slice *)value);
+            break;
+        case CATALOG_LIST:
+            put_list(out, field->protobuf, *(const struct strings *)value);
+            break;
+        case CATALOG_MAP:
+            put_map(out, field->protobuf, *(const struct strings *)value);
+            break;
+        case CATALOG_ADDRESSES:
+            put_addresses(out, field->protobuf, *(const struct strings *)value);
+            break;
+        case CATALOG_LOCALITY:
+            put_locality(out, field->protobuf, value);
+            break;
+        }
+    }
+}
+
 void message_put_node(struct buffer *out, const struct catalog_node *node, const char *datacenter)
 {
     const size_t start = protobuf_begin(out, 1);
+    struct catalog_node shown = *node;
 
-    protobuf_put_text(out, 1, node->id);
-    protobuf_put_text(out, 2, node->name);
-    protobuf_put_text(out, 3, node->address);
-    protobuf_put_text(out, 4,
-                      node->datacenter.size > 0 ? node->datacenter : slice_from_text(datacenter));
-    put_map(out, 5, node->tagged_addresses);
-    put_map(out, 6, node->meta);
-    put_pair(out, 7, node->create_index, node->modify_index);
-    if (catalog_locality_is_set(&node->locality)) {
-        const size_t locality = protobuf_begin(out, 10);
-
-        protobuf_put_text(out, 1, node->locality.region);
-        protobuf_put_text(out, 2, node->locality.zone);
-        protobuf_end(out, locality);
+    if (shown.datacenter.size == 0) {
+        shown.datacenter = slice_from_text(datacenter);
     }
+    put_fields(out, &catalog_node_schema, &shown);
+    put_pair(out, 7, node->create_index, node->modify_index);
     protobuf_end(out, start);
 }
 
@@ -139,19 +180,11 @@ void message_put_service(struct buffer *out, const struct catalog_service *servi
 {
     const size_t start = protobuf_begin(out, 2);
 
-    protobuf_put_text(out, 1, service->kind);
-    protobuf_put_text(out, 2, service->id);
-    protobuf_put_text(out, 3, service->name);
-    put_list(out, 4, service->tags);
-    protobuf_put_text(out, 5, service->address);
-    put_map(out, 6, service->meta);
-    protobuf_put_number(out, 7, service->port);
+    put_fields(out, &catalog_service_schema, service);
     put_pair(out, 8, service->weight_passing, service->weight_warning);
-    protobuf_put_number(out, 9, service->enable_tag_override);
     put_empty(out, 11); /* Proxy */
     put_empty(out, 12); /* Connect */
     put_pair(out, 14, service->create_index, service->modify_index);
-    put_addresses(out, 15, service->tagged_addresses);
     put_empty(out, 16); /* EnterpriseMeta */
     protobuf_end(out, start);
 }
@@ -161,18 +194,9 @@ void message_put_check(struct buffer *out, const struct catalog_check *check)
     struct check_schedule schedule;
     const size_t start = protobuf_begin(out, 3);
 
-    protobuf_put_text(out, 1, check->node);
-    protobuf_put_text(out, 2, check->id);
-    protobuf_put_text(out, 3, check->name);
-    protobuf_put_text(out, 4, check->status);
-    protobuf_put_text(out, 5, check->notes);
-    protobuf_put_text(out, 6, check->output);
-    protobuf_put_text(out, 7, check->service_id);
-    protobuf_put_text(out, 8, check->service_name);
-    put_list(out, 9, check->service_tags);
+    put_fields(out, &catalog_check_schema, check);
     put_empty(out, 10); /* Definition */
     put_pair(out, 11, check->create_index, check->modify_index);
-    protobuf_put_text(out, 12, check->type);
     put_empty(out, 13); /* EnterpriseMeta */
     if (check_schedule_parse(check->definition, &schedule)) {
         protobuf_put_text(out, 15, schedule.interval);

@@ -162,6 +162,34 @@ enum feature_level catalog_record_level(const struct catalog_schema *schema, con
     return schema->fields[catalog_record_field_count(schema, record) - 1].level;
 }
 
+enum feature_level catalog_encoded_level(const struct catalog_schema *schema, struct slice bytes)
+{
+    union catalog_record record;
+
+    /* Listings call this for many records, so avoid decoding if the result is known. */
+    if (schema->fields[schema->count - 1].level <= FEATURE_LEVEL_MIN ||
+        !catalog_record_decode(bytes, schema, &record)) {
+        return FEATURE_LEVEL_MIN;
+    }
+    return catalog_record_level(schema, &record);
+}
+
+enum feature_level catalog_registration_level(const struct catalog_registration *registration)
+{
+    struct reader checks = reader_from(registration->checks);
+    enum feature_level level = catalog_record_level(&catalog_node_schema, &registration->node);
+
+    if (registration->has_service) {
+        level = feature_level_higher(
+            level, catalog_record_level(&catalog_service_schema, &registration->service));
+    }
+    for (uint32_t i = 0; i < registration->check_count; i++) {
+        level = feature_level_higher(
+            level, catalog_encoded_level(&catalog_check_schema, reader_string(&checks)));
+    }
+    return level;
+}
+
 void catalog_record_limit(const struct catalog_schema *schema, void *record,
                           enum feature_level level)
 {

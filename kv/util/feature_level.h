@@ -13,4 +13,10 @@ enum feature_level {
     FEATURE_LEVEL_MAX = FEATURE_LEVEL_0_5, /* The highest level that this version supports. */
 };
 
+/* Returns the higher of two levels. */
+static inline enum feature_level feature_level_higher(enum feature_level a, enum feature_level b)
+{
+    return a > b ? a : b;
+}
+
 #endif

@@ -2,6 +2,7 @@
 
 #include <endian.h>
 
+#include "kv/catalog/catalog_fields.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command_internal.h"
 #include "server/state/coordinate.h"
@@ -92,7 +93,7 @@ void command_encode_session_destroy(struct buffer *out, const struct uuid *id, s
 
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration)
 {
-    encode_header(out, COMMAND_REGISTER);
+    encode_header_at(out, COMMAND_REGISTER, catalog_registration_level(registration));
     catalog_registration_encode(out, registration);
 }
 
@@ -121,7 +122,7 @@ void command_encode_reap(struct buffer *out, uint64_t tombstone_index)
 
 void command_encode_txn(struct buffer *out, struct slice ops)
 {
-    encode_header(out, COMMAND_TXN);
+    encode_header_at(out, COMMAND_TXN, txn_ops_level(ops));
     buffer_append_slice(out, ops);
 }
 
@@ -183,7 +184,9 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
 {
     static const struct restore_sum none;
 
-    encode_header(out, COMMAND_RESTORE);
+    encode_header_at(out, COMMAND_RESTORE,
+                     step == COMMAND_RESTORE_ADD ? restore_records_level(records)
+                                                 : FEATURE_LEVEL_MIN);
     buffer_put_u8(out, (uint8_t)step);
     put_uuid(out, id);
     buffer_put_u64(out, sum == NULL ? none.records : sum->records);

@@ -84,6 +84,25 @@ bool restore_records_valid(struct slice records)
     return true;
 }
 
+enum feature_level restore_records_level(struct slice records)
+{
+    struct reader reader = reader_from(records);
+    enum feature_level level = FEATURE_LEVEL_MIN;
+    enum store_table table;
+    struct slice key;
+
+    while (staged_key_split(reader_string(&reader), &table, &key)) {
+        const struct restore_table *rules = restore_table_find(table);
+        const struct slice value = reader_string(&reader);
+
+        level = feature_level_higher(level, rules->level);
+        if (rules->schema != NULL) {
+            level = feature_level_higher(level, catalog_encoded_level(rules->schema, value));
+        }
+    }
+    return level;
+}
+
 void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
                      struct slice value)
 {

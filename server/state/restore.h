@@ -21,6 +21,7 @@
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "server/state/agent_ca.h"
@@ -55,6 +56,8 @@ bool restore_record_put_named(struct buffer *out, enum store_table table, struct
                               struct slice id, struct slice value);
 /* Returns true if `records` is a well-formed chunk of valid records. */
 bool restore_records_valid(struct slice records);
+/* Returns the highest feature level that a record in the chunk needs. */
+enum feature_level restore_records_level(struct slice records);
 
 /* The count and checksum of all records in a restore. Initialize it to zero. */
 struct restore_sum {

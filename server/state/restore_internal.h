@@ -4,6 +4,7 @@
 /* Declarations shared by restore.c, which runs a restore, and restore_table.c, which describes each
  * table that a restore transfers. */
 
+#include "kv/catalog/catalog_fields.h"
 #include "server/state/restore.h"
 
 /* Maximum number of index names in a descriptor. */
@@ -14,6 +15,10 @@ enum { RESTORE_INDEXES_MAX = 2 };
  * restore's final command. */
 struct restore_table {
     enum store_table table;
+    /* The feature level that introduced the table, or 0 if it is older than the levels. */
+    enum feature_level level;
+    /* The fields of a catalog record. A record that uses a later field needs that field's level. */
+    const struct catalog_schema *schema;
     /* The table that `derive` fills, and that is emptied first. STORE_META, which is 0, means
      * none. */
     enum store_table secondary;

@@ -493,6 +493,7 @@ const struct restore_table restore_tables[] = {
     },
     {
         .table = STORE_NODE,
+        .schema = &catalog_node_schema,
         .secondary = STORE_NODE_ID,
         .indexes = {"nodes"},
         .valid = node_valid,
@@ -502,6 +503,7 @@ const struct restore_table restore_tables[] = {
     },
     {
         .table = STORE_SERVICE,
+        .schema = &catalog_service_schema,
         .secondary = STORE_SERVICE_NAME,
         .indexes = {"services", "service_last_extinction"},
         .valid = service_valid,
@@ -511,6 +513,7 @@ const struct restore_table restore_tables[] = {
     },
     {
         .table = STORE_CHECK,
+        .schema = &catalog_check_schema,
         .indexes = {"checks"},
         .valid = check_valid,
         .fits = check_fits,

@@ -8,7 +8,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/catalog/catalog.h"
+#include "kv/catalog/catalog_fields.h"
 #include "kv/kv.h"
 #include "kv/store.h"
 #include "kv/util/buffer.h"
@@ -81,6 +81,8 @@ bool txn_decode(struct slice ops, uint32_t *count);
  * malformed input, returns false and sets it->failed. That cannot happen if txn_decode has accepted
  * the list. */
 bool txn_op_next(struct reader *it, struct txn_op *op);
+/* Returns the highest feature level that a record in the encoded operations needs. */
+enum feature_level txn_ops_level(struct slice ops);
 
 /* A transaction's response consists of a u8 `ok`, followed by either results or errors, in the
  * order of the operations. An error message is a sequence of parts. Each part is either printed

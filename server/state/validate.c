@@ -482,9 +482,27 @@ int validate_command(struct slice command, struct errmsg *err)
     if ((type != COMMAND_REGISTER && type != COMMAND_TXN) || !command_decode(command, &decoded)) {
         return 0;
     }
-
+    /* The leader goes by the version when it protects older servers from a command. */
+    if (command_feature_level(command) <
+        (type == COMMAND_TXN ? txn_ops_level(decoded.txn_ops)
+                             : catalog_registration_level(&decoded.registration))) {
+        return errmsg_set(err, VALIDATE_EINVAL, "the command's version is too low for its content");
+    }
     return type == COMMAND_TXN ? validate_txn(decoded.txn_ops, err)
                                : validate_registration(&decoded.registration, err);
+}
+
+int validate_feature_level(struct slice command, enum feature_level level, struct errmsg *err)
+{
+    const enum feature_level needed = command_feature_level(command);
+
+    if (needed <= level) {
+        return 0;
+    }
+    return errmsg_set(err, VALIDATE_EINVAL,
+                      "the record has a field that needs feature level %d, but the cluster is at "
+                      "level %d; finish the upgrade of the servers or remove the field",
+                      (int)needed, (int)level);
 }
 
 /* --- restores --- */

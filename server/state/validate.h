@@ -14,6 +14,7 @@
 
 #include "kv/catalog/catalog.h"
 #include "kv/util/errmsg.h"
+#include "kv/util/feature_level.h"
 
 enum {
     /* Maximum size of the text in a node, service or check. It lets an agent send any record in one
@@ -32,6 +33,10 @@ enum { VALIDATE_EINVAL = -221 };
  * for the client in `err`. Malformed commands pass, because the leader rejects them. So do the
  * faults that catalog_register has always rejected, such as invalid service metadata. */
 int validate_command(struct slice command, struct errmsg *err);
+/* Returns VALIDATE_EINVAL with a message if an agent's catalog write needs a feature level above
+ * `level`, and otherwise 0. The leader would refuse the write too. But the agent would take that
+ * for an outage and hold back all its writes, whereas it sets aside a single rejected record. */
+int validate_feature_level(struct slice command, enum feature_level level, struct errmsg *err);
 /* These functions validate one record, and return like validate_command. */
 int validate_service(const struct catalog_service *service, struct errmsg *err);
 int validate_check(const struct catalog_check *check, struct errmsg *err);

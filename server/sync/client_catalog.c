@@ -118,7 +118,7 @@ static void client_put_target(struct buffer *out, struct slice node, struct slic
 {
     buffer_append_text(out, "/v1/internal/node/");
     http_path_escape(out, node);
-    buffer_append_text(out, "?page=");
+    buffer_printf(out, "?level=%d&page=", FEATURE_LEVEL_MAX);
     http_query_escape(out, cursor);
 }
 
@@ -316,6 +316,13 @@ static void client_on_written(void *context, const struct upstream_answer *answe
         result.status = answer->status == 403 ? COMMAND_DENIED : COMMAND_REFUSED;
         (void)errmsg_set(&result.error, 0, "%.*s", (int)answer->body.size, answer->body.data);
         client_write_end(write, 0, &result);
+    } else if (answer->status == 400 && write->level > FEATURE_LEVEL_MIN) {
+        /* An older server cannot decode this record. The agent must still send the other ones. */
+        result.status = COMMAND_REFUSED;
+        (void)errmsg_set(&result.error, 0,
+                         "the record has a field that the server does not support; upgrade the "
+                         "servers or remove the field");
+        client_write_end(write, 0, &result);
     } else {
         (void)snprintf(catalog->failure, sizeof(catalog->failure), "%.*s", (int)answer->body.size,
                        answer->body.data);
@@ -364,6 +371,7 @@ static void client_send(struct client_catalog *catalog, struct slice token,
     }
     *write = (struct client_write){.catalog = catalog, .done = done, .context = context};
     if (!command->failed) {
+        write->level = command_feature_level(request.body);
         write->call = upstream_call(catalog->upstream, &request, client_on_written, write);
     }
     if (write->call == NULL) {

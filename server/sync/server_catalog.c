@@ -165,7 +165,14 @@ static void server_catalog_send(const struct server_catalog *catalog, struct sli
         free(rights);
         store_read_end(&txn);
     }
-    if (rc == 0 && (rc = validate_command(command, &result.error)) != 0) {
+    if (rc == 0) {
+        rc = validate_command(command, &result.error);
+    }
+    if (rc == 0) {
+        rc =
+            validate_feature_level(command, replica_feature_level(catalog->replica), &result.error);
+    }
+    if (rc == VALIDATE_EINVAL) {
         result.status = COMMAND_REFUSED;
     }
     struct server_catalog_denial *denial =

@@ -62,7 +62,14 @@ static void catalog_register_propose(struct http_request *request,
     struct buffer command = {0};
 
     registration.node.datacenter = slice_from_text(v1_of(request)->config->datacenter);
+    /* During an upgrade, a new field would make the leader refuse the command. A Consul agent sends
+     * the node and the service with every change, and must still be able to report a failure. */
+    if (http_is_call(request)) {
+        const enum feature_level level = replica_feature_level(v1_of(request)->replica);
 
+        catalog_record_limit(&catalog_node_schema, &registration.node, level);
+        catalog_record_limit(&catalog_service_schema, &registration.service, level);
+    }
     command_encode_register(&command, &registration);
     if (command.failed || form->out_of_memory) {
         http_reply_error(request, 500, "out of memory");

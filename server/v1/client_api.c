@@ -2,21 +2,36 @@
  * server port.
  *
  * Catalog data is sent as the Raft registration commands that would recreate it. Each command is
- * preceded by its size as a little-endian u32.
+ * preceded by its size as a little-endian u32. Records contain only the fields of the feature level
+ * that ?level names, because an older client could not decode the others.
  *
  * A read with an unknown ACL token gets an empty result instead of an error. A client agent answers
  * DNS queries from its copy of this data. After an error it would keep returning the old data, such
  * as a former database primary. */
 
-#include "kv/catalog/catalog.h"
+#include "kv/catalog/catalog_fields.h"
 #include "kv/catalog/primary.h"
 #include "server/base/wall.h"
 #include "server/json/catalog_json.h"
 #include "server/state/command.h"
+#include "server/state/validate.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
 enum { INTERNAL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
+
+enum feature_level v1_client_level(const struct http_request *request)
+{
+    const struct http_param *param = http_param(request, "level");
+    struct errmsg ignored;
+    uint64_t level;
+
+    if (param == NULL || !http_parse_u64(param->value, &level, &ignored) ||
+        level < FEATURE_LEVEL_MIN) {
+        return FEATURE_LEVEL_MIN;
+    }
+    return level < FEATURE_LEVEL_MAX ? (enum feature_level)level : FEATURE_LEVEL_MAX;
+}
 
 /* Appends `registration` to the response as a size-prefixed command, unless ACLs hide its node or
  * service from the caller. The registration's checks must already be encoded in
@@ -25,12 +40,15 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
 {
     struct buffer *out = listing->out;
     const size_t start = out->size;
+    const enum feature_level level = v1_client_level(listing->request);
 
     if (!http_shows(listing->request,
                     caller_sees(&listing->request->caller, registration->node.name,
                                 registration->service.name))) {
         return;
     }
+    catalog_record_limit(&catalog_node_schema, &registration->node, level);
+    catalog_record_limit(&catalog_service_schema, &registration->service, level);
     registration->checks = buffer_slice(&listing->scratch);
     buffer_put_u32(out, 0);
     command_encode_register(out, registration);
@@ -49,6 +67,7 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
 static int internal_add_checks(struct listing *listing, struct catalog_registration *registration,
                                struct slice node, struct slice service_id, bool of_node)
 {
+    const enum feature_level level = v1_client_level(listing->request);
     const struct catalog_check *check;
     struct buffer record = {0};
     const int rc = catalog_health_begin(&listing->health, listing->txn, node, service_id);
@@ -56,8 +75,11 @@ static int internal_add_checks(struct listing *listing, struct catalog_registrat
     buffer_clear(&listing->scratch);
     while (rc == STORE_OK && (check = catalog_health_next(&listing->health)) != NULL) {
         if (of_node || check->service_id.size > 0) {
+            struct catalog_check sent = *check;
+
+            catalog_record_limit(&catalog_check_schema, &sent, level);
             buffer_clear(&record);
-            catalog_check_encode(&record, check);
+            catalog_check_encode(&record, &sent);
             buffer_put_string(&listing->scratch, buffer_slice(&record));
             listing->scratch.failed = listing->scratch.failed || record.failed;
             registration->check_count++;
@@ -510,19 +532,24 @@ static void internal_on_proposed(void *context, enum replica_error error,
 
 static void internal_catalog(struct http_request *request)
 {
+    struct replica *replica = v1_of(request)->replica;
     const bool valid = command_valid(request->body);
+    struct errmsg err;
 
     if (!valid || (command_type_of(request->body) != COMMAND_REGISTER &&
                    command_type_of(request->body) != COMMAND_DEREGISTER)) {
         http_reply_error(request, 400, "the body is not a catalog command");
         return;
     }
+    if (validate_feature_level(request->body, replica_feature_level(replica), &err) != 0) {
+        http_reply_error(request, 409, "%s", err.text);
+        return;
+    }
     if (http_write_authorize(request, request->body)) {
         const struct journal_entry evidence = http_evidence(request);
 
         http_request_hold(request);
-        replica_attest(v1_of(request)->replica, request->body, &evidence, internal_on_proposed,
-                       request);
+        replica_attest(replica, request->body, &evidence, internal_on_proposed, request);
     }
 }
 

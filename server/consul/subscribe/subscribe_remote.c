@@ -72,6 +72,7 @@ struct remote_watch *remote_watch_new(const struct subscribe_options *options,
     (void)slice_copy_text(request->datacenter, watch->datacenter, sizeof(watch->datacenter));
     buffer_append_text(&watch->path, "/v1/internal/service/");
     percent_encode(&watch->path, request->service, "");
+    buffer_printf(&watch->path, "?level=%d", FEATURE_LEVEL_MAX);
     if (acl_secret_valid(request->token) && acl_may_travel(options->store, request->token)) {
         buffer_append_slice(&watch->token, request->token);
     }

@@ -342,6 +342,12 @@ struct store *replica_store(const struct replica *replica)
     return replica->server->store;
 }
 
+enum feature_level replica_feature_level(struct replica *replica)
+{
+    (void)replica;
+    return FEATURE_LEVEL_MIN;
+}
+
 bool replica_forget_removed_server(struct replica *replica, struct slice server)
 {
     (void)replica;

@@ -261,6 +261,10 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
                      500);
     fixture->replica.failure = REPLICA_OK;
 
+    command.data[0] = FEATURE_LEVEL_0_5; /* The fixture's cluster has not reached this level. */
+    assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out),
+                     409);
+
     buffer_clear(&command);
     registration.node.address = SLICE_EMPTY;
     command_encode_register(&command, &registration);

@@ -22,7 +22,8 @@ struct restore_table {
     /* The table that `derive` fills, and that is emptied first. STORE_META, which is 0, means
      * none. */
     enum store_table secondary;
-    /* The names in STORE_INDEX that every restore advances. */
+    /* The names in STORE_INDEX that every restore advances. Only a table without a `level` may have
+     * any, because older servers would not advance them. */
     const char *indexes[RESTORE_INDEXES_MAX];
 
     /* Returns true if the record is well-formed and its key matches its contents. The other

@@ -52,8 +52,8 @@ MODULES = (
     ("server/acl_replication", "acl_fetch.h acl_lookup.h acl_replicator.h",
      BASE + " server/state server/config/config.h server/json/acl_json.h server/forward server/replica"),
     ("server/query", "query.h query_dns.h query_fetch.h",
-     BASE + " dns/dns.h server/state server/regex server/config server/json/query_json.h server/forward server/replica server/net/http_writer.h"
-     " server/acl_replication/acl_lookup.h"),
+     BASE + " dns/dns.h server/state server/regex server/config/config.h server/config/metadata.h server/json/query_json.h"
+     " server/net/http_writer.h server/forward server/replica server/acl_replication/acl_lookup.h"),
     ("server/mirror", "mirror.h mirror_queue.h dns_feed.h remote_dns.h",
      BASE + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h server/forward server/query/query_fetch.h"),
     ("server/sync", "*",

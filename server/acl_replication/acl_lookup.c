@@ -25,9 +25,9 @@ bool acl_secret_equal(struct slice a, struct slice b)
 
 void acl_lookup_waiter_cancel(struct acl_lookup_waiter *waiter)
 {
-    if (waiter->done != NULL) {
+    if (waiter->waiting) {
         LIST_REMOVE(waiter, entry);
-        waiter->done = NULL;
+        waiter->waiting = false;
     }
 }
 
@@ -36,10 +36,9 @@ static void lookup_end(struct acl_lookup *lookup, bool stopped)
     LIST_REMOVE(lookup, entry);
     while (!LIST_EMPTY(&lookup->waiters)) {
         struct acl_lookup_waiter *waiter = LIST_FIRST(&lookup->waiters);
-        const acl_lookup_done done = waiter->done;
 
         acl_lookup_waiter_cancel(waiter);
-        done(waiter->context, stopped);
+        waiter->done(waiter->context, stopped);
     }
     free(lookup);
 }
@@ -109,7 +108,7 @@ bool acl_lookups_wait(struct acl_lookups *lookups, struct slice secret,
     if (lookup == NULL) {
         return false;
     }
-    *waiter = (struct acl_lookup_waiter){.done = done, .context = context};
+    *waiter = (struct acl_lookup_waiter){.done = done, .context = context, .waiting = true};
     LIST_INSERT_HEAD(&lookup->waiters, waiter, entry);
     return true;
 }

@@ -27,8 +27,9 @@ typedef void (*acl_lookup_done)(void *context, bool stopped);
 /* A caller that waits for a lookup. Its fields are private. */
 struct acl_lookup_waiter {
     LIST_ENTRY(acl_lookup_waiter) entry;
-    acl_lookup_done done; /* NULL once the waiter is in no list. */
+    acl_lookup_done done;
     void *context;
+    bool waiting;
 };
 
 /* Starts a lookup in the background. Copies `secret`. Does nothing if `lookups` is NULL, in the

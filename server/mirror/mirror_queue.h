@@ -16,8 +16,7 @@ struct mirror_request {
 };
 
 /* Appends `request` to a list, unless the list is full. A DNS thread repeats a request that is
- * lost.
- */
+ * lost. */
 void mirror_requests_put(struct buffer *list, const struct mirror_request *request);
 /* Reads the next item of a list. `out` borrows from the list. Returns false at the end. */
 bool mirror_requests_next(struct reader *list, struct mirror_request *out);

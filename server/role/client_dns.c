@@ -41,7 +41,7 @@ static void dns_on_confirmed(void *context, bool good)
 /* --- callbacks for the DNS responder --- */
 
 /* Queues a name whose catalog entry must be fetched from the servers. Runs on a DNS thread. */
-static void dns_want(void *context, enum dns_mirror_kind kind, struct slice name)
+static void dns_queue_request(void *context, enum dns_mirror_kind kind, struct slice name)
 {
     const struct client_dns *dns = context;
 
@@ -110,7 +110,7 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     }
     dns->source = (struct dns_mirror){.context = dns,
                                       .find = mirror_find,
-                                      .want = dns_want,
+                                      .want = dns_queue_request,
                                       .wait_ms = daemon->config->rpc_hold_timeout_ms};
     const struct daemon_dns_source source = {.store = dns_feed_store(dns->feed),
                                              .mirror = &dns->source,

@@ -47,8 +47,7 @@ struct v1 {
     struct wan *wan; /* the WAN pool; NULL on a client agent */
     struct agent *agent;
     struct events *events; /* the recent user events */
-    /* coordinate updates that wait to be written to the Raft log; created by coordinate_batch_new
-     */
+    /* coordinate updates that wait to be written to the Raft log */
     struct coordinate_batch *coordinates;
     struct monitor *monitor;
     struct metrics *metrics;

@@ -4,7 +4,7 @@ import tomllib
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(HERE)))
-FIELDS = {"name", "breaks", "mode", "seeds", "caught_by", "change"}
+FIELDS = {"name", "breaks", "mode", "seeds", "caught_by", "options", "change"}
 
 
 class Fault(Exception):
@@ -18,7 +18,7 @@ def read(path=os.path.join(HERE, "mutants.toml")):
     mutants = table["mutant"]
     names = [mutant["name"] for mutant in mutants]
     for mutant in mutants:
-        missing = FIELDS - {"caught_by"} - mutant.keys()
+        missing = FIELDS - {"caught_by", "options"} - mutant.keys()
         if missing or mutant.keys() - FIELDS:
             raise Fault("%s: fields missing or unknown: %s" % (
                 mutant["name"], ", ".join(sorted(missing | (mutant.keys() - FIELDS)))))

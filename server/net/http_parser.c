@@ -145,10 +145,15 @@ static struct slice run_target(struct run *run, struct slice *rest)
     while (size < rest->size && (signed char)data[size] > ' ') {
         size++;
     }
+    /* llhttp would take the next word for the target if it received nothing of this one. */
+    run->malformed |= size == 0;
     run_head(run, slice_from(data, size));
     while (size < rest->size && (unsigned char)data[size] > ' ' && data[size] != 0x7f) {
         size++;
     }
+    /* Without its strict mode, llhttp 8 continues a target after a tab. The request would then be
+     * served with only the first part, for example without its ?cas. */
+    run->malformed |= size == rest->size || data[size] != ' ';
     *rest = slice_from(data + size, rest->size - size);
     return slice_from(data, size);
 }

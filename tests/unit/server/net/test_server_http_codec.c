@@ -150,6 +150,7 @@ static void requests_parse_the_same_at_every_split(void **state)
         {"too many headers", "GET / HTTP/1.1\r\nA:\r\nB:\r\nC:\r\nD:\r\n\r\n", "431!"},
         {"no method", " / HTTP/1.1\r\n\r\n", "400!"},
         {"a tab in the target", "GET /\xc3\xa4\tb HTTP/1.1\r\n\r\n", "400!"},
+        {"two targets", "OPTIONS \xc3\xa4 /b HTTP/1.1\r\n\r\n", "400!"},
         {"HTTP/2.0", "GET / HTTP/2.0\r\n\r\n", "400!"},
         {"no colon", "GET / HTTP/1.1\r\nA\r\n\r\n", "400!"},
         {"a space before the colon", "GET / HTTP/1.1\r\nA : 1\r\n\r\n", "400!"},

@@ -37,8 +37,6 @@ void log_write(enum log_level level, const char *module, const char *format, ...
 enum {
     /* maximum size of an event's text before escaping; the rest is truncated */
     LOG_TEXT_BYTES_MAX = 4096,
-    /* The maximum length of a module name in a log line. */
-    LOG_MODULE_BYTES_MAX = 128,
     /* The maximum size of a formatted and escaped log line. */
     LOG_LINE_BYTES_MAX = 2 * LOG_TEXT_BYTES_MAX + 256,
     /* maximum key=value fields per log event; an event with more is treated as plain text */

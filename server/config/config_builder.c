@@ -142,11 +142,6 @@ uint32_t builder_ms(struct config_builder *builder, const char *path, int64_t ot
     return ms > UINT32_MAX ? UINT32_MAX : (uint32_t)ms;
 }
 
-uint32_t builder_seconds(struct config_builder *builder, const char *path, int64_t otherwise_ns)
-{
-    return builder_ms(builder, path, otherwise_ns) / 1000;
-}
-
 static void builder_add_string(struct config_builder *builder, const char *path, const char *text,
                                char ***strings, size_t *count, size_t max)
 {

@@ -43,8 +43,6 @@ int64_t builder_int(struct config_builder *builder, const char *path, int64_t ot
 int64_t builder_duration(struct config_builder *builder, const char *path, int64_t otherwise_ns);
 /* Like builder_duration, but returns milliseconds, capped at UINT32_MAX (about 49 days). */
 uint32_t builder_ms(struct config_builder *builder, const char *path, int64_t otherwise_ns);
-/* Like builder_ms, but returns whole seconds. */
-uint32_t builder_seconds(struct config_builder *builder, const char *path, int64_t otherwise_ns);
 /* Appends copies of a list setting's strings to the array `*strings`, with address templates
  * expanded. The caller owns the array and the strings. The build fails if the array would have more
  * than `max` entries. Does nothing if the build has already failed. */

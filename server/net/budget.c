@@ -47,11 +47,6 @@ void budget_unref(struct budget *budget)
     }
 }
 
-size_t budget_bytes(const struct budget *budget)
-{
-    return budget->bytes;
-}
-
 void **budget_queue(struct budget *budget)
 {
     return &budget->queue;

@@ -42,8 +42,6 @@ struct budget_charge {
 struct budget *budget_new(struct budget *total, const unsigned char *address);
 /* Drops a reference. Accepts NULL. */
 void budget_unref(struct budget *budget);
-/* Returns the bytes that are charged to a peer or to a total. */
-size_t budget_bytes(const struct budget *budget);
 /* Returns the location in which the HTTP server keeps the peer's queue of deferred work. It starts
  * as NULL, and is valid as long as the budget. */
 void **budget_queue(struct budget *budget);

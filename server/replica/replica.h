@@ -366,10 +366,6 @@ size_t replica_vitals(const struct replica *replica, struct replica_vitals *out,
 enum feature_level replica_feature_level(struct replica *replica);
 struct replica_stats {
     uint64_t term, commit_index, applied_index, last_index;
-    uint64_t log_bytes;         /* size of the Raft log on disk */
-    uint64_t log_pending_bytes; /* bytes queued for the log that are not durable yet */
-    uint64_t log_sync_us_max;   /* longest sync of the log since startup */
-    bool log_full;     /* the log cannot be written, for lack of disk space or file descriptors */
     const char *state; /* "Leader", "Follower" or "Candidate" */
 };
 /* Fills `*out` with the current Raft statistics. Must not be called after replica_stop. */

@@ -55,6 +55,28 @@ static inline bool slice_starts_with(struct slice text, struct slice prefix)
            (prefix.size == 0 || memcmp(text.data, prefix.data, prefix.size) == 0);
 }
 
+/* Removes `prefix` from the start of `*text`. Returns false, and leaves `*text` unchanged, if it
+ * does not start with `prefix`. */
+static inline bool slice_take_prefix(struct slice *text, struct slice prefix)
+{
+    if (!slice_starts_with(*text, prefix)) {
+        return false;
+    }
+    *text = slice_from(text->data + prefix.size, text->size - prefix.size);
+    return true;
+}
+
+/* Like slice_take_prefix, but removes `suffix` from the end. */
+static inline bool slice_take_suffix(struct slice *text, struct slice suffix)
+{
+    if (text->size < suffix.size ||
+        !slice_equal(slice_from(text->data + text->size - suffix.size, suffix.size), suffix)) {
+        return false;
+    }
+    text->size -= suffix.size;
+    return true;
+}
+
 /* Converts an ASCII letter to lower case and returns other bytes unchanged. DNS names and catalog
  * names are compared this way. */
 static inline char slice_lower(char c)

@@ -8,11 +8,6 @@
 
 static const enum acl_kind kinds[ACL_TABLES] = {ACL_POLICY, ACL_ROLE, ACL_TOKEN};
 
-static struct slice text_of(const json_t *object, const char *name)
-{
-    return json_slice(json_object_get(object, name));
-}
-
 /* Returns the member that a list omits, or NULL if the list has whole records. */
 static const char *detail_of(enum acl_table table)
 {
@@ -56,14 +51,14 @@ json_t *acl_fetched_parse(struct slice body)
 static bool time_of(const json_t *object, const char *name, uint64_t *ms)
 {
     *ms = 0;
-    return text_of(object, name).size == 0 || wall_parse(text_of(object, name), ms);
+    return json_get_slice(object, name).size == 0 || wall_parse(json_get_slice(object, name), ms);
 }
 
 static uint64_t hash_of(const json_t *policy)
 {
     struct buffer bytes = {0};
     struct errmsg err;
-    const bool ok = json_base64_decode(&bytes, text_of(policy, "Hash"), &err);
+    const bool ok = json_base64_decode(&bytes, json_get_slice(policy, "Hash"), &err);
     struct reader it = reader_from(buffer_slice(&bytes));
     const uint64_t hash = reader_u64(&it);
 
@@ -73,10 +68,10 @@ static uint64_t hash_of(const json_t *policy)
 
 bool acl_source_parse(const json_t *anonymous, struct acl_source *out)
 {
-    const struct slice cluster = text_of(anonymous, "ClusterID");
+    const struct slice cluster = json_get_slice(anonymous, "ClusterID");
 
     *out = (struct acl_source){0};
-    return slice_equal(text_of(anonymous, "AccessorID"), SLICE_LITERAL(ACL_ANONYMOUS_ID)) &&
+    return slice_equal(json_get_slice(anonymous, "AccessorID"), SLICE_LITERAL(ACL_ANONYMOUS_ID)) &&
            time_of(anonymous, "CreateTime", &out->created_ms) &&
            (cluster.size == 0 || uuid_parse(cluster, &out->cluster));
 }
@@ -90,13 +85,14 @@ bool acl_secret_usable(struct slice secret)
 static bool record_add(struct acl_fetched *fetched, enum acl_table table, json_t *record,
                        bool detailed)
 {
-    const struct slice id = text_of(record, table == ACL_TOKENS ? "AccessorID" : "ID");
+    const struct slice id = json_get_slice(record, table == ACL_TOKENS ? "AccessorID" : "ID");
     const char *detail = detail_of(table);
 
     /* A legacy token has rules of its own. Without them it could allow more than it should. */
     if (table == ACL_TOKENS && json_is_object(record) &&
         (json_is_true(json_object_get(record, "Local")) || id.size == 0 ||
-         json_is_true(json_object_get(record, "Legacy")) || text_of(record, "Rules").size > 0)) {
+         json_is_true(json_object_get(record, "Legacy")) ||
+         json_get_slice(record, "Rules").size > 0)) {
         return true;
     }
     if (detail != NULL && !detailed) {
@@ -133,7 +129,7 @@ bool acl_fetched_remove(struct acl_fetched *fetched, enum acl_table table, struc
 bool acl_fetched_complete(struct store_txn *txn, enum acl_table table, json_t *record)
 {
     const bool token = table == ACL_TOKENS;
-    const struct slice id = text_of(record, token ? "AccessorID" : "ID");
+    const struct slice id = json_get_slice(record, token ? "AccessorID" : "ID");
     struct slice detail = SLICE_LITERAL(ACL_ANONYMOUS_SECRET);
     struct acl_record stored;
     uint64_t created_ms;
@@ -202,7 +198,7 @@ static bool links_prepare(struct comparison *comparison, enum acl_table table, j
 
     for (size_t i = 0; i < json_array_size(links); i++) {
         json_t *link = json_array_get(links, i);
-        const struct slice id = text_of(link, "ID");
+        const struct slice id = json_get_slice(link, "ID");
 
         (void)json_object_del(link, "Name"); /* It may be missing. */
         if (json_object_set_new_nocheck(comparison->linked, id.data, json_true()) != 0) {
@@ -220,12 +216,12 @@ static int form_fill(struct acl_form *form, enum acl_kind kind, const json_t *js
     const bool token = kind == ACL_TOKEN;
 
     *form = (struct acl_form){.record = {.kind = kind,
-                                         .id = text_of(json, token ? "AccessorID" : "ID"),
-                                         .name = text_of(json, token ? "SecretID" : "Name"),
-                                         .description = text_of(json, "Description")},
+                                         .id = json_get_slice(json, token ? "AccessorID" : "ID"),
+                                         .name = json_get_slice(json, token ? "SecretID" : "Name"),
+                                         .description = json_get_slice(json, "Description")},
                               .imported = true};
     if (kind == ACL_POLICY) {
-        form->record.rules = text_of(json, "Rules");
+        form->record.rules = json_get_slice(json, "Rules");
         form->record.source_hash = hash_of(json);
         form->datacenters = json_object_get(json, "Datacenters");
     } else {

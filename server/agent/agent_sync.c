@@ -782,8 +782,8 @@ static void agent_sync_schedule(struct agent *agent, uint64_t due_ms)
 {
     const uint64_t now_ms = uv_now(agent->loop);
 
-    (void)uv_timer_start(&agent->sync_timer, agent_sync_on_timer,
-                         due_ms > now_ms ? due_ms - now_ms : 0, 0);
+    (void)uv_timer_start(&agent->sync_timer, agent_sync_on_timer, duration_until_ms(due_ms, now_ms),
+                         0);
 }
 
 void agent_sync_kick(struct agent *agent)

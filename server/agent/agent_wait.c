@@ -6,6 +6,7 @@
 #include <assert.h>
 
 #include "server/agent/agent_internal.h"
+#include "server/base/duration.h"
 
 static uint64_t wait_next_ms(const struct agent_waiter *list)
 {
@@ -31,7 +32,7 @@ static void agent_wait_schedule(struct agent *agent)
         (void)uv_timer_stop(&agent->wait_timer);
     } else {
         (void)uv_timer_start(&agent->wait_timer, agent_on_wait_timer,
-                             due_ms > now_ms ? due_ms - now_ms : 0, 0);
+                             duration_until_ms(due_ms, now_ms), 0);
     }
 }
 

@@ -7,6 +7,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
+
 /* The buffer size for input that is quoted in an error message. */
 enum { DURATION_QUOTE_BYTES_MAX = 200 };
 
@@ -66,25 +68,6 @@ static bool duration_is_digit(char c)
     return c >= '0' && c <= '9';
 }
 
-/* Consumes zero or more digits. Returns false if the number overflows. */
-static bool duration_integer(struct slice *rest, int64_t *out)
-{
-    int64_t value = 0;
-
-    while (rest->size > 0 && duration_is_digit(rest->data[0])) {
-        const int64_t digit = rest->data[0] - '0';
-
-        if (value > (INT64_MAX - digit) / 10) {
-            return false;
-        }
-        value = value * 10 + digit;
-        rest->data++;
-        rest->size--;
-    }
-    *out = value;
-    return true;
-}
-
 /* Consumes the digits after a decimal point. The fraction is `*value / *scale`. Digits that would
  * overflow `*value` are ignored. */
 static void duration_fraction(struct slice *rest, int64_t *value, double *scale)
@@ -137,16 +120,18 @@ static bool duration_unit(struct slice text, struct slice *rest, int64_t *ns, st
 /* Consumes one number with its unit. */
 static bool duration_part(struct slice text, struct slice *rest, int64_t *ns, struct errmsg *err)
 {
-    int64_t whole, fraction = 0, unit_ns;
+    uint64_t digits = 0;
+    int64_t fraction = 0, unit_ns;
     double scale = 1;
 
     if (rest->data[0] != '.' && !duration_is_digit(rest->data[0])) {
         return duration_invalid(text, err);
     }
     size_t size_before = rest->size;
-    if (!duration_integer(rest, &whole)) {
+    if (decimal_span(*rest) > 0 && !decimal_take(rest, INT64_MAX, &digits)) {
         return duration_invalid(text, err);
     }
+    const int64_t whole = (int64_t)digits;
     bool has_digits = rest->size != size_before;
     if (rest->size > 0 && rest->data[0] == '.') {
         rest->data++;

@@ -110,6 +110,19 @@ static inline struct slice json_slice(const json_t *value)
                                  : SLICE_EMPTY;
 }
 
+/* Returns the string member with exactly this `name`, borrowed from `object`. The result is empty
+ * if `object` is NULL or has no such string. */
+static inline struct slice json_get_slice(const json_t *object, const char *name)
+{
+    return json_slice(json_object_get(object, name));
+}
+
+/* Like json_get_slice, but returns a C string, which is never NULL. */
+static inline const char *json_get_text(const json_t *object, const char *name)
+{
+    return json_get_slice(object, name).data;
+}
+
 /* Returns the member `name`, borrowed from `object`, or NULL if it is missing or `object` is not an
  * object. As in Go, names are case-insensitive and the last match wins. */
 json_t *json_find(const json_t *object, const char *name);

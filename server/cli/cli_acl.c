@@ -42,11 +42,6 @@ static const struct acl_noun *noun_of(const struct cli_call *call)
                                                 : TOKEN;
 }
 
-static const char *text_of(const json_t *object, const char *member)
-{
-    return json_slice(json_object_get(object, member)).data;
-}
-
 /* --- printing in the format of Consul 1.8 --- */
 
 static void print_value(const char *member, const json_t *value)
@@ -81,16 +76,16 @@ static void print_item(const json_t *item, int indent)
 
     (void)printf("%*s", indent, "");
     if (json_object_get(item, "ID") != NULL) {
-        (void)printf("%s - %s\n", text_of(item, "ID"), text_of(item, "Name"));
+        (void)printf("%s - %s\n", json_get_text(item, "ID"), json_get_text(item, "Name"));
     } else if (json_object_get(item, "NodeName") != NULL) {
-        (void)printf("%s (Datacenter: %s)\n", text_of(item, "NodeName"),
-                     text_of(item, "Datacenter"));
+        (void)printf("%s (Datacenter: %s)\n", json_get_text(item, "NodeName"),
+                     json_get_text(item, "Datacenter"));
     } else {
-        const char *variable = text_of(json_object_get(item, "TemplateVariables"), "name");
+        const char *variable = json_get_text(json_object_get(item, "TemplateVariables"), "name");
 
-        (void)printf("%s%s%s%s (Datacenters: %s", text_of(item, "ServiceName"),
-                     text_of(item, "TemplateName"), variable[0] != 0 ? " name:" : "", variable,
-                     json_array_size(datacenters) == 0 ? "all" : "");
+        (void)printf("%s%s%s%s (Datacenters: %s", json_get_text(item, "ServiceName"),
+                     json_get_text(item, "TemplateName"), variable[0] != 0 ? " name:" : "",
+                     variable, json_array_size(datacenters) == 0 ? "all" : "");
         print_value("Datacenters", datacenters);
         (void)puts(")");
     }
@@ -116,7 +111,7 @@ static void print_record(const struct cli_call *call, const struct acl_noun *nou
     const int indent = listed && noun != TOKEN ? 3 : 0;
 
     if (indent > 0) {
-        (void)printf("%s:\n", text_of(record, "Name"));
+        (void)printf("%s:\n", json_get_text(record, "Name"));
         (void)json_object_del(record, "Name");
     } else if (listed) {
         (void)json_object_set_new(record, "Legacy", json_false());
@@ -145,7 +140,7 @@ static void print_record(const struct cli_call *call, const struct acl_noun *nou
         }
     }
     if (noun == POLICY && !listed) {
-        (void)printf("Rules:\n%s", text_of(record, "Rules"));
+        (void)printf("Rules:\n%s", json_get_text(record, "Rules"));
     }
 }
 
@@ -166,8 +161,8 @@ static void print_expansion(const struct cli_call *call, const json_t *token)
     }
     (void)printf(
         "\n=== Agent ===\nResolved By Agent: %s\nDefault Policy:    %s\nDown Policy:       %s\n",
-        text_of(token, "ResolvedByAgent"), text_of(token, "AgentACLDefaultPolicy"),
-        text_of(token, "AgentACLDownPolicy"));
+        json_get_text(token, "ResolvedByAgent"), json_get_text(token, "AgentACLDefaultPolicy"),
+        json_get_text(token, "AgentACLDownPolicy"));
 }
 
 /* Sends one request and prints the record or list in the response. Takes ownership of `body`, which
@@ -227,9 +222,9 @@ static bool find_id(const struct cli_call *call, const struct acl_noun *noun, co
     for (size_t i = 0; i < json_array_size(all); i++) {
         const json_t *one = json_array_get(all, i);
 
-        if (prefix != NULL ? strncmp(text_of(one, noun->id), prefix, strlen(prefix)) == 0
-                           : strcmp(text_of(one, "Name"), name) == 0) {
-            (void)snprintf(id, ACL_ID_BYTES, "%s", text_of(one, noun->id));
+        if (prefix != NULL ? strncmp(json_get_text(one, noun->id), prefix, strlen(prefix)) == 0
+                           : strcmp(json_get_text(one, "Name"), name) == 0) {
+            (void)snprintf(id, ACL_ID_BYTES, "%s", json_get_text(one, noun->id));
             found++;
         }
     }

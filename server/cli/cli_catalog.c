@@ -54,13 +54,6 @@ static json_t *catalog_fetch(const struct cli_call *call, struct buffer *path, c
     return answer;
 }
 
-static const char *catalog_text(const json_t *record, const char *name)
-{
-    const char *text = json_string_value(json_object_get(record, name));
-
-    return text == NULL ? "" : text;
-}
-
 /* Appends a JSON object as a table cell of the form "a=1, b=2". */
 static void catalog_put_map(struct buffer *table, json_t *map)
 {
@@ -98,13 +91,13 @@ int cli_catalog_nodes(const struct cli_call *call)
     }
     for (size_t i = 0; i < json_array_size(nodes); i++) {
         const json_t *node = json_array_get(nodes, i);
-        const char *id = catalog_text(node, "ID");
+        const char *id = json_get_text(node, "ID");
 
-        cli_put_cell(&table, catalog_text(node, "Node"));
+        cli_put_cell(&table, json_get_text(node, "Node"));
         buffer_append(&table, id, detailed ? strlen(id) : strnlen(id, CATALOG_SHORT_ID_BYTES));
         buffer_append_char(&table, 0);
-        cli_put_cell(&table, catalog_text(node, "Address"));
-        cli_put_cell(&table, catalog_text(node, "Datacenter"));
+        cli_put_cell(&table, json_get_text(node, "Address"));
+        cli_put_cell(&table, json_get_text(node, "Datacenter"));
         if (detailed) {
             catalog_put_map(&table, json_object_get(node, "TaggedAddresses"));
             catalog_put_map(&table, json_object_get(node, service == NULL ? "Meta" : "NodeMeta"));
@@ -130,7 +123,7 @@ static json_t *catalog_services_of(json_t *node)
 
     json_object_foreach(json_object_get(node, "Services"), id, service)
     {
-        const char *name = catalog_text(service, "Service");
+        const char *name = json_get_text(service, "Service");
         json_t *tags = json_object_get(services, name);
 
         if (tags == NULL) {
@@ -253,7 +246,7 @@ int cli_session_list(const struct cli_call *call)
     }
     for (size_t i = 0; i < json_array_size(sessions); i++) {
         for (size_t at = 0; at < columns; at++) {
-            cli_put_cell(&table, catalog_text(json_array_get(sessions, i), heads[at]));
+            cli_put_cell(&table, json_get_text(json_array_get(sessions, i), heads[at]));
         }
     }
     cli_print_table(call, &table, columns);

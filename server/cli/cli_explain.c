@@ -12,11 +12,6 @@
 
 enum { EXPLAIN_COLUMNS = 100, EXPLAIN_INDENT = 12 };
 
-static struct slice text_of(const json_t *object, const char *name)
-{
-    return json_slice(json_object_get(object, name));
-}
-
 /* Formats the timestamp in the member `name` in the local time zone, so that it can be compared
  * with local logs. Returns `out`, or "?" if the timestamp is missing. */
 static const char *local_time(const json_t *object, const char *name, const char *format,
@@ -25,7 +20,7 @@ static const char *local_time(const json_t *object, const char *name, const char
     struct tm parts;
     uint64_t ms;
 
-    if (!wall_parse(text_of(object, name), &ms) ||
+    if (!wall_parse(json_get_slice(object, name), &ms) ||
         localtime_r(&(time_t){(time_t)(ms / 1000)}, &parts) == NULL) {
         return "?";
     }
@@ -81,9 +76,9 @@ static void print_span(const json_t *span)
                      ? "now"
                      : local_time(span, "To", "%F %T", to),
                  lasted);
-    print_harmless(held ? text_of(span, "Holder") : SLICE_LITERAL("NO HOLDER"));
-    (void)printf("%s", text_of(span, "Node").size > 0 ? " on " : "");
-    print_harmless(text_of(span, "Node"));
+    print_harmless(held ? json_get_slice(span, "Holder") : SLICE_LITERAL("NO HOLDER"));
+    (void)printf("%s", json_get_slice(span, "Node").size > 0 ? " on " : "");
+    print_harmless(json_get_slice(span, "Node"));
     (void)putchar('\n');
 }
 
@@ -99,11 +94,11 @@ static void print_events(const json_t *events)
             (void)printf("%s\n", local_time(event, "Time", "%F (%Z)", day));
         }
         print_paragraph(local_time(event, "Time", "%T  ", text), EXPLAIN_INDENT,
-                        text_of(event, "Summary"));
+                        json_get_slice(event, "Summary"));
         for (size_t k = 0; k < json_array_size(evidence); k++) {
             print_paragraph("- ", EXPLAIN_INDENT + 2, json_slice(json_array_get(evidence, k)));
         }
-        print_paragraph("To do: ", EXPLAIN_INDENT + 7, text_of(event, "Advice"));
+        print_paragraph("To do: ", EXPLAIN_INDENT + 7, json_get_slice(event, "Advice"));
     }
 }
 

@@ -7,6 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
@@ -23,43 +24,28 @@ void cli_put_key(struct buffer *out, const char *key)
     http_path_escape(out, slice_from_text(key));
 }
 
-/* Appends the rest of the file to `out`. Returns false if reading fails, memory runs out, or the
- * data exceeds KV_DATA_BYTES_MAX. */
-static bool kv_read_all(FILE *file, struct buffer *out)
-{
-    char piece[16384];
-
-    while (!feof(file) && !ferror(file) && !out->failed && out->size <= KV_DATA_BYTES_MAX) {
-        buffer_append(out, piece, fread(piece, 1, sizeof(piece), file));
-    }
-    return !ferror(file) && !out->failed && out->size <= KV_DATA_BYTES_MAX;
-}
-
 bool cli_read_data(const char *argument, struct buffer *out)
 {
     if (strcmp(argument, "-") == 0) {
-        if (!kv_read_all(stdin, out)) {
-            (void)fprintf(stderr, "Error! Failed to read stdin: %s\n", strerror(errno));
-            return false;
+        const int error = file_read_fd(STDIN_FILENO, KV_DATA_BYTES_MAX, out);
+
+        if (error != 0) {
+            (void)fprintf(stderr, "Error! Failed to read stdin: %s\n", strerror(error));
         }
-        return true;
+        return error == 0;
     }
     if (argument[0] != '@') {
         buffer_append_text(out, argument);
         return true;
     }
-    FILE *file = fopen(argument + 1, "rbe");
-    const bool read = file != NULL && kv_read_all(file, out);
+    const int error = file_read(argument + 1, KV_DATA_BYTES_MAX, out);
 
-    if (!read) {
+    if (error != 0) {
         /* Consul's CLI prints Go's lower-case message for a missing file, so use the same text. */
         (void)fprintf(stderr, "Error! Failed to read file: open %s: %s\n", argument + 1,
-                      errno == ENOENT ? "no such file or directory" : strerror(errno));
+                      error == ENOENT ? "no such file or directory" : strerror(error));
     }
-    if (file != NULL) {
-        (void)fclose(file); /* The file was only read, so no data can be lost. */
-    }
-    return read;
+    return error == 0;
 }
 
 /* --- reading --- */
@@ -89,17 +75,10 @@ static json_t *kv_list(const struct cli_call *call, struct buffer *path)
     return list;
 }
 
-static const char *kv_text(const json_t *entry, const char *name)
-{
-    const char *text = json_string_value(json_object_get(entry, name));
-
-    return text == NULL ? "" : text;
-}
-
 /* Appends the entry's value, decoded unless `base64` is true. */
 static void kv_put_value(struct buffer *out, const json_t *entry, bool base64)
 {
-    const struct slice value = slice_from_text(kv_text(entry, "Value"));
+    const struct slice value = slice_from_text(json_get_text(entry, "Value"));
     struct errmsg ignored;
 
     if (base64 || !json_base64_decode(out, value, &ignored)) {
@@ -176,7 +155,7 @@ int cli_kv_get(const struct cli_call *call)
             kv_put_detailed(&out, entry, base64);
         } else {
             if (recurse) {
-                buffer_append_text(&out, kv_text(entry, "Key"));
+                buffer_append_text(&out, json_get_text(entry, "Key"));
                 buffer_append_char(&out, ':');
             }
             kv_put_value(&out, entry, base64);
@@ -210,11 +189,11 @@ int cli_kv_export(const struct cli_call *call)
         const json_t *entry = json_array_get(list, i);
 
         buffer_append_text(&out, i > 0 ? ",\n\t{\n\t\t\"key\": " : "\n\t{\n\t\t\"key\": ");
-        json_put_string(&out, slice_from_text(kv_text(entry, "Key")));
+        json_put_string(&out, slice_from_text(json_get_text(entry, "Key")));
         buffer_append_text(&out, ",\n\t\t\"flags\": ");
-        buffer_append_text(&out, kv_text(entry, "Flags"));
+        buffer_append_text(&out, json_get_text(entry, "Flags"));
         buffer_append_text(&out, ",\n\t\t\"value\": ");
-        json_put_string(&out, slice_from_text(kv_text(entry, "Value")));
+        json_put_string(&out, slice_from_text(json_get_text(entry, "Value")));
         buffer_append_text(&out, "\n\t}");
     }
     buffer_append_text(&out, json_array_size(list) > 0 ? "\n]\n" : "]\n");

@@ -135,13 +135,6 @@ static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg
     return entry;
 }
 
-static const char *lock_text(const json_t *entry, const char *name)
-{
-    const char *text = json_string_value(json_object_get(entry, name));
-
-    return text == NULL ? "" : text;
-}
-
 static int lock_session_open(struct lock *lock, struct errmsg *err)
 {
     const char *name = cli_option_text(lock->call, "name");
@@ -160,7 +153,7 @@ static int lock_session_open(struct lock *lock, struct errmsg *err)
     if (rc == 0) {
         json_t *root = json_loadb(answer.body.data, answer.body.size, 0, NULL);
 
-        (void)snprintf(lock->session, sizeof(lock->session), "%s", lock_text(root, "ID"));
+        (void)snprintf(lock->session, sizeof(lock->session), "%s", json_get_text(root, "ID"));
         json_decref(root);
     }
     buffer_deinit(&body);
@@ -195,7 +188,7 @@ static void lock_renew(void *context)
 /* Returns true if this command's session holds the entry. */
 static bool lock_is_ours(const struct lock *lock, const json_t *entry)
 {
-    return strcmp(lock_text(entry, "Session"), lock->session) == 0;
+    return strcmp(json_get_text(entry, "Session"), lock->session) == 0;
 }
 
 /* Makes one attempt to acquire the lock. Returns 1 on success, 0 if the caller should retry, or -1
@@ -208,8 +201,8 @@ static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err
     if (entry == NULL && err->text[0] != 0) {
         return -1;
     }
-    const bool strange = entry != NULL && strcmp(lock_text(entry, "Flags"), LOCK_FLAGS) != 0;
-    const bool taken = lock_text(entry, "Session")[0] != 0;
+    const bool strange = entry != NULL && strcmp(json_get_text(entry, "Flags"), LOCK_FLAGS) != 0;
+    const bool taken = json_get_text(entry, "Session")[0] != 0;
 
     json_decref(entry);
     if (strange) {
@@ -244,7 +237,7 @@ static void lock_free(const struct lock *lock)
     (void)lock_put(lock, &lock->path, query, SLICE_EMPTY, &err);
     json_t *entry = lock_read(lock, &index, &err);
 
-    if (entry != NULL && lock_text(entry, "Session")[0] == 0) {
+    if (entry != NULL && json_get_text(entry, "Session")[0] == 0) {
         buffer_append_slice(&path, buffer_slice(&lock->path));
         buffer_printf(&path, "?cas=%" JSON_INTEGER_FORMAT "%c",
                       json_integer_value(json_object_get(entry, "ModifyIndex")), 0);
@@ -266,7 +259,7 @@ static void lock_free(const struct lock *lock)
  * sets `err` if those keys cannot be listed. */
 static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, struct errmsg *err)
 {
-    const char *value = lock_text(entry, "Value");
+    const char *value = json_get_text(entry, "Value");
     struct buffer text = {0};
     struct buffer path = {0};
     struct errmsg ignored;
@@ -284,7 +277,7 @@ static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, s
     json_object_foreach(json_object_get(listed, "Holders"), session, held)
     {
         for (size_t i = 0; i < json_array_size(contenders); i++) {
-            if (strcmp(lock_text(json_array_get(contenders, i), "Session"), session) == 0) {
+            if (strcmp(json_get_text(json_array_get(contenders, i), "Session"), session) == 0) {
                 (void)json_object_set_new(holders, session, json_true());
             }
         }
@@ -328,7 +321,7 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
     if (entry == NULL && err->text[0] != 0) {
         return -1;
     }
-    if (entry != NULL && strcmp(lock_text(entry, "Flags"), LOCK_SEMAPHORE_FLAGS) != 0) {
+    if (entry != NULL && strcmp(json_get_text(entry, "Flags"), LOCK_SEMAPHORE_FLAGS) != 0) {
         json_decref(entry);
         return errmsg_set(err, -1, "Existing key does not match semaphore use");
     }
@@ -423,7 +416,7 @@ static bool semaphore_is_ours(const struct lock *lock, const json_t *entry)
     struct buffer text = {0};
     struct errmsg ignored;
 
-    (void)json_base64_decode(&text, slice_from_text(lock_text(entry, "Value")), &ignored);
+    (void)json_base64_decode(&text, slice_from_text(json_get_text(entry, "Value")), &ignored);
     const bool listed =
         text.size > 0 && memmem(text.data, text.size, lock->session, strlen(lock->session)) != NULL;
 

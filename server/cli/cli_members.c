@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 #include "server/regex/regex.h"
@@ -12,9 +13,7 @@
 
 static const char *members_tag(const json_t *member, const char *name)
 {
-    const char *text = json_string_value(json_object_get(json_object_get(member, "Tags"), name));
-
-    return text == NULL ? "" : text;
+    return json_get_text(json_object_get(member, "Tags"), name);
 }
 
 /* Returns the text of the Segment column. A server belongs to all segments. */

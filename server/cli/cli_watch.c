@@ -68,11 +68,6 @@ struct watch_run {
     bool steadfast;
 };
 
-static const char *plan_text(const json_t *plan, const char *name)
-{
-    return json_slice(json_object_get(plan, name)).data;
-}
-
 static void watch_put_param(struct buffer *out, const char *name, const json_t *value)
 {
     if (json_string_length(value) > 0) {
@@ -87,11 +82,11 @@ static void watch_put_param(struct buffer *out, const char *name, const json_t *
 static void watch_put_path(struct buffer *out, const json_t *plan,
                            const struct config_watch_type *type)
 {
-    const char *service = plan_text(plan, "service"), *state = plan_text(plan, "state");
+    const char *service = json_get_text(plan, "service"), *state = json_get_text(plan, "state");
     const json_t *tags = json_object_get(plan, "tag");
 
     if (strncmp(type->name, "key", 3) == 0) {
-        const char *key = plan_text(plan, type->parameter);
+        const char *key = json_get_text(plan, type->parameter);
 
         cli_put_key(out, key + (key[0] == '/'));
     } else if (strcmp(type->name, "service") == 0 || strcmp(type->name, "checks") == 0) {
@@ -196,11 +191,11 @@ static void watch_keep_new_events(json_t *events, char seen[UUID_TEXT_BYTES + 1]
 {
     size_t old = json_array_size(events);
 
-    while (old > 0 && strcmp(plan_text(json_array_get(events, old - 1), "ID"), seen) != 0) {
+    while (old > 0 && strcmp(json_get_text(json_array_get(events, old - 1), "ID"), seen) != 0) {
         old--;
     }
     (void)snprintf(seen, UUID_TEXT_BYTES + 1, "%s",
-                   plan_text(json_array_get(events, json_array_size(events) - 1), "ID"));
+                   json_get_text(json_array_get(events, json_array_size(events) - 1), "ID"));
     while (old-- > 0) {
         (void)json_array_remove(events, 0);
     }
@@ -278,8 +273,8 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
 {
     json_t *header = json_pack("{s:[s], s:[o]}", "Content-Type", "application/json",
                                "X-Consul-Index", json_sprintf("%" PRIu64, index));
-    const char *method = plan_text(http, "method");
-    struct probe_spec spec = {.http = slice_from_text(plan_text(http, "path")),
+    const char *method = json_get_text(http, "method");
+    struct probe_spec spec = {.http = slice_from_text(json_get_text(http, "path")),
                               .method = slice_from_text(method[0] != 0 ? method : "POST"),
                               .body = buffer_slice(result),
                               .header = header,
@@ -293,7 +288,7 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
 
     /* Add the handler's configured headers. The call fails harmlessly if there are none. */
     (void)json_object_update(header, json_object_get(http, "header"));
-    if (duration_parse(slice_from_text(plan_text(http, "timeout")), &ns, NULL)) {
+    if (duration_parse(slice_from_text(json_get_text(http, "timeout")), &ns, NULL)) {
         spec.timeout_ms = (uint64_t)ns / 1000000;
     }
     if (slice_starts_with(spec.http, SLICE_LITERAL("https"))) {
@@ -412,9 +407,9 @@ static int watch_for_agent(const struct cli_call *outer)
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);
     (void)setvbuf(stderr, NULL, _IOLBF, 0);
     call.own_agent = true;
-    (void)json_array_append_new(words, json_sprintf("-token=%s", plan_text(plan, "token")));
+    (void)json_array_append_new(words, json_sprintf("-token=%s", json_get_text(plan, "token")));
     (void)json_array_append_new(words,
-                                json_sprintf("-datacenter=%s", plan_text(plan, "datacenter")));
+                                json_sprintf("-datacenter=%s", json_get_text(plan, "datacenter")));
     (void)json_array_append_new(
         words, json_sprintf("-stale=%d", json_is_true(json_object_get(plan, "stale"))));
     (void)json_array_append_new(words, json_string("--"));

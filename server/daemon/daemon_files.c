@@ -14,6 +14,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "kv/util/hash.h"
 #include "server/base/file.h"
 #include "server/base/wall.h"
 #include "server/daemon/daemon_internal.h"
@@ -46,7 +47,6 @@ struct daemon_files {
 /* Returns a hash of the file's name and of the attributes that change with its content. */
 static uint64_t file_fingerprint(int directory, const char *path, struct stat *status)
 {
-    uint64_t hash = UINT64_C(0xcbf29ce484222325); /* FNV-1a */
     char text[PATH_MAX + 96];
 
     if (fstatat(directory, path, status, 0) != 0) {
@@ -58,10 +58,7 @@ static uint64_t file_fingerprint(int directory, const char *path, struct stat *s
     (void)snprintf(text, sizeof(text), "%s %ju %jd %jd.%ld", path, (uintmax_t)status->st_ino,
                    (intmax_t)status->st_size, (intmax_t)status->st_ctim.tv_sec,
                    status->st_ctim.tv_nsec);
-    for (const char *at = text; *at != '\0'; at++) {
-        hash = (hash ^ (unsigned char)*at) * UINT64_C(0x100000001b3);
-    }
-    return hash;
+    return hash_slice(HASH_INITIAL, slice_from_text(text));
 }
 
 /* In a directory, only configuration files and certificates count. A log file or an editor's swap

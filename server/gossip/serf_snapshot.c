@@ -4,15 +4,6 @@
 
 #include "kv/util/decimal.h"
 
-static bool take_prefix(struct slice *line, struct slice prefix)
-{
-    if (!slice_starts_with(*line, prefix)) {
-        return false;
-    }
-    *line = slice_from(line->data + prefix.size, line->size - prefix.size);
-    return true;
-}
-
 /* Parses "NAME IP:PORT". The address follows the last space. */
 static struct serf_record parse_alive(struct slice text)
 {
@@ -32,14 +23,14 @@ static struct serf_record parse_line(struct slice line)
     if (slice_equal(line, SLICE_LITERAL("leave"))) {
         return (struct serf_record){.kind = SERF_RECORD_LEAVE};
     }
-    if (take_prefix(&line, SLICE_LITERAL("alive: "))) {
+    if (slice_take_prefix(&line, SLICE_LITERAL("alive: "))) {
         return parse_alive(line);
     }
-    if (take_prefix(&line, SLICE_LITERAL("not-alive: "))) {
+    if (slice_take_prefix(&line, SLICE_LITERAL("not-alive: "))) {
         return (struct serf_record){.kind = SERF_RECORD_NOT_ALIVE, .name = line};
     }
     /* The limit leaves the clock enough range to keep counting. */
-    if (take_prefix(&line, SLICE_LITERAL("event-clock: ")) &&
+    if (slice_take_prefix(&line, SLICE_LITERAL("event-clock: ")) &&
         decimal_parse(line, INT64_MAX / 2, &time)) {
         return (struct serf_record){.kind = SERF_RECORD_EVENT_CLOCK, .time = time};
     }

@@ -63,8 +63,8 @@ static void repairs_wake(struct repairs *repairs, uint64_t due_ms)
 
         repairs->due_ms = due_ms;
         /* This fails only after repairs_close. */
-        (void)uv_timer_start(&repairs->timer, repairs_on_timer,
-                             due_ms > now_ms ? due_ms - now_ms : 0, 0);
+        (void)uv_timer_start(&repairs->timer, repairs_on_timer, duration_until_ms(due_ms, now_ms),
+                             0);
     }
 }
 

@@ -425,8 +425,8 @@ static void reconcile_schedule(struct reconcile *reconcile, uint64_t due_ms)
     if (due_ms < reconcile->rest_ms) {
         due_ms = reconcile->rest_ms;
     }
-    (void)uv_timer_start(&reconcile->timer, reconcile_on_timer,
-                         due_ms > now_ms ? due_ms - now_ms : 0, 0);
+    (void)uv_timer_start(&reconcile->timer, reconcile_on_timer, duration_until_ms(due_ms, now_ms),
+                         0);
 }
 
 static void reconcile_on_timer(uv_timer_t *timer)

@@ -149,15 +149,6 @@ static void compile_literal(struct compiler *compiler, uint32_t rune)
     }
 }
 
-static int hex_value(int c)
-{
-    if (c >= '0' && c <= '9') {
-        return c - '0';
-    }
-    c |= 'a' ^ 'A';
-    return c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
-}
-
 /* Parses the digits after \x: either exactly two, or any number in braces. Returns false if they
  * are invalid. */
 static bool compile_hex(struct compiler *compiler, uint32_t *rune)
@@ -175,10 +166,10 @@ static bool compile_hex(struct compiler *compiler, uint32_t *rune)
         if (braces && c == '}') {
             return digits > 0;
         }
-        if (hex_value(c) < 0) {
+        if (slice_hex((char)c) < 0) {
             return false;
         }
-        *rune = *rune << 4 | (uint32_t)hex_value(c);
+        *rune = *rune << 4 | (uint32_t)slice_hex((char)c);
     }
     return !braces;
 }

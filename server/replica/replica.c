@@ -445,8 +445,8 @@ static void replica_schedule(struct replica *replica)
     if (replica_session_next_ms(replica) < due_ms) {
         due_ms = replica_session_next_ms(replica);
     }
-    (void)uv_timer_start(replica->loop.timer, replica_on_timer,
-                         due_ms > now_ms ? due_ms - now_ms : 0, 0);
+    (void)uv_timer_start(replica->loop.timer, replica_on_timer, duration_until_ms(due_ms, now_ms),
+                         0);
 }
 
 /* Handles all pending work as a batch. Runs once per event loop iteration, after the I/O

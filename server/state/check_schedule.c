@@ -30,16 +30,6 @@ struct slice check_schedule_format(int64_t interval_ns, int64_t timeout_ns,
     return slice_from_text(out);
 }
 
-/* Removes `prefix` from the start of `*rest`. Returns false if it is not there. */
-static bool schedule_skip(struct slice *rest, struct slice prefix)
-{
-    if (!slice_starts_with(*rest, prefix)) {
-        return false;
-    }
-    *rest = slice_from(rest->data + prefix.size, rest->size - prefix.size);
-    return true;
-}
-
 /* Removes the characters of a duration from the start of `*rest`, and returns them. */
 static struct slice schedule_take_duration(struct slice *rest)
 {
@@ -49,7 +39,8 @@ static struct slice schedule_take_duration(struct slice *rest)
     while (rest->size > 0) {
         const bool plain = memchr(allowed, rest->data[0], sizeof(allowed) - 1) != NULL;
 
-        if (!schedule_skip(rest, plain ? slice_from(rest->data, 1) : SLICE_LITERAL("\xc2\xb5"))) {
+        if (!slice_take_prefix(rest,
+                               plain ? slice_from(rest->data, 1) : SLICE_LITERAL("\xc2\xb5"))) {
             break;
         }
     }
@@ -61,11 +52,11 @@ bool check_schedule_parse(struct slice definition, struct check_schedule *out)
     struct check_schedule schedule;
 
     if (definition.size >= CHECK_SCHEDULE_BYTES ||
-        !schedule_skip(&definition, SLICE_LITERAL(SCHEDULE_HEAD))) {
+        !slice_take_prefix(&definition, SLICE_LITERAL(SCHEDULE_HEAD))) {
         return false;
     }
     schedule.interval = schedule_take_duration(&definition);
-    if (!schedule_skip(&definition, SLICE_LITERAL(SCHEDULE_MIDDLE))) {
+    if (!slice_take_prefix(&definition, SLICE_LITERAL(SCHEDULE_MIDDLE))) {
         return false;
     }
     schedule.timeout = schedule_take_duration(&definition);

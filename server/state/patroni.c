@@ -9,16 +9,6 @@ static struct slice text_after(struct slice text, size_t size)
     return slice_from(text.data + size, text.size - size);
 }
 
-/* Removes `end` from the end of `*text`. Returns false if the text does not end with it. */
-static bool text_strip(struct slice *text, struct slice end)
-{
-    if (text->size < end.size || !slice_equal(text_after(*text, text->size - end.size), end)) {
-        return false;
-    }
-    text->size -= end.size;
-    return true;
-}
-
 static bool is_digit(char c)
 {
     return c >= '0' && c <= '9';
@@ -29,7 +19,7 @@ static bool is_digit(char c)
 bool patroni_leader_key(struct slice key, struct slice *prefix)
 {
     *prefix = key;
-    return text_strip(prefix, PATRONI_LEADER);
+    return slice_take_suffix(prefix, PATRONI_LEADER);
 }
 
 bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slice *member)
@@ -49,7 +39,8 @@ bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slic
 
 static bool ends_with_segments(struct slice path, struct slice segments)
 {
-    return text_strip(&path, segments) && (path.size == 0 || path.data[path.size - 1] == '/');
+    return slice_take_suffix(&path, segments) &&
+           (path.size == 0 || path.data[path.size - 1] == '/');
 }
 
 bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
@@ -58,15 +49,16 @@ bool patroni_session_matches(struct slice session_name, struct slice prefix, str
     struct slice before_group = prefix;
 
     *scope = session_name;
-    if (member.size == 0 || !text_strip(scope, member) || !text_strip(scope, SLICE_LITERAL("-")) ||
-        scope->size == 0) {
+    if (member.size == 0 || !slice_take_suffix(scope, member) ||
+        !slice_take_suffix(scope, SLICE_LITERAL("-")) || scope->size == 0) {
         return false;
     }
     while (before_group.size > 0 && is_digit(before_group.data[before_group.size - 1])) {
         before_group.size--;
     }
     return ends_with_segments(prefix, *scope) ||
-           (before_group.size < prefix.size && text_strip(&before_group, SLICE_LITERAL("/")) &&
+           (before_group.size < prefix.size &&
+            slice_take_suffix(&before_group, SLICE_LITERAL("/")) &&
             ends_with_segments(before_group, *scope));
 }
 
@@ -148,10 +140,11 @@ bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port)
          unit <= UINT16_MAX && rest.size > 0 && is_digit(rest.data[rest.size - 1]); unit *= 10) {
         number += unit * (uint64_t)(rest.data[--rest.size] - '0');
     }
-    if (number != port || !text_strip(&rest, SLICE_LITERAL(":"))) {
+    if (number != port || !slice_take_suffix(&rest, SLICE_LITERAL(":"))) {
         return false;
     }
-    if (slice_starts_with(rest, SLICE_LITERAL("[")) && text_strip(&rest, SLICE_LITERAL("]"))) {
+    if (slice_starts_with(rest, SLICE_LITERAL("[")) &&
+        slice_take_suffix(&rest, SLICE_LITERAL("]"))) {
         rest = text_after(rest, 1);
     }
     return slice_equal_nocase(rest, host);

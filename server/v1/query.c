@@ -213,18 +213,6 @@ static void query_all(struct http_request *request)
     }
 }
 
-/* Removes `suffix` from request->rest if it ends with it. */
-static bool take_suffix(struct http_request *request, struct slice suffix)
-{
-    struct slice *rest = &request->rest;
-    const bool there =
-        rest->size >= suffix.size &&
-        slice_equal(slice_from(rest->data + rest->size - suffix.size, suffix.size), suffix);
-
-    rest->size -= there ? suffix.size : 0;
-    return there;
-}
-
 /* Parses the ID in the path into request->id. Responds and returns false if it is invalid. */
 static bool parse_id(struct http_request *request, unsigned flags)
 {
@@ -243,8 +231,8 @@ static bool parse_id(struct http_request *request, unsigned flags)
 
 static void query_one(struct http_request *request)
 {
-    const bool execute = take_suffix(request, SLICE_LITERAL("/execute"));
-    const bool explain = !execute && take_suffix(request, SLICE_LITERAL("/explain"));
+    const bool execute = slice_take_suffix(&request->rest, SLICE_LITERAL("/execute"));
+    const bool explain = !execute && slice_take_suffix(&request->rest, SLICE_LITERAL("/explain"));
     const bool get = request->method == HTTP_METHOD_GET;
     const unsigned flags = get ? QUERY_READ_FLAGS : 0;
 

@@ -27,11 +27,6 @@ struct record {
     struct errmsg err;
 };
 
-static struct slice text_of(const json_t *object, const char *name)
-{
-    return json_slice(json_object_get(object, name));
-}
-
 /* Reads CreateIndex and ModifyIndex from the record's member `path`, or from the record itself if
  * `path` is empty. A missing ModifyIndex defaults to the snapshot's LastIndex, and a missing or
  * later CreateIndex becomes the ModifyIndex. Also tracks the highest index of the whole import. */
@@ -85,23 +80,24 @@ static bool take_session(struct record *record)
 {
     const json_t *in = record->json, *checks = json_object_get(in, "ServiceChecks");
     struct session session = {
-        .name = text_of(in, "Name"),
-        .node = text_of(in, "Node"),
-        .ttl = text_of(in, "TTL"),
+        .name = json_get_slice(in, "Name"),
+        .node = json_get_slice(in, "Node"),
+        .ttl = json_get_slice(in, "TTL"),
         .lock_delay_ns = pack_number(record->packed, "LockDelay"),
-        .behavior = slice_equal(text_of(in, "Behavior"), SLICE_LITERAL("delete")) ? SESSION_DELETE
-                                                                                  : SESSION_RELEASE,
+        .behavior = slice_equal(json_get_slice(in, "Behavior"), SLICE_LITERAL("delete"))
+                        ? SESSION_DELETE
+                        : SESSION_RELEASE,
         .node_checks = catalog_json_pack_list(&record->lists[0], json_object_get(in, "NodeChecks")),
         .checks = catalog_json_pack_list(&record->lists[1], json_object_get(in, "Checks"))};
     int64_t ns = 0;
 
-    if (!uuid_parse(text_of(in, "ID"), &session.id) ||
+    if (!uuid_parse(json_get_slice(in, "ID"), &session.id) ||
         (session.ttl.size > 0 && !duration_parse(session.ttl, &ns, &record->err)) || ns < 0) {
         return false;
     }
     for (size_t i = 0; i < json_array_size(checks); i++) {
-        strings_pack_add(&record->lists[2], text_of(json_array_get(checks, i), "ID"));
-        strings_pack_add(&record->lists[2], text_of(json_array_get(checks, i), "Namespace"));
+        strings_pack_add(&record->lists[2], json_get_slice(json_array_get(checks, i), "ID"));
+        strings_pack_add(&record->lists[2], json_get_slice(json_array_get(checks, i), "Namespace"));
     }
     session.service_checks = checks == NULL
                                  ? STRINGS_NULL
@@ -141,7 +137,7 @@ static bool take_check(struct record *record, const json_t *json, struct slice n
     if (!read || !catalog_check_decode(reader_string(&it), &check)) {
         return false;
     }
-    check.type = text_of(json, "Type");
+    check.type = json_get_slice(json, "Type");
     read_indexes(record, "Check", &check.create_index, &check.modify_index);
     catalog_check_encode(&record->bytes, &check);
     return put(record, STORE_CHECK, node, check.id);
@@ -180,9 +176,9 @@ static bool take_registration(struct record *record)
     const json_t *in = record->json, *service = json_object_get(in, "Service"),
                  *check = json_object_get(in, "Check");
     struct catalog_node node = {
-        .id = text_of(in, "ID"),
+        .id = json_get_slice(in, "ID"),
         .name = pack_text(record->packed, "Node"),
-        .address = text_of(in, "Address"),
+        .address = json_get_slice(in, "Address"),
         .datacenter = slice_from_text(record->import->datacenter),
         .tagged_addresses =
             catalog_json_pack_map(&record->lists[0], json_object_get(in, "TaggedAddresses")),
@@ -190,7 +186,7 @@ static bool take_registration(struct record *record)
 
     /* Skip nodes of peered clusters, because such a node could have the same name as a local
      * node. */
-    if (text_of(in, "PeerName").size > 0) {
+    if (json_get_slice(in, "PeerName").size > 0) {
         record->import->dropped[CONSUL_REGISTER]++;
         return true;
     }
@@ -221,7 +217,7 @@ static bool take_coordinates(struct record *record)
     for (size_t i = 0; ok && i < json_array_size(record->json); i++) {
         const json_t *in = json_array_get(record->json, i), *coord = json_object_get(in, "Coord");
         struct coordinate coordinate = {
-            .node = text_of(in, "Node"),
+            .node = json_get_slice(in, "Node"),
             .error = json_number_value(json_object_get(coord, "Error")),
             .adjustment = json_number_value(json_object_get(coord, "Adjustment")),
             .height = json_number_value(json_object_get(coord, "Height"))};
@@ -230,7 +226,7 @@ static bool take_coordinates(struct record *record)
             coordinate.vec[axis] =
                 json_number_value(json_array_get(json_object_get(coord, "Vec"), axis));
         }
-        if (text_of(in, "Segment").size == 0) {
+        if (json_get_slice(in, "Segment").size == 0) {
             coordinate_encode(&record->bytes, &coordinate);
             ok = put(record, STORE_COORDINATE, coordinate.node, SLICE_EMPTY);
         }
@@ -306,10 +302,10 @@ static bool take_acl(struct record *record, enum acl_kind kind)
     const json_t *in = record->json;
     const bool token = kind == ACL_TOKEN;
     struct acl_form form = {.record = {.kind = kind,
-                                       .id = text_of(in, token ? "AccessorID" : "ID"),
-                                       .name = text_of(in, token ? "SecretID" : "Name"),
-                                       .description = text_of(in, "Description"),
-                                       .rules = text_of(in, "Rules"),
+                                       .id = json_get_slice(in, token ? "AccessorID" : "ID"),
+                                       .name = json_get_slice(in, token ? "SecretID" : "Name"),
+                                       .description = json_get_slice(in, "Description"),
+                                       .rules = json_get_slice(in, "Rules"),
                                        .local = json_is_true(json_object_get(in, "Local"))},
                             .datacenters = json_object_get(in, "Datacenters"),
                             .policies = json_object_get(in, "Policies"),
@@ -317,7 +313,7 @@ static bool take_acl(struct record *record, enum acl_kind kind)
                             .services = json_object_get(in, "ServiceIdentities"),
                             .nodes = json_object_get(in, "NodeIdentities"),
                             .templates = json_object_get(in, "TemplatedPolicies"),
-                            .expiration = text_of(in, "ExpirationTime")};
+                            .expiration = json_get_slice(in, "ExpirationTime")};
 
     form.imported = true;
     record->import->had_acls = true;
@@ -329,12 +325,13 @@ static bool take_acl(struct record *record, enum acl_kind kind)
     }
     for (size_t i = 0; i < json_array_size(form.templates); i++) {
         record->import->dropped[CONSUL_POLICY] +=
-            acl_template_find(text_of(json_array_get(form.templates, i), "TemplateName")) == NULL;
+            acl_template_find(json_get_slice(json_array_get(form.templates, i), "TemplateName")) ==
+            NULL;
     }
     record->import->taken[STORE_ACL]++;
     read_indexes(record, "", &form.record.create_index, &form.record.modify_index);
     /* Parsing fails harmlessly for policies and roles, because only tokens have a CreateTime. */
-    (void)wall_parse(text_of(in, "CreateTime"), &form.record.created_ms);
+    (void)wall_parse(json_get_slice(in, "CreateTime"), &form.record.created_ms);
     const bool ok =
         json_array_size(form.policies) + json_array_size(form.roles) +
                 json_array_size(form.services) + json_array_size(form.nodes) +

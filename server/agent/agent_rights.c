@@ -68,8 +68,8 @@ int agent_authorize_spellings(const struct agent *agent, const struct agent_clie
         const bool deleted = of_check ? agent->checks[i]->deleted : agent->services[i]->deleted;
 
         if (!deleted && slice_equal_nocase(other, id)) {
-            rc = (of_check ? agent_authorize_check : agent_authorize_service)(agent, client, other,
-                                                                              err);
+            rc = of_check ? agent_authorize_check(agent, client, other, err)
+                          : agent_authorize_service(agent, client, other, err);
         }
     }
     return rc;

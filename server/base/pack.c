@@ -3,6 +3,7 @@
 #include "server/base/pack.h"
 
 #include <assert.h>
+#include <endian.h>
 #include <string.h>
 
 static int pack_append(void *out, const char *data, size_t size)
@@ -204,4 +205,37 @@ void pack_put_text(struct buffer *out, const char *text)
     msgpack_packer packer = pack_into(out);
 
     pack_raw(&packer, slice_from_text(text));
+}
+
+void pack_put_bool(struct buffer *out, bool value)
+{
+    msgpack_packer packer = pack_into(out);
+
+    if (value) {
+        msgpack_pack_true(&packer);
+    } else {
+        msgpack_pack_false(&packer);
+    }
+}
+
+size_t pack_open(struct buffer *out, bool map)
+{
+    msgpack_packer packer = pack_into(out);
+
+    /* The largest count selects the longest form of the header, which has room for any count. */
+    if (map) {
+        msgpack_pack_map(&packer, UINT32_MAX);
+    } else {
+        msgpack_pack_array(&packer, UINT32_MAX);
+    }
+    return out->size;
+}
+
+void pack_close(struct buffer *out, size_t start, uint32_t count)
+{
+    const uint32_t encoded = htobe32(count);
+
+    if (!out->failed) {
+        memcpy(out->data + start - sizeof(encoded), &encoded, sizeof(encoded));
+    }
 }

@@ -70,5 +70,13 @@ uint64_t pack_number(struct slice value, const char *path);
 /* Appends the C string `text` in the raw format, for example as a map key. An empty string is not
  * written as nil. */
 void pack_put_text(struct buffer *out, const char *text);
+/* Appends a boolean. */
+void pack_put_bool(struct buffer *out, bool value);
+/* Appends the header of a map or an array whose length is not known yet. Returns the offset to pass
+ * to pack_close. */
+size_t pack_open(struct buffer *out, bool map);
+/* Stores the number of members or items in the header that pack_open appended. Does nothing if
+ * `out` has failed. */
+void pack_close(struct buffer *out, size_t start, uint32_t count);
 
 #endif

@@ -78,8 +78,10 @@ void explain_put_entry(struct buffer *out, const struct journal_entry *entry)
 bool explain_is_about(const struct journal_entry *entry, enum journal_field field,
                       struct slice name)
 {
-    return (field == JOURNAL_KEY ? slice_equal : slice_equal_nocase)(entry->text[field],
-                                                                     journal_cut(name));
+    if (field == JOURNAL_KEY) {
+        return slice_equal(entry->text[field], journal_cut(name));
+    }
+    return slice_equal_nocase(entry->text[field], journal_cut(name));
 }
 
 /* --- collecting events and clues --- */

@@ -313,7 +313,11 @@ static void join_ask(struct join *join, const struct gossip_address *to, bool pe
 {
     struct buffer request = {0};
 
-    (peeks ? gossip_peek : gossip_join)(join->pool->gossip, &request);
+    if (peeks) {
+        gossip_peek(join->pool->gossip, &request);
+    } else {
+        gossip_join(join->pool->gossip, &request);
+    }
     (void)exchange_ask(join->pool, to, buffer_slice(&request), join, peeks);
     buffer_deinit(&request);
 }

@@ -275,7 +275,11 @@ static bool relay_open(struct http_request *request, struct slice datacenter, bo
 
     if (relay != NULL) {
         (void)buffer_reserve(&bytes, conn->head_bytes + request->body.size);
-        (remote ? http_remote_put_head : relay_put_head)(request, &bytes);
+        if (remote) {
+            http_remote_put_head(request, &bytes);
+        } else {
+            relay_put_head(request, &bytes);
+        }
         buffer_append_slice(&bytes, request->body);
         relay->conn = conn;
         relay->exchange = upstream_open(upstream, &terms, &bytes, &relay_handlers, relay);

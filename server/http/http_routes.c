@@ -246,8 +246,8 @@ static bool route_check_scope(struct http_request *request)
         if ((scopes & selectors[i].scope) == 0 || (header && !request->private->has_scope_header)) {
             continue;
         }
-        const struct slice value =
-            (header ? http_header : http_param_value)(request, selectors[i].name);
+        const struct slice value = header ? http_header(request, selectors[i].name)
+                                          : http_param_value(request, selectors[i].name);
 
         if (value.size > 0 &&
             (selectors[i].scope == SCOPE_PEER || !slice_equal(value, SLICE_LITERAL("default")))) {

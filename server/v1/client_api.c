@@ -422,7 +422,8 @@ static int dump_put_parts(struct listing *listing, struct slice node, bool check
     struct catalog_scan scan;
     struct catalog_service service;
     struct catalog_check check;
-    int rc = (checks ? catalog_checks_begin : catalog_services_begin)(&scan, listing->txn, node);
+    int rc = checks ? catalog_checks_begin(&scan, listing->txn, node)
+                    : catalog_services_begin(&scan, listing->txn, node);
 
     if (rc != STORE_OK) {
         return rc;

@@ -91,8 +91,8 @@ static int page_fill(struct page *page, bool checks, struct slice after)
 {
     struct catalog_scan scan;
     struct catalog_key key;
-    int rc =
-        (checks ? catalog_checks_begin : catalog_services_begin)(&scan, page->txn, page->node.name);
+    int rc = checks ? catalog_checks_begin(&scan, page->txn, page->node.name)
+                    : catalog_services_begin(&scan, page->txn, page->node.name);
 
     if (rc != STORE_OK) {
         return rc;
@@ -105,7 +105,7 @@ static int page_fill(struct page *page, bool checks, struct slice after)
                                  : catalog_scan_seek(&scan, buffer_slice(&page->record));
     }
     while (rc == STORE_OK && !page->full) {
-        rc = (checks ? page_put_check : page_put_service)(page, &scan);
+        rc = checks ? page_put_check(page, &scan) : page_put_service(page, &scan);
     }
     catalog_scan_end(&scan);
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;

@@ -209,14 +209,20 @@ void listing_put_service(struct listing *listing, const struct catalog_service *
 {
     const struct catalog_service shown = listing_service_shown(listing->request, service);
 
-    (http_is_call(listing->request) ? catalog_json_service_exact
-                                    : catalog_json_service)(listing->out, &shown);
+    if (http_is_call(listing->request)) {
+        catalog_json_service_exact(listing->out, &shown);
+    } else {
+        catalog_json_service(listing->out, &shown);
+    }
 }
 
 void listing_put_check(struct listing *listing, const struct catalog_check *check)
 {
-    (http_is_call(listing->request) ? catalog_json_check_stored : catalog_json_check)(listing->out,
-                                                                                      check);
+    if (http_is_call(listing->request)) {
+        catalog_json_check_stored(listing->out, check);
+    } else {
+        catalog_json_check(listing->out, check);
+    }
 }
 
 /* --- Chunks --- */

@@ -453,8 +453,11 @@ static void state_on_answer(struct http_request *request, struct slice answer)
     for (size_t i = 0; i < health.count; i++) {
         json_member_named(&out, slice_from_text(health.servers[i].id));
         buffer_append_char(&out, '{');
-        (http_is_call(request) ? state_put_server_nested : state_put_server)(&out,
-                                                                             &health.servers[i]);
+        if (http_is_call(request)) {
+            state_put_server_nested(&out, &health.servers[i]);
+        } else {
+            state_put_server(&out, &health.servers[i]);
+        }
         buffer_append_char(&out, '}');
         leader = health.servers[i].leader ? health.servers[i].id : leader;
     }

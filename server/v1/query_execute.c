@@ -120,12 +120,20 @@ static int put_instance(struct buffer *out, const struct http_request *request,
     json_member(out, "Node");
     catalog_json_node(out, &node, run->site->datacenter);
     json_member(out, "Service");
-    (call ? catalog_json_service_exact : catalog_json_service)(out, &service);
+    if (call) {
+        catalog_json_service_exact(out, &service);
+    } else {
+        catalog_json_service(out, &service);
+    }
     json_member_open(out, "Checks", '[');
     while ((check = catalog_health_next(checks)) != NULL) {
         const struct catalog_check shown = primary_check_shown(flags, check);
 
-        (call ? catalog_json_check_stored : catalog_json_check)(out, &shown);
+        if (call) {
+            catalog_json_check_stored(out, &shown);
+        } else {
+            catalog_json_check(out, &shown);
+        }
     }
     buffer_append_text(out, "]}");
     return STORE_OK;

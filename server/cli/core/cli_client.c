@@ -208,17 +208,19 @@ static int client_fail(struct errmsg *err, const char *method, const struct cli_
                        const struct buffer *target, const char *what)
 {
     struct buffer host = {0};
+    char operation[16];
 
+    /* Go writes the method with only its first letter in upper case. */
+    (void)snprintf(operation, sizeof(operation), "%s", method);
+    for (size_t i = 1; i < strlen(operation); i++) {
+        operation[i] = slice_lower(operation[i]);
+    }
     if (place->local) {
         cli_put_escaped(&host, place->text);
     } else {
         buffer_append_text(&host, place->text);
     }
-    (void)errmsg_set(err, -1, "%c%.8s \"%s://%.*s%.*s\": %.180s", method[0],
-                     strcmp(method, "GET") == 0      ? "et"
-                     : strcmp(method, "PUT") == 0    ? "ut"
-                     : strcmp(method, "DELETE") == 0 ? "elete"
-                                                     : "ost",
+    (void)errmsg_set(err, -1, "%.9s \"%s://%.*s%.*s\": %.180s", operation,
                      place->tls != NULL ? "https" : "http", host.size < 120 ? (int)host.size : 120,
                      host.data == NULL ? "" : host.data,
                      (int)(target->size < 100 ? target->size : 100), target->data, what);

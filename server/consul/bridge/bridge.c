@@ -163,7 +163,11 @@ static void server_on_close(struct stream *stream)
 {
     struct bridge *bridge = stream->context;
 
-    (stream == &bridge->channel ? bridge_free : bridge_release)(bridge);
+    if (stream == &bridge->channel) {
+        bridge_free(bridge);
+    } else {
+        bridge_release(bridge);
+    }
 }
 
 static const struct stream_handlers server_handlers = {.on_connect = server_on_connect,

@@ -1,6 +1,5 @@
 /* Encodes the RPC call for an HTTP request. */
 
-#include <endian.h>
 #include <stdlib.h>
 
 #include "kv/util/decimal.h"
@@ -25,19 +24,12 @@ struct group {
 
 static struct group group_open(struct buffer *out, bool map)
 {
-    msgpack_packer packer = pack_into(out);
-
-    (map ? msgpack_pack_map : msgpack_pack_array)(&packer, UINT32_MAX);
-    return (struct group){.out = out, .start = out->size};
+    return (struct group){.out = out, .start = pack_open(out, map)};
 }
 
 static void group_close(const struct group *group)
 {
-    const uint32_t count = htobe32(group->count);
-
-    if (!group->out->failed) {
-        memcpy(group->out->data + group->start - sizeof(count), &count, sizeof(count));
-    }
+    pack_close(group->out, group->start, group->count);
 }
 
 static void put_bytes(struct buffer *out, struct slice bytes)
@@ -70,10 +62,8 @@ static void group_number(struct group *map, struct slice name, uint64_t value)
 
 static void group_flag(struct group *map, struct slice name, bool value)
 {
-    msgpack_packer packer = pack_into(map->out);
-
     group_add(map, name);
-    (value ? msgpack_pack_true : msgpack_pack_false)(&packer);
+    pack_put_bool(map->out, value);
 }
 
 static struct group group_nested(struct group *map, struct slice name, bool is_map)

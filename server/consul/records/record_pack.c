@@ -2,7 +2,6 @@
 
 #include "server/consul/records/record_pack.h"
 
-#include <endian.h>
 #include <math.h>
 #include <stdlib.h>
 
@@ -83,7 +82,11 @@ static bool raw_to_json(struct buffer *out, struct slice bytes, enum form form)
                      seconds <= TIME_1970_S ? 1 : (seconds - TIME_1970_S) * 1000 + ms, text)));
         return seconds != 0;
     }
-    (form == FORM_BYTES ? json_put_base64 : json_put_string)(out, bytes);
+    if (form == FORM_BYTES) {
+        json_put_base64(out, bytes);
+    } else {
+        json_put_string(out, bytes);
+    }
     return bytes.size > 0;
 }
 
@@ -352,7 +355,7 @@ static void word_from_json(struct buffer *out, struct reader *it)
     if (word[0] == 'n') {
         msgpack_pack_nil(&packer);
     } else if (word[0] == 't' || word[0] == 'f') {
-        (word[0] == 't' ? msgpack_pack_true : msgpack_pack_false)(&packer);
+        pack_put_bool(out, word[0] == 't');
     } else if (strpbrk(word, ".eE") != NULL) {
         msgpack_pack_double(&packer, strtod(word, NULL));
     } else if (word[0] == '-') {
@@ -365,7 +368,6 @@ static void word_from_json(struct buffer *out, struct reader *it)
 static void value_from_json(struct buffer *out, struct reader *it, enum form form, unsigned depth)
 {
     const bool map = take(it, '{');
-    msgpack_packer packer = pack_into(out);
     uint32_t count = 0;
 
     if (!map && take(it, '"')) {
@@ -376,10 +378,7 @@ static void value_from_json(struct buffer *out, struct reader *it, enum form for
         word_from_json(out, it);
         return;
     }
-    /* The element count is not known yet. Write the header in its longest form and fill in the
-     * count afterwards. */
-    (map ? msgpack_pack_map : msgpack_pack_array)(&packer, UINT32_MAX);
-    const size_t start = out->size;
+    const size_t start = pack_open(out, map);
 
     it->failed |= depth > RECORD_DEPTH_MAX;
     for (; !it->failed && !take(it, map ? '}' : ']'); count++) {
@@ -398,10 +397,7 @@ static void value_from_json(struct buffer *out, struct reader *it, enum form for
         }
         value_from_json(out, it, inner, depth + 1);
     }
-    if (!out->failed) {
-        count = htobe32(count);
-        memcpy(out->data + start - sizeof(count), &count, sizeof(count));
-    }
+    pack_close(out, start, count);
 }
 
 bool record_from_json(struct buffer *out, struct slice json)

@@ -234,7 +234,7 @@ static void put_query_meta(const struct rpc *rpc, uint64_t index, size_t more, s
     pack_put_text(out, "Index");
     msgpack_pack_uint64(&packer, index > 0 ? index : 1);
     pack_put_text(out, "KnownLeader");
-    (freshness.known_leader ? msgpack_pack_true : msgpack_pack_false)(&packer);
+    pack_put_bool(out, freshness.known_leader);
     pack_put_text(out, "LastContact");
     msgpack_pack_uint64(&packer, freshness.last_contact_ms < INT64_MAX / NS_PER_MS
                                      ? freshness.last_contact_ms * NS_PER_MS

@@ -364,7 +364,8 @@ void rpc_put_request(struct buffer *out, const struct rpc_method *method,
         body = pack_read_raw(&it);
         ok = ok && !it.failed;
     } else if (method->body != NULL) {
-        ok = ok && ((method->flags & RPC_TXN) != 0 ? put_operations : record_to_json)(&json, body);
+        ok = ok && ((method->flags & RPC_TXN) != 0 ? put_operations(&json, body)
+                                                   : record_to_json(&json, body));
         body = buffer_slice(&json);
     }
     http_put_head_end_sized(out, body.size);

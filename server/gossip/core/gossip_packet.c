@@ -213,7 +213,11 @@ void gossip_receive(struct gossip *gossip, uint64_t now_us, const struct gossip_
         gossip->counters.dropped++;
     } else {
         gossip_heard(gossip);
-        (message.data[0] == MESSAGE_COMPOUND ? hear_compound : hear)(gossip, from, message);
+        if (message.data[0] == MESSAGE_COMPOUND) {
+            hear_compound(gossip, from, message);
+        } else {
+            hear(gossip, from, message);
+        }
     }
     buffer_deinit(&plain);
     buffer_deinit(&inflated);

@@ -1,7 +1,6 @@
 /* Completes responses that contain a host name outside the domain. The records for that name are
  * copied from a recursor's response. */
 
-#include <assert.h>
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"

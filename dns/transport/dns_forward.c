@@ -4,7 +4,6 @@
  * communicates with the chosen recursor. */
 
 #include <assert.h>
-#include <errno.h>
 #include <netinet/in.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,6 +1,5 @@
 /* DNS over UDP. Datagrams are received and answered in batches, using preallocated buffers. */
 
-#include <assert.h>
 #include <errno.h>
 #include <string.h>
 

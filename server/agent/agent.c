@@ -5,10 +5,8 @@
 
 #include <assert.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "server/agent/agent_internal.h"
-#include "server/base/log.h"
 
 uint64_t agent_random(uint64_t bound)
 {

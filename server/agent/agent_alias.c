@@ -3,7 +3,6 @@
 
 #include <assert.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"

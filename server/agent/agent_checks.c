@@ -2,7 +2,6 @@
  * services that stay critical for too long. */
 
 #include <assert.h>
-#include <string.h>
 
 #include "server/agent/agent_internal.h"
 #include "server/base/duration.h"

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "server/agent/agent_internal.h"
-#include "server/base/log.h"
 
 static char *agent_copy_text(struct slice text)
 {

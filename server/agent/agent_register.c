@@ -2,8 +2,6 @@
 
 #include "server/agent/agent.h"
 
-#include <assert.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "server/agent/agent_internal.h"

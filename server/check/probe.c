@@ -3,9 +3,7 @@
 #include "server/check/probe.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/util/errmsg.h"
 #include "server/check/probe_h2.h"

@@ -2,8 +2,6 @@
 
 #include "server/check/probe_request.h"
 
-#include <string.h>
-
 #include "server/net/http_head.h"
 #include "server/net/http_writer.h"
 

@@ -1,7 +1,6 @@
 /* The `operator autopilot` commands, which show and change the autopilot configuration. */
 
 #include <errno.h>
-#include <inttypes.h>
 #include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,14 +1,12 @@
 /* The `operator log` and `operator snapshot` commands. They verify and dump the files in a data
  * directory without contacting a server. */
 
-#include <assert.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "raft/wal_inspect.h"
 #include "server/cli/cli.h"
-#include "server/cli/core/cli_client.h"
 #include "server/snapshot/inspect.h"
 
 enum {

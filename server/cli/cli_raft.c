@@ -2,7 +2,6 @@
 
 #include <jansson.h>
 #include <stdio.h>
-#include <string.h>
 
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"

@@ -5,7 +5,6 @@
 
 #include "server/base/version.h"
 #include "server/cli/cli.h"
-#include "server/cli/core/cli_client.h"
 
 int cli_version(const struct cli_call *call)
 {

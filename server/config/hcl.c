@@ -3,7 +3,6 @@
 
 #include "server/config/hcl.h"
 
-#include <assert.h>
 #include <errno.h>
 #include <stdbool.h>
 #include <stdlib.h>

@@ -4,7 +4,6 @@
 #include <errno.h>
 #include <limits.h>
 #include <malloc.h>
-#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 #include <unistd.h>

@@ -28,7 +28,6 @@
 #include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
-#include "server/base/version.h"
 
 enum {
     /* Longest time that shutdown waits for the components to stop. After that the process exits

@@ -4,11 +4,9 @@
  * idle connection or a waiting blocking query therefore holds no read buffer. */
 
 #include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/store.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
 #include "server/http/http_timeouts.h"

@@ -2,7 +2,6 @@
  * that stream the agent's log or metrics. */
 
 #include <assert.h>
-#include <stdlib.h>
 
 #include "server/forward/upstream.h"
 #include "server/http/http_internal.h"

@@ -4,13 +4,9 @@
  * that all parts of a request can be slices of one buffer. */
 
 #include <assert.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 
-#include "kv/store.h"
-#include "server/base/log.h"
 #include "server/http/http_internal.h"
 #include "server/http/http_timeouts.h"
 

@@ -11,7 +11,6 @@
  * meantime. */
 
 #include <assert.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "kv/util/hash.h"

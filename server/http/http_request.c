@@ -2,8 +2,6 @@
  * This file does no I/O. */
 
 #include <assert.h>
-#include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

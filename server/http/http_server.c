@@ -2,7 +2,6 @@
  * address, and shuts down gracefully. */
 
 #include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>

@@ -1,6 +1,5 @@
 /* Serves writes by proposing a command to Raft and responding with its result. */
 
-#include <assert.h>
 #include <string.h>
 
 #include "server/http/http_internal.h"

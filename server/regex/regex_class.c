@@ -1,7 +1,5 @@
 /* Builds the character classes of regular expressions as lists of ranges. */
 
-#include <string.h>
-
 #include "server/regex/regex_internal.h"
 
 static void class_put(struct regex_class *class, uint32_t low, uint32_t high)

@@ -9,7 +9,6 @@
 #include "server/replica/replica_apply.h"
 
 #include <assert.h>
-#include <string.h>
 
 #include "kv/watch.h"
 #include "server/base/log.h"
@@ -18,7 +17,6 @@
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
-#include "server/replica/replica_space.h"
 #include "server/replica/replica_worker.h"
 #include "server/replica/replica_write.h"
 

@@ -11,12 +11,10 @@
 #include <time.h>
 
 #include "server/base/duration.h"
-#include "server/base/log.h"
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_membership.h"
 #include "server/replica/replica_peer_status.h"
-#include "server/replica/replica_session.h"
 
 enum { AUTOPILOT_NS_PER_MS = 1000000 };
 

@@ -11,7 +11,6 @@
 #include "server/replica/replica_bootstrap.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "server/base/log.h"

@@ -18,7 +18,6 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
-#include "server/replica/replica_session.h"
 #include "server/state/cluster_id.h"
 
 /* Longest path of the cluster-id file. */

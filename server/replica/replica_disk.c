@@ -8,13 +8,11 @@
 
 #include <assert.h>
 #include <inttypes.h>
-#include <string.h>
 
 #include "server/base/log.h"
 #include "server/base/metrics.h"
 #include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
-#include "server/replica/replica_metrics.h"
 
 static_assert(REPLICA_SLOW_SYNC_MS >= 10, "what is said to be slow is slow on any disk");
 

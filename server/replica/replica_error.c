@@ -4,8 +4,6 @@
 
 #include "server/replica/replica_error.h"
 
-#include <string.h>
-
 static const struct {
     enum replica_error error;
     const char *text;

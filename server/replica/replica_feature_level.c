@@ -22,7 +22,6 @@
 #include "server/base/wall.h"
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
-#include "server/replica/replica_membership.h"
 #include "server/replica/replica_peer_status.h"
 #include "server/state/feature_level.h"
 

@@ -11,7 +11,6 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
-#include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 
 enum {

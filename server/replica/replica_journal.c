@@ -11,7 +11,6 @@
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/replica/replica_internal.h"
-#include "server/replica/replica_peer_status.h"
 
 /* --- deciding what to record --- */
 

@@ -5,7 +5,6 @@
 #include "server/replica/replica_membership.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "server/base/duration.h"
@@ -14,7 +13,6 @@
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
-#include "server/replica/replica_session.h"
 
 #define MEMBERSHIP_LOG "agent.leader"
 

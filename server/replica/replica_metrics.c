@@ -5,14 +5,10 @@
 
 #include <assert.h>
 
-#include "server/replica/replica_apply.h"
 #include "server/replica/replica_autopilot.h"
 #include "server/replica/replica_bootstrap.h"
-#include "server/replica/replica_fitness.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_primary.h"
-#include "server/replica/replica_session.h"
-#include "server/replica/replica_snapshot.h"
 #include "server/replica/replica_write.h"
 
 static void replica_metrics_wal(struct replica *replica, struct metrics *metrics)

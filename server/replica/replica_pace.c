@@ -14,7 +14,6 @@
 
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
-#include "server/replica/replica_read.h"
 
 enum {
     PACE_BATCH_US_MAX = 3000, /* longest time that a busy leader delays a write to batch it */

@@ -14,7 +14,6 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
-#include "server/replica/replica_session.h"
 
 #define PRIMARY_LOG "agent.server.primary"
 

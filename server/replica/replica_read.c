@@ -6,12 +6,10 @@
 #include "server/replica/replica_read.h"
 
 #include <assert.h>
-#include <string.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_apply.h"
-#include "server/replica/replica_fitness.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_pace.h"

@@ -25,11 +25,9 @@
 
 #include "server/base/file.h"
 #include "server/base/log.h"
-#include "server/replica/replica_apply.h"
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_internal.h"
-#include "server/replica/replica_snapshot.h"
 
 enum {
     RECOVER_PATH_BYTES_MAX = 4096,     /* longest path of peers.json */

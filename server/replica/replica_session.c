@@ -9,7 +9,6 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
-#include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_primary.h"

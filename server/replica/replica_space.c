@@ -10,12 +10,10 @@
 
 #include <assert.h>
 #include <stdio.h>
-#include <string.h>
 #include <sys/statvfs.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
-#include "server/replica/replica_apply.h"
 #include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
 

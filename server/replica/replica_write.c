@@ -4,17 +4,14 @@
 #include "server/replica/replica_write.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
-#include "server/replica/replica_apply.h"
 #include "server/replica/replica_autopilot.h"
 #include "server/replica/replica_cluster.h"
-#include "server/replica/replica_disk.h"
 #include "server/replica/replica_error.h"
 #include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_handover.h"

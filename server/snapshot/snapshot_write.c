@@ -1,9 +1,6 @@
 /* Writes a snapshot in one pass over the store's tables, within a single read transaction. */
 
-#include <errno.h>
-#include <inttypes.h>
 #include <stdlib.h>
-#include <string.h>
 #include <time.h>
 
 #include "server/base/log.h"

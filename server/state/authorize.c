@@ -6,9 +6,6 @@
 
 #include "server/state/check_schedule.h"
 
-#include <assert.h>
-#include <string.h>
-
 /* Number of a service's instances whose spelling of its name is checked. Each of them was checked
  * against those before it, so a few stand for all. */
 enum { SPELLINGS_MAX = 16 };

@@ -3,7 +3,6 @@
 #include "server/state/coordinate.h"
 
 #include <assert.h>
-#include <string.h>
 
 #include "server/state/catalog_internal.h"
 

@@ -3,24 +3,20 @@
 
 #include "server/v1/agent.h"
 
-#include <inttypes.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "server/agent/agent.h"
 #include "server/base/json_decode.h"
-#include "server/base/log.h"
 #include "server/base/version.h"
 #include "server/config/config.h"
 #include "server/forward/router.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
 #include "server/gossip/wan.h"
-#include "server/json/catalog_json.h"
 #include "server/json/record_json.h"
 #include "server/net/resolve.h"
 #include "server/reconcile/coordinate_batch.h"

@@ -3,7 +3,6 @@
 
 #include "server/v1/agent.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "server/agent/agent.h"

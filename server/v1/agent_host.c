@@ -1,6 +1,5 @@
 /* Implements /v1/agent/host and /v1/agent/version, which describe the machine and the program. */
 
-#include <ctype.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,7 +11,6 @@
 
 #include "server/base/version.h"
 #include "server/config/config.h"
-#include "server/json/catalog_json.h"
 #include "server/v1/agent.h"
 #include "server/v1/v1.h"
 

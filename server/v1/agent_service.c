@@ -3,7 +3,6 @@
 #include "server/v1/agent.h"
 #include "server/v1/listing.h"
 
-#include <assert.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,15 +1,11 @@
 /* Implements the /v1/coordinate/ endpoints for network coordinates. */
 
-#include <assert.h>
 #include <math.h>
-#include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 
 #include "kv/catalog/catalog.h"
 #include "server/base/json_decode.h"
-#include "server/config/config.h"
-#include "server/json/catalog_json.h"
 #include "server/json/record_json.h"
 #include "server/reconcile/coordinate_batch.h"
 #include "server/state/coordinate.h"

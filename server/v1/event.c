@@ -6,7 +6,6 @@
 
 #include "server/agent/agent.h"
 #include "server/base/random.h"
-#include "server/config/config.h"
 #include "server/gossip/events.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"

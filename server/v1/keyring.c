@@ -2,7 +2,6 @@
  * gossip query. On a federated server, the operation runs at the same time in the WAN pool, in the
  * own LAN pool and, by a request with ?forwarded, in the LAN pool of every other datacenter. */
 
-#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

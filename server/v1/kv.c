@@ -2,7 +2,6 @@
  * Consul. */
 
 #include <assert.h>
-#include <string.h>
 
 #include "kv/kv.h"
 #include "kv/list.h"

@@ -1,9 +1,7 @@
 /* Implements the /v1/operator/ endpoints for Raft peers, leadership transfer, autopilot and
  * usage. */
 
-#include <assert.h>
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>

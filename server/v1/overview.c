@@ -3,7 +3,6 @@
 
 #include <stdlib.h>
 
-#include "server/base/json.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 

@@ -1,13 +1,11 @@
 /* Implements the /v1/session/ endpoints, which create, renew, destroy and list sessions. */
 
-#include <string.h>
-
+#include "session/session.h"
 #include "server/base/random.h"
 #include "server/config/config.h"
 #include "server/json/session_json.h"
 #include "server/state/session_request.h"
 #include "server/v1/v1.h"
-#include "session/session.h"
 
 /* --- Creating --- */
 

@@ -10,12 +10,10 @@
  * so an earlier failure changes nothing. If the leader dies, the outcome of a command is unknown
  * and the command is proposed again. That is safe because the commands are idempotent. */
 
-#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include "kv/catalog/primary.h"
 #include "server/acl_replication/acl_fetch.h"
 #include "server/base/log.h"
 #include "server/base/random.h"

@@ -1,8 +1,6 @@
 /* Implements the endpoints with fixed responses: profiling and the other parts of Consul's API that
  * Proconsul does not support. */
 
-#include "server/config/config.h"
-#include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
 /* Handles /debug/pprof/, where Consul serves Go profiles. Proconsul has none, so only "cmdline"

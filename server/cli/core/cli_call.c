@@ -2,7 +2,6 @@
 
 #include "server/cli/core/cli_call.h"
 
-#include <assert.h>
 #include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>

@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include "kv/util/percent.h"
-#include "server/base/json.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
 
 enum { MIGRATE_DIFFERENCES_SHOWN = 10 };

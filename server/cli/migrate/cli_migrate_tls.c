@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
-#include "server/base/json.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
 #include "server/cli/migrate/tls_peek.h"
 #include "server/net/port.h"

@@ -4,7 +4,6 @@
  * always an object here, and a list has no null items. */
 
 #include "kv/catalog/catalog_fields.h"
-#include "server/base/duration.h"
 #include "server/base/random.h"
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/consul/records/record_pack.h"

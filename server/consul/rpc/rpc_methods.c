@@ -6,7 +6,6 @@
 #include "server/consul/records/record_pack.h"
 #include "server/consul/rpc/rpc.h"
 #include "server/consul/rpc/rpc_internal.h"
-#include "server/http/http.h"
 
 /* clang-format off */
 #define READ(target, name) .request = "GET /v1/" target, .member = (name)

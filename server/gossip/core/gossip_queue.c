@@ -2,7 +2,6 @@
  * every member, by default 4 x log10(members) times. Within each topic, the broadcasts with the
  * fewest transmissions are sent first. */
 
-#include <assert.h>
 #include <stdlib.h>
 
 #include "server/gossip/core/gossip_internal.h"

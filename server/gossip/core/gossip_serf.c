@@ -2,7 +2,6 @@
  * mistaken for a failure. User events are delivered to each member once. Lamport clocks determine
  * which of two messages is newer. */
 
-#include <assert.h>
 #include <stdlib.h>
 
 #include "server/base/duration.h"

@@ -2,7 +2,6 @@
  * overrides alive, and dead overrides both. Only a higher incarnation makes a member alive again,
  * and only the member itself may raise its incarnation. */
 
-#include <assert.h>
 #include <math.h>
 #include <stdlib.h>
 

@@ -120,31 +120,30 @@ static int wal_open_dir(struct wal *wal, char *message)
 }
 
 /* Loads the last two configurations in the log. */
-static int wal_open_configurations(struct wal *wal, const raft_index indexes[2], char *message)
+static int wal_open_configurations(struct wal *wal, char *message)
 {
     for (size_t i = 0; i < 2; i++) {
+        const raft_index index = wal_recovered_configuration(wal, i);
         struct raft_entry entry = {0};
-        if (indexes[i] == 0) {
+        if (index == 0) {
             continue;
         }
-        int rc = wal_read_disk(wal, indexes[i], &entry, message);
+        int rc = wal_read_disk(wal, index, &entry, message);
         if (rc != WAL_OK) {
             return rc;
         }
         if (raft_configuration_decode(entry.data, entry.size, &wal->configurations[i]) != 0) {
             return wal_error(message, WAL_ECORRUPT,
                              "%s: entry %" PRIu64 " contains an invalid Raft configuration",
-                             wal->options.dir, indexes[i]);
+                             wal->options.dir, index);
         }
-        wal->configurations[i].index = indexes[i];
+        wal->configurations[i].index = index;
     }
     return WAL_OK;
 }
 
 static int wal_open_disk(struct wal *wal, const char *dir, char *message)
 {
-    raft_index indexes[2];
-
     wal->dir_name = strdup(dir);
     wal->configurations = calloc(2, sizeof(*wal->configurations));
     if (wal->dir_name == NULL || wal->configurations == NULL) {
@@ -153,9 +152,9 @@ static int wal_open_disk(struct wal *wal, const char *dir, char *message)
     wal->options.dir = wal->dir_name;
     int rc = wal_open_dir(wal, message);
     if (rc == WAL_OK) {
-        rc = wal_recover(wal, indexes, message);
+        rc = wal_recover(wal, message);
     }
-    return rc == WAL_OK ? wal_open_configurations(wal, indexes, message) : rc;
+    return rc == WAL_OK ? wal_open_configurations(wal, message) : rc;
 }
 
 void wal_deinit(struct wal *wal)
@@ -184,6 +183,7 @@ void wal_deinit(struct wal *wal)
     (void)pthread_mutex_destroy(&shared->lock);
     free(wal->runs);
     free(wal->configurations);
+    free(wal->recovered_configurations.items);
     free(wal->read_buffer);
     free(wal->dir_name);
     wal->magic = 0;
@@ -644,6 +644,13 @@ raft_index wal_batch_end(void *context, raft_index first, raft_index last, size_
     }
     (void)pthread_mutex_unlock(&wal->shared.lock);
     return end;
+}
+
+raft_index wal_recovered_configuration(const struct wal *wal, size_t age)
+{
+    const struct wal_indexes *list = &wal->recovered_configurations;
+
+    return age < list->count ? list->items[list->count - 1 - age] : 0;
 }
 
 raft_index wal_first_index(const struct wal *wal)

@@ -223,7 +223,6 @@ int wal_inspect(const struct wal_inspect_options *options, FILE *out, char *mess
     const struct wal_files files = inspect_files();
     const struct wal_options wal_options = {
         .dir = options->dir, .on_durable = inspect_on_durable, .files = &files};
-    raft_index configurations[2];
     struct wal wal;
 
     message[0] = '\0';
@@ -243,7 +242,7 @@ int wal_inspect(const struct wal_inspect_options *options, FILE *out, char *mess
                         "as a torn tail\n",
                         out);
         }
-        rc = wal_recover(&wal, configurations, message);
+        rc = wal_recover(&wal, message);
     }
     if (rc == WAL_OK) {
         inspect_summary(&inspect, &wal);

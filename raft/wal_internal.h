@@ -333,6 +333,13 @@ struct wal_observer {
                       const struct wal_record *record, const uint8_t *bytes);
 };
 
+/* A list of log indexes in ascending order. */
+struct wal_indexes {
+    raft_index *items;
+    size_t count;
+    size_t capacity;
+};
+
 struct wal {
     uint32_t magic;
     struct wal_options options; /* `dir` points to `dir_name` */
@@ -364,6 +371,7 @@ struct wal {
     uint64_t cut_bytes;
     /* the last two Raft configurations in the log, which wal_open returns in raft_state */
     struct raft_configuration *configurations;
+    struct wal_indexes recovered_configurations; /* the configuration entries that wal_open found */
     int read_fd; /* file of segment read_id, kept open for reading uncached entries; or -1 */
     uint64_t read_id;
     uint8_t *read_buffer;
@@ -387,9 +395,8 @@ int wal_init(struct wal *wal, const struct wal_options *options);
 void wal_deinit(struct wal *wal);
 
 /* Loads the segments into `wal`, discards an incomplete last batch, and prepares the writer for
- * appending. `configuration_indexes` receives the indexes of the last two configuration entries,
- * newest first. */
-int wal_recover(struct wal *wal, raft_index *configuration_indexes, char *message);
+ * appending. */
+int wal_recover(struct wal *wal, char *message);
 
 /* Ensures that the next segment (the "spare") is preallocated, with a size of at least `bytes`. On
  * failure, sets `*error` to a negative errno. */

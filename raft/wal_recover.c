@@ -46,11 +46,6 @@ struct wal_scan {
     /* The offset at which the scan stopped, because it found no valid record of the batch that it
      * was reading. */
     uint64_t damage;
-
-    /* The indexes of all configuration entries in the log so far. */
-    raft_index *configurations;
-    size_t configuration_count;
-    size_t configuration_capacity;
 };
 
 static int wal_scan_corrupt(const struct wal_scan *scan, uint64_t offset, const char *what)
@@ -213,18 +208,18 @@ static void wal_scan_unload(struct wal_scan *scan)
 
 /* --- applying records --- */
 
-static int wal_scan_configuration(struct wal_scan *scan, raft_index index)
+static int wal_indexes_push(struct wal_indexes *list, raft_index index)
 {
-    if (scan->configuration_count == scan->configuration_capacity) {
-        size_t capacity = scan->configuration_capacity == 0 ? 16 : 2 * scan->configuration_capacity;
-        raft_index *grown = realloc(scan->configurations, capacity * sizeof(*grown));
+    if (list->count == list->capacity) {
+        size_t capacity = list->capacity == 0 ? 16 : 2 * list->capacity;
+        raft_index *grown = realloc(list->items, capacity * sizeof(*grown));
         if (grown == NULL) {
             return WAL_ENOMEM;
         }
-        scan->configurations = grown;
-        scan->configuration_capacity = capacity;
+        list->items = grown;
+        list->capacity = capacity;
     }
-    scan->configurations[scan->configuration_count++] = index;
+    list->items[list->count++] = index;
     return WAL_OK;
 }
 
@@ -253,7 +248,7 @@ static int wal_scan_entry(struct wal_scan *scan, const struct wal_record *record
     }
     if (wal_runs_reserve(wal, 1) != WAL_OK ||
         (record->entry_type == RAFT_ENTRY_CONFIGURATION &&
-         wal_scan_configuration(scan, record->index) != WAL_OK)) {
+         wal_indexes_push(&wal->recovered_configurations, record->index) != WAL_OK)) {
         return wal_error(scan->message, WAL_ENOMEM, "out of memory for the log's index");
     }
     assert(segment->first + segment->count == record->index);
@@ -286,9 +281,9 @@ static int wal_scan_truncate(struct wal_scan *scan, const struct wal_record *rec
         wal->first = from;
         wal->prev_term = record->term;
     }
-    while (scan->configuration_count > 0 &&
-           scan->configurations[scan->configuration_count - 1] >= from) {
-        scan->configuration_count--;
+    struct wal_indexes *configurations = &wal->recovered_configurations;
+    while (configurations->count > 0 && configurations->items[configurations->count - 1] >= from) {
+        configurations->count--;
     }
     wal->writer.next = from;
     wal->writer.last_term = record->term;
@@ -308,7 +303,7 @@ static int wal_scan_reset(struct wal_scan *scan, const struct wal_record *record
     wal->run_count = 0;
     wal->first = record->index + 1;
     wal->prev_term = record->term;
-    scan->configuration_count = 0;
+    wal->recovered_configurations.count = 0;
     wal->writer.next = record->index + 1;
     wal->writer.last_term = record->term;
     return WAL_OK;
@@ -624,8 +619,7 @@ static int wal_scan_segment(struct wal_scan *scan, struct wal_scan *before, uint
     return rc;
 }
 
-static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t count,
-                                raft_index *configuration_indexes, char *message)
+static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t count, char *message)
 {
     struct wal_scan scans[2];
     int rc = WAL_OK;
@@ -637,10 +631,6 @@ static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t cou
         struct wal_scan *scan = &scans[i % 2];
         struct wal_scan *before = &scans[(i + 1) % 2];
         wal_scan_unload(scan);
-        scan->configurations = before->configurations;
-        scan->configuration_count = before->configuration_count;
-        scan->configuration_capacity = before->configuration_capacity;
-        before->configurations = NULL;
         if (i > 0 && ids[i] != ids[i - 1] + 1) {
             rc = wal_error(message, WAL_ECORRUPT,
                            "%s/%s: offset %" PRIu64 ": the next segment %016" PRIx64
@@ -650,14 +640,8 @@ static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t cou
         } else {
             rc = wal_scan_segment(scan, before, ids[i], i, count);
         }
-        if (rc == WAL_OK && i + 1 == count) {
-            size_t found = scan->configuration_count;
-            configuration_indexes[0] = found > 0 ? scan->configurations[found - 1] : 0;
-            configuration_indexes[1] = found > 1 ? scan->configurations[found - 2] : 0;
-        }
     }
     for (size_t i = 0; i < 2; i++) {
-        free(scans[i].configurations);
         wal_scan_unload(&scans[i]);
     }
     return rc;
@@ -676,13 +660,11 @@ static int wal_recover_names(struct wal *wal, char *message)
                                   wal->options.dir, strerror(-error));
 }
 
-int wal_recover(struct wal *wal, raft_index *configuration_indexes, char *message)
+int wal_recover(struct wal *wal, char *message)
 {
     struct wal_ids ids = {0};
     int error = 0;
 
-    configuration_indexes[0] = 0;
-    configuration_indexes[1] = 0;
     int rc = wal_ids_list(wal, &ids, message);
     if (rc != WAL_OK) {
         return rc;
@@ -694,7 +676,7 @@ int wal_recover(struct wal *wal, raft_index *configuration_indexes, char *messag
     } else {
         rc = wal_recover_names(wal, message);
         if (rc == WAL_OK) {
-            rc = wal_recover_segments(wal, ids.items, ids.count, configuration_indexes, message);
+            rc = wal_recover_segments(wal, ids.items, ids.count, message);
         }
     }
     free(ids.items);

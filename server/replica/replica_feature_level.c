@@ -145,6 +145,26 @@ static void removed_record(struct replica *replica, const struct raft_configurat
     }
 }
 
+/* Records the servers of all earlier configurations that are still in the log. */
+static void removed_record_from_log(struct replica *replica)
+{
+    raft_index index;
+
+    for (size_t age = 1; (index = wal_recovered_configuration(replica->wal, age)) != 0; age++) {
+        struct raft_configuration earlier;
+        struct raft_entry entry;
+
+        if (wal_entry(replica->wal, index, &entry) != WAL_OK ||
+            raft_configuration_decode(entry.data, entry.size, &earlier) != 0) {
+            log_write(LOG_WARN, LEVEL_LOG, "cannot read an earlier Raft configuration: index=%llu",
+                      (unsigned long long)index);
+            continue;
+        }
+        earlier.index = index;
+        removed_record(replica, &earlier, replica->recovery.done);
+    }
+}
+
 void replica_feature_level_servers_changed(struct replica *replica)
 {
     if (level_is_final(replica)) {
@@ -319,9 +339,7 @@ void replica_feature_level_open(struct replica *replica, const struct raft_state
     removed_load(replica);
     /* Version 0.4.0 kept no list, and the log does not say when or why it removed a server. Such a
      * server therefore counts from now on. An operator's peers.json is the only known reason. */
-    if (state->configuration_before != NULL) {
-        removed_record(replica, state->configuration_before, replica->recovery.done);
-    }
+    removed_record_from_log(replica);
     removed_record(replica, &replica->snapshots.newest.configuration, replica->recovery.done);
 }
 

@@ -8,9 +8,6 @@
 enum {
     TIES_WAIT_MS = 5 * 60 * 1000, /* The ?wait= time of the blocking query for this node's ties. */
     TIES_NEXT_MS = 20,            /* Delay before the next query after a successful response. */
-    /* Delay before the next query after a 404, which means that the server's version does not
-     * support ties. */
-    TIES_UNKNOWN_MS = 60 * 1000,
 };
 
 static struct slice ties_prepare(void *context, struct buffer *target)
@@ -28,10 +25,6 @@ static void ties_on_response(void *context, const struct upstream_answer *answer
 
     if (answer->status == 200 && !agent_set_ties(ties->agent, answer->body)) {
         blocking_query_restart(&ties->query, BLOCKING_QUERY_RETRY_MS);
-    } else if (answer->status == 404) {
-        /* Setting an empty list of ties cannot fail. */
-        (void)agent_set_ties(ties->agent, SLICE_EMPTY);
-        blocking_query_restart(&ties->query, TIES_UNKNOWN_MS);
     }
 }
 

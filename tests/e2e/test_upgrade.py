@@ -161,6 +161,22 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former, r
         wait_raised(cluster.servers)
 
 
+def test_all_servers_that_the_last_release_has_removed_count(former):
+    """Regression test: only the latest removal was found in the log, so the first server was locked out."""
+    with Cluster(5, AUTOPILOT, binary=former) as cluster:
+        cluster.wait_members()
+        *others, first, second = cluster.servers
+        for server in (first, second):
+            server.kill()
+            wait_for("the removal", lambda: server.name not in voters(others[0]), 90)
+        for server in others:
+            restart(server, BINARY)
+        assert others[0].cli("force-leave", second.name).returncode == 0
+        wait_held(cluster, "server server-4 was removed recently")
+        restart(first, former)
+        wait_for("its vote", lambda: first.name in voters(others[0]), 90)
+
+
 @pytest.mark.parametrize("command", ["force-leave", "remove-peer", "remove-peer after autopilot"])
 def test_an_old_server_that_an_operator_has_removed_does_not_count(former, command):
     with Cluster(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=former) as cluster:

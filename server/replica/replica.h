@@ -19,6 +19,7 @@
 #include "server/state/autopilot.h"
 #include "server/state/command.h"
 
+struct member;
 struct membership;
 struct metrics;
 struct port;
@@ -112,6 +113,9 @@ void replica_free(struct replica *replica);
 /* Notifies the replica that a member joined, failed, recovered or left. The replica dials any new
  * servers and checks whether it can bootstrap a new cluster. */
 void replica_members_changed(struct replica *replica);
+/* Notifies the replica of a change of `member`, which is borrowed. The leader thus removes a server
+ * that has left even if gossip forgets that server at once. */
+void replica_member_changed(struct replica *replica, const struct member *member);
 
 /* --- failure reports --- */
 

@@ -171,6 +171,40 @@ static bool membership_take_out(struct replica *replica, const struct raft_serve
     return rc != RAFT_EINVAL;
 }
 
+static bool membership_is_pruned(const struct replica *replica, raft_id id)
+{
+    for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
+        if (replica->admission.pruned[i] == id) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void replica_member_changed(struct replica *replica, const struct member *member)
+{
+    struct replica_admission *admission = &replica->admission;
+    const raft_id id = peers_id(&member->id);
+    size_t count = 0;
+
+    if (replica->stopping || replica->membership == NULL || member->server_port == 0) {
+        return;
+    }
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    const bool pruned = member->status == MEMBER_LEFT && replica_member(replica, id) == NULL;
+    raft_id ids[RAFT_SERVERS_MAX] = {0};
+
+    /* Rebuilding the list also drops the servers that have been removed since. */
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id server = configuration->servers[i].id;
+
+        if (server == id ? pruned : membership_is_pruned(replica, server)) {
+            ids[count++] = server;
+        }
+    }
+    memcpy(admission->pruned, ids, sizeof(ids));
+}
+
 /* Removes one server that has left the cluster. The leader does not remove itself here;
  * replica_leave does that. */
 static bool membership_remove_left(struct replica *replica)
@@ -180,8 +214,10 @@ static bool membership_remove_left(struct replica *replica)
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *server = &configuration->servers[i];
         const struct member *member = replica_member(replica, server->id);
+        const bool left = member != NULL ? member->status == MEMBER_LEFT
+                                         : membership_is_pruned(replica, server->id);
 
-        if (member != NULL && !member->self && member->status == MEMBER_LEFT &&
+        if (left && server->id != replica->id &&
             membership_take_out(replica, server, "removing a server that left")) {
             return true;
         }

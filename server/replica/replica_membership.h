@@ -19,6 +19,9 @@ struct replica_admission {
         raft_id id;
         uint64_t until_ms;
     } removed[RAFT_SERVERS_MAX];
+    /* Servers that left and that gossip has already forgotten, as after `force-leave -prune`. All
+     * servers keep this list, because the leader may change. Unused elements are 0. */
+    raft_id pruned[RAFT_SERVERS_MAX];
     bool too_many_logged; /* the warning about too many servers was logged */
     /* when the refusal to add a server of another cluster was last logged */
     uint64_t foreign_logged_ms;

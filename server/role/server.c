@@ -16,6 +16,7 @@ static void server_on_member(void *context, const struct member *member)
     struct server *server = context;
 
     reconcile_soon(&server->reconcile);
+    replica_member_changed(server->replica, member);
     replica_members_changed(server->replica);
     if (server->wan != NULL) {
         wan_lan_changed(server->wan);

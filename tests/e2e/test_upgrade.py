@@ -177,7 +177,7 @@ def test_all_servers_that_the_last_release_has_removed_count(former):
         wait_for("its vote", lambda: first.name in voters(others[0]), 90)
 
 
-@pytest.mark.parametrize("command", ["force-leave", "remove-peer", "remove-peer after autopilot"])
+@pytest.mark.parametrize("command", ["force-leave", "force-leave -prune", "remove-peer", "remove-peer after autopilot"])
 def test_an_old_server_that_an_operator_has_removed_does_not_count(former, command):
     with Cluster(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=former) as cluster:
         cluster.wait_members()
@@ -187,9 +187,9 @@ def test_an_old_server_that_an_operator_has_removed_does_not_count(former, comma
         last.kill()
         wait_held(cluster, "server server-3 " + ("was removed recently" if command.endswith("autopilot") else "has not reported"))
         follower = next(server for server in others if server is not cluster.wait_leader())
-        if command == "force-leave":
+        if command.startswith("force-leave"):
             wait_for("the failure", lambda: "failed" in follower.cli("members").stdout, 60)
-            result = follower.cli("force-leave", last.name)
+            result = follower.cli(*command.split(), last.name)
         else:
             result = follower.cli("operator", "raft", "remove-peer", "-address=%s:%d" % (last.address, SERVER_PORT))
         assert result.returncode == 0, result.stderr

@@ -30,8 +30,12 @@ enum dns_accept dns_accept_of(uint16_t type)
     }
 }
 
-struct slice dns_address_choose(struct slice plain, struct strings tagged, size_t stride,
-                                enum dns_accept accept, bool wan)
+/* Chooses an address in Consul's order: lan_ipv6, then lan_ipv4, then the plain address. Addresses
+ * of a family that `accept` excludes are skipped. `stride` is the number of strings per entry in
+ * `tagged`. If `wan` is set and there are WAN addresses, wan_ipv6, wan_ipv4 and wan are used
+ * instead. The result borrows from the arguments, and is empty if no address qualifies. */
+static struct slice dns_address_choose(struct slice plain, struct strings tagged, size_t stride,
+                                       enum dns_accept accept, bool wan)
 {
     struct dns_ip ip;
 

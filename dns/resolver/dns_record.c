@@ -13,7 +13,9 @@ enum {
     META_PAIR_BYTES_MAX = 30 * 1000,
 };
 
-void *dns_arena_take(struct dns_resolver *r, size_t size)
+/* Allocates `size` bytes that are valid for the current response. Returns NULL if the arena is
+ * full. */
+static void *dns_arena_take(struct dns_resolver *r, size_t size)
 {
     const size_t rounded = (size + ARENA_ALIGN - 1) & ~(size_t)(ARENA_ALIGN - 1);
 

@@ -585,12 +585,6 @@ bool dns_token_sees(struct dns_resolver *r, struct slice node, struct slice serv
 bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_instance *instance);
 /* Returns the address families that a query of this type accepts. */
 enum dns_accept dns_accept_of(uint16_t type);
-/* Chooses an address in Consul's order: lan_ipv6, then lan_ipv4, then the plain address. Addresses
- * of a family that `accept` excludes are skipped. `stride` is the number of strings per entry in
- * `tagged`. If `wan` is set and there are WAN addresses, wan_ipv6, wan_ipv4 and wan are used
- * instead. The result borrows from the arguments, and is empty if no address qualifies. */
-struct slice dns_address_choose(struct slice plain, struct strings tagged, size_t stride,
-                                enum dns_accept accept, bool wan);
 /* Chooses and parses a node's address. A host name in the result borrows from the arguments. */
 struct dns_place dns_node_place(struct slice address, struct strings tagged, enum dns_accept accept,
                                 bool wan);
@@ -670,9 +664,6 @@ bool dns_lookup_reverse(struct dns_resolver *r);
 
 /* --- dns_record.c --- */
 
-/* Allocates `size` bytes that are valid for the current response. Returns NULL if the arena is
- * full. */
-void *dns_arena_take(struct dns_resolver *r, size_t size);
 /* Returns the name that consists of `labels` followed by `parent`. The labels are copied, and the
  * name lives as long as the current response. Equal arguments yield the same object, as name
  * compression requires. Returns NULL if the arena is full or the name is too long. */

@@ -61,7 +61,8 @@ void dns_client_drop(struct dns_client *client)
     }
 }
 
-struct msghdr dns_client_header(struct dns_client *client)
+/* Rebuilds the msghdr with which the client's query arrived. The result points into `client`. */
+static struct msghdr dns_client_header(struct dns_client *client)
 {
     return (struct msghdr){.msg_name = &client->peer,
                            .msg_namelen = client->peer_size,

@@ -273,8 +273,6 @@ uint32_t dns_client_hash(const struct dns_asker *asker);
  * in the connection's waiting_count until dns_client_drop. */
 void dns_client_keep(struct dns_client *client, const struct dns_asker *asker);
 void dns_client_drop(struct dns_client *client);
-/* Rebuilds the msghdr with which the client's query arrived. The result points into `client`. */
-struct msghdr dns_client_header(struct dns_client *client);
 /* Sends the `size` bytes at worker->tcp_out + DNS_FRAME_BYTES and then calls dns_client_drop. This
  * may close the client's connection. */
 void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_t size);

@@ -8,7 +8,9 @@
 
 #include "kv/util/feature_level.h"
 
-bool hello_is_ip(const char *text)
+/* Returns true if `text` is an IPv4 or IPv6 address. A hello with any other address is
+ * malformed. */
+static bool hello_is_ip(const char *text)
 {
     struct sockaddr_in v4;
     struct sockaddr_in6 v6;

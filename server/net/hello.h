@@ -19,10 +19,6 @@ void hello_put(struct buffer *out, const struct link_identity *self);
 /* Decodes a server's hello from untrusted input into `*out`. Returns false if it is malformed. */
 bool hello_get(struct slice payload, struct link_identity *out);
 
-/* Returns true if `text` is an IPv4 or IPv6 address. A hello with any other address is
- * malformed. */
-bool hello_is_ip(const char *text);
-
 /* Returns true if two servers are in the same datacenter and cluster, and `peer` supports the
  * feature level that `self` requires. A server without a cluster ID matches any cluster. On a
  * mismatch, returns false and writes an explanation to `reason`. The text is suitable for the logs

@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/decimal.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_inspect.h"
 #include "server/cli/core/cli_client.h"
@@ -411,7 +412,6 @@ static bool inspect_parse(const struct cli_call *call, struct cli_inspect_option
     const char *format = cli_option(call, "format");
     const char *prefix = cli_option(call, "kvfilter");
     const char *depth = cli_option(call, "kvdepth");
-    char *end = NULL;
 
     *out = (struct cli_inspect_options){
         .details = cli_option_on(call, "kvdetails"),
@@ -425,9 +425,9 @@ static bool inspect_parse(const struct cli_call *call, struct cli_inspect_option
         return false;
     }
     if (depth != NULL) {
-        const unsigned long value = strtoul(depth, &end, 10);
+        uint64_t value;
 
-        if (depth[0] < '0' || depth[0] > '9' || *end != '\0') {
+        if (!decimal_parse(slice_from_text(depth), SIZE_MAX, &value)) {
             (void)fprintf(stderr, "invalid value \"%s\" for flag -kvdepth: parse error\n", depth);
             return false;
         }

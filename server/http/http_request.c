@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
 #include "kv/util/percent.h"
 #include "server/base/rune.h"
 #include "server/http/http_internal.h"
@@ -259,39 +260,20 @@ void http_params_encode(struct buffer *out, const struct http_request *request)
 
 bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err)
 {
-    uint64_t value = 0;
-    const char *problem = text.size == 0 ? "invalid syntax" : NULL;
-
-    for (size_t i = 0; i < text.size && problem == NULL; i++) {
-        const uint64_t digit = (uint64_t)(text.data[i] - '0');
-
-        if (text.data[i] < '0' || text.data[i] > '9') {
-            problem = "invalid syntax";
-        } else if (value > (UINT64_MAX - digit) / 10) {
-            problem = "value out of range";
-            /* The number is out of range. However, if a non-digit follows, Go reports a syntax
-             * error instead. */
-            for (size_t j = i; j < text.size; j++) {
-                if (text.data[j] < '0' || text.data[j] > '9') {
-                    problem = "invalid syntax";
-                }
-            }
-        } else {
-            value = value * 10 + digit;
-        }
+    if (decimal_parse(text, UINT64_MAX, out)) {
+        return true;
     }
-    if (problem != NULL) {
-        struct buffer quoted = {0};
+    /* If a non-digit follows a number that is out of range, Go reports a syntax error. */
+    const bool is_number = text.size > 0 && decimal_span(text) == text.size;
+    struct buffer quoted = {0};
 
-        buffer_append_quoted(&quoted, text);
-        (void)errmsg_set(err, 0, "strconv.ParseUint: parsing %.*s: %s",
-                         quoted.size < 300 ? (int)quoted.size : 300,
-                         quoted.data == NULL ? "" : quoted.data, problem);
-        buffer_deinit(&quoted);
-        return false;
-    }
-    *out = value;
-    return true;
+    buffer_append_quoted(&quoted, text);
+    (void)errmsg_set(err, 0, "strconv.ParseUint: parsing %.*s: %s",
+                     quoted.size < 300 ? (int)quoted.size : 300,
+                     quoted.data == NULL ? "" : quoted.data,
+                     is_number ? "value out of range" : "invalid syntax");
+    buffer_deinit(&quoted);
+    return false;
 }
 
 json_t *http_body_json(struct http_request *request, const char *error_prefix)

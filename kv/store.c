@@ -2,6 +2,7 @@
  * the list of changes that is used to wake blocking queries. */
 
 #include "kv/store_internal.h"
+#include "kv/util/macros.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -207,7 +208,7 @@ static int store_wipe(int dir_fd, struct errmsg *err)
 {
     const char *const names[] = {STORE_MARK_NAME, STORE_DATA_NAME, STORE_LOCK_NAME};
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         if (unlinkat(dir_fd, names[i], 0) != 0 && errno != ENOENT) {
             return errmsg_set_errno(err, STORE_EIO, "failed to remove the state store's file %s",
                                     names[i]);

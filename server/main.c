@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/slice.h"
 #include "server/cli/cli.h"
 
@@ -28,7 +29,7 @@ static bool main_names_secret(const char *argument)
                                           "secret",  "token", "use"};
     const char *name = argument + strspn(argument, "-");
 
-    for (size_t i = 0; name > argument && i < sizeof(options) / sizeof(options[0]); i++) {
+    for (size_t i = 0; name > argument && i < ARRAY_COUNT(options); i++) {
         if (slice_equal(slice_from(name, strcspn(name, "=")), slice_from_text(options[i]))) {
             return true;
         }

@@ -6,9 +6,9 @@
 
 #include "kv/catalog/query.h"
 #include "kv/journal_hook.h"
+#include "kv/util/units.h"
 
 #define SESSION_INDEX_NAME SLICE_LITERAL("sessions")
-#define SESSION_NS_PER_MS UINT64_C(1000000)
 
 /* --- identifiers --- */
 
@@ -311,8 +311,7 @@ struct session_lock_delay {
 static uint64_t session_lock_delay_until_ms(struct session_stamp stamp, uint64_t duration_ns)
 {
     /* Round up, so that a delay is never shorter than requested. */
-    const uint64_t duration_ms =
-        duration_ns / SESSION_NS_PER_MS + (duration_ns % SESSION_NS_PER_MS != 0 ? 1 : 0);
+    const uint64_t duration_ms = duration_ns / NS_PER_MS + (duration_ns % NS_PER_MS != 0 ? 1 : 0);
 
     return stamp.now_ms > UINT64_MAX - duration_ms ? UINT64_MAX : stamp.now_ms + duration_ms;
 }

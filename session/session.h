@@ -14,6 +14,7 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
+#include "kv/util/units.h"
 #include "kv/util/uuid.h"
 
 enum session_error {
@@ -27,10 +28,10 @@ enum session_error {
     SESSION_EEXIST = -104,
 };
 
-#define SESSION_LOCK_DELAY_NS_DEFAULT (15ULL * 1000000000ULL)
+#define SESSION_LOCK_DELAY_NS_DEFAULT (15ULL * NS_PER_S)
 /* The longest effective lock-delay. A session may request and report a longer one, but its keys are
  * blocked only for this long (measured on Consul 1.8). */
-#define SESSION_LOCK_DELAY_NS_MAX (60ULL * 1000000000ULL)
+#define SESSION_LOCK_DELAY_NS_MAX (60ULL * NS_PER_S)
 
 enum session_behavior { SESSION_RELEASE = 0, SESSION_DELETE = 1 };
 

@@ -68,7 +68,7 @@ MODULES = (
     ("server/acl", "server_acl.h", "kv dns/dns.h server/base server/replica server/acl_replication/acl_replicator.h"),
     ("server/auto_encrypt", "*", "kv server/base server/net server/pki server/state server/config/config.h server/gossip server/replica"),
     ("server/report", "*",
-     "raft/raft.h session server/base server/state server/explain server/config/config.h server/json/record_json.h server/gossip"
+     "raft/raft.h kv/util session server/base server/state server/explain server/config/config.h server/json/record_json.h server/gossip"
      " server/forward/upstream.h server/replica"),
     ("server/v1", "v1.h acl_secondary.h",
      BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"

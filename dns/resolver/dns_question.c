@@ -7,6 +7,7 @@
 
 #include "dns/resolver/dns_resolver.h"
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 
 enum {
     IP_TEXT_BYTES_MAX = 64, /* Buffer size for an IP address as text. */
@@ -101,7 +102,7 @@ static enum dns_target_kind keyword_kind(struct slice label)
         {SLICE_LITERAL("ingress"), DNS_TARGET_INVALID},
     };
 
-    for (size_t i = 0; i < sizeof(keywords) / sizeof(keywords[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(keywords); i++) {
         if (slice_equal(label, keywords[i].word)) {
             return keywords[i].kind;
         }

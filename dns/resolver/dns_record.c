@@ -5,6 +5,7 @@
 
 #include "dns/resolver/dns_resolver.h"
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
 
 enum {
     ARENA_ALIGN = 16,
@@ -107,7 +108,7 @@ static struct dns_name *zone_parent(struct dns_zone *zone, const uint8_t *labels
     if (!labels_take_end(labels, size, text, &zone->datacenter_name)) {
         return &zone->domain_name;
     }
-    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         if (labels_take_end(labels, size, text, kinds[i])) {
             return kinds[i];
         }

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "dns/transport/dns_server_internal.h"
+#include "kv/util/units.h"
 
 enum {
     LISTEN_BACKLOG = 256,
@@ -172,13 +173,13 @@ static uint64_t clock_now_ns(void)
     struct timespec now;
 
     (void)clock_gettime(CLOCK_MONOTONIC, &now); /* Cannot fail with this clock. */
-    return (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec;
+    return (uint64_t)now.tv_sec * NS_PER_S + (uint64_t)now.tv_nsec;
 }
 
 static void worker_read_clock(struct dns_worker *worker)
 {
     worker->now_ns = clock_now_ns();
-    worker->now_ms = worker->now_ns / 1000000;
+    worker->now_ms = worker->now_ns / NS_PER_MS;
 }
 
 /* Adds the queries of the event loop iteration that just ended to a latency histogram, each with
@@ -769,7 +770,7 @@ static struct dns_times server_times(const struct dns_server *dns, unsigned firs
 void dns_server_stats(const struct dns_server *dns, struct dns_stats *out)
 {
     const uint64_t fresh_ms = atomic_load(&dns->fresh_ms);
-    const uint64_t now_ms = clock_now_ns() / 1000000;
+    const uint64_t now_ms = clock_now_ns() / NS_PER_MS;
 
     *out = (struct dns_stats){
         .udp_queries = server_sum(dns, DNS_COUNT_UDP),

@@ -2,6 +2,8 @@
 
 #include "kv/catalog/catalog_fields.h"
 
+#include "kv/util/macros.h"
+
 bool catalog_field_is_set(const struct catalog_field *field, const void *record)
 {
     const void *value = catalog_field_value(field, record);
@@ -85,7 +87,7 @@ const struct catalog_field *catalog_field_find_optional(struct slice name)
     static const struct catalog_schema *const schemas[] = {
         &catalog_node_schema, &catalog_service_schema, &catalog_check_schema};
 
-    for (size_t s = 0; s < sizeof(schemas) / sizeof(schemas[0]); s++) {
+    for (size_t s = 0; s < ARRAY_COUNT(schemas); s++) {
         for (size_t i = schemas[s]->required_count; i < schemas[s]->count; i++) {
             const struct catalog_field *field = &schemas[s]->fields[i];
 

@@ -3,6 +3,7 @@
 #include <assert.h>
 
 #include "kv/catalog/catalog_key.h"
+#include "kv/util/macros.h"
 #include "kv/util/uuid.h"
 
 /* --- keys --- */
@@ -443,7 +444,7 @@ int catalog_index_all(struct store_txn *txn, uint64_t *index)
                                   CATALOG_INDEX_CHECKS};
     uint64_t highest = 0;
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         uint64_t one;
         const int rc = store_index_get(txn, names[i], &one);
         if (rc != 0) {

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/util/macros.h"
 
 /* --- fields --- */
 
@@ -74,14 +75,14 @@ static const struct catalog_field check_fields[] = {
     /* Optional fields. Add new ones at the end. */
 };
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
-const struct catalog_schema catalog_node_schema = {node_fields, COUNT(node_fields), 8};
-const struct catalog_schema catalog_service_schema = {service_fields, COUNT(service_fields), 15};
-const struct catalog_schema catalog_check_schema = {check_fields, COUNT(check_fields), 13};
+const struct catalog_schema catalog_node_schema = {node_fields, ARRAY_COUNT(node_fields), 8};
+const struct catalog_schema catalog_service_schema = {service_fields, ARRAY_COUNT(service_fields),
+                                                      15};
+const struct catalog_schema catalog_check_schema = {check_fields, ARRAY_COUNT(check_fields), 13};
 
-static_assert(COUNT(node_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
-static_assert(COUNT(service_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
-static_assert(COUNT(check_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
+static_assert(ARRAY_COUNT(node_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
+static_assert(ARRAY_COUNT(service_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
+static_assert(ARRAY_COUNT(check_fields) <= CATALOG_FIELDS_MAX, "raise CATALOG_FIELDS_MAX");
 
 /* --- values --- */
 

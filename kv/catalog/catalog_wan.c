@@ -3,6 +3,7 @@
 #include "kv/catalog/catalog_wan.h"
 
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 
 /* Returns the string at `position` in the entry that starts with `tag`, or an empty slice. */
 static struct slice tagged_field(struct strings tagged, size_t width, struct slice tag,
@@ -31,7 +32,7 @@ static struct slice wan_address(struct slice plain, struct strings tagged, size_
 {
     static const char *const tags[] = {"wan_ipv6", "wan_ipv4", "wan"};
 
-    for (size_t i = 0; i < sizeof(tags) / sizeof(tags[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(tags); i++) {
         const struct slice address =
             catalog_tagged_address(tagged, width, slice_from_text(tags[i]));
 

@@ -9,6 +9,8 @@
 #include <stdint.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
+
 struct slice {
     const char *data;
     size_t size;
@@ -145,7 +147,7 @@ static inline bool slice_parse_bool(struct slice text, bool *value)
     static const char *const words[] = {"1",    "0",     "t",    "f",     "T",    "F",
                                         "true", "false", "TRUE", "FALSE", "True", "False"};
 
-    for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(words); i++) {
         if (slice_equal(text, slice_from_text(words[i]))) {
             *value = i % 2 == 0;
             return true;

@@ -2,6 +2,7 @@
 
 #include "server/acl_replication/acl_difference.h"
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/json/acl_json.h"
@@ -234,7 +235,7 @@ static int form_fill(struct acl_form *form, enum acl_kind kind, const json_t *js
     const json_t *lists[] = {form->policies, form->roles, form->services, form->nodes,
                              form->templates};
 
-    for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(lists); i++) {
         if (json_array_size(lists[i]) > ACL_LINKS_MAX) {
             return errmsg_set(err, -1, "a list has more than %d items", ACL_LINKS_MAX);
         }

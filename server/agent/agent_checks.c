@@ -3,11 +3,10 @@
 
 #include <assert.h>
 
+#include "kv/util/units.h"
 #include "server/agent/agent_internal.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
-
-enum { NS_PER_MS = 1000 * 1000 };
 
 static uint64_t agent_ms_from_ns(int64_t ns)
 {

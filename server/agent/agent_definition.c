@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/agent/agent.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
@@ -93,8 +94,6 @@ static const struct json_field service_fields[] = {
     {"Partition", JSON_FIELD_ANY, 0},
 };
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
-
 static int agent_definition_decode_error(enum agent_origin origin, const struct errmsg *cause,
                                          struct errmsg *err)
 {
@@ -106,11 +105,12 @@ int agent_definition_read_check(const json_t *json, enum agent_origin origin,
                                 struct agent_check_definition *out, struct errmsg *err)
 {
     struct json_field fields[AGENT_FIELDS_MAX];
-    size_t count = COUNT(check_fields);
+    size_t count = ARRAY_COUNT(check_fields);
     const struct json_field as_id = CHECK_FIELD("ID", JSON_FIELD_STRING, id);
     struct errmsg cause;
 
-    static_assert(COUNT(check_fields) + COUNT(service_check_fields) + 1 <= AGENT_FIELDS_MAX,
+    static_assert(ARRAY_COUNT(check_fields) + ARRAY_COUNT(service_check_fields) + 1 <=
+                      AGENT_FIELDS_MAX,
                   "the table has room for the others");
     memcpy(fields, check_fields, sizeof(check_fields));
     if (origin != AGENT_ORIGIN_API_SERVICE_CHECK) {
@@ -118,7 +118,7 @@ int agent_definition_read_check(const json_t *json, enum agent_origin origin,
     }
     if (origin != AGENT_ORIGIN_API_CHECK) {
         memcpy(fields + count, service_check_fields, sizeof(service_check_fields));
-        count += COUNT(service_check_fields);
+        count += ARRAY_COUNT(service_check_fields);
     }
     *out = (struct agent_check_definition){
         .id = SLICE_EMPTY,
@@ -178,7 +178,7 @@ int agent_definition_read_service(const json_t *json, enum agent_origin origin,
     const struct fields_json_request request = {
         .schema = &catalog_service_schema,
         .members = service_fields,
-        .member_count = COUNT(service_fields),
+        .member_count = ARRAY_COUNT(service_fields),
         .rename_from = "Service",
         .rename_to = "Name",
         .from_file = origin == AGENT_ORIGIN_FILE,
@@ -314,7 +314,7 @@ int agent_definition_refuse_kinds(const struct agent_check_definition *check,
         {check->os_service.size > 0, "Operating system service"},
     };
 
-    for (size_t i = 0; i < COUNT(kinds); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         if (kinds[i].asked) {
             return errmsg_set(err, AGENT_EINTERNAL,
                               "%s checks are not part of Proconsul: use HTTP, TCP, UDP, gRPC, "
@@ -358,7 +358,7 @@ static bool agent_definition_is_mesh(const struct agent_service_definition *serv
                                 ? NULL
                                 : json_find(service->common.connect, "SidecarService");
 
-    for (size_t i = 0; i < COUNT(kinds); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         if (slice_equal(kind, slice_from_text(kinds[i]))) {
             return true;
         }

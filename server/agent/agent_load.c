@@ -6,11 +6,10 @@
 #include <string.h>
 #include <time.h>
 
+#include "kv/util/units.h"
 #include "server/agent/agent_internal.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
-
-enum { NS_PER_S = 1000 * 1000 * 1000 };
 
 int agent_load_config(struct agent *agent, const struct config *config, struct errmsg *err)
 {

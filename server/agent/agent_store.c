@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
 #include "server/agent/agent.h"
 #include "server/base/file.h"
 #include "server/base/json.h"
@@ -263,14 +264,14 @@ static struct slice agent_store_translate(json_t *document)
         (void)json_object_set(service, "Name", json_object_get(service, "Service"));
     } else if (definition != NULL) {
         definition = json_is_object(definition) ? json_incref(definition) : json_object();
-        for (size_t i = 0; i < sizeof(of_check) / sizeof(of_check[0]); i++) {
+        for (size_t i = 0; i < ARRAY_COUNT(of_check); i++) {
             (void)json_object_set(definition, of_check[i], json_object_get(check, of_check[i]));
         }
         (void)json_object_set(document, "Type", json_object_get(check, "Type"));
         definition = json_object_set_new(document, "Check", definition) == 0 ? definition : NULL;
     }
     (void)json_object_set(definition, "Token", json_object_get(document, "Token"));
-    for (size_t i = 0; i < sizeof(unwanted) / sizeof(unwanted[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(unwanted); i++) {
         (void)json_object_del(definition, unwanted[i]);
     }
     agent_store_drop_unset(definition);

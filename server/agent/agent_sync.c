@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/util/macros.h"
 #include "server/agent/agent_internal.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
@@ -57,7 +58,7 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
     json_t *pairs = config->node_meta == NULL ? json_object() : json_deep_copy(config->node_meta);
 
     buffer_clear(tagged);
-    for (size_t i = 0; i < sizeof(tags) / sizeof(tags[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(tags); i++) {
         strings_pack_add(tagged, slice_from_text(tags[i]));
     }
     const bool whole =

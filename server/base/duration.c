@@ -7,6 +7,8 @@
 #include <stdio.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 
 /* The buffer size for input that is quoted in an error message. */
 enum { DURATION_QUOTE_BYTES_MAX = 200 };
@@ -19,10 +21,10 @@ static const struct duration_unit {
     {{"us", 2}, 1000},
     {{"\xc2\xb5s", 3}, 1000}, /* U+00B5, the micro sign */
     {{"\xce\xbcs", 3}, 1000}, /* U+03BC, the Greek letter mu */
-    {{"ms", 2}, 1000000},
-    {{"s", 1}, 1000000000},
-    {{"m", 1}, 60 * INT64_C(1000000000)},
-    {{"h", 1}, 3600 * INT64_C(1000000000)},
+    {{"ms", 2}, NS_PER_MS},
+    {{"s", 1}, NS_PER_S},
+    {{"m", 1}, 60 * NS_PER_S},
+    {{"h", 1}, 3600 * NS_PER_S},
 };
 
 /* Quotes `text` as Go's time package does. Control and non-ASCII bytes become \xNN, which keeps an
@@ -105,7 +107,7 @@ static bool duration_unit(struct slice text, struct slice *rest, int64_t *ns, st
     }
     rest->data += name.size;
     rest->size -= name.size;
-    for (size_t i = 0; i < sizeof(duration_units) / sizeof(duration_units[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(duration_units); i++) {
         if (slice_equal(name, duration_units[i].name)) {
             *ns = duration_units[i].ns;
             return true;
@@ -219,14 +221,14 @@ static void duration_format_fraction(char *out, size_t out_bytes, uint64_t value
 void duration_format(int64_t ns, char *out, size_t out_bytes)
 {
     const uint64_t total_ns = ns < 0 ? 0 - (uint64_t)ns : (uint64_t)ns;
-    const uint64_t second_ns = 1000000000;
+    const uint64_t second_ns = NS_PER_S;
     char text[64];
 
     if (total_ns == 0) {
         (void)snprintf(text, sizeof(text), "0s");
     } else if (total_ns < 1000) {
         (void)snprintf(text, sizeof(text), "%" PRIu64 "ns", total_ns);
-    } else if (total_ns < 1000000) {
+    } else if (total_ns < NS_PER_MS) {
         duration_format_fraction(text, sizeof(text), total_ns, 3, "\xc2\xb5s");
     } else if (total_ns < second_ns) {
         duration_format_fraction(text, sizeof(text), total_ns, 6, "ms");

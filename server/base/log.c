@@ -12,6 +12,9 @@
 #include <strings.h>
 #include <time.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
+
 /* The lowest level that is written to the outputs. Relaxed atomic ordering is enough, because it
  * does not matter exactly when a level change takes effect. */
 static atomic_int log_level_now = LOG_INFO;
@@ -33,7 +36,7 @@ static const struct {
 
 bool log_level_parse(const char *text, enum log_level *level)
 {
-    for (size_t i = 0; i < sizeof(log_level_names) / sizeof(log_level_names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(log_level_names); i++) {
         if (strcasecmp(text, log_level_names[i].name) == 0) {
             *level = log_level_names[i].level;
             return true;
@@ -115,7 +118,7 @@ static size_t log_format_time(char *out, size_t out_bytes, const struct timespec
     }
     const char *suffix = strcmp(zone, "+0000") == 0 ? "Z" : zone;
     const int size =
-        snprintf(out, out_bytes, "%s.%03ld%s ", seconds, when->tv_nsec / 1000000, suffix);
+        snprintf(out, out_bytes, "%s.%03ld%s ", seconds, when->tv_nsec / NS_PER_MS, suffix);
     return size > 0 && (size_t)size < out_bytes ? (size_t)size : 0;
 }
 

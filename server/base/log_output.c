@@ -13,6 +13,8 @@
 #include <unistd.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 
@@ -105,7 +107,7 @@ bool log_is_json(void)
 
 static uint64_t log_ms(const struct timespec *when)
 {
-    return (uint64_t)when->tv_sec * 1000 + (uint64_t)when->tv_nsec / 1000000;
+    return (uint64_t)when->tv_sec * 1000 + (uint64_t)when->tv_nsec / NS_PER_MS;
 }
 
 /* Removes the oldest log files beyond the configured number. It never removes `current`. */
@@ -171,7 +173,7 @@ int log_facility(const char *name)
                                         "syslog",   "lpr",    "news",          "uucp",   "cron",
                                         "authpriv", "ftp",    [16] = "local0", "local1", "local2",
                                         "local3",   "local4", "local5",        "local6", "local7"};
-    int facility = sizeof(names) / sizeof(names[0]) - 1;
+    int facility = ARRAY_COUNT(names) - 1;
 
     while (facility >= 0 && (names[facility] == NULL || strcasecmp(name, names[facility]) != 0)) {
         facility--;

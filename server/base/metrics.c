@@ -75,6 +75,8 @@ static const struct {
     const char *name, *label, *help;
 } metrics_table[METRICS_FIXED] = {
 #define METRIC(number, kind, name, label, help) {METRIC_##kind, name, label, help},
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/metrics_table.h"
 #undef METRIC
 };
@@ -352,7 +354,7 @@ void metrics_sample(struct metrics *metrics, int metric, double value)
 
 void metrics_time_ns(struct metrics *metrics, int metric, uint64_t ns)
 {
-    metrics_sample(metrics, metric, (double)ns / 1e6);
+    metrics_sample(metrics, metric, (double)ns / NS_PER_MS);
 }
 
 void metrics_count_total(struct metrics *metrics, int metric, uint64_t total)
@@ -672,7 +674,7 @@ static void metrics_put_summary(struct buffer *out, const char *name, const char
     const char *open = pair[0] == '\0' ? "" : "{";
     const char *close = pair[0] == '\0' ? "" : "}";
 
-    for (size_t i = 0; i < sizeof(quantiles) / sizeof(quantiles[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(quantiles); i++) {
         const double value = metrics_quantile(entry, quantiles[i].q);
 
         buffer_printf(out, "%s{%s%squantile=\"%s\"} ", name, pair, comma, quantiles[i].text);
@@ -747,7 +749,7 @@ static void metrics_put_process(double started_s, struct buffer *out)
          usage.virtual_bytes_max},
     };
 
-    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
         buffer_printf(out, "# HELP %s %s\n# TYPE %s %s\n%s %.17g\n", rows[i].name, rows[i].help,
                       rows[i].name, rows[i].type, rows[i].name, rows[i].value);
     }

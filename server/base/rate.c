@@ -2,7 +2,7 @@
 
 #include "server/base/rate.h"
 
-#define NS_PER_S 1e9
+#include "kv/util/units.h"
 
 bool rate_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ns)
 {

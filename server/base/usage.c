@@ -8,6 +8,8 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "kv/util/units.h"
+
 /* Counts the entries of a directory, excluding "." and "..". */
 static double usage_count(const char *folder)
 {
@@ -54,6 +56,6 @@ void usage_read(struct usage *out)
     };
     if (getrusage(RUSAGE_SELF, &used) == 0) {
         out->cpu_seconds = (double)(used.ru_utime.tv_sec + used.ru_stime.tv_sec) +
-                           (double)(used.ru_utime.tv_usec + used.ru_stime.tv_usec) / 1e6;
+                           (double)(used.ru_utime.tv_usec + used.ru_stime.tv_usec) / US_PER_S;
     }
 }

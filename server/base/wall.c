@@ -5,12 +5,14 @@
 #include <stdio.h>
 #include <time.h>
 
+#include "kv/util/units.h"
+
 static uint64_t clock_now_ms(clockid_t clock)
 {
     struct timespec now = {0};
 
     (void)clock_gettime(clock, &now); /* This fails only for an unknown clock. */
-    return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
+    return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / NS_PER_MS;
 }
 
 uint64_t wall_now_ms(void)

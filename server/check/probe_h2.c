@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "kv/util/errmsg.h"
+#include "kv/util/macros.h"
 #include "server/net/grpc.h"
 #include "server/net/protobuf.h"
 
@@ -22,8 +23,6 @@ struct probe_h2 {
     void (*done)(void *context, bool passing, struct slice output);
     void *context;
 };
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 struct slice probe_grpc_address(struct slice target)
 {
@@ -47,7 +46,7 @@ const char *probe_grpc_serving_status(struct slice body)
     while (protobuf_next(&it, &field)) {
         status = field.number == HEALTH_FIELD ? field.value : status;
     }
-    return it.failed ? NULL : names[status < COUNT(names) ? status : 0];
+    return it.failed ? NULL : names[status < ARRAY_COUNT(names) ? status : 0];
 }
 
 /* Returns Go's name for the value of a grpc-status header. */
@@ -63,7 +62,7 @@ static const char *probe_grpc_code_name(struct slice code)
     const unsigned long number =
         slice_copy_text(code, text, sizeof(text)) ? strtoul(text, NULL, 10) : 0;
 
-    return number > 0 && number < COUNT(names) ? names[number] : "Unknown";
+    return number > 0 && number < ARRAY_COUNT(names) ? names[number] : "Unknown";
 }
 
 static void probe_h2_free_when_idle(struct probe_h2 *exchange)
@@ -196,7 +195,7 @@ static void probe_grpc_call(struct probe_h2 *exchange, const struct probe_h2_spe
     }
     grpc_message_end(&body, start);
     struct h2_stream *stream =
-        body.failed ? NULL : h2_request(exchange->session, headers, COUNT(headers), exchange);
+        body.failed ? NULL : h2_request(exchange->session, headers, ARRAY_COUNT(headers), exchange);
 
     if (stream == NULL) {
         h2_close(exchange->session);

@@ -2,6 +2,7 @@
 
 #include "server/check/probe_request.h"
 
+#include "kv/util/macros.h"
 #include "server/net/http_head.h"
 #include "server/net/http_writer.h"
 
@@ -23,7 +24,7 @@ static bool probe_header_is_secret(struct slice name)
                                           "Cookie2",          "Proxy-Authorization",
                                           "WWW-Authenticate", "X-Consul-Token"};
 
-    for (size_t i = 0; i < sizeof(secrets) / sizeof(secrets[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(secrets); i++) {
         if (slice_equal_nocase(name, slice_from_text(secrets[i]))) {
             return true;
         }
@@ -39,7 +40,7 @@ static void probe_request_add(struct probe_request *request, const char *name, s
     if (!http_is_token(key) || !probe_value_is_valid(value)) {
         return;
     }
-    for (size_t i = 0; i < sizeof(ours) / sizeof(ours[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(ours); i++) {
         if (slice_equal_nocase(key, slice_from_text(ours[i]))) {
             return;
         }

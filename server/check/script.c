@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 
 #define SCRIPT_MAGIC 0x53435250u
@@ -239,7 +240,7 @@ static void script_on_timer(uv_timer_t *timer)
 
     assert(script->magic == SCRIPT_MAGIC);
     script_kill(script);
-    duration_format((int64_t)script->timeout_ms * 1000000, duration, sizeof(duration));
+    duration_format((int64_t)script->timeout_ms * NS_PER_MS, duration, sizeof(duration));
     (void)snprintf(text, sizeof(text), "Timed out (%s) running check", duration);
     script_report(script, PROBE_CRITICAL, slice_from_text(text));
 }

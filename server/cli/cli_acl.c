@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
@@ -33,7 +34,7 @@ static const struct acl_list {
     {"TemplatedPolicies", "Templated Policies", {"replace-templated-policy", ""}, ""},
 };
 
-enum { ACL_LISTS = sizeof(acl_lists) / sizeof(acl_lists[0]), ACL_ID_BYTES = 37 };
+enum { ACL_LISTS = ARRAY_COUNT(acl_lists), ACL_ID_BYTES = 37 };
 
 static const struct acl_noun *noun_of(const struct cli_call *call)
 {
@@ -107,7 +108,7 @@ static void print_record(const struct cli_call *call, const struct acl_noun *nou
                                            {"Hash", "Hash:"},
                                            {"CreateIndex", "Create Index:"},
                                            {"ModifyIndex", "Modify Index:"}};
-    const size_t count = sizeof(lines) / sizeof(lines[0]) - (cli_option_on(call, "meta") ? 0 : 3);
+    const size_t count = ARRAY_COUNT(lines) - (cli_option_on(call, "meta") ? 0 : 3);
     const int indent = listed && noun != TOKEN ? 3 : 0;
 
     if (indent > 0) {
@@ -337,7 +338,7 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
     char id[ACL_ID_BYTES] = "";
     bool good = true;
 
-    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(texts); i++) {
         if (strcmp(option, texts[i][0]) == 0) {
             (void)json_object_set_new(record, texts[i][1], json_string(value));
         }
@@ -425,7 +426,7 @@ static int acl_create(const struct cli_call *call)
     if (noun != TOKEN && cli_option_text(call, "name") == NULL) {
         return cli_misuse(call, "Missing require '-name' flag");
     }
-    for (size_t i = 0; i < sizeof(grants) / sizeof(grants[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(grants); i++) {
         granted = granted || cli_option(call, grants[i]) != NULL;
     }
     if (!granted) {
@@ -599,7 +600,7 @@ static int acl_replication_show(const struct cli_call *call)
                  !enabled  ? "primary datacenter"
                  : running ? "running"
                            : "stopped");
-    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(members); i++) {
         const char *text = json_slice(json_object_get(status, members[i])).data;
 
         if (text[0] != '\0' && strncmp(text, "0001-", strlen("0001-")) != 0) {

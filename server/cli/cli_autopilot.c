@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
@@ -27,7 +28,7 @@ static const struct autopilot_field {
     {"DisableUpgradeMigration", "disable-upgrade-migration", AUTOPILOT_BOOL},
     {"UpgradeVersionTag", "upgrade-version-tag", AUTOPILOT_TEXT},
 };
-static const size_t autopilot_field_count = sizeof(autopilot_fields) / sizeof(autopilot_fields[0]);
+static const size_t autopilot_field_count = ARRAY_COUNT(autopilot_fields);
 
 static const char autopilot_path[] = "/v1/operator/autopilot/configuration";
 
@@ -194,7 +195,7 @@ static void state_print(json_t *state)
     const char *id;
     json_t *one;
 
-    state_print_lines(state, cluster, sizeof(cluster) / sizeof(cluster[0]), 0, 30);
+    state_print_lines(state, cluster, ARRAY_COUNT(cluster), 0, 30);
     (void)puts("Voters:");
     for (size_t i = 0; i < json_array_size(voters); i++) {
         (void)printf("   %s\n", json_slice(json_array_get(voters, i)).data);
@@ -203,7 +204,7 @@ static void state_print(json_t *state)
     json_object_foreach(json_object_get(state, "Servers"), id, one)
     {
         (void)printf("   %s\n", id);
-        state_print_lines(one, server, sizeof(server) / sizeof(server[0]), 6, 17);
+        state_print_lines(one, server, ARRAY_COUNT(server), 6, 17);
     }
 }
 

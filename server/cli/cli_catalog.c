@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
@@ -19,7 +20,7 @@ static void catalog_put_query(struct buffer *path, const struct cli_call *call)
     static const char *const names[] = {"filter", "near", "node-meta"};
     char mark = '?';
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         size_t position = 0;
         const char *value;
 
@@ -230,7 +231,7 @@ int cli_catalog_datacenters(const struct cli_call *call)
 int cli_session_list(const struct cli_call *call)
 {
     static const char *const heads[] = {"ID", "Node", "Name", "TTL", "Behavior"};
-    const size_t columns = sizeof(heads) / sizeof(heads[0]);
+    const size_t columns = ARRAY_COUNT(heads);
     const char *node = cli_option_text(call, "node");
     struct buffer path = {0};
     struct buffer table = {0};

@@ -11,11 +11,10 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "kv/util/units.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
 #include "server/cli/core/cli_client.h"
-
-#define SECOND_NS INT64_C(1000000000)
 
 enum { DEBUG_ONCE = 3, DEBUG_METRICS = DEBUG_ONCE, DEBUG_LOGS, DEBUG_TARGETS };
 
@@ -116,8 +115,8 @@ static bool debug_archive(const struct debug *debug)
 
 int cli_debug(const struct cli_call *call)
 {
-    const int64_t duration_s = cli_option_duration(call, "duration", 120 * SECOND_NS) / SECOND_NS;
-    const int64_t interval_s = cli_option_duration(call, "interval", 30 * SECOND_NS) / SECOND_NS;
+    const int64_t duration_s = cli_option_duration(call, "duration", 120 * NS_PER_S) / NS_PER_S;
+    const int64_t interval_s = cli_option_duration(call, "interval", 30 * NS_PER_S) / NS_PER_S;
     const bool archives = cli_option(call, "archive") == NULL || cli_option_on(call, "archive");
     struct debug debug = {.call = call,
                           .wanted = cli_option(call, "capture") == NULL ? UINT_MAX : 0};

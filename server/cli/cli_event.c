@@ -5,6 +5,7 @@
 #include <string.h>
 #include <strings.h>
 
+#include "kv/util/macros.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 #include "server/regex/regex.h"
@@ -19,7 +20,7 @@ static bool event_put_filters(struct buffer *path, const struct cli_call *call)
     bool service = false;
     char mark = '?';
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         const char *pattern = cli_option(call, names[i]);
         struct errmsg err = {""};
 

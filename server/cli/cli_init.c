@@ -14,6 +14,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "server/cli/cli.h"
 
 /* The exit status for a child killed by a signal is this value plus the signal number, as in a
@@ -54,7 +55,7 @@ void cli_fork_if_init(void)
         return;
     }
     (void)sigemptyset(&signals); /* None of these calls can fail with these arguments. */
-    for (size_t i = 0; i < sizeof(numbers) / sizeof(numbers[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(numbers); i++) {
         (void)sigaddset(&signals, numbers[i]);
     }
     (void)signal(SIGCHLD, SIG_DFL);

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "kv/kv.h"
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/rune.h"
 #include "server/cli/cli_inspect.h"
@@ -166,7 +167,7 @@ static void put_size(struct buffer *out, uint64_t bytes)
     size_t unit = 0;
     char text[32];
 
-    while (value >= 1024 && unit + 1 < sizeof(units) / sizeof(units[0])) {
+    while (value >= 1024 && unit + 1 < ARRAY_COUNT(units)) {
         value /= 1024;
         unit++;
     }

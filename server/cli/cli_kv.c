@@ -6,6 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
@@ -90,7 +91,7 @@ static void kv_put_detailed(struct buffer *out, const json_t *entry, bool base64
     static const char *const names[] = {"CreateIndex", "Flags",       "Key",
                                         "LockIndex",   "ModifyIndex", "Session"};
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         const json_t *value = json_object_get(entry, names[i]);
 
         buffer_printf(out, "%-17s", names[i]);

@@ -14,6 +14,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "kv/util/units.h"
 #include "kv/util/uuid.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
@@ -596,7 +597,7 @@ int cli_lock(const struct cli_call *call)
     json_decref(self);
     lock.prefix = call->argv[0] + (call->argv[0][0] == '/' ? 1 : 0);
     if (wait_ns > 0) {
-        lock.deadline_ms = monotonic_now_ms() + (uint64_t)wait_ns / 1000000;
+        lock.deadline_ms = monotonic_now_ms() + (uint64_t)wait_ns / NS_PER_MS;
     }
     cli_put_key(&lock.path, lock.prefix);
     buffer_append_text(&lock.path, "/.lock");

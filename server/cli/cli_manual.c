@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/version.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
@@ -132,7 +133,7 @@ static void completion_words(const struct cli_command *command, const char *betw
          next++) {
         (void)printf("%s%s", between, next->name);
     }
-    for (size_t i = 0; command->run != NULL && i < sizeof(lists) / sizeof(lists[0]); i++) {
+    for (size_t i = 0; command->run != NULL && i < ARRAY_COUNT(lists); i++) {
         for (const struct cli_option *option = lists[i]; option != NULL && option->name != NULL;
              option++) {
             (void)printf("%s-%s", between, option->name);

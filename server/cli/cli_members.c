@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
@@ -31,8 +32,7 @@ static const char *members_status(const json_t *member)
     static const char *const names[] = {"none", "alive", "leaving", "left", "failed"};
     const json_int_t status = json_integer_value(json_object_get(member, "Status"));
 
-    return status >= 0 && status < (json_int_t)(sizeof(names) / sizeof(names[0])) ? names[status]
-                                                                                  : "unknown";
+    return status >= 0 && status < (json_int_t)(ARRAY_COUNT(names)) ? names[status] : "unknown";
 }
 
 static const char *members_name(const json_t *member)
@@ -109,7 +109,7 @@ static void members_print(const struct cli_call *call, const json_t **members, s
 {
     static const char *const heads[] = {"Node",  "Address",  "Status", "Type",
                                         "Build", "Protocol", "DC",     "Segment"};
-    const size_t columns = detailed ? 4 : sizeof(heads) / sizeof(heads[0]);
+    const size_t columns = detailed ? 4 : ARRAY_COUNT(heads);
     struct buffer table = {0};
 
     for (size_t i = 0; i < columns; i++) {

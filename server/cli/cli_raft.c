@@ -3,6 +3,7 @@
 #include <jansson.h>
 #include <stdio.h>
 
+#include "kv/util/macros.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 
@@ -18,7 +19,7 @@ static const char *raft_text(const json_t *server, const char *name, const char 
 static void raft_print_servers(const struct cli_call *call, const json_t *servers)
 {
     static const char *const heads[] = {"Node", "ID", "Address", "State", "Voter", "RaftProtocol"};
-    const size_t columns = sizeof(heads) / sizeof(heads[0]);
+    const size_t columns = ARRAY_COUNT(heads);
     struct buffer table = {0};
 
     for (size_t i = 0; i < columns; i++) {

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/cli/cli.h"
@@ -97,7 +98,7 @@ static json_t *services_from_options(const struct cli_call *call)
     size_t position = 0;
     const char *value;
 
-    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(texts); i++) {
         if (cli_option_text(call, texts[i]) != NULL) {
             (void)json_object_set_new(service, texts[i], json_string(cli_option(call, texts[i])));
         }

@@ -10,6 +10,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/json.h"
 #include "server/check/probe.h"
 #include "server/cli/cli.h"
@@ -289,7 +291,7 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
     /* Add the handler's configured headers. The call fails harmlessly if there are none. */
     (void)json_object_update(header, json_object_get(http, "header"));
     if (duration_parse(slice_from_text(json_get_text(http, "timeout")), &ns, NULL)) {
-        spec.timeout_ms = (uint64_t)ns / 1000000;
+        spec.timeout_ms = (uint64_t)ns / NS_PER_MS;
     }
     if (slice_starts_with(spec.http, SLICE_LITERAL("https"))) {
         /* If this fails, the HTTP request to the handler reports an error. */
@@ -457,7 +459,7 @@ int cli_watch(const struct cli_call *call)
         "{s:o*, s:o*}", "tag", cli_option_text(call, "tag") == NULL ? NULL : json_array(),
         "passingonly", passing == NULL ? NULL : json_boolean(cli_option_on(call, "passingonly")));
 
-    for (size_t i = 0; i < sizeof(parameters) / sizeof(parameters[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(parameters); i++) {
         /* For an option that was not given, the value is NULL. The call then fails harmlessly and
          * adds nothing to the plan. */
         (void)json_object_set_new(plan, parameters[i],

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/macros.h"
 #include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/config/config_internal.h"
@@ -322,7 +323,7 @@ void config_list_files(const struct config *config, struct buffer *out)
         const char *const paths[] = {ports[i]->ca_file, ports[i]->ca_path, ports[i]->cert_file,
                                      ports[i]->key_file};
 
-        for (size_t j = 0; j < sizeof(paths) / sizeof(paths[0]); j++) {
+        for (size_t j = 0; j < ARRAY_COUNT(paths); j++) {
             if (paths[j] != NULL) {
                 buffer_printf(out, "%s%c", paths[j], 0);
             }

@@ -9,6 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/metrics.h"
 #include "server/config/config_builder.h"
 
@@ -181,7 +183,7 @@ static void build_limits(struct config_builder *builder)
     /* A leader whose disk stalls for this long transfers leadership. The default equals the
      * election timeout, which is how long followers wait for a silent leader. */
     config->disk_stall_timeout_ms = builder_ms(builder, "performance.disk_stall_timeout",
-                                               (int64_t)config->raft_multiplier * CONFIG_SECOND_NS);
+                                               (int64_t)config->raft_multiplier * NS_PER_S);
     if (config->reloadable.txn_request_bytes_max < config->reloadable.kv_value_bytes_max) {
         /* As in Consul, the limit for a transaction is never below the limit for one value. */
         config->reloadable.txn_request_bytes_max = config->reloadable.kv_value_bytes_max;
@@ -256,7 +258,7 @@ static void build_response_headers(struct config_builder *builder)
         bool taken =
             text.size >= 9 && slice_equal_nocase(slice_from(name, 9), SLICE_LITERAL("X-Consul-"));
 
-        for (size_t i = 0; i < sizeof(own) / sizeof(own[0]); i++) {
+        for (size_t i = 0; i < ARRAY_COUNT(own); i++) {
             taken = taken || slice_equal_nocase(text, slice_from_text(own[i]));
         }
         if (taken) {

@@ -5,6 +5,8 @@
 #include <string.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/config/config_builder.h"
 
 /* Returns an owned copy of a domain setting, in lower case and without trailing dots. */
@@ -37,7 +39,7 @@ static void build_check_alt_domain(struct config_builder *builder)
     const struct slice first = slice_from(text, size);
     bool taken = size > 0 && slice_equal(first, slice_from_text(datacenter));
 
-    for (size_t i = 0; i < sizeof(words) / sizeof(words[0]) && size > 0; i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(words) && size > 0; i++) {
         taken = taken || slice_equal(first, slice_from_text(words[i]));
     }
     if (taken) {
@@ -68,14 +70,14 @@ static void build_service_ttls(struct config_builder *builder, struct dns_config
                          name, text.data, reason.text);
             return;
         }
-        if (ns < 0 || ns / CONFIG_SECOND_NS > UINT32_MAX) {
+        if (ns < 0 || ns / NS_PER_S > UINT32_MAX) {
             builder_fail(builder, "dns_config.service_ttl[%.100s] cannot be %.50s", name,
                          text.data);
             return;
         }
         dns->service_ttls[dns->service_ttl_count++] = (struct dns_service_ttl){
             .name = name, /* borrowed from config->sources */
-            .ttl_s = (uint32_t)(ns / CONFIG_SECOND_NS),
+            .ttl_s = (uint32_t)(ns / NS_PER_S),
         };
     }
 }
@@ -179,7 +181,7 @@ static void build_recursors(struct config_builder *builder, struct dns_config *d
 
 /* Consul's default for dns_config.max_stale, which is ten years. This value and any larger one mean
  * that DNS data may be arbitrarily stale. */
-#define CONFIG_STALE_UNBOUNDED_NS (INT64_C(87600) * 3600 * CONFIG_SECOND_NS)
+#define CONFIG_STALE_UNBOUNDED_NS (INT64_C(87600) * 3600 * NS_PER_S)
 
 static void build_recursor_strategy(struct config_builder *builder, struct dns_config *dns)
 {
@@ -208,15 +210,14 @@ void config_build_dns(struct config_builder *builder)
     dns->datacenter = config->datacenter;
     build_service_ttls(builder, dns);
     build_recursors(builder, dns);
-    dns->recursor_timeout_ms =
-        builder_ms(builder, "dns_config.recursor_timeout", 2 * CONFIG_SECOND_NS);
+    dns->recursor_timeout_ms = builder_ms(builder, "dns_config.recursor_timeout", 2 * NS_PER_S);
     if (dns->recursor_timeout_ms == 0) { /* As in Consul, zero selects the default. */
-        dns->recursor_timeout_ms = (uint32_t)(2 * CONFIG_SECOND_NS / 1000000);
+        dns->recursor_timeout_ms = (uint32_t)(2 * MS_PER_S);
     }
     build_recursor_strategy(builder, dns);
     dns->confirm_always = !builder_bool(builder, "dns_config.allow_stale", true);
     const int64_t max_stale_ns =
         builder_duration(builder, "dns_config.max_stale", CONFIG_STALE_UNBOUNDED_NS);
     dns->stale_bounded = max_stale_ns < CONFIG_STALE_UNBOUNDED_NS;
-    dns->max_stale_ms = (uint64_t)(max_stale_ns / 1000000);
+    dns->max_stale_ms = (uint64_t)(max_stale_ns / NS_PER_MS);
 }

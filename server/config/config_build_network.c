@@ -6,6 +6,7 @@
 #include <string.h>
 #include <sys/un.h>
 
+#include "kv/util/macros.h"
 #include "server/base/cidr.h"
 #include "server/base/json.h"
 #include "server/config/config_builder.h"
@@ -119,7 +120,7 @@ static void build_advertise(struct config_builder *builder)
     struct config *config = builder->config;
     struct errmsg reason = {""};
 
-    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
         if (config->advertise_addr == NULL && builder_text(builder, paths[i], "")[0] != '\0') {
             config->advertise_addr = build_address(builder, paths[i], NULL);
         }
@@ -201,7 +202,7 @@ static void build_check_ports(struct config_builder *builder)
                      "ports.%s cannot be disabled: agents need it to communicate with each other",
                      config->serf_lan_port < 0 ? "serf_lan" : "server");
     }
-    for (size_t a = 0; a < sizeof(uses) / sizeof(uses[0]) && !builder->failed; a++) {
+    for (size_t a = 0; a < ARRAY_COUNT(uses) && !builder->failed; a++) {
         for (size_t b = 0; b < a; b++) {
             if (uses[a].port > 0 && uses[a].port == uses[b].port &&
                 build_addresses_meet(uses[a].address, uses[b].address)) {
@@ -274,7 +275,7 @@ static void build_wan_advertise(struct config_builder *builder)
                                         "advertise_addr_wan_ipv6"};
     struct config_wan *wan = &builder->config->wan;
 
-    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
         if (wan->advertise_addr == NULL && builder_text(builder, paths[i], "")[0] != '\0') {
             wan->advertise_addr = build_one_address(builder, paths[i], NULL);
         }

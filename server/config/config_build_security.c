@@ -4,6 +4,8 @@
 #include <arpa/inet.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/json.h"
 #include "server/config/config_builder.h"
 
@@ -45,9 +47,9 @@ static void build_acl(struct config_builder *builder)
                                       builder_text(builder, "acl_default_policy", "allow"));
     const char *down = builder_text(builder, "acl.down_policy",
                                     builder_text(builder, "acl_down_policy", "extend-cache"));
-    const uint32_t policy_ms = builder_ms(builder, "acl.policy_ttl", 30 * CONFIG_SECOND_NS);
-    const uint32_t token_ms = builder_ms(
-        builder, "acl.token_ttl", builder_duration(builder, "acl_ttl", 30 * CONFIG_SECOND_NS));
+    const uint32_t policy_ms = builder_ms(builder, "acl.policy_ttl", 30 * NS_PER_S);
+    const uint32_t token_ms =
+        builder_ms(builder, "acl.token_ttl", builder_duration(builder, "acl_ttl", 30 * NS_PER_S));
 
     acl->enabled = builder_bool(builder, "acl.enabled",
                                 builder_text(builder, "acl_datacenter", "")[0] != '\0');
@@ -113,7 +115,7 @@ static bool tls_only_1_3(struct config_builder *builder, struct slice version)
     static const char *const names[] = {"tls13",   "TLSv1_3", "tls12",   "TLSv1_2",  "tls11",
                                         "TLSv1_1", "tls10",   "TLSv1_0", "TLS_AUTO", ""};
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         if (slice_equal(version, slice_from_text(names[i]))) {
             return i < 2;
         }
@@ -162,7 +164,7 @@ static void build_auto_encrypt(struct config_builder *builder)
     struct config_auto_encrypt *wanted = &builder->config->auto_encrypt;
     const json_t *ca = builder_get(builder, "connect.ca_config");
     const json_t *ttl = json_object_get(ca, "leaf_cert_ttl");
-    int64_t ns = 72 * 3600 * CONFIG_SECOND_NS;
+    int64_t ns = 72 * 3600 * NS_PER_S;
     unsigned char address[sizeof(struct in6_addr)];
     struct errmsg err;
 
@@ -173,12 +175,12 @@ static void build_auto_encrypt(struct config_builder *builder)
                          : "auto_encrypt.allow_tls can only be used on a server.");
     }
     if (wanted->allow_tls && ttl != NULL &&
-        (!duration_parse(json_slice(ttl), &ns, &err) || ns < 5 * CONFIG_SECOND_NS ||
-         ns > 365 * 24 * 3600 * CONFIG_SECOND_NS)) {
+        (!duration_parse(json_slice(ttl), &ns, &err) || ns < 5 * NS_PER_S ||
+         ns > 365 * 24 * 3600 * NS_PER_S)) {
         builder_fail(builder,
                      "connect.ca_config.leaf_cert_ttl must be a duration from 5s to 8760h");
     }
-    wanted->lifetime_s = (uint32_t)(ns / CONFIG_SECOND_NS);
+    wanted->lifetime_s = (uint32_t)(ns / NS_PER_S);
     builder_strings(builder, "auto_encrypt.dns_san", &wanted->dns_names, &wanted->dns_name_count,
                     CONFIG_SANS_MAX);
     builder_strings(builder, "auto_encrypt.ip_san", &wanted->ips, &wanted->ip_count,

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/config/config_builder.h"
 
@@ -24,7 +25,7 @@ const struct config_watch_type *config_watch_type(const json_t *plan, struct err
     struct buffer strange = {0};
     json_t *value;
 
-    for (size_t i = 0; i < sizeof(watch_types) / sizeof(watch_types[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(watch_types); i++) {
         type = strcmp(watch_types[i].name, name) == 0 ? &watch_types[i] : type;
     }
     if (type == NULL) {

@@ -1,6 +1,7 @@
 /* Reads typed settings with defaults and range checks, and collects the errors. */
 
 #include "server/config/config_builder.h"
+#include "kv/util/units.h"
 #include "server/base/json.h"
 
 #include <assert.h>
@@ -137,7 +138,7 @@ int64_t builder_duration(struct config_builder *builder, const char *path, int64
 
 uint32_t builder_ms(struct config_builder *builder, const char *path, int64_t otherwise_ns)
 {
-    const int64_t ms = builder_duration(builder, path, otherwise_ns) / 1000000;
+    const int64_t ms = builder_duration(builder, path, otherwise_ns) / NS_PER_MS;
 
     return ms > UINT32_MAX ? UINT32_MAX : (uint32_t)ms;
 }

@@ -11,8 +11,6 @@
 /* The highest TCP or UDP port number. */
 enum { CONFIG_PORT_MAX = 65535 };
 
-#define CONFIG_SECOND_NS INT64_C(1000000000)
-
 struct config_builder {
     struct config_settings *settings;
     struct config *config;

@@ -3,6 +3,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/util/units.h"
 #include "server/config/config_builder.h"
 
 /* Returns the number of nanoseconds in one unit of a member that holds a duration. */
@@ -12,10 +13,10 @@ static int64_t field_unit_ns(const struct config_field *field)
 
     assert(unit != NULL);
     if (strcmp(unit, "_s") == 0) {
-        return CONFIG_SECOND_NS;
+        return NS_PER_S;
     }
     if (strcmp(unit, "_ms") == 0) {
-        return CONFIG_SECOND_NS / 1000;
+        return NS_PER_MS;
     }
     assert(strcmp(unit, "_ns") == 0);
     return 1;
@@ -77,7 +78,7 @@ static int64_t build_duration(struct config_builder *builder, const struct confi
         builder_fail(builder, "%s must be at least %s", key->path, min);
     }
     /* Milliseconds and seconds have the same cap as in builder_ms, so that they fit 32 bits. */
-    const int64_t cap_ns = unit_ns == 1 ? INT64_MAX : UINT32_MAX * (CONFIG_SECOND_NS / 1000);
+    const int64_t cap_ns = unit_ns == 1 ? INT64_MAX : UINT32_MAX * NS_PER_MS;
 
     return (ns < cap_ns ? ns : cap_ns) / unit_ns;
 }

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/config/config_internal.h"
 
 #define FLAG(name, path, help) {name, path, help}
@@ -95,7 +96,7 @@ const struct config_flag config_flag_table[] = {
     FLAG("ui-content-path", "ui_content_path", "Serve the web UI at this path instead of /ui/."),
     FLAG("ui-dir", "ui_dir", "No effect."),
 };
-const size_t config_flag_count = sizeof(config_flag_table) / sizeof(config_flag_table[0]);
+const size_t config_flag_count = ARRAY_COUNT(config_flag_table);
 
 static const struct config_flag *config_flag_find(struct slice name)
 {

@@ -11,6 +11,8 @@
 
 #include "kv/kv.h"
 #include "kv/util/feature_level.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/config/config_internal.h"
 
 /* A row omits the columns that do not apply to its key. */
@@ -30,8 +32,8 @@
 #define RANGE(lowest, highest) .min = (lowest), .max = (highest)
 
 /* Durations in a row are in nanoseconds, whatever the unit of the member is. */
-#define MILLISECOND INT64_C(1000000)
-#define SECOND (1000 * MILLISECOND)
+#define MILLISECOND NS_PER_MS
+#define SECOND NS_PER_S
 #define MINUTE (60 * SECOND)
 #define HOUR (60 * MINUTE)
 
@@ -530,7 +532,7 @@ const struct config_key config_keys[] = {
     {"snapshot_agent", CONFIG_ANY, CONFIG_IGNORED,
      "this section configures Consul's separate snapshot agent"},
 };
-const size_t config_key_count = sizeof(config_keys) / sizeof(config_keys[0]);
+const size_t config_key_count = ARRAY_COUNT(config_keys);
 
 const struct config_key config_service_keys[] = {
     {"id", CONFIG_STRING, CONFIG_HONOURED},
@@ -556,8 +558,7 @@ const struct config_key config_service_keys[] = {
     {"partition", CONFIG_STRING, CONFIG_IGNORED, note_enterprise},
     {"locality", CONFIG_ANY, CONFIG_IGNORED, note_enterprise},
 };
-const size_t config_service_key_count =
-    sizeof(config_service_keys) / sizeof(config_service_keys[0]);
+const size_t config_service_key_count = ARRAY_COUNT(config_service_keys);
 
 const struct config_key config_check_keys[] = {
     {"id", CONFIG_STRING, CONFIG_HONOURED},
@@ -600,7 +601,7 @@ const struct config_key config_check_keys[] = {
     {"namespace", CONFIG_STRING, CONFIG_IGNORED, note_enterprise},
     {"partition", CONFIG_STRING, CONFIG_IGNORED, note_enterprise},
 };
-const size_t config_check_key_count = sizeof(config_check_keys) / sizeof(config_check_keys[0]);
+const size_t config_check_key_count = ARRAY_COUNT(config_check_keys);
 
 const struct config_key *config_key_find(const struct config_key *keys, size_t count,
                                          const char *path)

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/rune.h"
 
@@ -388,7 +389,7 @@ static bool hcl_is_list(const char *key)
     static const char *const names[] = {"checks",  "segments",  "services",
                                         "watches", "upstreams", "bootstrap"};
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         if (strcmp(names[i], key) == 0) {
             return true;
         }

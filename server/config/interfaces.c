@@ -11,6 +11,7 @@
 #include <string.h>
 #include <strings.h>
 
+#include "kv/util/macros.h"
 #include "server/regex/regex.h"
 
 enum { INTERFACES_WORD_BYTES = 64, INTERFACES_CRITERIA_MAX = 16 };
@@ -283,7 +284,7 @@ static int match_network(const struct interface *item, const char *pattern, stru
 
 static int match_rfc(const struct interface *item, const char *pattern, struct errmsg *err)
 {
-    for (size_t i = 0; i < sizeof(rfcs) / sizeof(rfcs[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(rfcs); i++) {
         if (strcmp(pattern, rfcs[i].number) == 0) {
             return is_in(rfcs[i].networks, item);
         }
@@ -322,7 +323,7 @@ static int match_type(const struct interface *item, const char *pattern, struct 
  * have any of the listed properties. */
 static int match_flags(const struct interface *item, const char *pattern, struct errmsg *err)
 {
-    const size_t count = sizeof(flags) / sizeof(flags[0]);
+    const size_t count = ARRAY_COUNT(flags);
     char word[INTERFACES_WORD_BYTES];
     unsigned bits = 0;
     bool found = false;
@@ -379,7 +380,7 @@ int interfaces_filter(struct interfaces *list, bool include, const char *selecto
     size_t matches = 0;
     int rc = 0;
 
-    for (size_t i = 0; i < sizeof(selectors) / sizeof(selectors[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(selectors); i++) {
         match = strcasecmp(selector, selectors[i].name) == 0 ? selectors[i].match : match;
     }
     if (match == NULL) {
@@ -576,7 +577,7 @@ static bool address_derive(struct cidr *address, const char *attribute)
                    {"first_usable", reserved},
                    {"last_usable", -1 - reserved}};
 
-    for (size_t i = 0; i < sizeof(offsets) / sizeof(offsets[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(offsets); i++) {
         if (strcasecmp(attribute, offsets[i].name) == 0) {
             address_mask(address, address->bits);
             address_add(address, address->bits, offsets[i].offset);

@@ -6,6 +6,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
+
 enum { TEMPLATE_ARGUMENTS_MAX = 3 };
 
 #define SPACES " \t\r\n"
@@ -295,7 +297,7 @@ static const struct function *parse_name(struct template_run *run)
     for (; isalnum((unsigned char)*run->at); run->at++) {
         name.size++;
     }
-    for (size_t i = 0; i < sizeof(functions) / sizeof(functions[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(functions); i++) {
         if (slice_equal(name, slice_from_text(functions[i].name))) {
             return &functions[i];
         }

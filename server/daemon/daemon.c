@@ -9,6 +9,7 @@
 #include <sysexits.h>
 #include <unistd.h>
 
+#include "kv/util/units.h"
 #include "server/base/data_format.h"
 #include "server/base/duration.h"
 #include "server/base/version.h"
@@ -409,7 +410,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
 {
     struct daemon_life *life = handle->data;
     struct daemon *daemon = life->daemon;
-    const uint64_t now_ms = uv_hrtime() / 1000000;
+    const uint64_t now_ms = uv_hrtime() / NS_PER_MS;
     const uint64_t late_ms = duration_since_ms(life->watchdog_due_ms, now_ms);
 
     if (late_ms > life->stall_ms_max) {
@@ -419,7 +420,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
         log_write(LOG_WARN, "agent", "the event loop stalled: duration=%llums longest=%llums",
                   (unsigned long long)late_ms, (unsigned long long)life->stall_ms_max);
     }
-    metrics_time_ns(daemon->metrics, METRIC_LOOP_STALL, late_ms * 1000000);
+    metrics_time_ns(daemon->metrics, METRIC_LOOP_STALL, late_ms * NS_PER_MS);
     metrics_gauge(daemon->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
     if (!daemon->stopping) {
         daemon->role->tick(daemon->context, now_ms + life->watchdog_ms - life->watchdog_due_ms);
@@ -476,7 +477,7 @@ static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
     life->watchdog.data = life;
     life->daemon->life = life;
     life->watchdog_ms = life->daemon->config->server ? DAEMON_WATCHDOG_MS : DAEMON_SLOW_MS;
-    life->watchdog_due_ms = uv_hrtime() / 1000000 + life->watchdog_ms;
+    life->watchdog_due_ms = uv_hrtime() / NS_PER_MS + life->watchdog_ms;
     (void)uv_timer_start(&life->watchdog, daemon_on_watchdog, life->watchdog_ms, life->watchdog_ms);
     uv_unref((uv_handle_t *)&life->watchdog);
     for (size_t i = 0; i < 3; i++) {
@@ -624,8 +625,8 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     daemon->open_files_before = process_raise_open_files();
 
     if (daemon_start(&life, &err) == 0) {
-        life.watchdog_due_ms = uv_hrtime() / 1000000 + life.watchdog_ms;
-        life.settled_ms = uv_hrtime() / 1000000 + DAEMON_SETTLED_MS;
+        life.watchdog_due_ms = uv_hrtime() / NS_PER_MS + life.watchdog_ms;
+        life.settled_ms = uv_hrtime() / NS_PER_MS + DAEMON_SETTLED_MS;
         (void)uv_run(&life.loop, UV_RUN_DEFAULT);
         log_write(LOG_INFO, "agent", "Requesting shutdown");
     } else {

@@ -1,6 +1,7 @@
 /* Adds the certificates of auto_encrypt to the TLS contexts. A reload creates new contexts from the
  * configured files, so the certificates are kept here and added again afterwards. */
 
+#include "kv/util/macros.h"
 #include "server/daemon/daemon_internal.h"
 
 static bool keep(struct buffer *copy, struct slice pem)
@@ -18,7 +19,7 @@ int daemon_auto_encrypt_apply(struct daemon *daemon, struct errmsg *err)
                           daemon->config->tls_https.cert_file != NULL};
     int rc = 0;
 
-    for (size_t i = 0; rc == 0 && i < sizeof(contexts) / sizeof(contexts[0]); i++) {
+    for (size_t i = 0; rc == 0 && i < ARRAY_COUNT(contexts); i++) {
         if (contexts[i] != NULL && kept->agent_cas.size > 0) {
             rc = tls_context_accept_agents(contexts[i], buffer_slice(&kept->agent_cas), err);
         }

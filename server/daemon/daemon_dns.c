@@ -8,6 +8,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/daemon/daemon.h"
@@ -137,7 +139,7 @@ static void dns_tell_metrics(struct daemon_dns *dns)
                   "\"proconsul catalog nodes -detailed\" and register it again");
     }
     metrics_gauge(metrics, METRIC_DNS_TCP_OPEN, (double)stats.tcp_open);
-    for (size_t i = 0; i < sizeof(dns_metrics) / sizeof(dns_metrics[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(dns_metrics); i++) {
         metrics_count_total(metrics, (int)dns_metrics[i].metric, dns_total(&stats, i));
     }
 }
@@ -185,7 +187,7 @@ void daemon_dns_confirmed(struct daemon_dns *dns, bool good)
     dns->confirming = 0;
     if (good) {
         /* The DNS responder uses the same clock. */
-        dns_server_set_fresh(dns->server, uv_hrtime() / 1000000);
+        dns_server_set_fresh(dns->server, uv_hrtime() / NS_PER_MS);
     }
     dns_server_confirm(dns->server, wanted, good);
     /* DNS threads may have asked for another update while this one was running. Start it in the

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
 #include "server/base/file.h"
 #include "server/base/wall.h"
 #include "server/daemon/daemon_internal.h"
@@ -67,7 +68,7 @@ static bool name_counts(const char *name)
 {
     static const char *const patterns[] = {"*.json", "*.hcl", "*.pem", "*.crt"};
 
-    for (size_t i = 0; i < sizeof(patterns) / sizeof(patterns[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(patterns); i++) {
         if (fnmatch(patterns[i], name, 0) == 0) {
             return true;
         }

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "server/base/monitor.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/net/hosts_file.h"
@@ -92,7 +93,7 @@ static void hosts_load(struct daemon *daemon, const struct config *reloaded)
     (void)json_array_append_new(own, json_string(host));
     (void)json_array_append_new(own, json_string(config->node_name));
     (void)json_array_append_new(own, json_string(config->tls_server_name));
-    for (size_t i = 0; i < sizeof(domains) / sizeof(domains[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(domains); i++) {
         const size_t size = domains[i] == NULL ? 0 : strlen(domains[i]);
 
         if (size > 0) {

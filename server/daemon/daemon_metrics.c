@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/monitor.h"
 #include "server/base/usage.h"
 #include "server/daemon/daemon_internal.h"
@@ -40,7 +41,7 @@ int daemon_metrics_start(struct daemon *daemon, struct errmsg *err)
         (void)gethostname(hostname, sizeof(hostname) - 1); /* On failure, the name stays empty. */
         options.hostname = hostname[0] == '\0' ? NULL : hostname;
     }
-    if (metrics_new(&options, uv_hrtime() / 1000000, &daemon->metrics) != 0) {
+    if (metrics_new(&options, uv_hrtime() / NS_PER_MS, &daemon->metrics) != 0) {
         return errmsg_set(err, -1, "out of memory");
     }
     return 0;

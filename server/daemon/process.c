@@ -25,6 +25,7 @@
 #include <unistd.h>
 #include <uv.h>
 
+#include "kv/util/units.h"
 #include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
@@ -338,13 +339,13 @@ static void process_guard_on_signal(int signal_number)
 
 static void *process_guard_run(void *context)
 {
-    const uint64_t end_ms = uv_hrtime() / 1000000 + PROCESS_STOP_MS_MAX;
+    const uint64_t end_ms = uv_hrtime() / NS_PER_MS + PROCESS_STOP_MS_MAX;
     struct pollfd told = {.fd = process_guard.read_fd, .events = POLLIN};
     char what = 0;
 
     (void)context;
     while (what != GUARD_DONE) {
-        const uint64_t now_ms = uv_hrtime() / 1000000;
+        const uint64_t now_ms = uv_hrtime() / NS_PER_MS;
 
         if (now_ms >= end_ms) {
             log_write(

@@ -5,6 +5,7 @@
  * expiry. If it began later, the client had already missed its renewal. If it was over by then, the
  * client had a whole TTL left in which to renew. */
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/explain/explain_internal.h"
 
@@ -63,7 +64,7 @@ static struct window window_of(const struct journal_entry *entry)
         !duration_parse(entry->text[JOURNAL_TTL], &ttl_ns, &err) || ttl_ns <= 0) {
         return (struct window){earlier(end_ms, DETECTION_SLOW_MS), end_ms, end_ms};
     }
-    const uint64_t ttl_ms = (uint64_t)ttl_ns / 1000000;
+    const uint64_t ttl_ms = (uint64_t)ttl_ns / NS_PER_MS;
 
     /* The entry lacks the time of the last renewal if a new Raft leader never saw one. That leader
      * restarted the session's timer two TTLs before the expiry, and the session had been renewed at

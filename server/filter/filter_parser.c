@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/rune.h"
 #include "server/filter/filter_internal.h"
 
@@ -86,7 +87,7 @@ static unsigned number_base(struct slice *text)
     if (text->data[0] != '0') {
         return 10;
     }
-    for (size_t i = 0; i < sizeof(prefixes) / sizeof(prefixes[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(prefixes); i++) {
         if (text->size >= 3 && slice_lower(text->data[1]) == prefixes[i].letter) {
             *text = slice_from(text->data + 2, text->size - 2);
             return prefixes[i].base;
@@ -239,7 +240,7 @@ static bool parse_comparison(struct parser *parser, enum filter_comparison *comp
         return true;
     }
     parser->at = start;
-    for (size_t i = 0; i < sizeof(comparisons) / sizeof(comparisons[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(comparisons); i++) {
         if (filter_parse_words(parser, comparisons[i].words, comparisons[i].has_value)) {
             *comparison = comparisons[i].comparison;
             *has_value = comparisons[i].has_value;

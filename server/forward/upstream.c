@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
@@ -517,8 +518,7 @@ static void upstream_maybe_free(struct upstream *upstream)
 
 static void upstream_on_mux_conns_closed(struct mux_conns *mux_conns)
 {
-    struct upstream *upstream =
-        (struct upstream *)(void *)((char *)mux_conns - offsetof(struct upstream, mux_conns));
+    struct upstream *upstream = CONTAINER_OF(mux_conns, struct upstream, mux_conns);
 
     upstream->mux_conns_closed = true;
     upstream_maybe_free(upstream);

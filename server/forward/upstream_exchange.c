@@ -5,12 +5,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/consul/bridge/bridge.h"
 #include "server/forward/upstream_internal.h"
 #include "server/net/http_head.h"
-
-#define NS_PER_MS 1000000
 
 enum {
     /* Maximum number of retries of a request whose attempts keep failing within a second. */

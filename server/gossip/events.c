@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/pack.h"
 #include "server/gossip/pool.h"
 
@@ -60,7 +61,7 @@ static const struct {
     {SLICE_LITERAL("sf"), offsetof(struct event, service_filter), false},
     {SLICE_LITERAL("tf"), offsetof(struct event, tag_filter), false},
 };
-enum { EVENT_FIELDS = sizeof(event_fields) / sizeof(event_fields[0]) };
+enum { EVENT_FIELDS = ARRAY_COUNT(event_fields) };
 
 static struct slice *field_of(struct event *event, size_t field)
 {

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/units.h"
 #include "server/base/cidr.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
@@ -328,7 +329,7 @@ int64_t membership_expelled_age_s(const struct membership *membership)
 {
     const uint64_t at_us = gossip_expelled_us(pool_gossip(membership->pool));
 
-    return at_us == 0 ? -1 : (int64_t)((pool_now_us() - at_us) / 1000000);
+    return at_us == 0 ? -1 : (int64_t)((pool_now_us() - at_us) / US_PER_S);
 }
 
 static bool is_outcast(void *context, const struct gossip_member *node)

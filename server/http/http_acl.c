@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/wall.h"
 #include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
@@ -124,8 +125,7 @@ static void tokens_drop_all(struct http_server *http)
  * and must read it again. */
 static void tokens_on_change(struct watch *watch)
 {
-    struct http_server *http =
-        (struct http_server *)(void *)((char *)watch - offsetof(struct http_server, tokens_watch));
+    struct http_server *http = CONTAINER_OF(watch, struct http_server, tokens_watch);
 
     http->tokens_watched = false;
     tokens_drop_all(http);

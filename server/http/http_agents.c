@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
 #include "server/net/hello.h"
@@ -443,8 +444,7 @@ void http_agents_hang_up(struct http_server *http)
 
 static void agents_on_closed(struct mux_conns *mux_conns)
 {
-    struct http_server *http =
-        (struct http_server *)(void *)((char *)mux_conns - offsetof(struct http_server, mux_conns));
+    struct http_server *http = CONTAINER_OF(mux_conns, struct http_server, mux_conns);
 
     http->handles--;
     http_server_maybe_free(http);

@@ -9,10 +9,10 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "kv/util/units.h"
 #include "server/http/http_internal.h"
 
 enum {
-    NS_PER_US = 1000,
     /* The part of a buffer's unused capacity that counts as used. The pages behind it have normally
      * never been touched. */
     SLACK_BYTES = 4096,

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
 #include "server/http/http_timeouts.h"
@@ -71,7 +72,7 @@ static bool header_is_hop_by_hop(struct slice name)
     static const char *const names[] = {"Connection", "Keep-Alive", "Proxy-Connection",
                                         "Transfer-Encoding", "Upgrade"};
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         if (slice_equal_nocase(name, slice_from_text(names[i]))) {
             return true;
         }

@@ -7,6 +7,7 @@
 #include <string.h>
 #include <sys/socket.h>
 
+#include "kv/util/macros.h"
 #include "server/http/http_internal.h"
 #include "server/http/http_timeouts.h"
 
@@ -79,7 +80,7 @@ static enum http_method method_from(const char *name)
         {"HEAD", HTTP_METHOD_HEAD}, {"OPTIONS", HTTP_METHOD_OPTIONS},
     };
 
-    for (size_t i = 0; i < sizeof(methods) / sizeof(methods[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(methods); i++) {
         if (strcmp(name, methods[i].name) == 0) {
             return methods[i].method;
         }

@@ -14,6 +14,7 @@
 #include <string.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/units.h"
 #include "kv/watch.h"
 #include "server/base/duration.h"
 #include "server/http/http_internal.h"
@@ -26,9 +27,6 @@ enum {
 
     BODY_KEEP_BYTES = 1024 * 1024,
 };
-
-#define NS_PER_MS 1000000
-#define NS_PER_US 1000
 
 /* --- parameters --- */
 

@@ -8,10 +8,9 @@
 #include <string.h>
 #include <time.h>
 
+#include "kv/util/units.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
-
-#define NS_PER_US 1000U
 
 static const char TEXT_PLAIN[] = "text/plain; charset=utf-8";
 static const char APPLICATION_JSON[] = "application/json";

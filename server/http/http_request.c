@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "server/base/rune.h"
 #include "server/http/http_internal.h"
@@ -31,7 +32,7 @@ static struct slice target_origin(struct slice target)
 {
     static const char *const schemes[] = {"http://", "https://"};
 
-    for (size_t i = 0; i < sizeof(schemes) / sizeof(schemes[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(schemes); i++) {
         const struct slice scheme = slice_from_text(schemes[i]);
 
         if (target.size >= scheme.size &&
@@ -176,7 +177,7 @@ static bool rune_printable(uint32_t rune)
         {0xe0001, 0xe007f}, {0xf0000, RUNE_MAX},
     };
 
-    for (size_t i = 0; i < sizeof(refused) / sizeof(refused[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(refused); i++) {
         if (rune >= refused[i].first && rune <= refused[i].last) {
             return false;
         }

@@ -6,6 +6,7 @@
 #include <inttypes.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/http/http_internal.h"
 
 enum { ROUTE_PATH_BYTES = 48 }; /* Maximum length of a route's path. */
@@ -206,7 +207,7 @@ static unsigned path_scopes(struct slice path)
         {"/v1/coordinate/", SCOPE_PARTITION},
     };
 
-    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
         if (slice_starts_with(path, slice_from_text(paths[i].prefix))) {
             return paths[i].scopes;
         }
@@ -240,7 +241,7 @@ static bool route_check_scope(struct http_request *request)
     };
     const unsigned scopes = path_scopes(request->path);
 
-    for (size_t i = 0; i < sizeof(selectors) / sizeof(selectors[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(selectors); i++) {
         const bool header = selectors[i].header;
 
         if ((scopes & selectors[i].scope) == 0 || (header && !request->private->has_scope_header)) {

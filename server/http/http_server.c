@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "kv/store.h"
+#include "kv/util/macros.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/http/http_internal.h"
@@ -239,7 +240,7 @@ static void server_on_timer(uv_timer_t *timer)
 /* Returns the hash bucket for this client address. */
 static struct http_client **client_bucket(struct http_server *http, const unsigned char key[16])
 {
-    const size_t bucket_count = sizeof(http->clients) / sizeof(http->clients[0]);
+    const size_t bucket_count = ARRAY_COUNT(http->clients);
     unsigned hash = 0;
 
     for (size_t i = 0; i < 16; i++) {

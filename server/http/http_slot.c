@@ -4,10 +4,9 @@
 
 #include <assert.h>
 
+#include "kv/util/units.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
-
-#define MS_PER_S 1000U
 
 /* Stores in `*bytes` how much of a snapshot the client has uploaded (if `archives` is true) or
  * downloaded. Returns false if the connection has no such transfer, or if the transfer is waiting

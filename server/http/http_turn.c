@@ -6,9 +6,8 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/util/units.h"
 #include "server/http/http_internal.h"
-
-#define NS_PER_US 1000U
 
 /* --- responses that several requests share --- */
 

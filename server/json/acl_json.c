@@ -7,6 +7,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "kv/util/uuid.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
@@ -16,12 +18,10 @@
 
 #define ACL_RESERVED "00000000-0000-0000-0000-0000000000"
 #define ACL_NAME_RULE "Only alphanumeric characters, '-' and '_' are allowed"
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 enum {
     ACL_IDENTITY_BYTES_MAX = 256, /* maximum length of the name in a service or node identity */
     ACL_LIFE_MS_MIN = 60 * 1000,
-    NS_PER_MS = 1000000,
 };
 
 const char *acl_title(enum acl_kind kind)
@@ -87,22 +87,22 @@ static bool items_valid(const json_t *list, const struct json_field *fields, siz
 bool acl_form_read(struct acl_form *form, enum acl_kind kind, struct errmsg *err)
 {
     const struct json_field *fields = token_fields;
-    size_t count = COUNT(token_fields);
+    size_t count = ARRAY_COUNT(token_fields);
 
     if (kind == ACL_POLICY) {
         fields = policy_fields;
-        count = COUNT(policy_fields);
+        count = ARRAY_COUNT(policy_fields);
     } else if (kind == ACL_ROLE) {
         fields = role_fields;
-        count = COUNT(role_fields);
+        count = ARRAY_COUNT(role_fields);
     }
     form->record.kind = kind;
     if (!json_decode(form->root, acl_title(kind), fields, count, form, err) ||
-        !items_valid(form->policies, link_fields, COUNT(link_fields), err) ||
-        !items_valid(form->roles, link_fields, COUNT(link_fields), err) ||
-        !items_valid(form->services, service_fields, COUNT(service_fields), err) ||
-        !items_valid(form->nodes, node_fields, COUNT(node_fields), err) ||
-        !items_valid(form->templates, template_fields, COUNT(template_fields), err)) {
+        !items_valid(form->policies, link_fields, ARRAY_COUNT(link_fields), err) ||
+        !items_valid(form->roles, link_fields, ARRAY_COUNT(link_fields), err) ||
+        !items_valid(form->services, service_fields, ARRAY_COUNT(service_fields), err) ||
+        !items_valid(form->nodes, node_fields, ARRAY_COUNT(node_fields), err) ||
+        !items_valid(form->templates, template_fields, ARRAY_COUNT(template_fields), err)) {
         return false;
     }
     return form->expiration.size == 0 || wall_parse(form->expiration, &form->record.expires_ms) ||
@@ -113,7 +113,7 @@ bool acl_form_read(struct acl_form *form, enum acl_kind kind, struct errmsg *err
 void acl_form_deinit(struct acl_form *form)
 {
     json_decref(form->root);
-    for (size_t i = 0; i < COUNT(form->packed); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(form->packed); i++) {
         buffer_deinit(&form->packed[i]);
     }
 }
@@ -450,7 +450,7 @@ int acl_form_pack(struct acl_form *form, struct errmsg *err)
     record->nodes = pack_pairs(&packed[4], form->nodes, node_fields);
     record->services = pack_services(&packed[5], form->services);
     record->templates = pack_templates(&packed[6], form->templates);
-    for (size_t i = 0; i < COUNT(form->packed); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(form->packed); i++) {
         if (packed[i].failed) {
             return errmsg_set(err, -1, "out of memory");
         }

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/state/check_schedule.h"
@@ -175,7 +176,7 @@ static void catalog_json_extra(struct buffer *out, const struct catalog_service 
     if (kept == NULL && service->extra.size > 0) {
         catalog_json_warn("Proxy", service->node, service->id);
     }
-    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(members); i++) {
         const json_t *member = kept == NULL ? NULL : json_object_get(kept, members[i].name);
         char *text = member == NULL ? NULL : json_dumps(member, JSON_COMPACT | JSON_ENCODE_ANY);
 

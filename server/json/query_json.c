@@ -2,6 +2,7 @@
 
 #include "server/json/query_json.h"
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
 #include "server/json/catalog_json.h"
@@ -16,8 +17,8 @@ struct members {
 
 #define FIELD(name, type, member) {name, JSON_FIELD_##type, offsetof(struct members, member)}
 #define DECODE(json, type_name, fields)                                                            \
-    ((json) == NULL || json_decode(json, "structs." type_name, fields,                             \
-                                   sizeof(fields) / sizeof((fields)[0]), out, err))
+    ((json) == NULL ||                                                                             \
+     json_decode(json, "structs." type_name, fields, ARRAY_COUNT(fields), out, err))
 
 /* Unknown members are ignored, because newer clients send empty ones such as Namespace. */
 static bool members_read(const json_t *json, struct members *out, struct errmsg *err)
@@ -98,7 +99,7 @@ bool query_form_read(struct query_form *form, const json_t *json, struct errmsg 
                         : in.peer.size > 0              ? "Peer"
                         : in.sameness_group.size > 0    ? "SamenessGroup"
                                                         : NULL;
-    for (size_t i = 0; i < sizeof(form->lists) / sizeof(form->lists[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(form->lists); i++) {
         if (form->lists[i].failed) {
             return errmsg_set(err, false, "out of memory");
         }
@@ -108,7 +109,7 @@ bool query_form_read(struct query_form *form, const json_t *json, struct errmsg 
 
 void query_form_deinit(struct query_form *form)
 {
-    for (size_t i = 0; i < sizeof(form->lists) / sizeof(form->lists[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(form->lists); i++) {
         buffer_deinit(&form->lists[i]);
     }
 }

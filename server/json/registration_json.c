@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
@@ -13,8 +14,6 @@
 #include "server/json/service_json.h"
 #include "server/state/check_schedule.h"
 #include "server/state/validate.h"
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 struct register_request {
     struct fields_json node;
@@ -46,7 +45,7 @@ static const struct json_field register_fields[] = {
 static const struct fields_json_request register_request = {
     .schema = &catalog_node_schema,
     .members = register_fields,
-    .member_count = COUNT(register_fields),
+    .member_count = ARRAY_COUNT(register_fields),
     .rename_from = "Meta",
     .rename_to = "NodeMeta",
 };
@@ -65,7 +64,7 @@ static const struct json_field service_fields[] = {
 static const struct fields_json_request service_request = {
     .schema = &catalog_service_schema,
     .members = service_fields,
-    .member_count = COUNT(service_fields),
+    .member_count = ARRAY_COUNT(service_fields),
 };
 
 struct check_request {
@@ -88,7 +87,7 @@ static const struct json_field check_fields[] = {
 static const struct fields_json_request check_request = {
     .schema = &catalog_check_schema,
     .members = check_fields,
-    .member_count = COUNT(check_fields),
+    .member_count = ARRAY_COUNT(check_fields),
 };
 
 struct definition_request {
@@ -343,8 +342,8 @@ static bool catalog_read_definition(const json_t *json, bool in_txn, char **text
     }
     if (!json_decode(json, "structs.HealthCheckDefinition",
                      in_txn ? txn_definition_fields : definition_fields,
-                     in_txn ? COUNT(txn_definition_fields) : COUNT(definition_fields), &definition,
-                     err)) {
+                     in_txn ? ARRAY_COUNT(txn_definition_fields) : ARRAY_COUNT(definition_fields),
+                     &definition, err)) {
         return false;
     }
     if (definition.output_bytes_max < 0) {
@@ -455,7 +454,7 @@ static const char *catalog_elsewhere(const json_t *record)
 {
     static const char *const names[] = {"Namespace", "Partition", "PeerName"};
 
-    for (size_t i = 0; i < COUNT(names); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         const char *value = json_string_value(json_find(record, names[i]));
 
         if (value != NULL && value[0] != '\0' && (i == 2 || strcmp(value, "default") != 0)) {

@@ -7,10 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/json/catalog_json.h"
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 struct service_json_address {
     const char *name; /* "lan", "wan_ipv4", ... */
@@ -35,7 +34,7 @@ static bool service_json_read_weights(const json_t *json, struct service_json_we
     };
 
     *out = (struct service_json_weights){0, 0};
-    return json_decode(json, "structs.Weights", fields, COUNT(fields), out, err);
+    return json_decode(json, "structs.Weights", fields, ARRAY_COUNT(fields), out, err);
 }
 
 static bool service_json_read_address(const json_t *json, struct service_json_address *out,
@@ -47,7 +46,7 @@ static bool service_json_read_address(const json_t *json, struct service_json_ad
     };
 
     *out = (struct service_json_address){.address = SLICE_EMPTY};
-    return json_decode(json, "structs.ServiceAddress", fields, COUNT(fields), out, err);
+    return json_decode(json, "structs.ServiceAddress", fields, ARRAY_COUNT(fields), out, err);
 }
 
 static bool service_json_read_port(const json_t *json, struct service_json_named_port *out,
@@ -60,7 +59,7 @@ static bool service_json_read_port(const json_t *json, struct service_json_named
     };
 
     *out = (struct service_json_named_port){.name = SLICE_EMPTY};
-    return json_decode(json, "structs.ServicePort", fields, COUNT(fields), out, err);
+    return json_decode(json, "structs.ServicePort", fields, ARRAY_COUNT(fields), out, err);
 }
 
 bool service_json_read_locality(const json_t *json, struct catalog_locality *out,
@@ -72,7 +71,8 @@ bool service_json_read_locality(const json_t *json, struct catalog_locality *out
     };
 
     *out = (struct catalog_locality){SLICE_EMPTY, SLICE_EMPTY};
-    return json == NULL || json_decode(json, "structs.Locality", fields, COUNT(fields), out, err);
+    return json == NULL ||
+           json_decode(json, "structs.Locality", fields, ARRAY_COUNT(fields), out, err);
 }
 
 bool service_json_check(const struct service_json *service, struct errmsg *err)
@@ -183,7 +183,7 @@ static size_t service_json_add_own(const struct service_json *service,
     const char *family = service_json_family(address);
     size_t added = 0;
 
-    for (size_t i = 0; family != NULL && i < COUNT(names); i++) {
+    for (size_t i = 0; family != NULL && i < ARRAY_COUNT(names); i++) {
         if (strcmp(names[i] + strlen("lan_"), family) == 0 &&
             json_object_get(service->tagged_addresses, names[i]) == NULL) {
             out[added++] =

@@ -2,6 +2,8 @@
 
 #include "server/json/session_json.h"
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
@@ -37,7 +39,7 @@ bool session_json_lock_delay(const json_t *value, int64_t *ns, struct errmsg *er
     }
     if (*ns < LOCK_DELAY_SECONDS_BELOW) {
         /* For a large negative number the product wraps, as it does in Consul. */
-        *ns = (int64_t)((uint64_t)*ns * UINT64_C(1000000000));
+        *ns = (int64_t)((uint64_t)*ns * NS_PER_S);
     }
     return true;
 }
@@ -103,7 +105,7 @@ static bool service_checks_read(struct session_form *form, const json_t *list, s
         struct service_check check = {SLICE_EMPTY, SLICE_EMPTY};
 
         if (!decode_last(json_array_get(list, i), "structs.ServiceCheck", fields,
-                         sizeof(fields) / sizeof(fields[0]), &check, err)) {
+                         ARRAY_COUNT(fields), &check, err)) {
             return false;
         }
         strings_pack_add(&form->service_checks, check.id);
@@ -140,8 +142,7 @@ bool session_form_read(struct session_form *form, json_t *json, struct slice nod
     *form = (struct session_form){0};
     remove_nulls(checks);
     remove_nulls(node_checks);
-    if (!decode_last(json, "structs.Session", fields, sizeof(fields) / sizeof(fields[0]), &in,
-                     err) ||
+    if (!decode_last(json, "structs.Session", fields, ARRAY_COUNT(fields), &in, err) ||
         !(from_rpc ? duration_read(delay, &delay_ns, err)
                    : session_json_lock_delay(delay, &delay_ns, err)) ||
         !service_checks_read(form, in.service_checks, err)) {

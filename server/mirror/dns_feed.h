@@ -8,6 +8,7 @@
 #include <uv.h>
 
 #include "dns/dns.h"
+#include "kv/util/units.h"
 #include "server/base/metrics.h"
 #include "server/config/config.h"
 #include "server/forward/router.h"
@@ -48,7 +49,7 @@ struct dns_feed;
 /* Returns the time of the DNS responder's clock, in milliseconds. */
 static inline uint64_t dns_feed_now_ms(void)
 {
-    return uv_hrtime() / 1000000;
+    return uv_hrtime() / NS_PER_MS;
 }
 
 /* Returns true if an earlier run has mirrored `datacenter`, which must pass dns_datacenter_valid.

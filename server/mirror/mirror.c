@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/rate.h"
@@ -88,7 +89,7 @@ static struct slice entry_name(const struct mirror_entry *entry)
 
 static bool bucket_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ms)
 {
-    return rate_take(bucket, rate, now_ms * 1000000);
+    return rate_take(bucket, rate, now_ms * NS_PER_MS);
 }
 
 /* Returns when a DNS query last used the entry. The DNS threads record that time only in whole

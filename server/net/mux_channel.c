@@ -1,5 +1,6 @@
 /* Presents the channels of a multiplexed connection as streams. */
 
+#include "kv/util/macros.h"
 #include "server/net/mux_conn_internal.h"
 
 #include <assert.h>
@@ -11,7 +12,7 @@
 static struct stream *stream_from(struct mux_channel *mux)
 {
     static_assert(offsetof(struct stream_channel, mux) == 0, "the cast below");
-    return (struct stream *)(void *)((char *)mux - offsetof(struct stream, uv));
+    return CONTAINER_OF(mux, struct stream, uv);
 }
 
 static void channel_leave_list(struct stream *stream)

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/random.h"
 #include "server/net/tcp.h"
@@ -18,7 +19,6 @@ enum {
     POLL_BYTES = 64 * 1024, /* The history is trimmed whenever this much has been written. */
     UNCOUNTED_BYTES = 4096, /* repair_held_bytes ignores a history of at most this size. */
     IDLE_CHECK_MS = 1000,
-    NS_PER_MS = 1000000,
 };
 
 /* The receive window. Block n covers the stream from n * REPAIR_BLOCK_BYTES. */

@@ -5,6 +5,7 @@
 
 #include "kv/catalog/catalog_health.h"
 #include "kv/catalog/primary.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/config/config.h"
@@ -247,7 +248,7 @@ static struct query_result run_head(const struct query_run *run, struct slice ag
     int64_t ns = 0;
     const bool has_ttl =
         query->ttl.size > 0 && duration_parse(query->ttl, &ns, &ignored) && ns >= 0;
-    const int64_t ttl_s = ns / 1000000000;
+    const int64_t ttl_s = ns / NS_PER_S;
 
     return (struct query_result){
         .templated = query_is_template(query),

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 #include "server/query/query.h"
 #include "server/regex/regex.h"
 
@@ -187,7 +188,7 @@ bool query_template_fill(struct buffer *out, const struct query *query, struct s
     filled.node_meta = fill_list(&fill, query->node_meta, LIST_MAP, "NodeMeta", &parts[5]);
     filled.service_meta = fill_list(&fill, query->service_meta, LIST_MAP, "ServiceMeta", &parts[6]);
     query_encode(out, &filled);
-    for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(parts); i++) {
         out->failed |= parts[i].failed;
         buffer_deinit(&parts[i]);
     }

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/metrics.h"
@@ -401,7 +402,7 @@ static void reconcile_all(struct reconcile *reconcile)
 
     reconcile->wake_ms = now_ms + RECONCILE_MS;
     reconcile_report_failures(reconcile, now_ms);
-    reconcile->rest_ms = now_ms + RECONCILE_SHARE * (uv_hrtime() - start_ns) / 1000000;
+    reconcile->rest_ms = now_ms + RECONCILE_SHARE * (uv_hrtime() - start_ns) / NS_PER_MS;
     if (!reconcile_may_compare(reconcile, now_ms) ||
         store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
         return; /* The timer or the last pending command's result triggers the next run. */
@@ -410,7 +411,7 @@ static void reconcile_all(struct reconcile *reconcile)
     store_read_end(&txn);
     const uint64_t spent_ns = uv_hrtime() - start_ns;
 
-    reconcile->rest_ms = now_ms + RECONCILE_SHARE * spent_ns / 1000000;
+    reconcile->rest_ms = now_ms + RECONCILE_SHARE * spent_ns / NS_PER_MS;
     metrics_time_ns(reconcile->options.metrics, METRIC_LEADER_RECONCILE, spent_ns);
 }
 

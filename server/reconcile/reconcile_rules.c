@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
 #include "server/base/version.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
@@ -146,7 +147,7 @@ static struct catalog_service reconcile_service(const struct reconcile_member *m
         "version",
         PROCONSUL_CONSUL_VERSION,
     };
-    const uint32_t count = sizeof(pairs) / sizeof(pairs[0]);
+    const uint32_t count = ARRAY_COUNT(pairs);
 
     buffer_clear(meta);
     for (uint32_t i = 0; i < count; i++) {

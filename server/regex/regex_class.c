@@ -1,5 +1,6 @@
 /* Builds the character classes of regular expressions as lists of ranges. */
 
+#include "kv/util/macros.h"
 #include "server/regex/regex_internal.h"
 
 static void class_put(struct regex_class *class, uint32_t low, uint32_t high)
@@ -57,7 +58,7 @@ bool regex_class_add_named(struct regex_class *class, struct slice name, bool ne
     };
     const size_t from = class->count;
 
-    for (size_t i = 0; i < sizeof(sets) / sizeof(sets[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(sets); i++) {
         if (!slice_equal(name, slice_from_text(sets[i].name))) {
             continue;
         }

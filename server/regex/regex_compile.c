@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/regex/regex_internal.h"
 
 #define NOWHERE SIZE_MAX
@@ -612,7 +613,7 @@ static void compile_escape(struct compiler *compiler)
                       {"\\b", AT_WORD_EDGE},
                       {"\\B", AT_NO_WORD_EDGE}};
 
-    for (size_t i = 0; i < sizeof(conditions) / sizeof(conditions[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(conditions); i++) {
         if (compile_text(compiler, conditions[i].text)) {
             compile_put(compiler, STEP_IF, conditions[i].condition, 0);
             return;

@@ -9,6 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
@@ -63,7 +64,7 @@ static int64_t replica_clock_ns(clockid_t clock)
     struct timespec now;
 
     (void)clock_gettime(clock, &now); /* Cannot fail for the clocks used here. */
-    return (int64_t)now.tv_sec * 1000000000 + now.tv_nsec;
+    return (int64_t)now.tv_sec * NS_PER_S + now.tv_nsec;
 }
 
 /* Updates loop.suspended_ms, the time that the machine has spent suspended. libuv's clock
@@ -76,7 +77,7 @@ static void replica_note_suspend(struct replica *replica)
 {
     const int64_t boottime_ns = replica_clock_ns(CLOCK_BOOTTIME);
     const int64_t ahead_ns = boottime_ns - replica_clock_ns(CLOCK_MONOTONIC);
-    const int64_t suspended_ms = (ahead_ns - replica->loop.boottime_ahead_ns) / 1000000;
+    const int64_t suspended_ms = (ahead_ns - replica->loop.boottime_ahead_ns) / NS_PER_MS;
 
     if (suspended_ms > 0 && (uint64_t)suspended_ms > replica->loop.suspended_ms) {
         replica->loop.suspended_ms = (uint64_t)suspended_ms;

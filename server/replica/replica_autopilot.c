@@ -10,13 +10,12 @@
 #include <string.h>
 #include <time.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_membership.h"
 #include "server/replica/replica_peer_status.h"
-
-enum { AUTOPILOT_NS_PER_MS = 1000000 };
 
 /* --- settings --- */
 
@@ -74,8 +73,7 @@ static bool autopilot_is_healthy(const struct replica *replica, const struct mem
 
     return member != NULL && member->status == MEMBER_ALIVE &&
            progress->last_contact_ms != UINT64_MAX &&
-           (int64_t)progress->last_contact_ms <=
-               config->last_contact_threshold_ns / AUTOPILOT_NS_PER_MS &&
+           (int64_t)progress->last_contact_ms <= config->last_contact_threshold_ns / NS_PER_MS &&
            raft_term_at(replica->raft, progress->match_index) == raft_last_term(replica->raft) &&
            (last <= config->max_trailing_logs ||
             progress->match_index >= last - config->max_trailing_logs);
@@ -170,7 +168,7 @@ static const struct raft_server *autopilot_server(const struct replica *replica,
 static bool autopilot_stable(const struct replica *replica, uint64_t since_ms, uint64_t now_ms)
 {
     return (int64_t)(now_ms - since_ms) >=
-           replica->autopilot.config.server_stabilization_time_ns / AUTOPILOT_NS_PER_MS;
+           replica->autopilot.config.server_stabilization_time_ns / NS_PER_MS;
 }
 
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms)

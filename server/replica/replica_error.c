@@ -4,6 +4,8 @@
 
 #include "server/replica/replica_error.h"
 
+#include "kv/util/macros.h"
+
 static const struct {
     enum replica_error error;
     const char *text;
@@ -30,7 +32,7 @@ static const struct {
      "the leader refused the write with an error that this version does not recognize"},
 };
 
-enum { REPLICA_ERROR_COUNT = sizeof(replica_errors) / sizeof(replica_errors[0]) };
+enum { REPLICA_ERROR_COUNT = ARRAY_COUNT(replica_errors) };
 
 const char *replica_strerror(enum replica_error error)
 {

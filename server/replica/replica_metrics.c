@@ -5,6 +5,8 @@
 
 #include <assert.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/replica/replica_autopilot.h"
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
@@ -106,8 +108,7 @@ void replica_metrics_role(struct replica *replica, enum raft_role role)
 
     metrics_count(metrics, (int)counters[role], 1);
     atomic_store(&replica->metrics.leads, role == RAFT_LEADER);
-    for (size_t i = 0; role != RAFT_LEADER && i < sizeof(leader_gauges) / sizeof(*leader_gauges);
-         i++) {
+    for (size_t i = 0; role != RAFT_LEADER && i < ARRAY_COUNT(leader_gauges); i++) {
         metrics_gauge_end(metrics, (int)leader_gauges[i]);
     }
 }
@@ -168,7 +169,7 @@ static struct replica_follower *follower_of(struct replica *replica, raft_id id)
 void replica_metrics_sent(struct replica *replica, const struct raft_message *message)
 {
     /* stop timing a request if the follower has not responded after this long */
-    const uint64_t lost_ns = 1000000000;
+    const uint64_t lost_ns = NS_PER_S;
     struct replica_follower *follower =
         message->type == RAFT_APPEND_REQUEST ? follower_of(replica, message->to) : NULL;
 
@@ -281,7 +282,7 @@ void replica_metrics_applying(struct replica *replica, struct replica_run *run,
 
         if (run->count > 0) {
             metrics_samples(replica->options.metrics, run->metric,
-                            (double)(now_ns - run->since_ns) / 1e6 / (double)run->count,
+                            (double)(now_ns - run->since_ns) / NS_PER_MS / (double)run->count,
                             run->count);
         }
         *run = (struct replica_run){.metric = metric, .since_ns = now_ns};

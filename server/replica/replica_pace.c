@@ -12,6 +12,7 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include "kv/util/units.h"
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 
@@ -169,7 +170,7 @@ void replica_pace_flush(struct replica *replica)
     if (due_ns != pace->armed_ns &&
         (pace->waiting == 0 || pace->armed_ns == 0 || due_ns < pace->armed_ns)) {
         const struct itimerspec when = {
-            .it_value = {(time_t)(due_ns / 1000000000), (long)(due_ns % 1000000000)}};
+            .it_value = {(time_t)(due_ns / NS_PER_S), (long)(due_ns % NS_PER_S)}};
 
         pace->armed_ns = due_ns;
         /* Cannot fail for a valid time. */

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
@@ -288,7 +289,7 @@ static void write_collect_start(struct replica *replica, struct write_turn *turn
     if (replica->command.failed) {
         replica_fatal("out of memory");
     }
-    for (size_t i = 0; i < sizeof(ends) / sizeof(ends[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(ends); i++) {
         if (ends[i] > at) {
             write_batch_add(replica, &turn->count, replica->command.data + at, ends[i] - at);
         }

@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/json/record_json.h"
 
@@ -74,7 +75,7 @@ void client_report_coordinate(struct client_report *report, const struct coordin
 
 void client_report_tick(struct client_report *report, uint64_t elapsed_ms)
 {
-    const uint64_t now_ms = uv_hrtime() / 1000000;
+    const uint64_t now_ms = uv_hrtime() / NS_PER_MS;
     char target[96];
 
     if (elapsed_ms >= CLIENT_PAUSE_MS && elapsed_ms > report->paused_ms) {

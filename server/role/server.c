@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/net/port.h"
 #include "server/reconcile/coordinate_batch.h"
 #include "server/v1/acl_secondary.h"
@@ -84,7 +85,7 @@ static void server_watch_nodes(struct server *server)
 /* Called when a node in the catalog has changed or a snapshot restore has replaced the state. */
 static void server_on_nodes_changed(struct watch *watch)
 {
-    struct server *server = (struct server *)((char *)watch - offsetof(struct server, nodes_watch));
+    struct server *server = CONTAINER_OF(watch, struct server, nodes_watch);
 
     server->nodes_changed = true;
     if (!server->nodes_throttled) {

@@ -4,6 +4,7 @@
 
 #include <uv.h>
 
+#include "kv/util/units.h"
 #include "server/daemon/daemon.h"
 
 /* The DNS responder is told at least this often how out of date the store may be. Each sweep of the
@@ -13,7 +14,7 @@ enum { FRESH_MS = 500 };
 static void dns_tick(void *context, struct dns_server *responder)
 {
     struct server_dns *dns = context;
-    const uint64_t now_ms = uv_hrtime() / 1000000; /* the DNS responder uses the same clock */
+    const uint64_t now_ms = uv_hrtime() / NS_PER_MS; /* the DNS responder uses the same clock */
     struct replica_freshness freshness;
 
     query_dns_refresh(&dns->queries);

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <time.h>
 
+#include "kv/util/units.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/snapshot/snapshot_internal.h"
@@ -107,7 +108,7 @@ static int snapshot_writer_throttle(struct snapshot_writer *writer)
         const uint64_t left_ms = due_ms - now_ms;
         const struct timespec nap = {
             .tv_nsec =
-                1000000 * (long)(left_ms < SNAPSHOT_NAP_MS_MAX ? left_ms : SNAPSHOT_NAP_MS_MAX)};
+                NS_PER_MS * (long)(left_ms < SNAPSHOT_NAP_MS_MAX ? left_ms : SNAPSHOT_NAP_MS_MAX)};
         (void)nanosleep(&nap, NULL); /* The loop handles an early wakeup. */
     }
 }

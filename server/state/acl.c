@@ -11,6 +11,7 @@
 #include <openssl/sha.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/state/restore.h"
 
 #define ACL_INDEX_NAME SLICE_LITERAL("acl")
@@ -742,7 +743,7 @@ void acl_put_restrictions(struct buffer *out, uint8_t restrictions)
                                        "acl.enable_key_list_policy", "acl.down_policy"};
     const char *comma = "";
 
-    for (unsigned bit = 0; bit < sizeof(keys) / sizeof(keys[0]); bit++) {
+    for (unsigned bit = 0; bit < ARRAY_COUNT(keys); bit++) {
         if ((restrictions >> bit & 1) != 0) {
             buffer_printf(out, "%s%s", comma, keys[bit]);
             comma = ",";

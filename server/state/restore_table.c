@@ -4,6 +4,7 @@
 
 #include "kv/catalog/query.h"
 #include "kv/kv.h"
+#include "kv/util/macros.h"
 #include "server/state/acl.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/coordinate.h"
@@ -551,7 +552,7 @@ const struct restore_table restore_tables[] = {
         .deleted = query_deleted,
     },
 };
-const size_t restore_table_count = sizeof(restore_tables) / sizeof(restore_tables[0]);
+const size_t restore_table_count = ARRAY_COUNT(restore_tables);
 
 const struct restore_table *restore_table_find(enum store_table table)
 {

@@ -4,12 +4,12 @@
 
 #include <inttypes.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/state/command.h"
 
-#define NS_PER_MS 1000000LL
 /* Maximum session TTL: 24 hours, as in Consul. */
-#define SESSION_TTL_NS_MAX (86400LL * 1000000000LL)
+#define SESSION_TTL_NS_MAX (86400 * NS_PER_S)
 
 void session_request_settle_checks(struct session *session)
 {

@@ -1,5 +1,6 @@
 /* Transaction operations on nodes, services and checks, with the error messages of Consul 1.8. */
 
+#include "kv/util/macros.h"
 #include "server/state/catalog_write.h"
 #include "server/state/txn_internal.h"
 
@@ -10,7 +11,7 @@ static const char *txn_register_fault(const char *text)
     static const char *const prefixes[] = {
         "failed inserting node: ", "failed inserting service: ", "failed inserting check: "};
 
-    for (size_t i = 0; i < sizeof(prefixes) / sizeof(prefixes[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(prefixes); i++) {
         const size_t size = strlen(prefixes[i]);
         if (strncmp(text, prefixes[i], size) == 0) {
             return text + size;

@@ -1,5 +1,6 @@
 /* Encoding and decoding of transaction operations and responses. */
 
+#include "kv/util/macros.h"
 #include "server/state/txn_internal.h"
 
 #include <assert.h>
@@ -29,7 +30,7 @@ static const struct {
     {"delete-tree", TXN_DELETE_TREE, true, true},
 };
 
-enum { TXN_VERB_COUNT = sizeof(txn_verbs) / sizeof(txn_verbs[0]) };
+enum { TXN_VERB_COUNT = ARRAY_COUNT(txn_verbs) };
 
 enum txn_verb txn_verb_from(enum txn_kind kind, struct slice text)
 {

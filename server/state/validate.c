@@ -8,13 +8,12 @@
 #include <string.h>
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/rune.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/check_schedule.h"
 #include "server/state/command_internal.h"
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 enum {
     /* A record that is too large loses the fields above this size. The rest then fits. */
@@ -122,7 +121,7 @@ static bool is_ports(json_t *value)
     bool valid = json_is_array(value);
 
     for (size_t i = 0; valid && i < json_array_size(value); i++) {
-        valid = has_members(json_array_get(value, i), members, COUNT(members));
+        valid = has_members(json_array_get(value, i), members, ARRAY_COUNT(members));
     }
     return valid;
 }
@@ -131,7 +130,7 @@ static bool is_locality(json_t *value)
 {
     static const struct member members[] = {{"Region", is_text}, {"Zone", is_text}};
 
-    return has_members(value, members, COUNT(members));
+    return has_members(value, members, ARRAY_COUNT(members));
 }
 
 static json_t *parse_object(struct slice text, const struct member *members, size_t count)
@@ -163,7 +162,7 @@ json_t *validate_parse_definition(struct slice text)
         {"OSService", is_text},     {"SessionName", is_text},
     };
 
-    return parse_object(text, members, COUNT(members));
+    return parse_object(text, members, ARRAY_COUNT(members));
 }
 
 json_t *validate_parse_extra(struct slice text)
@@ -174,7 +173,7 @@ json_t *validate_parse_extra(struct slice text)
                                             {"Proxy", is_opaque},
                                             {"Connect", is_opaque}};
 
-    return parse_object(text, members, COUNT(members));
+    return parse_object(text, members, ARRAY_COUNT(members));
 }
 
 bool validate_port_text(struct slice text)

@@ -7,13 +7,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/version.h"
 #include "server/v1/agent.h"
 #include "server/v1/v1.h"
-
-static const int64_t MS_NS = 1000 * 1000;
-static const int64_t SECOND_NS = 1000 * 1000 * 1000;
 
 static const char *debug_text(const char *text)
 {
@@ -122,18 +121,18 @@ static json_t *debug_dns(const struct config *config)
                      json_sprintf("%s.", dns->domain), "DNSAltDomain",
                      json_string(debug_text(dns->alt_domain)), "DNSAllowStale",
                      !dns->confirm_always, "DNSMaxStale",
-                     debug_duration(dns->stale_bounded ? (int64_t)dns->max_stale_ms * MS_NS
-                                                       : 87600 * 3600 * SECOND_NS),
+                     debug_duration(dns->stale_bounded ? (int64_t)dns->max_stale_ms * NS_PER_MS
+                                                       : 87600 * 3600 * NS_PER_S),
                      "DNSRecursors", recursors, "DNSRecursorTimeout",
-                     debug_duration(dns->recursor_timeout_ms * MS_NS));
+                     debug_duration(dns->recursor_timeout_ms * NS_PER_MS));
 }
 
 static json_t *debug_limits(const struct config *config)
 {
     return json_pack("{s:I, s:o, s:o}", "HTTPMaxConnsPerClient",
                      (json_int_t)config->reloadable.http_conns_per_client_max, "DefaultQueryTime",
-                     debug_duration(300 * SECOND_NS), "MaxQueryTime",
-                     debug_duration(600 * SECOND_NS));
+                     debug_duration(300 * NS_PER_S), "MaxQueryTime",
+                     debug_duration(600 * NS_PER_S));
 }
 
 static json_t *debug_telemetry(const struct config *config)
@@ -184,7 +183,7 @@ static json_t *debug_acl_resolver(const struct config *config)
     return json_pack("{s:{s:b, s:s, s:s, s:o, s:s, s:s}}", "ACLResolverSettings", "ACLsEnabled",
                      acl->enabled, "ACLDefaultPolicy", acl->allow ? "allow" : "deny",
                      "ACLDownPolicy", down_policies[acl->down_policy], "ACLTokenTTL",
-                     debug_duration(acl->ttl_ms * MS_NS), "Datacenter", config->datacenter,
+                     debug_duration(acl->ttl_ms * NS_PER_MS), "Datacenter", config->datacenter,
                      "NodeName", config->node_name);
 }
 
@@ -205,7 +204,7 @@ void v1_agent_put_config(struct buffer *out, const struct v1 *v1)
         debug_dns(v1->config),      debug_limits(v1->config),   debug_telemetry(v1->config),
         debug_security(v1->config), debug_features(v1->config), debug_acl_resolver(v1->config)};
 
-    for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(parts); i++) {
         out->failed = out->failed || json_object_update_new(debug, parts[i]) != 0;
     }
     out->failed = out->failed || config_report(v1->config, debug) != 0;

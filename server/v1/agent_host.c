@@ -9,6 +9,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/version.h"
 #include "server/config/config.h"
 #include "server/v1/agent.h"
@@ -54,7 +56,7 @@ static void host_put_memory(struct buffer *out)
         free_kib = strcmp(key, "MemFree") == 0 ? kib : free_kib;
         buffers = strcmp(key, "Buffers") == 0 ? kib : buffers;
         cached = strcmp(key, "Cached") == 0 ? kib : cached;
-        for (size_t j = 0; j < sizeof(names) / sizeof(names[0]); j++) {
+        for (size_t j = 0; j < ARRAY_COUNT(names); j++) {
             if (strcmp(key, names[j].line) == 0) {
                 json_member_u64(out, names[j].name, kib * 1024);
             }
@@ -91,7 +93,7 @@ static void host_put_cpu_line(struct buffer *out, const char *key, const char *v
         {"microcode", "microcode", false},
     };
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         if (strcmp(key, names[i].line) != 0) {
             continue;
         }
@@ -256,7 +258,7 @@ void v1_agent_host(struct http_request *request)
     host_put_system(&body, now.tv_sec);
     host_put_disk(&body, data_dir == NULL ? "/" : data_dir);
     json_member_u64(&body, "CollectionTime",
-                    (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec);
+                    (uint64_t)now.tv_sec * NS_PER_S + (uint64_t)now.tv_nsec);
     json_member_json(&body, "Errors", "null");
     buffer_append_char(&body, '}');
     http_reply_json(request, buffer_slice(&body));

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/agent/agent.h"
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
@@ -82,8 +83,7 @@ static struct agent_request *agent_request_new(struct http_request *request,
 
 static struct agent_request *agent_request_of(struct agent_waiter *waiter)
 {
-    return (struct agent_request *)(void *)((char *)waiter -
-                                            offsetof(struct agent_request, waiter));
+    return CONTAINER_OF(waiter, struct agent_request, waiter);
 }
 
 static void agent_on_synced(struct agent_waiter *waiter)
@@ -431,8 +431,7 @@ void v1_agent_check_update(struct http_request *request)
     if (json == NULL) {
         return;
     }
-    if (!json_decode(json, "checkUpdate", fields, sizeof(fields) / sizeof(fields[0]), &change,
-                     &err)) {
+    if (!json_decode(json, "checkUpdate", fields, ARRAY_COUNT(fields), &change, &err)) {
         http_reply_error(request, 400, "Request decode failed: %s", err.text);
     } else if (!agent_status_valid(change.status)) {
         http_reply_error(request, 400, "Invalid check status: '%.*s'", (int)change.status.size,

@@ -1,6 +1,7 @@
 /* Implements /v1/catalog/register and /v1/catalog/deregister. Each parses the request, validates it
  * as Consul does and proposes a Raft command. */
 
+#include "kv/util/macros.h"
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
 #include "server/json/registration_json.h"
@@ -128,7 +129,7 @@ void v1_catalog_deregister(struct http_request *request)
         return;
     }
     if (!json_decode(json, "structs.DeregisterRequest", deregister_fields,
-                     sizeof(deregister_fields) / sizeof(deregister_fields[0]), &input, &err)) {
+                     ARRAY_COUNT(deregister_fields), &input, &err)) {
         catalog_refuse_body(request, &err);
     } else if (input.datacenter.size > 0 && !slice_equal(input.datacenter, datacenter)) {
         http_forward(request, input.datacenter);

@@ -5,6 +5,7 @@
 #include <strings.h>
 
 #include "kv/catalog/catalog.h"
+#include "kv/util/macros.h"
 #include "server/base/json_decode.h"
 #include "server/json/record_json.h"
 #include "server/reconcile/coordinate_batch.h"
@@ -109,7 +110,7 @@ static void update_take(struct http_request *request, const json_t *root)
     struct errmsg err;
 
     if (!json_decode(root, "structs.CoordinateUpdateRequest", update_fields,
-                     sizeof(update_fields) / sizeof(update_fields[0]), &update, &err) ||
+                     ARRAY_COUNT(update_fields), &update, &err) ||
         (update.coord != NULL && !coord_read(update.coord, &coordinate, &dimensions, &err))) {
         http_reply_error(request, 400, "Request decode failed: %s", err.text);
         return;

@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/explain/explain.h"
@@ -30,7 +32,7 @@ static bool range_time(const struct http_request *request, const char *name, uin
     int64_t ns;
 
     if (text.size > 0 && duration_parse(text, &ns, &err) && ns >= 0) {
-        *ms = (uint64_t)ns / 1000000 < now_ms ? now_ms - (uint64_t)ns / 1000000 : 0;
+        *ms = (uint64_t)ns / NS_PER_MS < now_ms ? now_ms - (uint64_t)ns / NS_PER_MS : 0;
         return true;
     }
     return text.size == 0 || wall_parse(text, ms);
@@ -89,7 +91,7 @@ static bool journal_matches(const struct http_request *request, const struct jou
                    {"node", JOURNAL_NODE},
                    {"service", JOURNAL_SERVICE}};
 
-    for (size_t i = 0; i < sizeof(filters) / sizeof(filters[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(filters); i++) {
         const struct slice name = http_param_value(request, filters[i].name);
 
         if (name.size > 0 && !explain_is_about(entry, filters[i].field, name)) {

@@ -10,11 +10,10 @@
 
 #include "kv/catalog/catalog_wan.h"
 #include "kv/catalog/primary.h"
+#include "kv/util/units.h"
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
 #include "server/v1/v1.h"
-
-#define NS_PER_US 1000U
 
 /* number of records read between two checks of a chunk's time limit */
 enum { LISTING_CLOCK_COUNT = 8 };

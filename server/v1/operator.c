@@ -6,6 +6,8 @@
 #include <string.h>
 #include <time.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/json_decode.h"
 #include "server/base/version.h"
 #include "server/config/config.h"
@@ -14,8 +16,6 @@
 #include "server/state/autopilot.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
-
-enum { OPERATOR_NS_PER_MS = 1000000 };
 
 static void operator_reply(struct http_request *request, int status, struct buffer *json)
 {
@@ -200,9 +200,8 @@ static bool autopilot_from_body(const json_t *root, struct autopilot_config *out
     memset(out, 0, sizeof(*out));
     body.redundancy_zone_tag = SLICE_EMPTY;
     body.upgrade_version_tag = SLICE_EMPTY;
-    if (!json_is_null(root) &&
-        !json_decode(root, "api.AutopilotConfiguration", autopilot_fields,
-                     sizeof(autopilot_fields) / sizeof(autopilot_fields[0]), &body, err)) {
+    if (!json_is_null(root) && !json_decode(root, "api.AutopilotConfiguration", autopilot_fields,
+                                            ARRAY_COUNT(autopilot_fields), &body, err)) {
         return false;
     }
     if (body.max_trailing_logs < 0 || body.min_quorum < 0) {
@@ -305,9 +304,9 @@ static const char *health_status(uint8_t status)
 static void health_put_contact(struct buffer *out, uint64_t last_contact_ms)
 {
     json_member_duration(out, "LastContact",
-                         last_contact_ms > INT64_MAX / OPERATOR_NS_PER_MS
+                         last_contact_ms > INT64_MAX / NS_PER_MS
                              ? -1 /* Consul's value for "never" */
-                             : (int64_t)last_contact_ms * OPERATOR_NS_PER_MS);
+                             : (int64_t)last_contact_ms * NS_PER_MS);
 }
 
 static void health_put_since(struct buffer *out, int64_t stable_s)
@@ -551,14 +550,14 @@ static void usage_put(struct http_request *request, const struct usage_counts *c
     json_member_u64(out, "Services", counts->services);
     json_member_u64(out, "ServiceInstances", counts->instances);
     json_member_open(out, "ConnectServiceInstances", '{');
-    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         json_member_u64(out, kinds[i], 0);
     }
     buffer_append_char(out, '}');
     json_member_u64(out, "BillableServiceInstances", counts->instances - counts->servers);
     buffer_append_text(out, "}}");
     json_member_u64(out, "Index", piece->index > 0 ? piece->index : 1);
-    json_member_u64(out, "LastContact", meta.last_contact_ms * OPERATOR_NS_PER_MS);
+    json_member_u64(out, "LastContact", meta.last_contact_ms * NS_PER_MS);
     json_member_bool(out, "KnownLeader", meta.known_leader);
     json_member_text(out, "ConsistencyLevel", meta.effective);
     json_member_bool(out, "NotModified", false);

@@ -2,6 +2,7 @@
 
 #include "server/v1/query.h"
 
+#include "kv/util/units.h"
 #include "server/base/random.h"
 #include "server/state/authorize.h"
 
@@ -38,7 +39,7 @@ void query_put_meta(struct buffer *out, const struct http_request *request)
 
     replica_freshness(v1_of(request)->replica, &freshness);
     json_member_u64(out, "Index", 0);
-    json_member_u64(out, "LastContact", freshness.last_contact_ms * 1000000);
+    json_member_u64(out, "LastContact", freshness.last_contact_ms * NS_PER_MS);
     json_member_bool(out, "KnownLeader", freshness.known_leader);
     json_member_text(out, "ConsistencyLevel", http_read_consistency(request));
 }

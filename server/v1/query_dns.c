@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/query/query_fetch.h"
 #include "server/v1/query.h"
 
@@ -24,7 +25,7 @@ static int result_index(struct http_request *request, struct store_txn *txn, str
     if (rc == STORE_OK && size > 0) {
         rc = catalog_index_service(txn, service, &indexes[2]);
     }
-    for (size_t i = 0; i < sizeof(indexes) / sizeof(indexes[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(indexes); i++) {
         *index = indexes[i] > *index ? indexes[i] : *index;
     }
     for (size_t i = 0; i < size; i++) {

@@ -6,6 +6,8 @@
 #include <string.h>
 
 #include "kv/list.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
@@ -16,8 +18,6 @@
 #include "server/state/session_check.h"
 #include "server/state/txn.h"
 #include "server/v1/v1.h"
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 enum { TXN_JSON_ERROR = -1 };
 
@@ -74,7 +74,7 @@ static const struct json_field txn_node_record_fields[] = {
 static const struct fields_json_request txn_node_request = {
     .schema = &catalog_node_schema,
     .members = txn_node_record_fields,
-    .member_count = COUNT(txn_node_record_fields),
+    .member_count = ARRAY_COUNT(txn_node_record_fields),
 };
 
 struct txn_op_json {
@@ -160,7 +160,7 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
     struct buffer value = {0};
     struct errmsg fault = {""};
 
-    if (!json_decode(json, "api.KVTxnOp", txn_kv_fields, COUNT(txn_kv_fields), &input,
+    if (!json_decode(json, "api.KVTxnOp", txn_kv_fields, ARRAY_COUNT(txn_kv_fields), &input,
                      &read->err) ||
         !txn_number_fits(read, "Flags", input.flags) ||
         !txn_number_fits(read, "Index", input.index) || !txn_text_fits(read, "Verb", input.verb) ||
@@ -201,7 +201,7 @@ static bool txn_read_node(struct txn_read *read, const json_t *json)
     struct txn_node_json node = {0};
     struct fields_json_buffers buffers = {0};
 
-    if (!json_decode(json, "api.NodeTxnOp", txn_node_fields, COUNT(txn_node_fields), &input,
+    if (!json_decode(json, "api.NodeTxnOp", txn_node_fields, ARRAY_COUNT(txn_node_fields), &input,
                      &read->err) ||
         !txn_text_fits(read, "Verb", input.verb) ||
         !fields_json_decode(&txn_node_request, input.record != NULL ? input.record : json_null(),
@@ -228,8 +228,8 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
     struct catalog_service_buffers buffers = {.extra = NULL};
     struct txn_op op = {.kind = TXN_SERVICE};
     json_t *none = json_object();
-    bool ok = json_decode(json, "api.ServiceTxnOp", txn_service_fields, COUNT(txn_service_fields),
-                          &input, &read->err) &&
+    bool ok = json_decode(json, "api.ServiceTxnOp", txn_service_fields,
+                          ARRAY_COUNT(txn_service_fields), &input, &read->err) &&
               txn_text_fits(read, "Verb", input.verb) &&
               registration_json_read_service(input.record != NULL ? input.record : none,
                                              "api.AgentService", &buffers, &op.service, &read->err);
@@ -259,8 +259,8 @@ static bool txn_read_check(struct txn_read *read, const json_t *json)
     struct buffer record = {0};
     struct txn_op op = {.kind = TXN_CHECK};
     json_t *none = json_object();
-    bool ok = json_decode(json, "api.CheckTxnOp", txn_check_fields, COUNT(txn_check_fields), &input,
-                          &read->err) &&
+    bool ok = json_decode(json, "api.CheckTxnOp", txn_check_fields, ARRAY_COUNT(txn_check_fields),
+                          &input, &read->err) &&
               txn_text_fits(read, "Verb", input.verb) &&
               registration_json_read_check(input.record != NULL ? input.record : none, true,
                                            SLICE_EMPTY, &record, &read->err);
@@ -294,7 +294,8 @@ static bool txn_read_op(struct txn_read *read, const json_t *json)
 {
     struct txn_op_json input = {0};
 
-    if (!json_decode(json, "api.TxnOp", txn_op_fields, COUNT(txn_op_fields), &input, &read->err)) {
+    if (!json_decode(json, "api.TxnOp", txn_op_fields, ARRAY_COUNT(txn_op_fields), &input,
+                     &read->err)) {
         return false;
     }
     if (input.kv != NULL) {
@@ -488,7 +489,7 @@ static void txn_piece_end(const struct http_request *request, struct http_piece 
 
     replica_freshness(v1_of(request)->replica, &freshness);
     json_member_u64(piece->out, "Index", 0);
-    json_member_u64(piece->out, "LastContact", freshness.last_contact_ms * 1000000);
+    json_member_u64(piece->out, "LastContact", freshness.last_contact_ms * NS_PER_MS);
     json_member_bool(piece->out, "KnownLeader", freshness.known_leader);
     json_member_text(piece->out, "ConsistencyLevel", "");
     buffer_append_char(piece->out, '}');

@@ -4,6 +4,7 @@
 
 #include <assert.h>
 
+#include "kv/util/macros.h"
 #include "server/v1/v1.h"
 
 #define UI_FILES(FILE)                                                                             \
@@ -54,7 +55,7 @@ static void ui_serve(struct http_request *request)
                     "require-trusted-types-for 'script'");
     http_add_header(request, "X-Content-Type-Options", "nosniff");
     http_add_header(request, "Cache-Control", "no-cache");
-    for (size_t i = 0; i < sizeof(ui_files) / sizeof(ui_files[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(ui_files); i++) {
         if (slice_equal(name, slice_from_text(ui_files[i].name))) {
             http_reply(request, 200, ui_files[i].type, slice_from_text(ui_files[i].text));
             return;
@@ -73,7 +74,7 @@ const struct http_route *const *v1_routes_with_ui(struct v1 *v1,
     size_t count = 0;
 
     for (; tables[count] != NULL; count++) {
-        assert(count + 2 < sizeof(v1->tables) / sizeof(v1->tables[0]));
+        assert(count + 2 < ARRAY_COUNT(v1->tables));
         v1->tables[count] = tables[count];
     }
     v1->ui[0] = (struct http_route){v1->config->ui_path, HTTP_METHOD_GET | HTTP_METHOD_HEAD,

@@ -1,6 +1,7 @@
 /* Implements the endpoints with fixed responses: profiling and the other parts of Consul's API that
  * Proconsul does not support. */
 
+#include "kv/util/macros.h"
 #include "server/v1/v1.h"
 
 /* Handles /debug/pprof/, where Consul serves Go profiles. Proconsul has none, so only "cmdline"
@@ -47,7 +48,7 @@ static void misc_not_supported(struct http_request *request)
 {
     const char *feature = "This endpoint";
 
-    for (size_t i = 0; i < sizeof(misc_missing) / sizeof(misc_missing[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(misc_missing); i++) {
         if (slice_starts_with(request->path, slice_from_text(misc_missing[i].path))) {
             feature = misc_missing[i].feature;
             break;

@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/cli/core/cli_client.h"
@@ -78,7 +79,7 @@ static const struct cli_option *option_find(const struct cli_command *command, c
     const struct cli_option *const lists[] = {command->options,
                                               command->local ? NULL : cli_client_options};
 
-    for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(lists); i++) {
         for (const struct cli_option *option = lists[i]; option != NULL && option->name != NULL;
              option++) {
             if (strlen(option->name) == size && strncmp(option->name, name, size) == 0) {

@@ -16,6 +16,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/version.h"
@@ -310,7 +311,7 @@ static bool is_ready(struct migration *migration, uint64_t copy_ms)
     }
     if (!duration_parse(json_slice(migration_at(self, "DebugConfig.LeaveDrainTime")), &drain_ns,
                         NULL) ||
-        (int64_t)copy_ms * 2 > drain_ns / 1000000) {
+        (int64_t)copy_ms * 2 > drain_ns / NS_PER_MS) {
         migration_say(
             migration,
             "Next: on the last Consul server, set performance.leave_drain_time to %" PRIu64

@@ -7,6 +7,8 @@
 #include <stdlib.h>
 #include <strings.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/cidr.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
@@ -171,10 +173,10 @@ bool migration_kind_exists(const char *kind)
 {
     bool exists = false;
 
-    for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(settings); i++) {
         exists = exists || strcmp(settings[i].name, kind) == 0;
     }
-    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         exists = exists || strcmp(kinds[i].kind, kind) == 0;
     }
     return exists;
@@ -226,7 +228,7 @@ static json_t *setting_convert(const json_t *value, const json_t *like)
                             json_array_size(value) > 0);
     }
     if (json_is_number(like) && json_is_string(value) && duration_parse(text, &ns, NULL)) {
-        return json_real(ns == 0 ? CONSUL_SESSION_TTL_MIN_S : (double)ns / 1e9);
+        return json_real(ns == 0 ? CONSUL_SESSION_TTL_MIN_S : (double)ns / NS_PER_S);
     }
     if (json_is_string(like) && json_is_string(value)) {
         return json_stringn(text.data,
@@ -257,7 +259,7 @@ static json_t *setting_of_consul(const struct migration *migration, const struct
         migration_is(config, "PrimaryDatacenter", "")) {
         return json_deep_copy(migration_at(config, "Datacenter"));
     }
-    for (size_t i = 0; i < sizeof(setting->paths) / sizeof(setting->paths[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(setting->paths); i++) {
         const json_t *found =
             setting->paths[i] == NULL ? NULL : migration_at(config, setting->paths[i]);
 
@@ -329,7 +331,7 @@ void migration_check_settings(struct migration *migration, bool back)
 {
     const json_t *values = migration_at(migration->record, "Settings");
 
-    for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(settings); i++) {
         if (settings[i].with == NULL || !json_is_false(json_object_get(values, settings[i].with))) {
             setting_check(migration, &settings[i], json_object_get(values, settings[i].name), back);
         }

@@ -6,6 +6,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
 
@@ -78,7 +79,7 @@ static char *essence(const json_t *record)
                                           "ModifyIndex"};
     json_t *list = json_array();
 
-    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(members); i++) {
         /* A missing member is skipped. */
         (void)json_array_append(list, json_object_get(record, members[i]));
     }

@@ -4,6 +4,7 @@
  * always an object here, and a list has no null items. */
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/util/macros.h"
 #include "server/base/random.h"
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/consul/records/record_pack.h"
@@ -190,7 +191,7 @@ static json_t *txn_operation(json_t *operation, const char *datacenter, bool *wr
 {
     static const char *const kinds[] = {"KV", "Node", "Service", "Check"};
 
-    for (size_t i = 0; i < sizeof(kinds) / sizeof(kinds[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         json_t *inner = json_object_get(operation, kinds[i]);
         const struct slice verb = json_slice(json_object_get(inner, "Verb"));
         const struct slice read = find_word(

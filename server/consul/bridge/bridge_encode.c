@@ -3,12 +3,13 @@
 #include <stdlib.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/consul/records/record_pack.h"
 
 enum {
-    NS_PER_MS = 1000000,
     /* Consul's default and maximum wait of a blocking query. */
     WAIT_MS_DEFAULT = 300 * 1000,
     WAIT_MS_MAX = 600 * 1000,
@@ -251,7 +252,7 @@ static bool put_body(struct bridge_call *call, struct group *map, const char *na
         static const char *const reserved[] = {"Datacenter", "Token", "Operation", "Forwarded",
                                                "RelayFactor"};
 
-        for (size_t i = 0; i < sizeof(reserved) / sizeof(reserved[0]); i++) {
+        for (size_t i = 0; i < ARRAY_COUNT(reserved); i++) {
             (void)json_object_del(body, reserved[i]); /* The member may be missing. */
         }
     }

@@ -4,11 +4,11 @@
 #include <stdio.h>
 
 #include "kv/catalog/query_result.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/state/command.h"
-
-#define NS_PER_S 1000000000LL
 
 /* A registration and the memory that it points into. */
 struct record {
@@ -110,7 +110,7 @@ static void record_deinit(struct record *record, struct buffer *out)
     struct buffer *const buffers[] = {&record->node_addresses, &record->node_meta, &record->tags,
                                       &record->meta,           &record->addresses, &record->checks};
 
-    for (size_t i = 0; i < sizeof(buffers) / sizeof(buffers[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(buffers); i++) {
         out->failed |= buffers[i]->failed;
         buffer_deinit(buffers[i]);
     }

@@ -3,6 +3,7 @@
 
 #include <inttypes.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/net/http_writer.h"
@@ -201,7 +202,7 @@ void bridge_call_deinit(struct bridge_call *call)
     struct buffer *const buffers[] = {&call->to_server, &call->to_client, &call->head, &call->path,
                                       &call->params,    &call->body,      &call->reply};
 
-    for (size_t i = 0; i < sizeof(buffers) / sizeof(buffers[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(buffers); i++) {
         buffer_deinit(buffers[i]);
     }
 }

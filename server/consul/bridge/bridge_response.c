@@ -3,13 +3,14 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/consul/bridge/bridge_internal.h"
 #include "server/consul/records/record_pack.h"
 #include "server/gossip/events.h"
 #include "server/net/http_writer.h"
 
 enum {
-    NS_PER_MS = 1000000,
     ERROR_BYTES_MAX = 4096,
     /* How long a blocking query of the DNS mirror waits if Consul does not know its token. */
     UNKNOWN_TOKEN_MS = 5000,
@@ -97,7 +98,7 @@ static void respond_error(struct bridge_call *call, struct slice text)
     while (slice_starts_with(text, prefix)) {
         text = slice_from(text.data + prefix.size, text.size - prefix.size);
     }
-    for (size_t i = 0; i < sizeof(statuses) / sizeof(statuses[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(statuses); i++) {
         status = status == 500 && contains(text, statuses[i].text) ? statuses[i].status : status;
     }
     call->no_leader = contains(text, "No cluster leader");

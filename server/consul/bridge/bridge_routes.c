@@ -1,5 +1,6 @@
 /* Defines the table that maps HTTP requests to Consul's RPC methods. */
 
+#include "kv/util/macros.h"
 #include "server/consul/bridge/bridge_internal.h"
 
 /* clang-format off */
@@ -127,7 +128,7 @@ static bool route_matches(const struct bridge_route *route, struct bridge_call *
                                   SLICE_LITERAL("/v1/"), slice_from(pattern, prefix_bytes)};
     struct slice rest = buffer_slice(&call->path);
 
-    for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(parts); i++) {
         if (!slice_starts_with(rest, parts[i])) {
             return false;
         }
@@ -154,7 +155,7 @@ static bool check_params(struct bridge_call *call)
                                                {"recurse", "cas"},
                                                {"stale", "consistent"}};
 
-    for (size_t i = 0; i < sizeof(unsupported) / sizeof(unsupported[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(unsupported); i++) {
         const struct slice value = bridge_param(call, unsupported[i]);
 
         if (value.size > 0 && !slice_equal(value, SLICE_LITERAL("default"))) {
@@ -162,7 +163,7 @@ static bool check_params(struct bridge_call *call)
                                unsupported[i]);
         }
     }
-    for (size_t i = 0; i < sizeof(conflicts) / sizeof(conflicts[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(conflicts); i++) {
         if (bridge_param(call, conflicts[i][0]).data != NULL &&
             bridge_param(call, conflicts[i][1]).data != NULL) {
             return bridge_fail(call, 400, "Conflicting flags: %s and %s", conflicts[i][0],
@@ -176,7 +177,7 @@ bool bridge_route_find(struct bridge_call *call)
 {
     const bool expanded = bridge_param(call, "expanded").data != NULL;
 
-    for (size_t i = 0; !expanded && i < sizeof(routes) / sizeof(routes[0]); i++) {
+    for (size_t i = 0; !expanded && i < ARRAY_COUNT(routes); i++) {
         if (route_matches(&routes[i], call)) {
             call->route = &routes[i];
             call->method = routes[i].method;

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/consul/bridge/bridge_internal.h"
 
 /* Sets the member `address` of `record` from the tagged addresses in its member `tagged`. If these
@@ -16,7 +17,7 @@ static bool translate_record(json_t *record, const char *address, const char *po
     json_t *wan_port = json_object_get(json_object_get(addresses, "wan"), "Port");
     bool ok = json_integer_value(wan_port) == 0 || json_object_set(record, port, wan_port) == 0;
 
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         json_t *entry = json_object_get(addresses, names[i]);
         json_t *wan = json_is_object(entry) ? json_object_get(entry, "Address") : entry;
 

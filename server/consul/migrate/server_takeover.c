@@ -6,6 +6,7 @@
 #include <stddef.h>
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/config/config.h"
 #include "server/consul/migrate/takeover_settings.h"
@@ -70,7 +71,7 @@ static bool takeover_is_data(const struct http_request *request)
     if (reads && http_has_param(request, "takeover")) {
         return false; /* `proconsul migrate` compares the copy with the original. */
     }
-    for (size_t i = 0; i < sizeof(exceptions) / sizeof(exceptions[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(exceptions); i++) {
         if (slice_starts_with(request->path, slice_from_text(exceptions[i].prefix))) {
             return !reads && !exceptions[i].writes;
         }
@@ -507,8 +508,7 @@ static void takeover_read(struct server_takeover *takeover)
 
 static void takeover_on_wake(struct watch *watch)
 {
-    struct server_takeover *takeover =
-        (struct server_takeover *)((char *)watch - offsetof(struct server_takeover, watch));
+    struct server_takeover *takeover = CONTAINER_OF(watch, struct server_takeover, watch);
     const uint64_t serial = takeover->record.serial;
 
     takeover_read(takeover);

@@ -5,6 +5,8 @@
 #include <stdlib.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/config/config.h"
 #include "server/net/port.h"
 
@@ -59,7 +61,7 @@ json_t *takeover_settings(const struct config *config, const struct trust *trust
          settings_rate(&now->read_rate, now->request_limits_enforced)},
         {"limits.request_limits.write_rate",
          settings_rate(&now->write_rate, now->request_limits_enforced)},
-        {"session_ttl_min", json_real((double)config->session_ttl_min_ns / 1e9)},
+        {"session_ttl_min", json_real((double)config->session_ttl_min_ns / NS_PER_S)},
         {"domain", json_string(config->dns.domain)},
         {"alt_domain", json_string(config->dns.alt_domain == NULL ? "" : config->dns.alt_domain)},
         {"dns_config.only_passing", json_boolean(config->dns.only_passing)},
@@ -88,7 +90,7 @@ json_t *takeover_settings(const struct config *config, const struct trust *trust
     };
     json_t *out = json_object();
 
-    for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(settings); i++) {
         (void)json_object_set_new(out, settings[i].name, settings[i].value);
     }
     return out;

@@ -6,6 +6,8 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/pack.h"
@@ -13,7 +15,7 @@
 
 /* Go's binary time format is big-endian and consists of a version byte (1), the seconds since the
  * year 1, the nanoseconds and the zone offset. */
-enum { TIME_BYTES = 15, NS_PER_MS = 1000000 };
+enum { TIME_BYTES = 15 };
 #define TIME_1970_S UINT64_C(62135596800)
 
 enum form {
@@ -56,7 +58,7 @@ static enum form form_of(struct slice name, enum form parent)
     if (parent == FORM_DATA) {
         return FORM_DATA;
     }
-    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(members); i++) {
         if (slice_equal(members[i].name, name)) {
             return members[i].form;
         }
@@ -75,7 +77,7 @@ static bool raw_to_json(struct buffer *out, struct slice bytes, enum form form)
     if (form == FORM_TIME && bytes.size >= TIME_BYTES) {
         struct reader it = reader_from(slice_from(bytes.data + 1, bytes.size - 1));
         const uint64_t seconds = __builtin_bswap64(reader_u64(&it));
-        const uint32_t ms = __builtin_bswap32(reader_u32(&it)) / NS_PER_MS;
+        const uint32_t ms = (uint32_t)(__builtin_bswap32(reader_u32(&it)) / NS_PER_MS);
 
         json_put_string(
             out, slice_from_text(wall_format(
@@ -301,7 +303,7 @@ static bool text_from_json(struct buffer *out, struct slice text, enum form form
     } else if (form == FORM_TIME && wall_parse(text, &ms)) {
         buffer_put_u8(&bytes, 1);
         buffer_put_u64(&bytes, __builtin_bswap64(ms == 0 ? 0 : TIME_1970_S + ms / 1000));
-        buffer_put_u32(&bytes, __builtin_bswap32((uint32_t)(ms % 1000) * NS_PER_MS));
+        buffer_put_u32(&bytes, __builtin_bswap32((uint32_t)(ms % 1000 * NS_PER_MS)));
         buffer_put_u16(&bytes, UINT16_MAX); /* A zone offset of -1 means UTC. */
     } else if (form == FORM_STATUS) {
         for (number = 4; number > 0 && !slice_equal(text, slice_from_text(statuses[number]));

@@ -8,6 +8,7 @@
 
 #include <stdlib.h>
 
+#include "kv/util/units.h"
 #include "server/base/pack.h"
 #include "server/consul/records/record_pack.h"
 #include "server/consul/rpc/rpc_internal.h"
@@ -18,7 +19,6 @@ enum {
     RPC_HEADER_BYTES_MAX = 1024, /* Maximum size of the header that precedes a call's body. */
     /* Maximum number of entries in a reply to the RPC method Intention.Match. */
     RPC_MATCHES_MAX = 1024,
-    NS_PER_MS = 1000000
 };
 
 struct call {

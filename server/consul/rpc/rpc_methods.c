@@ -2,6 +2,7 @@
 
 #include <inttypes.h>
 
+#include "kv/util/macros.h"
 #include "server/base/pack.h"
 #include "server/consul/records/record_pack.h"
 #include "server/consul/rpc/rpc.h"
@@ -190,7 +191,7 @@ static bool holds(const char *when, const struct rpc_body *call)
 
 uint64_t rpc_method_bytes_max(struct slice name, uint64_t value_bytes_max)
 {
-    for (size_t i = 0; i < sizeof(methods) / sizeof(methods[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(methods); i++) {
         if (methods[i].body != NULL && slice_equal(name, slice_from_text(methods[i].name))) {
             const bool values =
                 slice_equal(name, SLICE_LITERAL("KVS.Apply")) || (methods[i].flags & RPC_TXN) != 0;
@@ -206,8 +207,7 @@ const struct rpc_method *rpc_method_find(struct slice name, const struct rpc_bod
 {
     bool service = false;
 
-    for (const struct rpc_method *row = methods;
-         row < methods + sizeof(methods) / sizeof(methods[0]); row++) {
+    for (const struct rpc_method *row = methods; row < methods + ARRAY_COUNT(methods); row++) {
         const size_t dot = strcspn(row->name, ".");
 
         if (slice_starts_with(name, slice_from(row->name, dot + 1))) {

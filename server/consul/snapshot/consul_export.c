@@ -6,6 +6,7 @@
 #include <inttypes.h>
 
 #include "kv/kv.h"
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/pack.h"
 #include "server/consul/records/record_pack.h"
@@ -259,7 +260,7 @@ static int put_state(struct exporter *exporter)
         record_json_autopilot(&exporter->json, autopilot);
         rc = put_record(exporter, CONSUL_AUTOPILOT) ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
     }
-    for (size_t i = 0; rc == SNAPSHOT_OK && i < sizeof(tables) / sizeof(tables[0]); i++) {
+    for (size_t i = 0; rc == SNAPSHOT_OK && i < ARRAY_COUNT(tables); i++) {
         rc = put_table(exporter, tables[i], SLICE_EMPTY);
     }
     return rc != SNAPSHOT_OK ? rc : exporter_flush(exporter);

@@ -3,6 +3,8 @@
 #include <inttypes.h>
 
 #include "kv/kv.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/pack.h"
@@ -14,8 +16,6 @@
 #include "server/json/registration_json.h"
 #include "server/json/service_json.h"
 #include "server/query/query.h"
-
-enum { NS_PER_MS = 1000000 };
 
 /* The working state for translating one record of Consul's state.bin. */
 struct record {
@@ -356,7 +356,7 @@ static bool is_enterprise(struct slice packed)
                                         "Check.Namespace"};
     bool is = false;
 
-    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
         const struct slice name = pack_text(packed, paths[i]);
 
         is = is || (name.size > 0 && !slice_equal(name, SLICE_LITERAL("default")));
@@ -446,7 +446,7 @@ static bool import_next(struct archive_import *archive, struct reader *state, bo
     }
     bool ok = !state->failed && take(&record, type) && archive->origin.index <= RESTORE_INDEX_MAX;
 
-    for (size_t i = 0; i < sizeof(record.lists) / sizeof(record.lists[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(record.lists); i++) {
         ok = ok && !record.lists[i].failed;
         buffer_deinit(&record.lists[i]);
     }

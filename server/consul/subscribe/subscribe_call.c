@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
 #include "server/base/wall.h"
 #include "server/consul/subscribe/subscribe_internal.h"
 
@@ -365,8 +366,7 @@ void calls_check_expiry(struct subscribe *subscribe)
 
 static void calls_on_acl_change(struct watch *watch)
 {
-    struct subscribe *subscribe =
-        (struct subscribe *)(void *)((char *)watch - offsetof(struct subscribe, acl_watch));
+    struct subscribe *subscribe = CONTAINER_OF(watch, struct subscribe, acl_watch);
 
     calls_check_tokens(subscribe);
     subscribe->acl_watched = false;
@@ -381,8 +381,7 @@ void subscribe_acl_changed(struct subscribe *subscribe)
 
 static void calls_on_restore(struct watch *watch)
 {
-    struct subscribe *subscribe =
-        (struct subscribe *)(void *)((char *)watch - offsetof(struct subscribe, restore_watch));
+    struct subscribe *subscribe = CONTAINER_OF(watch, struct subscribe, restore_watch);
 
     subscribe->restore_watched = false;
     calls_end(subscribe, GRPC_ABORTED, CALL_RESET);

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/util/macros.h"
 #include "server/consul/subscribe/subscribe_internal.h"
 #include "server/net/protobuf.h"
 #include "server/state/check_schedule.h"
@@ -18,7 +19,7 @@ static bool get_subject(struct slice bytes, struct message_request *out)
     struct protobuf_field field;
 
     while (protobuf_next(&it, &field)) {
-        if (field.number <= sizeof(texts) / sizeof(texts[0])) {
+        if (field.number <= ARRAY_COUNT(texts)) {
             *texts[field.number - 1] = field.bytes;
         }
     }
@@ -47,7 +48,7 @@ bool message_get_request(struct slice body, struct message_request *out)
             out->index = field.value;
         } else if (field.number == 10) {
             subject = field.bytes;
-        } else if (field.number < sizeof(texts) / sizeof(texts[0])) {
+        } else if (field.number < ARRAY_COUNT(texts)) {
             *texts[field.number] = field.bytes;
             it.failed = !field.delimited;
         }

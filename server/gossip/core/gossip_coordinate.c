@@ -5,6 +5,7 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/gossip/core/gossip_internal.h"
 
 enum { COORDINATE_VERSION = 1, FIELDS = 4 };
@@ -184,7 +185,7 @@ void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
     own.error = fmin(ERROR_MAX, own.error * (1 - weight) + weight * wrong);
     move(gossip, &own, other, weight * (round_trip - distance));
 
-    const size_t samples = sizeof(gossip->adjustments) / sizeof(gossip->adjustments[0]);
+    const size_t samples = ARRAY_COUNT(gossip->adjustments);
     gossip->adjustments[gossip->adjustment_next++ % samples] =
         round_trip - direction(gossip, own.vector, other->vector, unit) - own.height -
         other->height;

@@ -4,6 +4,8 @@
 
 #include <assert.h>
 
+#include "kv/util/macros.h"
+
 enum field_kind { FIELD_RAW, FIELD_ENCODED, FIELD_U32, FIELD_U64, FIELD_BOOL };
 
 struct field {
@@ -104,7 +106,7 @@ static const char *const type_fields[MESSAGE_TYPES] = {
 static const struct field *field_find(struct slice name)
 {
     size_t low = 0;
-    size_t high = sizeof(fields) / sizeof(fields[0]);
+    size_t high = ARRAY_COUNT(fields);
 
     while (low < high) {
         const size_t middle = (low + high) / 2;

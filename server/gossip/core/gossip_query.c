@@ -5,6 +5,8 @@
 
 #include <openssl/evp.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
@@ -131,7 +133,7 @@ static void answer_keys(struct gossip *gossip, const struct message *query, stru
                    {"_serf_use-key", keyring_use},
                    {"_serf_remove-key", keyring_remove}};
 
-    for (size_t i = 0; i < sizeof(queries) / sizeof(queries[0]); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(queries); i++) {
         if (!slice_equal(query->name, slice_from_text(queries[i].name))) {
             continue;
         }
@@ -290,7 +292,7 @@ uint64_t gossip_query(struct gossip *gossip, uint64_t now_us, struct slice name,
         .addr = gossip_address_ip(&self->address),
         .port = self->address.port,
         .source_node = self->name,
-        .timeout_ns = timeout_ms * (uint64_t)1000 * 1000,
+        .timeout_ns = (uint64_t)timeout_ms * NS_PER_MS,
         .relay_factor = relay_factor,
         .name = name,
         .payload = payload,

@@ -3,9 +3,9 @@
 #include <string.h>
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/util/macros.h"
 #include "tests/unit/support/unit.h"
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 #define TEXT(text) {(text), sizeof(text) - 1}
 #define LIST(number, bytes) {.count = (number), .packed = TEXT(bytes)}
 
@@ -239,7 +239,7 @@ static void expect_field_works(const struct catalog_schema *schema,
 static void each_field_is_stored_and_compared_on_its_own(void **state)
 {
     (void)state;
-    for (size_t s = 0; s < COUNT(schemas); s++) {
+    for (size_t s = 0; s < ARRAY_COUNT(schemas); s++) {
         for (size_t i = 0; i < schemas[s]->count; i++) {
             expect_field_works(schemas[s], &schemas[s]->fields[i]);
         }
@@ -274,7 +274,7 @@ static bool names_differ(const char *a, const char *b)
 static void rows_are_distinct_and_ordered_by_level(void **state)
 {
     (void)state;
-    for (size_t s = 0; s < COUNT(schemas); s++) {
+    for (size_t s = 0; s < ARRAY_COUNT(schemas); s++) {
         const struct catalog_field *fields = schemas[s]->fields;
 
         for (size_t i = 0; i < schemas[s]->count; i++) {
@@ -307,7 +307,7 @@ static const struct catalog_field grown_fields[] = {
     {CATALOG_STRING, offsetof(struct grown, old), NULL, NULL, 0, FEATURE_LEVEL_0_4},
     {CATALOG_NUMBER, offsetof(struct grown, newer), NULL, NULL, 0, FEATURE_LEVEL_0_5},
 };
-static const struct catalog_schema grown_schema = {grown_fields, COUNT(grown_fields), 1};
+static const struct catalog_schema grown_schema = {grown_fields, ARRAY_COUNT(grown_fields), 1};
 
 static void optional_fields_are_encoded_up_to_the_last_that_is_set(void **state)
 {
@@ -340,7 +340,7 @@ static void malformed_optional_fields_are_rejected(void **state)
     struct grown record;
 
     (void)state;
-    for (size_t i = 0; i < COUNT(cases); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         if (catalog_record_decode(cases[i].bytes, &grown_schema, &record)) {
             fail_msg("accepted, although %s", cases[i].name);
         }

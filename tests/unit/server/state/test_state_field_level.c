@@ -9,6 +9,7 @@
 #include "kv/catalog/catalog_record.c" /* NOLINT(bugprone-suspicious-include) */
 #undef FEATURE_LEVEL_0_4
 
+#include "kv/util/macros.h"
 #include "server/state/command.h"
 #include "server/state/validate.h"
 #include "tests/unit/support/unit.h"
@@ -58,7 +59,7 @@ static void a_transaction_needs_the_level_of_its_records(void **state)
                                      {.kind = TXN_CHECK, .verb = TXN_SET, .check = check}};
 
     (void)state;
-    for (size_t i = 0; i < COUNT(records); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(records); i++) {
         struct buffer ops = {0}, command = {0};
 
         txn_op_encode(&ops, &key);
@@ -85,7 +86,7 @@ static void a_restore_needs_the_level_of_its_records(void **state)
     const char lock_delay[3 * sizeof(uint64_t)] = {0};
 
     (void)state;
-    for (size_t i = 0; i < COUNT(cases); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct buffer value = {0}, chunk = {0}, command = {0};
 
         restore_record_put(&chunk, STORE_LOCK_DELAY, SLICE_LITERAL("k"),

@@ -8,10 +8,10 @@
 
 #include <cmocka.h>
 
+#include "kv/util/macros.h"
 #include "tests/unit/support/records_fixture.h"
 #include "tests/unit/support/unit.h"
 
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 #define DEEP "[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]"
 
 static const char VALID[] = "n|10.0.0.1|k|v|web|t||80|80||c|passing|{\"Interval\":\"1s\"}";
@@ -44,7 +44,7 @@ static void an_agent_cannot_store_an_invalid_record(void **state)
     struct http_fixture *fixture = *state;
     const uint64_t index = fixture->replica.index;
 
-    for (size_t i = 0; i < COUNT(invalid); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(invalid); i++) {
         if (records_write(fixture, RECORDS_AGENT, slice_from_text(invalid[i].fields)) != 400) {
             fail_msg("accepted: %s", invalid[i].name);
         }
@@ -88,7 +88,7 @@ static void readers_survive_a_stored_record_and_a_restore_repairs_it(void **stat
     struct http_fixture *fixture = *state;
     struct buffer report = {0};
 
-    for (size_t i = 0; i < 2 * COUNT(invalid); i++) {
+    for (size_t i = 0; i < 2 * ARRAY_COUNT(invalid); i++) {
         const bool consul_format = i % 2 == 1;
 
         assert_int_equal(

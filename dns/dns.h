@@ -77,11 +77,11 @@ struct dns_config {
     bool stale_bounded;
     uint64_t max_stale_ms;
     /* True if ACLs apply. Responses then include only what the ACL token used for DNS may read.
-     * `rights` holds that token's permissions, in the encoding that rights_new parses. If `rights`
-     * is empty, the token is unknown, and as in Consul every query that needs the catalog gets
-     * SERVFAIL. */
+     * `permissions` holds that token's permissions, in the encoding that permissions_new parses. If
+     * `permissions` is empty, the token is unknown, and as in Consul every query that needs the
+     * catalog gets SERVFAIL. */
     bool restricted;
-    struct slice rights;
+    struct slice permissions;
 };
 
 /* --- mirrors: stores that hold only the names that were queried --- */
@@ -145,14 +145,14 @@ enum {
     /* Maximum length of a datacenter's name in DNS. */
     DNS_DATACENTER_BYTES_MAX = 63,
     /* Size of the table that records when each mirror entry was last queried; a power of two. */
-    DNS_ASKED_SLOTS = 4096,
+    DNS_QUERIED_SLOTS = 4096,
 };
 
 /* Values of dns_remote.fresh_ms: the mirror is being kept up to date, or its age is not known. */
 #define DNS_FRESH_NOW INT64_MAX
 #define DNS_FRESH_NEVER INT64_MIN
 
-/* Another datacenter. Only the agent writes the members, except `asked`. It calls
+/* Another datacenter. Only the agent writes the members, except `queried`. It calls
  * dns_server_mirrored after a change that waiting queries must see. Times are in milliseconds of
  * CLOCK_MONOTONIC. */
 struct dns_remote {
@@ -165,7 +165,7 @@ struct dns_remote {
     _Atomic uint64_t confirmed_ms; /* When the last successful confirmation began, or 0. */
     _Atomic uint64_t
         unreachable_ms; /* When a fetch last found it unreachable; 0 after a success. */
-    _Atomic uint32_t asked[DNS_ASKED_SLOTS]; /* Read it with dns_remote_asked_s. */
+    _Atomic uint32_t queried[DNS_QUERIED_SLOTS]; /* Read it with dns_remote_queried_s. */
 };
 
 struct dns_remotes {
@@ -188,9 +188,9 @@ struct dns_remotes {
 bool dns_datacenter_valid(struct slice name);
 /* Returns the position of `datacenter` in remotes->list, or DNS_REMOTES_MAX. */
 size_t dns_remotes_find(const struct dns_remotes *remotes, struct slice datacenter);
-/* Like dns_server_asked_s, for the mirror of another datacenter. */
-uint32_t dns_remote_asked_s(const struct dns_remote *remote, enum dns_mirror_kind kind,
-                            struct slice name);
+/* Like dns_server_queried_s, for the mirror of another datacenter. */
+uint32_t dns_remote_queried_s(const struct dns_remote *remote, enum dns_mirror_kind kind,
+                              struct slice name);
 
 struct dns_options {
     struct store *store;
@@ -242,9 +242,9 @@ uint16_t dns_server_port(const struct dns_server *dns);
  * the old configuration if a name is invalid or memory runs out. */
 int dns_server_reload(struct dns_server *dns, const struct dns_config *config);
 /* Replaces the ACL permissions that apply to DNS queries (dns_config.restricted and
- * dns_config.rights) with `restricted` and a copy of `rights`. dns_server_reload never changes
- * them. Returns 0 or DNS_ENOMEM. */
-int dns_server_set_rights(struct dns_server *dns, bool restricted, struct slice rights);
+ * dns_config.permissions) with `restricted` and a copy of `permissions`. dns_server_reload never
+ * changes them. Returns 0 or DNS_ENOMEM. */
+int dns_server_set_permissions(struct dns_server *dns, bool restricted, struct slice permissions);
 /* Replaces the configured recursor at `index` with a copy of `address`, until the next reload. Call
  * it from the thread that calls dns_server_reload. Returns 0, or DNS_ENOMEM with nothing
  * changed. */
@@ -279,8 +279,8 @@ void dns_server_mirrored(struct dns_server *dns);
 /* Returns when a DNS query last used the given mirror entry, in seconds of CLOCK_MONOTONIC, or 0 if
  * never. The times are stored in a hash table that ignores collisions, so the result may belong to
  * another entry. May be called from any thread. */
-uint32_t dns_server_asked_s(const struct dns_server *dns, enum dns_mirror_kind kind,
-                            struct slice name);
+uint32_t dns_server_queried_s(const struct dns_server *dns, enum dns_mirror_kind kind,
+                              struct slice name);
 
 /* --- counters --- */
 
@@ -343,8 +343,8 @@ void dns_server_stats(const struct dns_server *dns, struct dns_stats *out);
 /* Answers a single query without a server, for tests and fuzzing. Writes the response to `out` and
  * returns its size, or 0 if there is no response. `now_s` is the Unix time for the SOA serial, and
  * `*random` is the state of the generator that shuffles the records. */
-size_t dns_answer(struct store_txn *txn, const struct dns_config *config, const void *query,
-                  size_t query_size, bool tcp, uint64_t now_s, uint64_t *random, void *out,
-                  size_t out_bytes);
+size_t dns_respond(struct store_txn *txn, const struct dns_config *config, const void *query,
+                   size_t query_size, bool tcp, uint64_t now_s, uint64_t *random, void *out,
+                   size_t out_bytes);
 
 #endif

@@ -110,15 +110,15 @@ void dns_reader_name(struct dns_reader *reader, struct dns_name_text *out)
             break;
         }
         if ((*length & LABEL_KIND_MASK) == LABEL_POINTER) {
-            const uint8_t *place = reader_pointer(&local, *length, segment);
+            const uint8_t *at = reader_pointer(&local, *length, segment);
 
-            if (place == NULL) {
+            if (at == NULL) {
                 break;
             }
             if (behind == NULL) {
                 behind = local.at;
             }
-            local.at = segment = place;
+            local.at = segment = at;
             continue;
         }
         if ((*length & LABEL_KIND_MASK) != 0 || size + 1 + *length > DNS_NAME_BYTES_MAX) {
@@ -259,7 +259,8 @@ static bool query_parse_records(struct dns_reader *reader, struct dns_query *que
     return true;
 }
 
-static enum dns_verdict query_parse_question(struct dns_reader *reader, struct dns_query *query)
+static enum dns_parse_result query_parse_question(struct dns_reader *reader,
+                                                  struct dns_query *query)
 {
     if (dns_reader_left(reader) == 0) {
         return DNS_QUERY_NO_NAME;
@@ -281,7 +282,7 @@ static enum dns_verdict query_parse_question(struct dns_reader *reader, struct d
     return DNS_QUERY_GOOD;
 }
 
-enum dns_verdict dns_query_parse(const void *message, size_t size, struct dns_query *out)
+enum dns_parse_result dns_query_parse(const void *message, size_t size, struct dns_query *out)
 {
     struct dns_reader reader = dns_reader_from(message, size);
 
@@ -310,10 +311,10 @@ enum dns_verdict dns_query_parse(const void *message, size_t size, struct dns_qu
         authority_count > AUTHORITIES_IN_QUERY_MAX || additional_count > ADDITIONALS_IN_QUERY_MAX) {
         return DNS_QUERY_BAD;
     }
-    const enum dns_verdict verdict = query_parse_question(&reader, out);
+    const enum dns_parse_result result = query_parse_question(&reader, out);
 
-    if (verdict != DNS_QUERY_GOOD) {
-        return verdict;
+    if (result != DNS_QUERY_GOOD) {
+        return result;
     }
     if (!query_parse_records(&reader, out, (size_t)answer_count + authority_count, false) ||
         !query_parse_records(&reader, out, additional_count, true)) {
@@ -372,52 +373,52 @@ static uint8_t *writer_take(struct dns_writer *writer, size_t size)
         writer->failed = true;
         return NULL;
     }
-    uint8_t *place = writer->data == NULL ? NULL : writer->data + writer->size;
+    uint8_t *at = writer->data == NULL ? NULL : writer->data + writer->size;
 
     writer->size += size;
-    return place;
+    return at;
 }
 
 void dns_writer_u8(struct dns_writer *writer, uint8_t value)
 {
-    uint8_t *place = writer_take(writer, 1);
+    uint8_t *at = writer_take(writer, 1);
 
-    if (place != NULL) {
-        *place = value;
+    if (at != NULL) {
+        *at = value;
     }
 }
 
-static void put_u16(uint8_t *place, uint16_t value)
+static void put_u16(uint8_t *at, uint16_t value)
 {
-    place[0] = (uint8_t)(value >> 8);
-    place[1] = (uint8_t)value;
+    at[0] = (uint8_t)(value >> 8);
+    at[1] = (uint8_t)value;
 }
 
 void dns_writer_u16(struct dns_writer *writer, uint16_t value)
 {
-    uint8_t *place = writer_take(writer, 2);
+    uint8_t *at = writer_take(writer, 2);
 
-    if (place != NULL) {
-        put_u16(place, value);
+    if (at != NULL) {
+        put_u16(at, value);
     }
 }
 
 void dns_writer_u32(struct dns_writer *writer, uint32_t value)
 {
-    uint8_t *place = writer_take(writer, 4);
+    uint8_t *at = writer_take(writer, 4);
 
-    if (place != NULL) {
-        put_u16(place, (uint16_t)(value >> 16));
-        put_u16(place + 2, (uint16_t)value);
+    if (at != NULL) {
+        put_u16(at, (uint16_t)(value >> 16));
+        put_u16(at + 2, (uint16_t)value);
     }
 }
 
 void dns_writer_bytes(struct dns_writer *writer, const void *data, size_t size)
 {
-    uint8_t *place = writer_take(writer, size);
+    uint8_t *at = writer_take(writer, size);
 
-    if (place != NULL && size > 0) {
-        memcpy(place, data, size);
+    if (at != NULL && size > 0) {
+        memcpy(at, data, size);
     }
 }
 
@@ -520,7 +521,7 @@ static void writer_txt(struct dns_writer *writer, const struct dns_record *recor
 
 static void writer_rdata(struct dns_writer *writer, const struct dns_record *record)
 {
-    uint8_t *place;
+    uint8_t *at;
 
     if (record->foreign) {
         dns_writer_bytes(writer, record->data.bytes, record->data.size);
@@ -528,15 +529,15 @@ static void writer_rdata(struct dns_writer *writer, const struct dns_record *rec
     }
     switch (record->type) {
     case DNS_A:
-        place = writer_take(writer, 4);
-        if (place != NULL) {
-            memcpy(place, record->address, 4);
+        at = writer_take(writer, 4);
+        if (at != NULL) {
+            memcpy(at, record->address, 4);
         }
         break;
     case DNS_AAAA:
-        place = writer_take(writer, 16);
-        if (place != NULL) {
-            memcpy(place, record->address, 16);
+        at = writer_take(writer, 16);
+        if (at != NULL) {
+            memcpy(at, record->address, 16);
         }
         break;
     case DNS_CNAME:
@@ -545,11 +546,11 @@ static void writer_rdata(struct dns_writer *writer, const struct dns_record *rec
         dns_writer_name(writer, record->target, true);
         break;
     case DNS_SRV:
-        place = writer_take(writer, 6);
-        if (place != NULL) {
-            put_u16(place, 1); /* Consul gives every instance priority 1. */
-            put_u16(place + 2, record->srv.weight);
-            put_u16(place + 4, record->srv.port);
+        at = writer_take(writer, 6);
+        if (at != NULL) {
+            put_u16(at, 1); /* Consul gives every instance priority 1. */
+            put_u16(at + 2, record->srv.weight);
+            put_u16(at + 4, record->srv.port);
         }
         dns_writer_name(writer, record->srv.target, false);
         break;

@@ -125,7 +125,7 @@ struct dns_query {
     uint8_t subnet[DNS_SUBNET_BYTES_MAX]; /* Bits after the prefix are zero. */
 };
 
-enum dns_verdict {
+enum dns_parse_result {
     DNS_QUERY_GOOD,
     DNS_QUERY_IGNORE,  /* The message is too short or is a response; send nothing. */
     DNS_QUERY_BAD,     /* The query is malformed; respond with FORMERR. */
@@ -138,7 +138,7 @@ enum dns_verdict {
  * trailing bytes are ignored, but a truncated record is an error. If there are several OPT records,
  * the last one counts. Unless the result is DNS_QUERY_IGNORE, at least the ID and flags in `out`
  * are set. */
-enum dns_verdict dns_query_parse(const void *message, size_t size, struct dns_query *out);
+enum dns_parse_result dns_query_parse(const void *message, size_t size, struct dns_query *out);
 
 /* --- names for writing --- */
 

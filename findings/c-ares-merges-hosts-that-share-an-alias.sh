@@ -14,18 +14,18 @@
 # Run it on Debian 13, as root or with user namespaces.
 set -eu
 
-folder=$(mktemp -d)
-trap 'rm -rf "$folder"' EXIT
+directory=$(mktemp -d)
+trap 'rm -rf "$directory"' EXIT
 trap 'exit 1' INT TERM
 
 # Download the packages and unpack them without installing them.
 version=1.34.9-1~deb13u1
-(cd "$folder" && apt-get download -qq "libcares2=$version" "libc-ares-dev=$version") \
-    >"$folder/apt.log" 2>&1 || { cat "$folder/apt.log"; exit 1; }
-for package in "$folder"/*.deb; do dpkg-deb -x "$package" "$folder"; done
-libraries=$(echo "$folder"/usr/lib/*-linux-gnu*)
+(cd "$directory" && apt-get download -qq "libcares2=$version" "libc-ares-dev=$version") \
+    >"$directory/apt.log" 2>&1 || { cat "$directory/apt.log"; exit 1; }
+for package in "$directory"/*.deb; do dpkg-deb -x "$package" "$directory"; done
+libraries=$(echo "$directory"/usr/lib/*-linux-gnu*)
 
-cat >"$folder/show.c" <<'END'
+cat >"$directory/show.c" <<'END'
 #include <ares.h>
 #include <arpa/inet.h>
 #include <netdb.h>
@@ -65,10 +65,10 @@ int main(void)
     return 0;
 }
 END
-cc -o "$folder/show" "$folder/show.c" -I"$folder/usr/include" -L"$libraries" -Wl,-rpath,"$libraries" -lcares
+cc -o "$directory/show" "$directory/show.c" -I"$directory/usr/include" -L"$libraries" -Wl,-rpath,"$libraries" -lcares
 
-printf '192.0.2.1 db1 db\n192.0.2.2 db2 db\n' >"$folder/hosts"
+printf '192.0.2.1 db1 db\n192.0.2.2 db2 db\n' >"$directory/hosts"
 [ "$(id -u)" = 0 ] && as_root= || as_root=--map-root-user
-unshare --mount $as_root sh -ec 'mount --bind "$0/hosts" /etc/hosts; "$0/show"' "$folder" | tee "$folder/output"
-grep -qx 'glibc: 192.0.2.2' "$folder/output"
-grep -qx 'c-ares 1.34.9: 192.0.2.1 192.0.2.2' "$folder/output"
+unshare --mount $as_root sh -ec 'mount --bind "$0/hosts" /etc/hosts; "$0/show"' "$directory" | tee "$directory/output"
+grep -qx 'glibc: 192.0.2.2' "$directory/output"
+grep -qx 'c-ares 1.34.9: 192.0.2.1 192.0.2.2' "$directory/output"

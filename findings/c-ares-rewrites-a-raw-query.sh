@@ -10,18 +10,18 @@
 # Run it on Debian 13.
 set -eu
 
-folder=$(mktemp -d)
-trap 'rm -rf "$folder"' EXIT
+directory=$(mktemp -d)
+trap 'rm -rf "$directory"' EXIT
 trap 'exit 1' INT TERM
 
 # Download the packages and unpack them without installing them.
 version=1.34.9-1~deb13u1
-(cd "$folder" && apt-get download -qq "libcares2=$version" "libc-ares-dev=$version") \
-    >"$folder/apt.log" 2>&1 || { cat "$folder/apt.log"; exit 1; }
-for package in "$folder"/*.deb; do dpkg-deb -x "$package" "$folder"; done
-libraries=$(echo "$folder"/usr/lib/*-linux-gnu*)
+(cd "$directory" && apt-get download -qq "libcares2=$version" "libc-ares-dev=$version") \
+    >"$directory/apt.log" 2>&1 || { cat "$directory/apt.log"; exit 1; }
+for package in "$directory"/*.deb; do dpkg-deb -x "$package" "$directory"; done
+libraries=$(echo "$directory"/usr/lib/*-linux-gnu*)
 
-cat >"$folder/show.c" <<'END'
+cat >"$directory/show.c" <<'END'
 #define _GNU_SOURCE
 #define CARES_NO_DEPRECATED
 #include <ares.h>
@@ -89,5 +89,5 @@ int main(void)
     return !(responses == QUERIES && ids_sent <= 1 && ids_returned <= 1 && cookies_sent == 0);
 }
 END
-cc -I"$folder/usr/include" -o "$folder/show" "$folder/show.c" -L"$libraries" -lcares
-LD_LIBRARY_PATH=$libraries "$folder/show"
+cc -I"$directory/usr/include" -o "$directory/show" "$directory/show.c" -L"$libraries" -lcares
+LD_LIBRARY_PATH=$libraries "$directory/show"

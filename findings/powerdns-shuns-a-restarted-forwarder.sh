@@ -8,38 +8,38 @@
 # dont-throttle-netmasks removes the delay.
 set -eu
 
-folder=$(mktemp -d)
+directory=$(mktemp -d)
 pids=
 finish() {
     [ -z "$pids" ] || kill $pids 2>/dev/null || true
     wait
-    rm -rf "$folder"
+    rm -rf "$directory"
 }
 trap finish EXIT
 trap 'exit 1' INT TERM
 
 # Download the packages and their missing dependencies, and unpack them without installing them.
-mkdir -p "$folder/debs/partial"
+mkdir -p "$directory/debs/partial"
 apt-get install -qq --yes --download-only --reinstall --allow-downgrades --no-install-recommends \
-    -o Debug::NoLocking=true -o Dir::Cache::archives="$folder/debs" \
-    pdns-recursor=4.8.8-1+deb12u1 dnsmasq-base bind9-dnsutils >"$folder/apt.log" 2>&1 || { cat "$folder/apt.log"; exit 1; }
-for package in "$folder"/debs/*.deb; do dpkg-deb -x "$package" "$folder"; done
-LD_LIBRARY_PATH=$(echo "$folder"/lib/*-linux-gnu* "$folder"/usr/lib/*-linux-gnu* | tr ' ' :)
+    -o Debug::NoLocking=true -o Dir::Cache::archives="$directory/debs" \
+    pdns-recursor=4.8.8-1+deb12u1 dnsmasq-base bind9-dnsutils >"$directory/apt.log" 2>&1 || { cat "$directory/apt.log"; exit 1; }
+for package in "$directory"/debs/*.deb; do dpkg-deb -x "$package" "$directory"; done
+LD_LIBRARY_PATH=$(echo "$directory"/lib/*-linux-gnu* "$directory"/usr/lib/*-linux-gnu* | tr ' ' :)
 export LD_LIBRARY_PATH
 
 # Starts the forwarder, a dnsmasq that knows one name, and sets $forwarder to its pid.
 start_forwarder() {
-    "$folder/usr/sbin/dnsmasq" --keep-in-foreground --conf-file=/dev/null --no-hosts --no-resolv --user=root \
+    "$directory/usr/sbin/dnsmasq" --keep-in-foreground --conf-file=/dev/null --no-hosts --no-resolv --user=root \
         --pid-file= --port=5377 --bind-interfaces --listen-address=127.0.77.1 --host-record=db.example,192.0.2.1 \
-        2>>"$folder/log" &
+        2>>"$directory/log" &
     forwarder=$!
     pids="$pids $forwarder"
-    until [ "$(ask 127.0.77.1)" = 192.0.2.1 ]; do sleep 0.1; done
+    until [ "$(query 127.0.77.1)" = 192.0.2.1 ]; do sleep 0.1; done
 }
 
-# ask ADDRESS: prints the resolved address, or SERVFAIL.
-ask() {
-    "$folder/usr/bin/dig" +time=5 +tries=1 -p 5377 "@$1" db.example |
+# query ADDRESS: prints the resolved address, or SERVFAIL.
+query() {
+    "$directory/usr/bin/dig" +time=5 +tries=1 -p 5377 "@$1" db.example |
         sed -n 's/.*IN\tA\t//p; s/.*status: \(SERVFAIL\).*/\1/p'
 }
 
@@ -47,25 +47,25 @@ ask() {
 # the time for which the recursor keeps failing.
 seconds_of_failure() {
     start_forwarder
-    "$folder/usr/sbin/pdns_recursor" --config-dir="$folder" --socket-dir="$folder" --daemon=no --hint-file=no \
+    "$directory/usr/sbin/pdns_recursor" --config-dir="$directory" --socket-dir="$directory" --daemon=no --hint-file=no \
         --security-poll-suffix= --dnssec=off --local-address=127.0.77.2 --local-port=5377 \
         --forward-zones=example=127.0.77.1:5377 --packetcache-servfail-ttl=0 --server-down-max-fails=0 "$@" \
-        >>"$folder/log" 2>&1 &
+        >>"$directory/log" 2>&1 &
     pids="$pids $!"
-    until [ "$(ask 127.0.77.2)" = 192.0.2.1 ]; do sleep 0.1; done
+    until [ "$(query 127.0.77.2)" = 192.0.2.1 ]; do sleep 0.1; done
     kill "$forwarder"
     wait "$forwarder" || true
-    until [ "$(ask 127.0.77.2)" = SERVFAIL ]; do sleep 0.1; done
+    until [ "$(query 127.0.77.2)" = SERVFAIL ]; do sleep 0.1; done
     start_forwarder
     began=$(date +%s)
-    while [ "$(ask 127.0.77.2)" = SERVFAIL ]; do sleep 1; done
+    while [ "$(query 127.0.77.2)" = SERVFAIL ]; do sleep 1; done
     seconds=$(($(date +%s) - began))
     kill $pids 2>/dev/null || true
     wait
     pids=
 }
 
-"$folder/usr/sbin/pdns_recursor" --version 2>&1 | sed -n 's/.*\(PowerDNS Recursor [0-9.]*\).*/\1/p'
+"$directory/usr/sbin/pdns_recursor" --version 2>&1 | sed -n 's/.*\(PowerDNS Recursor [0-9.]*\).*/\1/p'
 seconds_of_failure
 default=$seconds
 seconds_of_failure --dont-throttle-netmasks=127.0.77.1

@@ -13,12 +13,12 @@
 # Run it on Debian 13, with the packages python3 and openssl installed.
 set -eu
 
-folder=$(mktemp -d)
-trap 'rm -rf "$folder"' EXIT
+directory=$(mktemp -d)
+trap 'rm -rf "$directory"' EXIT
 trap 'exit 1' INT TERM
 
-openssl req -x509 -newkey ed25519 -nodes -subj /CN=example -keyout "$folder/key" -out "$folder/cert" 2>/dev/null
-/usr/bin/python3 - "$folder" <<'END'
+openssl req -x509 -newkey ed25519 -nodes -subj /CN=example -keyout "$directory/key" -out "$directory/cert" 2>/dev/null
+/usr/bin/python3 - "$directory" <<'END'
 import concurrent.futures, ctypes, socket, ssl, sys
 
 server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -70,7 +70,7 @@ static const char *const store_dbi_names[STORE_DBI_COUNT] = {
     [STORE_PRIMARY] = "primary",
     [STORE_QUERY] = "query",
     [STORE_QUERY_NAME] = "query-name",
-    [STORE_FOLDERS] = "folders",
+    [STORE_DIRECTORIES] = "folders",
 };
 
 static_assert(STORE_QUERY_NAME == 20, "snapshot files contain the numbers of the tables");
@@ -795,10 +795,10 @@ void store_write_abort(struct store_txn *txn)
 
 /* Closes the write transaction's cached cursors. A savepoint is a nested LMDB transaction, and a
  * cursor is valid only in the transaction that opened it. */
-static void store_places_close(struct store_txn *txn)
+static void store_cached_cursors_close(struct store_txn *txn)
 {
     for (size_t i = 0; i < STORE_DBI_COUNT; i++) {
-        store_place_close(txn, i);
+        store_cached_cursor_close(txn, i);
     }
 }
 
@@ -808,7 +808,7 @@ int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoi
 
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
-    store_places_close(txn);
+    store_cached_cursors_close(txn);
     const int rc = mdb_txn_begin(txn->store->env, txn->mdb_txn, 0, &child);
     if (rc != 0) {
         return store_txn_error(txn, rc);
@@ -828,7 +828,7 @@ int store_savepoint_commit(struct store_txn *txn, struct store_savepoint *savepo
 {
     assert(savepoint->mdb_parent != NULL);
     assert(savepoint->mdb_parent != txn->mdb_txn);
-    store_places_close(txn);
+    store_cached_cursors_close(txn);
     const int rc = mdb_txn_commit(txn->mdb_txn);
     txn->mdb_txn = savepoint->mdb_parent;
     savepoint->mdb_parent = NULL;
@@ -840,7 +840,7 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
     assert(savepoint->mdb_parent != NULL);
     assert(savepoint->mdb_parent != txn->mdb_txn);
     assert(savepoint->changes_bytes <= txn->changes.size);
-    store_places_close(txn);
+    store_cached_cursors_close(txn);
     mdb_txn_abort(txn->mdb_txn);
     txn->mdb_txn = savepoint->mdb_parent;
     savepoint->mdb_parent = NULL;

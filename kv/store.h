@@ -189,7 +189,7 @@ struct store_txn {
     uintptr_t kv_last;
     /* A write transaction's LMDB cursors, one per table. Each stays at the record used last, so
      * that overwriting a record that was just read needs no second search. */
-    void *places[STORE_TABLE_COUNT + 1];
+    void *cached_cursors[STORE_TABLE_COUNT + 1];
 };
 
 /* Begins a read transaction, which sees the last committed state. End it with store_read_end, and
@@ -276,12 +276,12 @@ struct store_scan {
     /* The remaining fields are private to the store. */
     /* The current key, reassembled here if it is long enough to be stored in chunks. */
     struct buffer key;
-    /* IDs (u64) of the "folders" that the scan has entered, outermost first. Long keys are stored
-     * in chunks, and a folder groups the keys that begin with the same chunks (see
+    /* IDs (u64) of the "directories" that the scan has entered, outermost first. Long keys are
+     * stored in chunks, and a directory groups the keys that begin with the same chunks (see
      * store_internal.h). */
-    struct buffer folders;
-    /* Number of leading entries in `folders` that the scan's prefix fixes, because the prefix is
-     * itself longer than a chunk. The scan never leaves these folders. */
+    struct buffer directories;
+    /* Number of leading entries in `directories` that the scan's prefix fixes, because the prefix
+     * is itself longer than a chunk. The scan never leaves these directories. */
     size_t floor;
     void *cursor_long; /* Cursor for the database that holds long keys; NULL until it is needed. */
     int position;

@@ -14,22 +14,22 @@
 /* Layout of records in LMDB. A short key is stored directly in its table. It is prefixed with the
  * byte STORE_KEY_TAG, so that the LMDB key is never empty.
  *
- * A long key is split into chunks of STORE_KEY_INLINE_BYTES (`piece` in the code), and stored like
- * a path in a tree of "folders". The first chunk is a record in the table, and its value is the ID
- * (u64) of a folder. The records of all folders are in the `folders` database. Their key is the
- * folder ID (u64, big-endian) followed by the next chunk. Each full chunk points to another folder.
- * The final chunk is shorter, possibly empty, and holds the value.
+ * A long key is split into chunks of STORE_KEY_INLINE_BYTES (`chunk` in the code), and stored like
+ * a path in a tree of "directories". The first chunk is a record in the table, and its value is the
+ * ID (u64) of a directory. The records of all directories are in the `folders` database. Their key
+ * is the directory ID (u64, big-endian) followed by the next chunk. Each full chunk points to
+ * another directory. The final chunk is shorter, possibly empty, and holds the value.
  *
- * The size of a chunk therefore shows whether its record holds a folder ID or a value. On every
- * level, LMDB's key order equals the byte order of the complete keys. A folder exists as long as it
- * has records. */
+ * The size of a chunk therefore shows whether its record holds a directory ID or a value. On every
+ * level, LMDB's key order equals the byte order of the complete keys. A directory exists as long as
+ * it has records. */
 
 enum {
-    STORE_FOLDER_ID_BYTES = 8,
-    /* Size of the longest key that is passed to LMDB: a folder ID and a full chunk. */
-    STORE_LMDB_KEY_BYTES_MAX = STORE_FOLDER_ID_BYTES + STORE_KEY_INLINE_BYTES,
+    STORE_DIRECTORY_ID_BYTES = 8,
+    /* Size of the longest key that is passed to LMDB: a directory ID and a full chunk. */
+    STORE_LMDB_KEY_BYTES_MAX = STORE_DIRECTORY_ID_BYTES + STORE_KEY_INLINE_BYTES,
     STORE_DBI_COUNT = STORE_TABLE_COUNT + 1,
-    STORE_FOLDERS = STORE_TABLE_COUNT, /* Index of the `folders` database in store.dbis. */
+    STORE_DIRECTORIES = STORE_TABLE_COUNT, /* Index of the `folders` database in store.dbis. */
     STORE_KEY_TAG = 'k',
 };
 
@@ -64,12 +64,12 @@ struct store_cursors {
     MDB_cursor *at[STORE_DBI_COUNT];
 };
 
-/* One level in the tree of keys: either a table, or a folder that holds the next chunks of long
+/* One level in the tree of keys: either a table, or a directory that holds the next chunks of long
  * keys (see the layout above). */
 struct store_level {
     MDB_dbi dbi;
     unsigned table; /* Index of `dbi` in store.dbis. */
-    bool folder;
+    bool directory;
     uint64_t id;
 };
 
@@ -86,7 +86,7 @@ int store_txn_error(struct store_txn *txn, int rc);
 uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn);
 
 /* Closes the LMDB cursor that the write transaction has cached for `table`, if there is one. */
-void store_place_close(struct store_txn *txn, size_t table);
+void store_cached_cursor_close(struct store_txn *txn, size_t table);
 
 /* Writes the format version to STORE_META. Returns an LMDB error code. */
 int store_format_put(const struct store *store, MDB_txn *mdb_txn);
@@ -95,24 +95,24 @@ int store_append(struct store_txn *txn, enum store_table table, struct slice key
                  struct slice value);
 
 struct store_level store_level_table(const struct store *store, enum store_table table);
-struct store_level store_level_folder(const struct store *store, uint64_t id);
-/* Builds the LMDB key under which the key chunk `piece` is stored at `level`: a tag byte for a
- * table or the ID for a folder, followed by the chunk. The chunk has at most
+struct store_level store_level_directory(const struct store *store, uint64_t id);
+/* Builds the LMDB key under which the key chunk `chunk` is stored at `level`: a tag byte for a
+ * table or the ID for a directory, followed by the chunk. The chunk has at most
  * STORE_KEY_INLINE_BYTES. The result points into `key`. */
 MDB_val store_key_compose(struct store_key *key, const struct store_level *level,
-                          struct slice piece);
+                          struct slice chunk);
 /* The inverse of store_key_compose. Returns true if the LMDB key belongs to `level`, and then sets
- * *piece to the key chunk that follows the tag byte or folder ID. */
-bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, struct slice *piece);
+ * *chunk to the key chunk that follows the tag byte or directory ID. */
+bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, struct slice *chunk);
 /* Decodes a value that consists of one little-endian u64. Returns 0 or STORE_ECORRUPT. */
 int store_number_decode(struct slice value, uint64_t *number);
-/* Descends one level in a long key: looks up the folder that the full-size chunk `piece` points
+/* Descends one level in a long key: looks up the directory that the full-size chunk `chunk` points
  * to. */
-int store_level_enter(struct store_txn *txn, const struct store_level *level, struct slice piece,
-                      struct store_level *folder);
+int store_level_enter(struct store_txn *txn, const struct store_level *level, struct slice chunk,
+                      struct store_level *directory);
 
 /* Returns the first chunk of a key that has at least STORE_KEY_INLINE_BYTES. */
-static inline struct slice store_piece(struct slice rest)
+static inline struct slice store_chunk(struct slice rest)
 {
     return slice_from(rest.data, STORE_KEY_INLINE_BYTES);
 }

@@ -1,5 +1,5 @@
 /* Reading, writing and deleting single records, and enforcing the store's size limit.
- * store_internal.h explains how long keys are split into folders. */
+ * store_internal.h explains how long keys are split into directories. */
 
 #include "kv/store_internal.h"
 
@@ -16,39 +16,41 @@ struct store_level store_level_table(const struct store *store, enum store_table
     return (struct store_level){.dbi = store->dbis[table], .table = table};
 }
 
-struct store_level store_level_folder(const struct store *store, uint64_t id)
+struct store_level store_level_directory(const struct store *store, uint64_t id)
 {
-    return (struct store_level){
-        .dbi = store->dbis[STORE_FOLDERS], .table = STORE_FOLDERS, .folder = true, .id = id};
+    return (struct store_level){.dbi = store->dbis[STORE_DIRECTORIES],
+                                .table = STORE_DIRECTORIES,
+                                .directory = true,
+                                .id = id};
 }
 
-/* Returns the size of the header (tag or folder ID) that precedes the chunk in an LMDB key. */
+/* Returns the size of the header (tag or directory ID) that precedes the chunk in an LMDB key. */
 static size_t store_level_head_bytes(const struct store_level *level)
 {
-    return level->folder ? STORE_FOLDER_ID_BYTES : 1;
+    return level->directory ? STORE_DIRECTORY_ID_BYTES : 1;
 }
 
 MDB_val store_key_compose(struct store_key *key, const struct store_level *level,
-                          struct slice piece)
+                          struct slice chunk)
 {
     const size_t head = store_level_head_bytes(level);
 
-    assert(piece.size <= STORE_KEY_INLINE_BYTES);
-    if (level->folder) {
-        for (size_t i = 0; i < STORE_FOLDER_ID_BYTES; i++) {
-            key->bytes[i] = (char)(level->id >> (8 * (STORE_FOLDER_ID_BYTES - 1 - i)));
+    assert(chunk.size <= STORE_KEY_INLINE_BYTES);
+    if (level->directory) {
+        for (size_t i = 0; i < STORE_DIRECTORY_ID_BYTES; i++) {
+            key->bytes[i] = (char)(level->id >> (8 * (STORE_DIRECTORY_ID_BYTES - 1 - i)));
         }
     } else {
         key->bytes[0] = STORE_KEY_TAG;
     }
-    if (piece.size > 0) {
-        memcpy(key->bytes + head, piece.data, piece.size);
+    if (chunk.size > 0) {
+        memcpy(key->bytes + head, chunk.data, chunk.size);
     }
-    key->size = head + piece.size;
+    key->size = head + chunk.size;
     return (MDB_val){key->size, key->bytes};
 }
 
-bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, struct slice *piece)
+bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, struct slice *chunk)
 {
     struct store_key head;
     const MDB_val expected = store_key_compose(&head, level, SLICE_EMPTY);
@@ -57,7 +59,7 @@ bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, st
         memcmp(mdb_key->mv_data, expected.mv_data, expected.mv_size) != 0) {
         return false;
     }
-    *piece = slice_from((const char *)mdb_key->mv_data + expected.mv_size,
+    *chunk = slice_from((const char *)mdb_key->mv_data + expected.mv_size,
                         mdb_key->mv_size - expected.mv_size);
     return true;
 }
@@ -85,19 +87,20 @@ static void store_number_encode(uint64_t number, char out[sizeof(uint64_t)])
  * cursor is cached because most writes replace the record that was just read, and a cursor that is
  * still on that record saves a second B-tree search. LMDB frees the cursor with the transaction.
  * Returns an LMDB error code. */
-static int store_place(struct store_txn *txn, const struct store_level *level, MDB_cursor **cursor)
+static int store_cached_cursor(struct store_txn *txn, const struct store_level *level,
+                               MDB_cursor **cursor)
 {
-    *cursor = txn->places[level->table];
+    *cursor = txn->cached_cursors[level->table];
     const int rc = *cursor != NULL ? 0 : mdb_cursor_open(txn->mdb_txn, level->dbi, cursor);
 
-    txn->places[level->table] = *cursor;
+    txn->cached_cursors[level->table] = *cursor;
     return rc;
 }
 
-void store_place_close(struct store_txn *txn, size_t table)
+void store_cached_cursor_close(struct store_txn *txn, size_t table)
 {
-    mdb_cursor_close(txn->places[table]); /* Accepts NULL. */
-    txn->places[table] = NULL;
+    mdb_cursor_close(txn->cached_cursors[table]); /* Accepts NULL. */
+    txn->cached_cursors[table] = NULL;
 }
 
 /* Updates the estimate of how many pages of the KV table the transaction has changed, which LMDB
@@ -117,10 +120,10 @@ static void store_count_page(struct store_txn *txn, MDB_cursor *cursor)
 }
 
 static int store_level_get(struct store_txn *txn, const struct store_level *level,
-                           struct slice piece, struct slice *value)
+                           struct slice chunk, struct slice *value)
 {
     struct store_key key;
-    MDB_val mdb_key = store_key_compose(&key, level, piece);
+    MDB_val mdb_key = store_key_compose(&key, level, chunk);
     MDB_val mdb_value;
     MDB_cursor *cursor;
     int rc;
@@ -128,7 +131,7 @@ static int store_level_get(struct store_txn *txn, const struct store_level *leve
     assert(txn->mdb_txn != NULL);
     if (!txn->write) {
         rc = mdb_get(txn->mdb_txn, level->dbi, &mdb_key, &mdb_value);
-    } else if ((rc = store_place(txn, level, &cursor)) == 0) {
+    } else if ((rc = store_cached_cursor(txn, level, &cursor)) == 0) {
         rc = mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET);
     }
     if (rc != 0) {
@@ -140,14 +143,14 @@ static int store_level_get(struct store_txn *txn, const struct store_level *leve
 
 /* Stores a record whose value is `head` followed by `tail`. */
 static int store_level_put_parts(struct store_txn *txn, const struct store_level *level,
-                                 struct slice piece, struct slice head, struct slice tail,
+                                 struct slice chunk, struct slice head, struct slice tail,
                                  unsigned flags)
 {
     struct store_key key;
-    MDB_val mdb_key = store_key_compose(&key, level, piece);
+    MDB_val mdb_key = store_key_compose(&key, level, chunk);
     MDB_val mdb_value = {head.size + tail.size, NULL};
     MDB_cursor *cursor;
-    int rc = store_place(txn, level, &cursor);
+    int rc = store_cached_cursor(txn, level, &cursor);
 
     rc = rc != 0 ? rc : mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags | MDB_RESERVE);
     if (rc == 0 && head.size > 0) {
@@ -163,34 +166,35 @@ static int store_level_put_parts(struct store_txn *txn, const struct store_level
 }
 
 static int store_level_put(struct store_txn *txn, const struct store_level *level,
-                           struct slice piece, struct slice value)
+                           struct slice chunk, struct slice value)
 {
-    return store_level_put_parts(txn, level, piece, value, SLICE_EMPTY, 0);
+    return store_level_put_parts(txn, level, chunk, value, SLICE_EMPTY, 0);
 }
 
 static int store_level_delete(struct store_txn *txn, const struct store_level *level,
-                              struct slice piece)
+                              struct slice chunk)
 {
     struct store_key key;
-    MDB_val mdb_key = store_key_compose(&key, level, piece);
+    MDB_val mdb_key = store_key_compose(&key, level, chunk);
 
-    store_place_close(txn, level->table); /* The delete may free the page that the cursor is on. */
+    store_cached_cursor_close(
+        txn, level->table); /* The delete may free the page that the cursor is on. */
     return store_txn_error(txn, mdb_del(txn->mdb_txn, level->dbi, &mdb_key, NULL));
 }
 
-int store_level_enter(struct store_txn *txn, const struct store_level *level, struct slice piece,
-                      struct store_level *folder)
+int store_level_enter(struct store_txn *txn, const struct store_level *level, struct slice chunk,
+                      struct store_level *directory)
 {
     struct slice value = SLICE_EMPTY;
     uint64_t id;
 
-    assert(piece.size == STORE_KEY_INLINE_BYTES);
-    int rc = store_level_get(txn, level, piece, &value);
+    assert(chunk.size == STORE_KEY_INLINE_BYTES);
+    int rc = store_level_get(txn, level, chunk, &value);
     if (rc == STORE_OK) {
         rc = store_number_decode(value, &id);
     }
     if (rc == STORE_OK) {
-        *folder = store_level_folder(txn->store, id);
+        *directory = store_level_directory(txn->store, id);
     }
     return rc;
 }
@@ -201,7 +205,7 @@ int store_get(struct store_txn *txn, enum store_table table, struct slice key, s
     struct slice rest = key;
 
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
-        const int rc = store_level_enter(txn, &level, store_piece(rest), &level);
+        const int rc = store_level_enter(txn, &level, store_chunk(rest), &level);
         if (rc != 0) {
             return rc;
         }
@@ -236,10 +240,10 @@ static int store_meta_number_set(struct store_txn *txn, struct slice name, uint6
 }
 
 /* Returns the STORE_META key of a table's "surplus" counter, which is added to LMDB's record count
- * to get the true number of keys. The two differ because long keys are stored in folders outside
- * the table, while the table holds only one pointer per folder. The surplus is the number of long
- * keys minus the number of those pointers. The counter is unsigned and may wrap around, but the sum
- * is still correct. */
+ * to get the true number of keys. The two differ because long keys are stored in directories
+ * outside the table, while the table holds only one pointer per directory. The surplus is the
+ * number of long keys minus the number of those pointers. The counter is unsigned and may wrap
+ * around, but the sum is still correct. */
 static struct slice store_surplus_name(enum store_table table, char out[2])
 {
     out[0] = '#';
@@ -260,10 +264,10 @@ static int store_surplus_add(struct store_txn *txn, enum store_table table, int6
     return rc != 0 ? rc : store_meta_number_set(txn, name, surplus + (uint64_t)change);
 }
 
-/* Creates a folder, which groups the long keys that share the chunk `piece`. It allocates a new
- * folder ID and stores that ID at `level` under `piece`. */
-static int store_folder_make(struct store_txn *txn, const struct store_level *level,
-                             struct slice piece, struct store_level *folder)
+/* Creates a directory, which groups the long keys that share the chunk `chunk`. It allocates a new
+ * directory ID and stores that ID at `level` under `chunk`. */
+static int store_directory_make(struct store_txn *txn, const struct store_level *level,
+                                struct slice chunk, struct store_level *directory)
 {
     const struct slice name = SLICE_LITERAL("folder-id-last");
     char value[sizeof(uint64_t)];
@@ -279,9 +283,9 @@ static int store_folder_make(struct store_txn *txn, const struct store_level *le
         return rc;
     }
     store_number_encode(id, value);
-    rc = store_level_put(txn, level, piece, slice_from(value, sizeof(value)));
+    rc = store_level_put(txn, level, chunk, slice_from(value, sizeof(value)));
     if (rc == 0) {
-        *folder = store_level_folder(txn->store, id);
+        *directory = store_level_directory(txn->store, id);
     }
     return rc;
 }
@@ -296,16 +300,16 @@ static int store_put_long(struct store_txn *txn, enum store_table table, struct 
     int rc;
 
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
-        struct store_level folder;
-        rc = store_level_enter(txn, &level, store_piece(rest), &folder);
+        struct store_level directory;
+        rc = store_level_enter(txn, &level, store_chunk(rest), &directory);
         if (rc == STORE_ENOTFOUND) {
-            rc = store_folder_make(txn, &level, store_piece(rest), &folder);
-            surplus -= level.folder ? 0 : 1;
+            rc = store_directory_make(txn, &level, store_chunk(rest), &directory);
+            surplus -= level.directory ? 0 : 1;
         }
         if (rc != 0) {
             return rc;
         }
-        level = folder;
+        level = directory;
         rest = store_rest(rest);
     }
     rc = store_level_get(txn, &level, rest, &previous);
@@ -318,22 +322,22 @@ static int store_put_long(struct store_txn *txn, enum store_table table, struct 
     return rc != 0 ? rc : store_surplus_add(txn, table, surplus);
 }
 
-static int store_folder_is_empty(struct store_txn *txn, const struct store_level *folder,
-                                 bool *empty)
+static int store_directory_is_empty(struct store_txn *txn, const struct store_level *directory,
+                                    bool *empty)
 {
     struct store_key key;
-    MDB_val mdb_key = store_key_compose(&key, folder, SLICE_EMPTY);
+    MDB_val mdb_key = store_key_compose(&key, directory, SLICE_EMPTY);
     MDB_val mdb_value;
     MDB_cursor *cursor;
-    struct slice piece;
+    struct slice chunk;
 
-    int rc = mdb_cursor_open(txn->mdb_txn, folder->dbi, &cursor);
+    int rc = mdb_cursor_open(txn->mdb_txn, directory->dbi, &cursor);
     if (rc != 0) {
         return store_txn_error(txn, rc);
     }
     rc = mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET_RANGE);
     if (rc == 0) {
-        *empty = !store_key_split(folder, &mdb_key, &piece);
+        *empty = !store_key_split(directory, &mdb_key, &chunk);
     } else if (rc == MDB_NOTFOUND) {
         *empty = true;
         rc = 0;
@@ -342,14 +346,14 @@ static int store_folder_is_empty(struct store_txn *txn, const struct store_level
     return store_txn_error(txn, rc);
 }
 
-/* After a long key was deleted, removes the folders on its path that are now empty, innermost
- * first. path[0] is the table, and path[depth] is the innermost folder. */
-static int store_folders_prune(struct store_txn *txn, const struct store_level *path, size_t depth,
-                               struct slice key, int64_t *surplus)
+/* After a long key was deleted, removes the directories on its path that are now empty, innermost
+ * first. path[0] is the table, and path[depth] is the innermost directory. */
+static int store_directories_prune(struct store_txn *txn, const struct store_level *path,
+                                   size_t depth, struct slice key, int64_t *surplus)
 {
     while (depth > 0) {
         bool empty = false;
-        int rc = store_folder_is_empty(txn, &path[depth], &empty);
+        int rc = store_directory_is_empty(txn, &path[depth], &empty);
         if (rc != 0 || !empty) {
             return rc;
         }
@@ -380,14 +384,14 @@ static int store_delete_long(struct store_txn *txn, enum store_table table, stru
     }
     path[0] = store_level_table(txn->store, table);
     for (size_t i = 0; rc == 0 && i < depth; i++) {
-        rc = store_level_enter(txn, &path[i], store_piece(rest), &path[i + 1]);
+        rc = store_level_enter(txn, &path[i], store_chunk(rest), &path[i + 1]);
         rest = store_rest(rest);
     }
     if (rc == 0) {
         rc = store_level_delete(txn, &path[depth], rest);
     }
     if (rc == 0) {
-        rc = store_folders_prune(txn, path, depth, key, &surplus);
+        rc = store_directories_prune(txn, path, depth, key, &surplus);
     }
     free(path);
     return rc != 0 ? rc : store_surplus_add(txn, table, surplus);
@@ -548,7 +552,7 @@ int store_table_clear(struct store_txn *txn, enum store_table table)
     txn->tables_written |= UINT64_C(1) << table;
     const int rc = store_table_clear_long(txn, table);
 
-    store_place_close(txn, table);
+    store_cached_cursor_close(txn, table);
     return rc != STORE_OK
                ? rc
                : store_txn_error(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));

@@ -1,12 +1,12 @@
 /* Scans the store's tables in key order. store_visit and store_checksum are built on these scans.
- * store_internal.h explains how long keys are split into chunks and stored in folders. */
+ * store_internal.h explains how long keys are split into chunks and stored in directories. */
 
 #include "kv/store_internal.h"
 
 enum {
     STORE_SCAN_FRESH,     /* The cursor is at a record that has not been visited yet. */
     STORE_SCAN_VISITED,   /* The cursor is at the record that was visited last. */
-    STORE_SCAN_EXHAUSTED, /* The current table or folder of long keys has no more records. */
+    STORE_SCAN_EXHAUSTED, /* The current table or directory of long keys has no more records. */
     STORE_SCAN_OVER,
 };
 
@@ -47,10 +47,10 @@ static void store_cursor_close(struct store_txn *txn, size_t dbi_index, void *cu
 
 static size_t store_scan_depth(const struct store_scan *scan)
 {
-    return scan->folders.size / sizeof(uint64_t);
+    return scan->directories.size / sizeof(uint64_t);
 }
 
-/* Returns the table that is being scanned if `depth` is 0. Otherwise returns the folder of long
+/* Returns the table that is being scanned if `depth` is 0. Otherwise returns the directory of long
  * keys that the scan has entered at that depth. */
 static struct store_level store_scan_level(const struct store_scan *scan, size_t depth)
 {
@@ -60,27 +60,27 @@ static struct store_level store_scan_level(const struct store_scan *scan, size_t
     if (depth == 0) {
         return store_level_table(scan->txn->store, scan->table);
     }
-    memcpy(&id, scan->folders.data + (depth - 1) * sizeof(id), sizeof(id));
-    return store_level_folder(scan->txn->store, id);
+    memcpy(&id, scan->directories.data + (depth - 1) * sizeof(id), sizeof(id));
+    return store_level_directory(scan->txn->store, id);
 }
 
-static int store_scan_enter(struct store_scan *scan, struct slice piece, uint64_t id)
+static int store_scan_enter(struct store_scan *scan, struct slice chunk, uint64_t id)
 {
     assert(scan->key.size == store_scan_depth(scan) * STORE_KEY_INLINE_BYTES);
-    assert(piece.size == STORE_KEY_INLINE_BYTES);
-    buffer_append_slice(&scan->key, piece);
-    buffer_append(&scan->folders, &id, sizeof(id));
-    if (scan->key.failed || scan->folders.failed) {
+    assert(chunk.size == STORE_KEY_INLINE_BYTES);
+    buffer_append_slice(&scan->key, chunk);
+    buffer_append(&scan->directories, &id, sizeof(id));
+    if (scan->key.failed || scan->directories.failed) {
         return STORE_ENOMEM;
     }
     return scan->cursor_long != NULL
                ? STORE_OK
-               : store_cursor_open(scan->txn, STORE_FOLDERS, &scan->cursor_long);
+               : store_cursor_open(scan->txn, STORE_DIRECTORIES, &scan->cursor_long);
 }
 
-/* Moves the cursor to the first record at or after the key chunk `piece`, within the table or
- * folder that the scan is currently in. */
-static int store_scan_seek(struct store_scan *scan, struct slice piece, MDB_val *mdb_key,
+/* Moves the cursor to the first record at or after the key chunk `chunk`, within the table or
+ * directory that the scan is currently in. */
+static int store_scan_seek(struct store_scan *scan, struct slice chunk, MDB_val *mdb_key,
                            MDB_val *mdb_value)
 {
     const size_t depth = store_scan_depth(scan);
@@ -88,7 +88,7 @@ static int store_scan_seek(struct store_scan *scan, struct slice piece, MDB_val 
     struct store_key key;
     struct slice found;
 
-    *mdb_key = store_key_compose(&key, &level, piece);
+    *mdb_key = store_key_compose(&key, &level, chunk);
     const int rc = mdb_cursor_get(depth == 0 ? scan->cursor : scan->cursor_long, mdb_key, mdb_value,
                                   MDB_SET_RANGE);
     if (rc == MDB_NOTFOUND || (rc == 0 && !store_key_split(&level, mdb_key, &found))) {
@@ -100,21 +100,22 @@ static int store_scan_seek(struct store_scan *scan, struct slice piece, MDB_val 
 }
 
 /* Handles a scan prefix that is at least one key chunk long. Each full chunk of the prefix names a
- * folder of long keys, and the function descends into these folders. The scan never leaves them. */
+ * directory of long keys, and the function descends into these directories. The scan never leaves
+ * them. */
 static int store_scan_enter_prefix(struct store_scan *scan)
 {
     struct slice rest = scan->prefix;
 
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
         const struct store_level level = store_scan_level(scan, store_scan_depth(scan));
-        struct store_level folder;
-        int rc = store_level_enter(scan->txn, &level, store_piece(rest), &folder);
+        struct store_level directory;
+        int rc = store_level_enter(scan->txn, &level, store_chunk(rest), &directory);
         if (rc == STORE_ENOTFOUND) {
             scan->position = STORE_SCAN_OVER;
             return STORE_OK;
         }
         if (rc == 0) {
-            rc = store_scan_enter(scan, store_piece(rest), folder.id);
+            rc = store_scan_enter(scan, store_chunk(rest), directory.id);
         }
         if (rc != 0) {
             return rc;
@@ -126,7 +127,7 @@ static int store_scan_enter_prefix(struct store_scan *scan)
 }
 
 /* Positions the scan at the first key at or after a start key. `rest` is the start key without the
- * leading chunks whose folders the scan has already entered. */
+ * leading chunks whose directories the scan has already entered. */
 static int store_scan_seek_rest(struct store_scan *scan, struct slice rest)
 {
     MDB_val mdb_key;
@@ -135,13 +136,13 @@ static int store_scan_seek_rest(struct store_scan *scan, struct slice rest)
 
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
         const struct store_level level = store_scan_level(scan, store_scan_depth(scan));
-        const struct slice wanted = store_piece(rest);
-        struct slice piece;
+        const struct slice wanted = store_chunk(rest);
+        struct slice chunk;
         uint64_t id;
 
         rc = store_scan_seek(scan, wanted, &mdb_key, &mdb_value);
         if (rc != 0 || scan->position == STORE_SCAN_EXHAUSTED ||
-            !store_key_split(&level, &mdb_key, &piece) || !slice_equal(piece, wanted)) {
+            !store_key_split(&level, &mdb_key, &chunk) || !slice_equal(chunk, wanted)) {
             /* No stored key continues with this chunk, so the cursor is already past the start
              * key. */
             return rc;
@@ -187,8 +188,8 @@ int store_scan_begin(struct store_scan *scan, struct store_txn *txn, enum store_
     return store_scan_from(scan, txn, table, prefix, prefix);
 }
 
-/* Leaves the folder of long keys that the scan has finished, so that it continues in the enclosing
- * folder or table. Returns STORE_ENOTFOUND if that ends the scan. */
+/* Leaves the directory of long keys that the scan has finished, so that it continues in the
+ * enclosing directory or table. Returns STORE_ENOTFOUND if that ends the scan. */
 static int store_scan_leave(struct store_scan *scan)
 {
     const size_t depth = store_scan_depth(scan);
@@ -197,29 +198,30 @@ static int store_scan_leave(struct store_scan *scan)
         scan->position = STORE_SCAN_OVER;
         return STORE_ENOTFOUND;
     }
-    scan->folders.size -= sizeof(uint64_t);
+    scan->directories.size -= sizeof(uint64_t);
     scan->position = STORE_SCAN_VISITED;
     scan->key.size = (depth - 1) * STORE_KEY_INLINE_BYTES;
     if (depth == 1) {
-        return STORE_OK; /* The table's cursor is still at the record that points to the folder. */
+        return STORE_OK; /* The table's cursor is still at the record that points to the directory.
+                          */
     }
 
-    /* All folders share one cursor, so move it back to the record that points to the folder just
-     * left. That record's key chunk was cut from scan->key above, but its bytes are still in the
-     * buffer. */
-    const struct slice piece = slice_from(scan->key.data + scan->key.size, STORE_KEY_INLINE_BYTES);
+    /* All directories share one cursor, so move it back to the record that points to the directory
+     * just left. That record's key chunk was cut from scan->key above, but its bytes are still in
+     * the buffer. */
+    const struct slice chunk = slice_from(scan->key.data + scan->key.size, STORE_KEY_INLINE_BYTES);
     const struct store_level level = store_scan_level(scan, depth - 1);
     struct store_key key;
-    MDB_val mdb_key = store_key_compose(&key, &level, piece);
+    MDB_val mdb_key = store_key_compose(&key, &level, chunk);
     MDB_val mdb_value;
     const int rc = mdb_cursor_get(scan->cursor_long, &mdb_key, &mdb_value, MDB_SET);
 
     return rc == MDB_NOTFOUND ? STORE_ECORRUPT : store_txn_error(scan->txn, rc);
 }
 
-/* Returns true if the key chunk `piece`, found at `depth`, matches the scan's prefix. The prefix
+/* Returns true if the key chunk `chunk`, found at `depth`, matches the scan's prefix. The prefix
  * ends at depth scan->floor, so deeper chunks always match. */
-static bool store_scan_within(const struct store_scan *scan, size_t depth, struct slice piece)
+static bool store_scan_within(const struct store_scan *scan, size_t depth, struct slice chunk)
 {
     const size_t entered_bytes = scan->floor * STORE_KEY_INLINE_BYTES;
 
@@ -227,13 +229,13 @@ static bool store_scan_within(const struct store_scan *scan, size_t depth, struc
         return true;
     }
     return slice_starts_with(
-        piece, slice_from(scan->prefix.data + entered_bytes, scan->prefix.size - entered_bytes));
+        chunk, slice_from(scan->prefix.data + entered_bytes, scan->prefix.size - entered_bytes));
 }
 
-/* Reads the next record of the table or folder that the scan is currently in. The record holds
- * either a value or the ID of a nested folder of long keys. Returns STORE_ENOTFOUND if no further
- * record there matches the prefix. */
-static int store_scan_step(struct store_scan *scan, size_t depth, struct slice *piece,
+/* Reads the next record of the table or directory that the scan is currently in. The record holds
+ * either a value or the ID of a nested directory of long keys. Returns STORE_ENOTFOUND if no
+ * further record there matches the prefix. */
+static int store_scan_step(struct store_scan *scan, size_t depth, struct slice *chunk,
                            struct slice *value)
 {
     const struct store_level level = store_scan_level(scan, depth);
@@ -249,12 +251,12 @@ static int store_scan_step(struct store_scan *scan, size_t depth, struct slice *
     if (rc != 0) {
         return store_txn_error(scan->txn, rc);
     }
-    if (!store_key_split(&level, &mdb_key, piece) || !store_scan_within(scan, depth, *piece)) {
+    if (!store_key_split(&level, &mdb_key, chunk) || !store_scan_within(scan, depth, *chunk)) {
         return STORE_ENOTFOUND;
     }
     scan->position = STORE_SCAN_VISITED;
     *value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
-    return piece->size <= STORE_KEY_INLINE_BYTES ? STORE_OK : STORE_ECORRUPT;
+    return chunk->size <= STORE_KEY_INLINE_BYTES ? STORE_OK : STORE_ECORRUPT;
 }
 
 int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *value)
@@ -264,34 +266,34 @@ int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *va
     }
     for (;;) {
         const size_t depth = store_scan_depth(scan);
-        struct slice piece = SLICE_EMPTY;
+        struct slice chunk = SLICE_EMPTY;
         struct slice found = SLICE_EMPTY;
         MDB_val mdb_key;
         MDB_val mdb_value;
         uint64_t id;
 
-        /* Keep only the chunks of the folders entered so far. */
+        /* Keep only the chunks of the directories entered so far. */
         scan->key.size = depth * STORE_KEY_INLINE_BYTES;
-        int rc = store_scan_step(scan, depth, &piece, &found);
+        int rc = store_scan_step(scan, depth, &chunk, &found);
         if (rc == STORE_ENOTFOUND) {
             rc = store_scan_leave(scan);
-        } else if (rc == 0 && piece.size == STORE_KEY_INLINE_BYTES) {
+        } else if (rc == 0 && chunk.size == STORE_KEY_INLINE_BYTES) {
             rc = store_number_decode(found, &id);
             if (rc == 0) {
-                rc = store_scan_enter(scan, piece, id);
+                rc = store_scan_enter(scan, chunk, id);
             }
             if (rc == 0) {
                 rc = store_scan_seek(scan, SLICE_EMPTY, &mdb_key, &mdb_value);
             }
         } else if (rc == 0) {
             if (depth > 0) {
-                buffer_append_slice(&scan->key, piece);
-                piece = buffer_slice(&scan->key);
+                buffer_append_slice(&scan->key, chunk);
+                chunk = buffer_slice(&scan->key);
             }
             if (scan->key.failed) {
                 return STORE_ENOMEM;
             }
-            *key = piece;
+            *key = chunk;
             *value = found;
             return STORE_OK;
         }
@@ -307,9 +309,9 @@ void store_scan_end(struct store_scan *scan)
         return;
     }
     store_cursor_close(scan->txn, scan->table, scan->cursor);
-    store_cursor_close(scan->txn, STORE_FOLDERS, scan->cursor_long);
+    store_cursor_close(scan->txn, STORE_DIRECTORIES, scan->cursor_long);
     buffer_deinit(&scan->key);
-    buffer_deinit(&scan->folders);
+    buffer_deinit(&scan->directories);
     *scan = (struct store_scan){.position = STORE_SCAN_OVER};
 }
 

@@ -79,12 +79,12 @@ static void crc32c_init_skip(struct crc32c *crc32c)
 {
     static const uint8_t zeros[CRC32C_STRIPE_BYTES];
 
-    for (unsigned place = 0; place < 4; place++) {
-        uint32_t *skip = crc32c->skip[place];
+    for (unsigned position = 0; position < 4; position++) {
+        uint32_t *skip = crc32c->skip[position];
 
         skip[0] = 0;
         for (uint32_t bit = 1; bit < 256; bit *= 2) {
-            const uint32_t crc = crc32c_table(crc32c, bit << 8 * place, zeros, sizeof(zeros));
+            const uint32_t crc = crc32c_table(crc32c, bit << 8 * position, zeros, sizeof(zeros));
 
             for (uint32_t lower = 0; lower < bit; lower++) {
                 skip[bit + lower] = crc ^ skip[lower];

@@ -202,7 +202,7 @@ void raft_term_set(struct raft *raft, raft_term term, raft_id vote)
 
     if (term > raft->term) {
         /* Discard the state that refers to the previous term's leader and candidates. */
-        raft->vote_answer_to = 0;
+        raft->vote_response_to = 0;
         raft->verified_index = 0;
         raft->acked_index = 0;
         raft->leader_round = 0;
@@ -788,7 +788,7 @@ bool raft_progress(const struct raft *raft, raft_id id, uint64_t now_ms, struct 
         const struct raft_peer *peer = &raft->peers[i];
         if (peer->id == id) {
             out->match_index = peer->match_index;
-            if (peer->answered_ms != RAFT_NEVER_MS && now_ms >= peer->answered_ms) {
+            if (peer->responded_ms != RAFT_NEVER_MS && now_ms >= peer->responded_ms) {
                 out->last_contact_ms = raft_peer_silent_ms(raft, peer, now_ms);
             }
         }

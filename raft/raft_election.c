@@ -77,7 +77,7 @@ static void raft_vote_count(struct raft *raft, raft_id from)
     }
 }
 
-static void raft_votes_ask(struct raft *raft, enum raft_message_type type, raft_term term)
+static void raft_votes_request(struct raft *raft, enum raft_message_type type, raft_term term)
 {
     for (size_t i = 0; i < raft->configuration.count; i++) {
         const struct raft_server *server = &raft->configuration.servers[i];
@@ -122,7 +122,7 @@ static void raft_become_pre_candidate(struct raft *raft)
     if (raft_votes_won(raft)) {
         raft_become_candidate(raft);
     } else {
-        raft_votes_ask(raft, RAFT_PRE_VOTE_REQUEST, raft->term + 1);
+        raft_votes_request(raft, RAFT_PRE_VOTE_REQUEST, raft->term + 1);
     }
 }
 
@@ -251,12 +251,12 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
     /* A pre-vote never changes the voter's term or vote (9.6). */
     const bool granted = message->term > raft->term && !raft_refuses_elections(raft) &&
                          raft_up_to_date(raft, message);
-    struct raft_message *answer = raft_message_add(raft, RAFT_PRE_VOTE_RESPONSE, message->from);
+    struct raft_message *response = raft_message_add(raft, RAFT_PRE_VOTE_RESPONSE, message->from);
 
-    answer->granted = granted;
+    response->granted = granted;
     /* A rejection carries this server's term, so that a candidate with a lower term catches up
      * instead of requesting the same term forever. */
-    answer->term = granted ? message->term : raft->term;
+    response->term = granted ? message->term : raft->term;
     if (granted && raft->role == RAFT_FOLLOWER && raft_in_hurry(raft)) {
         /* The leader was just lost, and the sender has started an election before us. Postpone our
          * own election, so that the two do not split the vote. */
@@ -317,7 +317,7 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
         raft_term_set(raft, raft->term, message->from);
         raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
     }
-    raft->vote_answer_to = message->from;
+    raft->vote_response_to = message->from;
 }
 
 void raft_vote_response(struct raft *raft, const struct raft_message *message)
@@ -358,10 +358,10 @@ void raft_election_flush(struct raft *raft)
     if (!raft_hard_state_durable(raft)) {
         return;
     }
-    if (raft->vote_answer_to != 0) {
-        assert(raft->vote == raft->vote_answer_to);
-        raft_message_add(raft, RAFT_VOTE_RESPONSE, raft->vote_answer_to)->granted = true;
-        raft->vote_answer_to = 0;
+    if (raft->vote_response_to != 0) {
+        assert(raft->vote == raft->vote_response_to);
+        raft_message_add(raft, RAFT_VOTE_RESPONSE, raft->vote_response_to)->granted = true;
+        raft->vote_response_to = 0;
     }
     if (raft->vote_requests_due) {
         assert(raft->role == RAFT_CANDIDATE);
@@ -371,7 +371,7 @@ void raft_election_flush(struct raft *raft)
         if (raft_votes_won(raft)) {
             raft_become_leader(raft);
         } else {
-            raft_votes_ask(raft, RAFT_VOTE_REQUEST, raft->term);
+            raft_votes_request(raft, RAFT_VOTE_REQUEST, raft->term);
         }
     }
 }

@@ -99,7 +99,7 @@ struct raft_peer {
     enum raft_peer_state state;
     raft_index match_index; /* the peer's log is durable and matches the leader's up to here */
     raft_index next_index;  /* first entry of the next request */
-    raft_index told_commit_index; /* commit index in the last request sent */
+    raft_index sent_commit_index; /* commit index in the last request sent */
     /* In RAFT_PEER_PROBE: the append request that tests for a match has been sent. Until the
      * response arrives, heartbeats repeat the test without entries. */
     bool probe_sent;
@@ -107,7 +107,7 @@ struct raft_peer {
     uint64_t snapshot_due_ms; /* when to repeat the snapshot request */
     uint64_t acked_round;     /* newest round number that the peer has echoed in this term, or 0 */
     uint64_t acked_sent_ms;   /* when the leader first sent a request with the number acked_round */
-    uint64_t answered_ms;     /* time of the last response, or RAFT_NEVER_MS */
+    uint64_t responded_ms;    /* time of the last response, or RAFT_NEVER_MS */
     /* Ring buffer with one element per unacknowledged append request: the index of the request's
      * last entry. The memory is a slice of raft.inflight_pool. When a peer moves to another
      * position in raft.peers, the two positions swap their slices, so that none is lost. */
@@ -169,7 +169,7 @@ struct raft {
     uint64_t hurry_until_ms;
     /* this server is a candidate because the leader is transferring leadership to it */
     bool transfer_vote;
-    raft_id vote_answer_to;       /* candidate that gets our vote once the vote is on disk, or 0 */
+    raft_id vote_response_to;     /* candidate that gets our vote once the vote is on disk, or 0 */
     bool votes[RAFT_SERVERS_MAX]; /* votes received, by position in the configuration */
 
     /* State that is used while this server is a follower. */

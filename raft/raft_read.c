@@ -122,7 +122,7 @@ uint64_t raft_check_quorum_due_ms(const struct raft *raft)
     return newest_ms + raft->options.election_ms;
 }
 
-static void raft_read_answer(struct raft *raft, uint64_t token, int status)
+static void raft_read_complete(struct raft *raft, uint64_t token, int status)
 {
     assert(raft->read_count < RAFT_READS_MAX);
 
@@ -136,7 +136,7 @@ static void raft_read_answer(struct raft *raft, uint64_t token, int status)
 void raft_read(struct raft *raft, uint64_t token, bool quorum)
 {
     if (raft->role != RAFT_LEADER) {
-        raft_read_answer(raft, token, RAFT_ENOTLEADER);
+        raft_read_complete(raft, token, RAFT_ENOTLEADER);
         return;
     }
     assert(raft->waiting_count < RAFT_READS_MAX);
@@ -168,7 +168,7 @@ void raft_reads_release(struct raft *raft)
     for (size_t i = 0; i < raft->waiting_count; i++) {
         const struct raft_waiting_read *read = &raft->waiting[i];
         if (read->round <= round || (lease && !read->quorum)) {
-            raft_read_answer(raft, read->token, RAFT_OK);
+            raft_read_complete(raft, read->token, RAFT_OK);
         } else {
             raft->waiting[kept++] = *read;
         }
@@ -196,7 +196,7 @@ void raft_reads_start_round(struct raft *raft)
 void raft_reads_fail(struct raft *raft)
 {
     for (size_t i = 0; i < raft->waiting_count; i++) {
-        raft_read_answer(raft, raft->waiting[i].token, RAFT_ENOTLEADER);
+        raft_read_complete(raft, raft->waiting[i].token, RAFT_ENOTLEADER);
     }
     raft->waiting_count = 0;
 }

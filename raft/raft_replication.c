@@ -112,9 +112,9 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
 /* Rejects a request that is from an earlier term or does not match the log. */
 static void raft_append_refuse(struct raft *raft, const struct raft_message *message)
 {
-    struct raft_message *answer = raft_message_add(raft, RAFT_APPEND_RESPONSE, message->from);
+    struct raft_message *response = raft_message_add(raft, RAFT_APPEND_RESPONSE, message->from);
 
-    answer->granted = false;
+    response->granted = false;
     if (message->term < raft->term) {
         /* The request is from an earlier term, so respond with only our term and do not echo its
          * round number. By the time the response arrives, the sender may have become the leader of
@@ -122,13 +122,13 @@ static void raft_append_refuse(struct raft *raft, const struct raft_message *mes
          * leadership. */
         return;
     }
-    answer->round = message->round;
+    response->round = message->round;
     /* Give the leader a hint where to retry: our last entry whose term is at most the request's
      * prev_term. No entry between that one and prev_index can match, so the leader can skip whole
      * terms in one round trip (dissertation 3.5). */
-    answer->match_index = message->prev_index;
-    answer->hint_index = raft_log_skip_back(&raft->log, message->prev_index, message->prev_term);
-    answer->hint_term = raft_log_term_at(&raft->log, answer->hint_index);
+    response->match_index = message->prev_index;
+    response->hint_index = raft_log_skip_back(&raft->log, message->prev_index, message->prev_term);
+    response->hint_term = raft_log_term_at(&raft->log, response->hint_index);
 }
 
 /* Returns the highest index that is durable and known to match the leader's log. */
@@ -210,10 +210,10 @@ void raft_acknowledge_flush(struct raft *raft)
     if (match_index <= raft->acked_index && !raft->ack_due) {
         return;
     }
-    struct raft_message *answer = raft_message_add(raft, RAFT_APPEND_RESPONSE, raft->leader);
-    answer->granted = true;
-    answer->round = raft->leader_round;
-    answer->match_index = match_index;
+    struct raft_message *response = raft_message_add(raft, RAFT_APPEND_RESPONSE, raft->leader);
+    response->granted = true;
+    response->round = raft->leader_round;
+    response->match_index = match_index;
     raft->acked_index = match_index;
     raft->ack_due = false;
 }
@@ -241,7 +241,7 @@ static void raft_peer_add(struct raft *raft, const struct raft_server *server)
         .voter = server->voter,
         .state = RAFT_PEER_PROBE,
         .next_index = raft->log.last_index + 1,
-        .answered_ms = RAFT_NEVER_MS,
+        .responded_ms = RAFT_NEVER_MS,
         .inflight = inflight,
     };
     raft->peer_count++;
@@ -438,7 +438,7 @@ void raft_append_response(struct raft *raft, const struct raft_message *message)
     if (peer == NULL) {
         return;
     }
-    peer->answered_ms = raft->now_ms;
+    peer->responded_ms = raft->now_ms;
     raft_round_acknowledged(raft, peer, message->round);
     if (message->granted) {
         raft_peer_granted(raft, peer, message->match_index);
@@ -485,7 +485,7 @@ static void raft_peer_send(struct raft *raft, struct raft_peer *peer, raft_index
     message->commit_index = raft->commit_index;
     message->entry_count = (size_t)(end_index + 1 - peer->next_index);
     message->round = raft_round_now(raft);
-    peer->told_commit_index = raft->commit_index;
+    peer->sent_commit_index = raft->commit_index;
     peer->sent = true;
 }
 
@@ -573,7 +573,7 @@ static void raft_peer_snapshot(struct raft *raft, struct raft_peer *peer)
 enum { RAFT_UNSTEADY_ELECTIONS = 10 };
 
 /* Returns true if every peer has responded to the last heartbeat and its log matches. */
-static bool raft_peers_settled(const struct raft *raft)
+static bool raft_peers_caught_up(const struct raft *raft)
 {
     for (size_t i = 0; i < raft->peer_count; i++) {
         if (raft->peers[i].acked_round < raft->heartbeat_round ||
@@ -590,7 +590,7 @@ uint64_t raft_heartbeat_due_ms(const struct raft *raft)
         return raft->now_ms;
     }
     const bool idle =
-        raft->heartbeat_sent_ms >= raft->unsteady_until_ms && raft_peers_settled(raft);
+        raft->heartbeat_sent_ms >= raft->unsteady_until_ms && raft_peers_caught_up(raft);
 
     return raft->heartbeat_sent_ms +
            (idle ? raft->options.idle_heartbeat_ms : raft->options.heartbeat_ms);
@@ -598,7 +598,7 @@ uint64_t raft_heartbeat_due_ms(const struct raft *raft)
 
 uint64_t raft_peer_silent_ms(const struct raft *raft, const struct raft_peer *peer, uint64_t now_ms)
 {
-    const uint64_t silent_ms = now_ms - peer->answered_ms;
+    const uint64_t silent_ms = now_ms - peer->responded_ms;
     const uint64_t usual_ms = raft->options.heartbeat_ms;
     const uint64_t idle_ms = raft->options.idle_heartbeat_ms;
 
@@ -611,8 +611,8 @@ uint64_t raft_peer_silent_ms(const struct raft *raft, const struct raft_peer *pe
 static void raft_heartbeat_sent(struct raft *raft)
 {
     for (struct raft_peer *peer = raft->peers; peer < raft->peers + raft->peer_count; peer++) {
-        if (peer->answered_ms != RAFT_NEVER_MS) {
-            peer->answered_ms = raft->now_ms - raft_peer_silent_ms(raft, peer, raft->now_ms);
+        if (peer->responded_ms != RAFT_NEVER_MS) {
+            peer->responded_ms = raft->now_ms - raft_peer_silent_ms(raft, peer, raft->now_ms);
         }
     }
     raft->heartbeat_sent_ms = raft->now_ms;
@@ -625,7 +625,7 @@ void raft_replication_flush(struct raft *raft)
 
     /* Entries for all peers replace a heartbeat, but not twice without a response. A follower
      * responds to entries only once they are durable, and its disk may be slow. */
-    bool replaced = raft_peers_settled(raft);
+    bool replaced = raft_peers_caught_up(raft);
 
     if (raft->now_ms >= raft_heartbeat_due_ms(raft)) {
         raft->broadcast_due = true;
@@ -636,7 +636,7 @@ void raft_replication_flush(struct raft *raft)
     }
     for (size_t i = 0; i < raft->peer_count; i++) {
         struct raft_peer *peer = &raft->peers[i];
-        bool tell_commit = false;
+        bool send_commit = false;
         switch (peer->state) {
         case RAFT_PEER_PROBE:
             raft_peer_probe(raft, peer);
@@ -645,14 +645,14 @@ void raft_replication_flush(struct raft *raft)
             raft_peer_replicate(raft, peer);
             /* Announce a new commit index without waiting for the next heartbeat, because the
              * follower's clients are waiting for it. */
-            tell_commit = peer->told_commit_index < raft->commit_index;
+            send_commit = peer->sent_commit_index < raft->commit_index;
             break;
         case RAFT_PEER_SNAPSHOT:
             raft_peer_snapshot(raft, peer);
             break;
         }
         replaced = replaced && peer->sent;
-        if (!peer->sent && (raft->broadcast_due || tell_commit)) {
+        if (!peer->sent && (raft->broadcast_due || send_commit)) {
             raft_peer_send(raft, peer, peer->next_index - 1);
             if (!raft->broadcast_due) {
                 /* Round 0 marks a request that only announces the commit index and needs no

@@ -20,8 +20,8 @@ raft_id raft_transfer_target(const struct raft *raft)
 
 static bool raft_transfer_possible(const struct raft *raft, const struct raft_peer *peer)
 {
-    return peer->voter && peer->answered_ms != RAFT_NEVER_MS &&
-           raft->now_ms < peer->answered_ms + raft->options.election_ms;
+    return peer->voter && peer->responded_ms != RAFT_NEVER_MS &&
+           raft->now_ms < peer->responded_ms + raft->options.election_ms;
 }
 
 static bool raft_transfer_better(const struct raft_peer *peer, const struct raft_peer *than)
@@ -31,7 +31,7 @@ static bool raft_transfer_better(const struct raft_peer *peer, const struct raft
     }
     /* If the logs are equally long, prefer the server that responded most recently. In an idle
      * cluster, a server that has just died still has the same match_index as the others. */
-    return peer->answered_ms > than->answered_ms;
+    return peer->responded_ms > than->responded_ms;
 }
 
 static bool raft_transfer_avoided(const struct raft_event *event, raft_id id)

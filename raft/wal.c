@@ -264,12 +264,12 @@ void wal_close(struct wal *wal)
     (void)pthread_cond_signal(&wal->shared.wake);
     (void)pthread_mutex_unlock(&wal->shared.lock);
     if (wal->options.stepped) {
-        enum wal_turn turn;
+        enum wal_progress progress;
         do {
-            turn = wal_writer_turn(wal);
+            progress = wal_writer_step(wal);
             /* The writer never reports that it is idle once `stop` is set. */
-            assert(turn != WAL_TURN_IDLE);
-        } while (turn != WAL_TURN_OVER);
+            assert(progress != WAL_PROGRESS_IDLE);
+        } while (progress != WAL_PROGRESS_ENDED);
     } else {
         int error = pthread_join(wal->thread, NULL);
         assert(error == 0);
@@ -282,7 +282,7 @@ bool wal_step(struct wal *wal)
 {
     assert(wal->magic == WAL_MAGIC);
     assert(wal->options.stepped);
-    return wal_writer_turn(wal) == WAL_TURN_WORKED;
+    return wal_writer_step(wal) == WAL_PROGRESS_WORKED;
 }
 
 uint64_t wal_step_due_us(const struct wal *wal)
@@ -560,12 +560,12 @@ int wal_read_disk(struct wal *wal, raft_index index, struct raft_entry *out, cha
 {
     struct wal_record record;
     struct wal_position position = {0};
-    struct wal_segment place = {0};
+    struct wal_segment copy = {0};
 
     (void)pthread_mutex_lock(&wal->shared.lock);
     const struct wal_segment *segment = wal_segments_find(&wal->shared.segments, index);
     if (segment != NULL) {
-        place = *segment;
+        copy = *segment;
         position = segment->positions[index - segment->first];
     }
     (void)pthread_mutex_unlock(&wal->shared.lock);
@@ -574,16 +574,16 @@ int wal_read_disk(struct wal *wal, raft_index index, struct raft_entry *out, cha
     }
     uint64_t offset = (uint64_t)position.offset_units * WAL_ALIGN_BYTES;
     size_t bytes = (size_t)wal_record_span(position.size);
-    int rc = wal_read_bytes(wal, &place, offset, bytes, message);
+    int rc = wal_read_bytes(wal, &copy, offset, bytes, message);
     if (rc != WAL_OK) {
         return rc;
     }
-    if (!wal_record_decode(&wal->crc32c, place.salt, wal->read_buffer, bytes, 0, &record) ||
+    if (!wal_record_decode(&wal->crc32c, copy.salt, wal->read_buffer, bytes, 0, &record) ||
         record.type != WAL_RECORD_ENTRY || record.index != index || record.size != position.size) {
         return wal_error(message, WAL_ECORRUPT,
                          "%s/%016" PRIx64 ".wal: offset %" PRIu64 ": entry %" PRIu64
                          " is corrupt on disk",
-                         wal->options.dir, place.id, offset, index);
+                         wal->options.dir, copy.id, offset, index);
     }
     *out = (struct raft_entry){
         .index = index,

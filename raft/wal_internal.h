@@ -280,16 +280,16 @@ struct wal_batch {
     size_t count;
     size_t bytes;
     uint64_t sequence;
-    size_t entries; /* number of log entries in the batch; valid once `placed` is set */
-    bool roll;   /* the batch does not fit in the current segment, so a new one must be started */
-    bool placed; /* each record's batch number and checksum have been filled in */
+    size_t entries; /* number of log entries in the batch; valid once `stamped` is set */
+    bool roll;    /* the batch does not fit in the current segment, so a new one must be started */
+    bool stamped; /* each record's batch number and checksum have been filled in */
 };
 
 /* The result of one iteration of the writer's loop. */
-enum wal_turn {
-    WAL_TURN_WORKED = 1,
-    WAL_TURN_IDLE, /* nothing to do until wal_writer_due_us or until new work is queued */
-    WAL_TURN_OVER, /* the writer has stopped or failed */
+enum wal_progress {
+    WAL_PROGRESS_WORKED = 1,
+    WAL_PROGRESS_IDLE,  /* nothing to do until wal_writer_due_us or until new work is queued */
+    WAL_PROGRESS_ENDED, /* the writer has stopped or failed */
 };
 
 /* The writer's state, including the position of the end of the log on disk. */
@@ -406,7 +406,7 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
 int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error);
 int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64_t end,
                     uint32_t batch, char *message);
-enum wal_turn wal_writer_turn(struct wal *wal);
+enum wal_progress wal_writer_step(struct wal *wal);
 uint64_t wal_writer_due_us(const struct wal *wal);
 /* The writer thread's main function. `arg` is the struct wal. */
 void *wal_writer_run(void *arg);

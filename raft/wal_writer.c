@@ -140,7 +140,8 @@ int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64
 /* Syncs the current segment if wal_writer_mark has appended a record to it without syncing. This
  * must happen before the next segment is created. The next segment's header records where the
  * current segment ends, so a crash must not preserve that header while losing the record. */
-static int wal_writer_settle(struct wal *wal, const struct wal_segment *segment, char *message)
+static int wal_writer_sync_pending(struct wal *wal, const struct wal_segment *segment,
+                                   char *message)
 {
     char name[WAL_NAME_BYTES_MAX];
 
@@ -208,7 +209,7 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
         return wal_error(message, WAL_EIO, "failed to generate a random salt for a new segment: %s",
                          strerror(-rc_random));
     }
-    rc = old == NULL ? WAL_OK : wal_writer_settle(wal, old, message);
+    rc = old == NULL ? WAL_OK : wal_writer_sync_pending(wal, old, message);
     if (rc == WAL_OK) {
         rc = wal_writer_publish(wal, &header, message);
     }
@@ -308,22 +309,22 @@ static void wal_writer_take(struct wal *wal)
     struct wal_writer *writer = &wal->writer;
     struct wal_batch *batch = &writer->current;
     struct wal_chunk_list *queue = &wal->shared.queue;
-    uint64_t room = WAL_BATCH_BYTES_MAX;
+    uint64_t space = WAL_BATCH_BYTES_MAX;
 
     assert(batch->count == 0);
     *batch = (struct wal_batch){0};
     if (!wal->memory && queue->head != NULL) {
         uint64_t used = writer->end + WAL_RESERVE_BYTES;
-        room = used < writer->segment->bytes ? writer->segment->bytes - used : 0;
-        if (queue->head->size > room) {
+        space = used < writer->segment->bytes ? writer->segment->bytes - used : 0;
+        if (queue->head->size > space) {
             batch->roll = true;
-            room = wal->options.segment_bytes - WAL_FIRST_OFFSET - WAL_RESERVE_BYTES;
+            space = wal->options.segment_bytes - WAL_FIRST_OFFSET - WAL_RESERVE_BYTES;
         }
-        room = room < WAL_BATCH_BYTES_MAX ? room : WAL_BATCH_BYTES_MAX;
+        space = space < WAL_BATCH_BYTES_MAX ? space : WAL_BATCH_BYTES_MAX;
     }
     wal->shared.current_us = queue->head == NULL ? 0 : queue->head->queued_us;
     while (queue->head != NULL && batch->count < WAL_BATCH_WRITES_MAX &&
-           (batch->count == 0 || batch->bytes + queue->head->size <= room)) {
+           (batch->count == 0 || batch->bytes + queue->head->size <= space)) {
         struct wal_chunk *chunk = queue->head;
         queue->head = chunk->next;
         if (queue->head == NULL) {
@@ -339,7 +340,7 @@ static void wal_writer_take(struct wal *wal)
 /* Prepares a batch for writing: sets each record's batch number and checksum, and updates the
  * writer's next index, term and vote from the records. Returns the number of log entries in the
  * batch. */
-static size_t wal_writer_place(struct wal *wal, const struct wal_batch *batch)
+static size_t wal_writer_locate(struct wal *wal, const struct wal_batch *batch)
 {
     struct wal_writer *writer = &wal->writer;
     size_t entries = 0;
@@ -559,13 +560,13 @@ static int wal_writer_store(struct wal *wal, struct wal_batch *batch)
         batch->roll = false;
     }
     assert(writer->end + batch->bytes + WAL_RESERVE_BYTES <= writer->segment->bytes);
-    if (!batch->placed) {
-        batch->entries = wal_writer_place(wal, batch);
+    if (!batch->stamped) {
+        batch->entries = wal_writer_locate(wal, batch);
         int rc = wal_writer_positions(wal, batch->entries);
         if (rc != WAL_OK) {
             return rc;
         }
-        batch->placed = true;
+        batch->stamped = true;
     }
     wal_writer_mark_encode(wal, batch->bytes, mark);
     int rc = wal_writer_put(wal, batch, mark);
@@ -685,12 +686,13 @@ static int wal_writer_finish(struct wal *wal)
 
 /* Writes the current batch. Does nothing if the batch is waiting for disk space and no retry is
  * due. At shutdown, one last attempt is made anyway. */
-static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wal_turn *turn)
+static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop,
+                            enum wal_progress *progress)
 {
     struct wal_writer *writer = &wal->writer;
 
     if (writer->stuck && now_us < writer->retry_at_us && !stop) {
-        *turn = WAL_TURN_IDLE;
+        *progress = WAL_PROGRESS_IDLE;
         return WAL_OK;
     }
     int rc = wal_writer_commit(wal, &writer->current);
@@ -701,23 +703,23 @@ static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wa
         writer->retry_at_us = 0;
     }
     if (rc != WAL_FULL) {
-        *turn = WAL_TURN_WORKED;
+        *progress = WAL_PROGRESS_WORKED;
         return rc;
     }
     writer->stuck = true;
     writer->retry_at_us = now_us + (uint64_t)wal->options.full_retry_ms * 1000;
     wal_writer_full_set(wal, true);
-    *turn = WAL_TURN_IDLE;
+    *progress = WAL_PROGRESS_IDLE;
     return stop ? WAL_EIO : WAL_OK;
 }
 
 /* Runs when no writes are queued. Once the log has been idle for idle_ms, appends the record which
  * shows that the last batch was synced (wal_writer_mark). */
-static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_turn *turn)
+static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_progress *progress)
 {
     struct wal_writer *writer = &wal->writer;
 
-    *turn = WAL_TURN_IDLE;
+    *progress = WAL_PROGRESS_IDLE;
     if (!writer->mark_due) {
         return WAL_OK;
     }
@@ -727,18 +729,18 @@ static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_turn *t
     if (now_us < writer->mark_at_us) {
         return WAL_OK;
     }
-    *turn = WAL_TURN_WORKED;
+    *progress = WAL_PROGRESS_WORKED;
     return wal_writer_mark(wal);
 }
 
 /* Performs the writer's most urgent task. */
-static int wal_writer_work(struct wal *wal, enum wal_turn *turn)
+static int wal_writer_work(struct wal *wal, enum wal_progress *progress)
 {
     struct wal_shared *shared = &wal->shared;
     struct wal_writer *writer = &wal->writer;
     bool trimmed;
 
-    *turn = WAL_TURN_WORKED;
+    *progress = WAL_PROGRESS_WORKED;
     int rc = wal_writer_trim(wal, &trimmed);
     if (rc != WAL_OK || trimmed) {
         /* Deleting segments may have freed disk space, so retry any waiting write at once. */
@@ -756,28 +758,28 @@ static int wal_writer_work(struct wal *wal, enum wal_turn *turn)
     const bool stop = shared->stop;
     (void)pthread_mutex_unlock(&shared->lock);
     if (writer->current.count > 0) {
-        return wal_writer_batch(wal, now_us, stop, turn);
+        return wal_writer_batch(wal, now_us, stop, progress);
     }
     if (stop) {
-        *turn = WAL_TURN_OVER;
+        *progress = WAL_PROGRESS_ENDED;
         return wal_writer_finish(wal);
     }
-    return wal_writer_silence(wal, now_us, turn);
+    return wal_writer_silence(wal, now_us, progress);
 }
 
-enum wal_turn wal_writer_turn(struct wal *wal)
+enum wal_progress wal_writer_step(struct wal *wal)
 {
-    enum wal_turn turn = WAL_TURN_OVER;
+    enum wal_progress progress = WAL_PROGRESS_ENDED;
 
     if (wal->writer.over) {
-        return WAL_TURN_OVER;
+        return WAL_PROGRESS_ENDED;
     }
-    if (wal_writer_work(wal, &turn) != WAL_OK) {
-        turn = WAL_TURN_OVER;
+    if (wal_writer_work(wal, &progress) != WAL_OK) {
+        progress = WAL_PROGRESS_ENDED;
         wal_writer_fail(wal);
     }
-    wal->writer.over = turn == WAL_TURN_OVER;
-    return turn;
+    wal->writer.over = progress == WAL_PROGRESS_ENDED;
+    return progress;
 }
 
 uint64_t wal_writer_due_us(const struct wal *wal)
@@ -825,10 +827,10 @@ static void wal_writer_sleep(struct wal *wal)
 void *wal_writer_run(void *arg)
 {
     struct wal *wal = arg;
-    enum wal_turn turn;
+    enum wal_progress progress;
 
-    while ((turn = wal_writer_turn(wal)) != WAL_TURN_OVER) {
-        if (turn == WAL_TURN_IDLE) {
+    while ((progress = wal_writer_step(wal)) != WAL_PROGRESS_ENDED) {
+        if (progress == WAL_PROGRESS_IDLE) {
             wal_writer_sleep(wal);
         }
     }

@@ -533,7 +533,7 @@ struct session_losses {
 };
 
 static bool session_losses_find(const struct session_losses *lost, struct slice check_id,
-                                uint32_t *place)
+                                uint32_t *position)
 {
     size_t begin = 0;
     size_t end = lost->count;
@@ -547,20 +547,20 @@ static bool session_losses_find(const struct session_losses *lost, struct slice 
             end = middle;
         }
     }
-    *place = (uint32_t)begin;
+    *position = (uint32_t)begin;
     return begin < lost->count && slice_equal_nocase(lost->check_ids[begin], check_id);
 }
 
 /* Returns true if `checks` contains one of the checks in `lost`. Each element of `checks` consists
  * of `width` strings, and the first string is the check id. */
 static bool session_losses_hit(const struct session_losses *lost, struct strings checks,
-                               uint32_t width, uint32_t *place)
+                               uint32_t width, uint32_t *position)
 {
     struct reader it = strings_begin(checks);
     struct slice text;
 
     for (uint32_t i = 0; strings_next(&it, &text); i++) {
-        if (i % width == 0 && session_losses_find(lost, text, place)) {
+        if (i % width == 0 && session_losses_find(lost, text, position)) {
             return true;
         }
     }
@@ -568,22 +568,22 @@ static bool session_losses_hit(const struct session_losses *lost, struct strings
 }
 
 static bool session_depends_on(const struct session *session, const struct session_losses *lost,
-                               uint32_t *place)
+                               uint32_t *position)
 {
     /* Each service check takes two strings: its id and its namespace. */
     enum { SERVICE_CHECK_WIDTH = 2 };
 
-    return session_losses_hit(lost, session->node_checks, 1, place) ||
-           session_losses_hit(lost, session->checks, 1, place) ||
-           session_losses_hit(lost, session->service_checks, SERVICE_CHECK_WIDTH, place);
+    return session_losses_hit(lost, session->node_checks, 1, position) ||
+           session_losses_hit(lost, session->checks, 1, position) ||
+           session_losses_hit(lost, session->service_checks, SERVICE_CHECK_WIDTH, position);
 }
 
 bool session_names_check(const struct session *session, struct slice check_id)
 {
     const struct session_losses lost = {.check_ids = &check_id, .count = 1};
-    uint32_t place;
+    uint32_t position;
 
-    return session_depends_on(session, &lost, &place);
+    return session_depends_on(session, &lost, &position);
 }
 
 bool session_lives_by_ttl(const struct session *session)
@@ -608,12 +608,12 @@ static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
         return rc;
     }
     while ((rc = session_scan_next(&scan, &session)) == 0) {
-        uint32_t place = 0;
+        uint32_t position = 0;
 
-        if (lost != NULL ? session_depends_on(&session, lost, &place)
+        if (lost != NULL ? session_depends_on(&session, lost, &position)
                          : !spare_ttl || !session_lives_by_ttl(&session)) {
             buffer_append(ended, session.id.bytes, UUID_BYTES);
-            buffer_put_u32(ended, place);
+            buffer_put_u32(ended, position);
         }
     }
     session_scan_end(&scan);
@@ -624,13 +624,13 @@ static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
         return STORE_ENOMEM;
     }
     for (size_t at = ended_before_bytes; at < ended->size; at += UUID_BYTES + sizeof(uint32_t)) {
-        struct reader place =
+        struct reader position =
             reader_from(slice_from(ended->data + at + UUID_BYTES, sizeof(uint32_t)));
         struct uuid id;
 
         memcpy(id.bytes, ended->data + at, UUID_BYTES);
         rc = session_end(txn, index, stamp, &id,
-                         lost != NULL ? lost->check_ids[reader_u32(&place)] : SLICE_EMPTY);
+                         lost != NULL ? lost->check_ids[reader_u32(&position)] : SLICE_EMPTY);
         if (rc != 0) {
             return rc;
         }

@@ -142,7 +142,8 @@ static int timers_grow(struct session_timers *timers)
 
 /* --- the heap --- */
 
-static void timers_place(struct session_timers *timers, size_t position, struct session_timer timer)
+static void timers_set_at(struct session_timers *timers, size_t position,
+                          struct session_timer timer)
 {
     assert(position < timers->count);
     timers->heap[position] = timer;
@@ -153,7 +154,7 @@ static void timers_place(struct session_timers *timers, size_t position, struct 
 static void timers_sift(struct session_timers *timers, size_t position, struct session_timer timer)
 {
     while (position > 0 && timer.due_ms < timers->heap[(position - 1) / 2].due_ms) {
-        timers_place(timers, position, timers->heap[(position - 1) / 2]);
+        timers_set_at(timers, position, timers->heap[(position - 1) / 2]);
         position = (position - 1) / 2;
     }
     for (;;) {
@@ -168,10 +169,10 @@ static void timers_sift(struct session_timers *timers, size_t position, struct s
         if (timer.due_ms <= timers->heap[child].due_ms) {
             break;
         }
-        timers_place(timers, position, timers->heap[child]);
+        timers_set_at(timers, position, timers->heap[child]);
         position = child;
     }
-    timers_place(timers, position, timer);
+    timers_set_at(timers, position, timer);
 }
 
 static void timers_remove_at(struct session_timers *timers, size_t position)

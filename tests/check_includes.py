@@ -3,6 +3,7 @@
 
 Each directory with C files is a module, and MODULES lists them from the bottom up. A module may include its own headers, and the
 public headers of the earlier modules that its entry names. docs/internals/architecture.md explains the layers.
+It also checks a few conventions that the compiler cannot, such as the words used in identifiers.
 
 Prints one line per violation. The last line is "N passed, M failed".
 """
@@ -11,6 +12,7 @@ import glob
 import os
 import re
 import sys
+import tokenize
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
@@ -34,7 +36,7 @@ MODULES = (
     ("server/state", "*", KV + " session server/base/duration.h server/base/rune.h"),
     ("server/regex", "regex.h", BASE),
     ("server/filter", "filter.h", BASE + " server/regex"),
-    ("server/explain", "explain.h survey.h", BASE + " session server/state"),
+    ("server/explain", "explain.h patroni_scan.h", BASE + " session server/state"),
     ("server/snapshot", "snapshot.h archive.h inspect.h", BASE + " raft server/state"),
     ("server/config", "config.h metadata.h policy.h", BASE + " dns/dns.h server/regex server/state"),
     ("server/json", "*", BASE + " session server/state server/config/policy.h"),
@@ -226,8 +228,44 @@ def check_replica_calls():
                 yield "%s: calls %s, so it must include %s" % (path, min(called), header)
 
 
+# Words that do not belong in identifiers and file names, and the standard terms to use instead.
+AVOIDED_WORDS = {
+    "answer": "response",
+    "asker": "client, sender or requester",
+    "piece": "chunk",
+    "place": "address, slot or position",
+    "survey": "scan",
+    "turn": "tick or iteration",
+}
+
+
+def identifiers(path):
+    """Returns the identifiers of a C or Python file, or nothing for any other file."""
+    with open(os.path.join(ROOT, path), "rb") as source:
+        if path.endswith((".c", ".h")):
+            return re.findall(r"""/\*.*?\*/|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(\w+)""", source.read().decode(), re.S)
+        if path.endswith(".py") or source.peek(32).startswith((b"#!/usr/bin/env python", b"#!/usr/bin/python")):
+            tokens = [token.string for token in tokenize.tokenize(source.readline) if token.type in (tokenize.NAME, tokenize.OP)]
+            # The attribute `answer` is the answer section of a DNS message.
+            return [name for before, name in zip(["", *tokens], tokens) if (before, name) != (".", "answer")]
+    return []
+
+
+def check_words():
+    """DNS code may say "answer" for the section of that name, and udp_answer_limit is a configuration key."""
+    pattern = re.compile(r"(?<![a-z])(%s)(?:s|e?d|ing)?(?![a-z])" % "|".join(AVOIDED_WORDS))
+    for top in ("raft", "kv", "session", "dns", "server", "tests"):
+        for path in sorted(glob.glob(top + "/**", root_dir=ROOT, recursive=True)):
+            if not os.path.isfile(os.path.join(ROOT, path)) or "/corpus/" in path or "/node_modules/" in path or "/__pycache__/" in path:
+                continue
+            for name in sorted({os.path.basename(path), *identifiers(path)} - {"udp_answer_limit"}):
+                for word in pattern.findall(name.lower()):
+                    if word != "answer" or not re.search(r"\bdns[/_]", path):
+                        yield '%s: %s: say %s instead of "%s"' % (path, name, AVOIDED_WORDS[word], word)
+
+
 def main():
-    checks = [check_order(), check_placement(), check_name_lookups(), check_unit_tests(), check_replica_state(), check_replica_calls()]
+    checks = [check_order(), check_placement(), check_name_lookups(), check_unit_tests(), check_replica_state(), check_replica_calls(), check_words()]
     checks += [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]
     results = [list(check) for check in checks]
     for violation in sum(results, []):

@@ -15,12 +15,12 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "sim
 import table  # noqa: E402  (needs the sys.path entry above)
 
 TESTS = os.path.dirname(os.path.abspath(__file__))
-FOLDERS = {".c": "unit", ".py": "e2e"}
+DIRECTORIES = {".c": "unit", ".py": "e2e"}
 
 
 def names_of_file(name):
     """Returns the names of the tests in a file, or None if the file does not exist."""
-    paths = glob.glob(os.path.join(TESTS, FOLDERS[os.path.splitext(name)[1]], "**", name), recursive=True)
+    paths = glob.glob(os.path.join(TESTS, DIRECTORIES[os.path.splitext(name)[1]], "**", name), recursive=True)
     if not paths:
         return None
     with open(paths[0], encoding="utf-8") as file:

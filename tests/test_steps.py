@@ -11,7 +11,7 @@ import pytest
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 
-# Fails when it runs for the first time in a folder.
+# Fails when it runs for the first time in a directory.
 FLAKY = "test -e %(name)s || { touch %(name)s; echo 'error: too early'; exit 1; }"
 
 RUNNER = """#!/bin/sh
@@ -31,17 +31,17 @@ echo "$good passed, $bad failed"
 """
 
 
-def tally(folder, *arguments):
+def tally(directory, *arguments):
     """Exit status, and the lines that count."""
-    done = subprocess.run([sys.executable, os.path.join(HERE, "tally.py"), *arguments], cwd=folder, text=True,
+    done = subprocess.run([sys.executable, os.path.join(HERE, "tally.py"), *arguments], cwd=directory, text=True,
                           stdout=subprocess.PIPE, check=False)
     lines = done.stdout.splitlines()
     return done.returncode, [line for line in lines if line.startswith(("UNSTEADY ", "FAIL ", "NOT TESTED: "))] + lines[-1:]
 
 
-def ctest_folder(folder, **commands):
+def ctest_directory(directory, **commands):
     """Tests of ctest by name; those that begin with "sockets" have the label."""
-    with open(folder / "CTestTestfile.cmake", "w", encoding="utf-8") as file:
+    with open(directory / "CTestTestfile.cmake", "w", encoding="utf-8") as file:
         for name, command in commands.items():
             file.write('add_test(%s sh -c "%s")\n' % (name, command % {"name": name}))
             if name.startswith("sockets"):
@@ -49,33 +49,33 @@ def ctest_folder(folder, **commands):
 
 
 def test_ctest_retries_only_tests_that_use_sockets(tmp_path):
-    ctest_folder(tmp_path, good="echo '[  PASSED  ] 3 test(s).'", sockets_flaky=FLAKY, sockets_bad="echo error: no; false",
-                 pure_flaky=FLAKY)
+    ctest_directory(tmp_path, good="echo '[  PASSED  ] 3 test(s).'", sockets_flaky=FLAKY, sockets_bad="echo error: no; false",
+                    pure_flaky=FLAKY)
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, [
         "UNSTEADY sockets_flaky: error: too early", "FAIL sockets_bad: error: no", "FAIL pure_flaky: error: too early",
         "4 passed, 2 failed"])
 
 
 def test_a_test_that_passes_on_retry_does_not_fail_the_run(tmp_path):
-    ctest_folder(tmp_path, sockets_flaky=FLAKY)
+    ctest_directory(tmp_path, sockets_flaky=FLAKY)
     assert tally(tmp_path, "ctest", "results.xml", ".") == (0, [
         "UNSTEADY sockets_flaky: error: too early", "1 passed, 0 failed"])
 
 
 def test_a_different_failure_on_retry_is_reported_too(tmp_path):
-    ctest_folder(tmp_path, sockets_bad=FLAKY + "; echo error: needs others; false")
+    ctest_directory(tmp_path, sockets_bad=FLAKY + "; echo error: needs others; false")
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, [
         "FAIL sockets_bad, alone: error: needs others", "FAIL sockets_bad: error: too early", "0 passed, 1 failed"])
 
 
 def test_a_sanitizer_report_is_not_retried(tmp_path):
-    ctest_folder(tmp_path, sockets_flaky=FLAKY.replace("error: too early", "WARNING: ThreadSanitizer: data race"))
+    ctest_directory(tmp_path, sockets_flaky=FLAKY.replace("error: too early", "WARNING: ThreadSanitizer: data race"))
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, [
         "FAIL sockets_flaky: WARNING: ThreadSanitizer: data race", "0 passed, 1 failed"])
 
 
 def test_many_failures_are_not_retried(tmp_path):
-    ctest_folder(tmp_path, **{"sockets_%d" % number: FLAKY for number in range(11)})
+    ctest_directory(tmp_path, **{"sockets_%d" % number: FLAKY for number in range(11)})
     assert tally(tmp_path, "ctest", "results.xml", ".")[1][-1] == "0 passed, 11 failed"
 
 
@@ -103,7 +103,7 @@ def test_a_case_runner_retries_failed_cases(tmp_path):
 
 def test_a_run_without_tests_is_a_failure(tmp_path):
     nothing = ["FAIL no tests ran: see above", "0 passed, 1 failed"]
-    ctest_folder(tmp_path)
+    ctest_directory(tmp_path)
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, nothing)
     assert tally(tmp_path, "pytest", "results.xml", ".") == (1, nothing)
     assert tally(tmp_path, "cases", "true") == (1, nothing)
@@ -150,7 +150,7 @@ int main(int argc, char **argv)
 
 
 def test_ctest_reports_a_case_that_cannot_run(tmp_path, unit_program):
-    ctest_folder(tmp_path, whole=unit_program, part=unit_program + " absent")
+    ctest_directory(tmp_path, whole=unit_program, part=unit_program + " absent")
     assert tally(tmp_path, "ctest", "results.xml", ".") == (0, [
         "NOT TESTED: whole absent, because there is no IPv6", "NOT TESTED: part absent, because there is no IPv6",
         "2 passed, 0 failed"])

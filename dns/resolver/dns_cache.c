@@ -15,10 +15,10 @@ void *dns_cache_take(struct dns_cache *cache, size_t size)
     if (sizeof(cache->arena) - cache->arena_used < rounded) {
         return NULL;
     }
-    void *place = cache->arena + cache->arena_used;
+    void *memory = cache->arena + cache->arena_used;
 
     cache->arena_used += rounded;
-    return place;
+    return memory;
 }
 
 /* Copies the slice's bytes into the cache and points the slice at the copy. Returns false if the
@@ -43,7 +43,7 @@ void dns_cache_flush(struct dns_cache *cache)
     cache->arena_used = 0;
     cache->arena_dropped = 0;
     cache->slot_count = 0;
-    cache->reverse = DNS_REVERSE_UNASKED;
+    cache->reverse = DNS_REVERSE_UNQUERIED;
 }
 
 struct dns_cache *dns_cache_new(void)
@@ -96,11 +96,11 @@ void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
      * depend on all nodes and services and are not validated. A cache that is filling up may hold
      * services that no longer exist. */
     if (!versions_alike(&versions, &cache->versions)) {
-        if (cache->reverse >= DNS_REVERSE_KEPT || cache->slot_count == DNS_CACHE_SERVICES_MAX ||
+        if (cache->reverse >= DNS_REVERSE_CACHED || cache->slot_count == DNS_CACHE_SERVICES_MAX ||
             cache->arena_used > DNS_CACHE_BYTES / 2) {
             dns_cache_flush(cache);
         }
-        cache->reverse = DNS_REVERSE_UNASKED;
+        cache->reverse = DNS_REVERSE_UNQUERIED;
     }
     cache->versions = versions;
 }
@@ -178,10 +178,10 @@ static bool keep_node_name(struct dns_cache *cache, const struct dns_resolver *r
                            const struct dns_instance *before, struct dns_instance *instance)
 {
     if (before != NULL && before->node_index == instance->node_index) {
-        instance->kept->node_name = before->kept->node_name;
+        instance->cached->node_name = before->cached->node_name;
         return true;
     }
-    return dns_cache_name(cache, instance->node, dns_node_suffix(r), &instance->kept->node_name);
+    return dns_cache_name(cache, instance->node, dns_node_suffix(r), &instance->cached->node_name);
 }
 
 static bool keep_instance(struct dns_cache *cache, const struct dns_resolver *r,
@@ -194,23 +194,23 @@ static bool keep_instance(struct dns_cache *cache, const struct dns_resolver *r,
         !cache_copy(cache, &instance->tagged.packed)) {
         return false;
     }
-    struct dns_kept *kept = dns_cache_take(cache, sizeof(*kept));
+    struct dns_cached *cached = dns_cache_take(cache, sizeof(*cached));
 
-    if (kept == NULL) {
+    if (cached == NULL) {
         return false;
     }
-    *kept = (struct dns_kept){.node_name = NULL};
+    *cached = (struct dns_cached){.node_name = NULL};
     for (int accept = 0; accept < DNS_ACCEPT_COUNT; accept++) {
-        kept->places[accept] = dns_instance_place_plain(instance, (enum dns_accept)accept);
+        cached->addresses[accept] = dns_instance_address_plain(instance, (enum dns_accept)accept);
     }
-    instance->kept = kept;
+    instance->cached = cached;
     return keep_node_name(cache, r, before, instance);
 }
 
 /* --- finding duplicates --- */
 
 static_assert(DNS_CACHE_KEYS / 2 >=
-                  DNS_CACHE_BYTES / (sizeof(struct dns_instance) + sizeof(struct dns_kept)),
+                  DNS_CACHE_BYTES / (sizeof(struct dns_instance) + sizeof(struct dns_cached)),
               "half of the keys stay empty");
 
 /* Prepares cache->keys, the hash table for finding duplicates, for `count` instances by clearing
@@ -233,17 +233,17 @@ static size_t keys_begin(struct dns_cache *cache, size_t count)
 static size_t keep_key(const struct dns_instance *instance, int accept,
                        uint8_t key[DNS_SRV_KEY_BYTES_MAX])
 {
-    const struct dns_place *place;
+    const struct dns_address *address;
 
     if (accept == DNS_ACCEPT_COUNT) {
         return dns_instance_srv_key(instance, key);
     }
-    place = &instance->kept->places[accept];
-    if (place->kind != DNS_PLACE_IP) {
+    address = &instance->cached->addresses[accept];
+    if (address->kind != DNS_ADDRESS_IP) {
         return 0;
     }
-    memcpy(key, place->ip.bytes, place->ip.size);
-    return place->ip.size;
+    memcpy(key, address->ip.bytes, address->ip.size);
+    return address->ip.size;
 }
 
 /* Returns the hash slot of the first instance that has the same key as `list[index]`. If there is
@@ -277,27 +277,27 @@ static bool keep_ip_names(struct dns_cache *cache, const struct dns_resolver *r,
     uint8_t label[DNS_IP_LABEL_BYTES_MAX];
 
     for (size_t i = 0; i < count; i++) {
-        struct dns_kept *kept = list[i].kept;
-        const struct dns_place *place = &kept->places[DNS_ACCEPT_ANY];
+        struct dns_cached *cached = list[i].cached;
+        const struct dns_address *address = &cached->addresses[DNS_ACCEPT_ANY];
 
-        if (place->kind != DNS_PLACE_IP || !place->own) {
+        if (address->kind != DNS_ADDRESS_IP || !address->own) {
             continue;
         }
         uint32_t *key = keys_find(cache, key_count, list, i, DNS_ACCEPT_ANY);
 
         if (*key != 0) {
-            kept->ip_name = list[*key - 1].kept->ip_name;
+            cached->ip_name = list[*key - 1].cached->ip_name;
             continue;
         }
-        const size_t size = dns_ip_label(&place->ip, label);
+        const size_t size = dns_ip_label(&address->ip, label);
 
         if (size + dns_name_size(dns_addr_suffix(r)) > DNS_NAME_BYTES_MAX) {
             /* The name would exceed the DNS length limit, so SRV queries will skip this
              * instance. */
             continue;
         }
-        kept->ip_name = cache_labels(cache, label, size, dns_addr_suffix(r));
-        if (kept->ip_name == NULL) {
+        cached->ip_name = cache_labels(cache, label, size, dns_addr_suffix(r));
+        if (cached->ip_name == NULL) {
             return false;
         }
         *key = (uint32_t)(i + 1);
@@ -307,7 +307,8 @@ static bool keep_ip_names(struct dns_cache *cache, const struct dns_resolver *r,
 
 static bool *keep_alone(const struct dns_instance *instance, int accept)
 {
-    return accept == DNS_ACCEPT_COUNT ? &instance->kept->alone_srv : &instance->kept->alone[accept];
+    return accept == DNS_ACCEPT_COUNT ? &instance->cached->alone_srv
+                                      : &instance->cached->alone[accept];
 }
 
 /* Sets the `alone` flag (or `alone_srv`) of each instance whose address (or SRV record) differs
@@ -338,7 +339,7 @@ static void keep_compare(struct dns_cache *cache, const struct dns_instance *lis
 
     for (size_t i = 0; i < count && !hosts; i++) {
         for (int accept = 0; accept < DNS_ACCEPT_COUNT; accept++) {
-            hosts = hosts || list[i].kept->places[accept].kind == DNS_PLACE_HOST;
+            hosts = hosts || list[i].cached->addresses[accept].kind == DNS_ADDRESS_HOST;
         }
     }
     for (int accept = 0; accept < DNS_ACCEPT_COUNT && !hosts; accept++) {
@@ -466,9 +467,9 @@ static bool cache_recheck_node(void *context, struct slice node)
     return rc == 0 && !recheck->r->failed;
 }
 
-static bool places_share_ip(const struct dns_place *a, const struct dns_place *b)
+static bool addresses_share_ip(const struct dns_address *a, const struct dns_address *b)
 {
-    return a->kind == DNS_PLACE_IP && b->kind == DNS_PLACE_IP && a->ip.size == b->ip.size &&
+    return a->kind == DNS_ADDRESS_IP && b->kind == DNS_ADDRESS_IP && a->ip.size == b->ip.size &&
            memcmp(a->ip.bytes, b->ip.bytes, a->ip.size) == 0;
 }
 
@@ -477,29 +478,30 @@ static bool places_share_ip(const struct dns_place *a, const struct dns_place *b
 static bool keep_compare_added(const struct recheck *recheck, const struct dns_instance *added)
 {
     const struct dns_cache_slot *slot = recheck->slot;
-    struct dns_kept *kept = added->kept;
+    struct dns_cached *cached = added->cached;
     bool hosts = false;
 
     if (!keep_ip_names(recheck->cache, recheck->r, added, 1)) {
         return false;
     }
     for (int accept = 0; accept < DNS_ACCEPT_COUNT; accept++) {
-        kept->alone[accept] = true;
-        hosts = hosts || kept->places[accept].kind == DNS_PLACE_HOST;
+        cached->alone[accept] = true;
+        hosts = hosts || cached->addresses[accept].kind == DNS_ADDRESS_HOST;
     }
     for (size_t i = 0; i < slot->instance_count; i++) {
-        struct dns_kept *other = slot->instances[i].kept;
+        struct dns_cached *other = slot->instances[i].cached;
 
-        for (int accept = 0; accept < DNS_ACCEPT_COUNT && other != kept; accept++) {
-            const bool same = places_share_ip(&kept->places[accept], &other->places[accept]);
+        for (int accept = 0; accept < DNS_ACCEPT_COUNT && other != cached; accept++) {
+            const bool same =
+                addresses_share_ip(&cached->addresses[accept], &other->addresses[accept]);
 
-            if (same || hosts || other->places[accept].kind == DNS_PLACE_HOST) {
-                memset(kept->alone, 0, sizeof(kept->alone));
+            if (same || hosts || other->addresses[accept].kind == DNS_ADDRESS_HOST) {
+                memset(cached->alone, 0, sizeof(cached->alone));
                 memset(other->alone, 0, sizeof(other->alone));
             }
-            if (same && accept == DNS_ACCEPT_ANY && kept->ip_name != NULL &&
+            if (same && accept == DNS_ACCEPT_ANY && cached->ip_name != NULL &&
                 other->ip_name != NULL) {
-                kept->ip_name = other->ip_name;
+                cached->ip_name = other->ip_name;
             }
         }
     }

@@ -58,20 +58,20 @@ static struct slice chain_step_node(struct dns_resolver *r, struct chain *chain,
     if (!dns_node_find(r, target, &node)) {
         return SLICE_EMPTY;
     }
-    const struct dns_place place =
-        dns_node_place(node.address, node.tagged_addresses, DNS_ACCEPT_ANY, dns_site_translates(r));
+    const struct dns_address address = dns_node_address(node.address, node.tagged_addresses,
+                                                        DNS_ACCEPT_ANY, dns_site_translates(r));
 
     if (!chain->in_service) {
         chain->nodes[chain->node_count] = node;
         chain->node_owners[chain->node_count++] = owner;
     }
-    switch (place.kind) {
-    case DNS_PLACE_IP:
-        chain_add(chain, dns_record_address(owner, r->zone->config.node_ttl_s, &place.ip));
+    switch (address.kind) {
+    case DNS_ADDRESS_IP:
+        chain_add(chain, dns_record_address(owner, r->zone->config.node_ttl_s, &address.ip));
         break;
-    case DNS_PLACE_HOST:
-        return chain_add_host(r, chain, owner, place.host);
-    case DNS_PLACE_NONE:
+    case DNS_ADDRESS_HOST:
+        return chain_add_host(r, chain, owner, address.host);
+    case DNS_ADDRESS_NONE:
         break;
     }
     return SLICE_EMPTY;
@@ -106,14 +106,15 @@ static struct slice chain_step_service(struct dns_resolver *r, struct chain *cha
     for (size_t i = 0; i < count && chain->count - begin < dns_zone_udp_answers_max(r->zone) &&
                        (limit == 0 || chain->count - begin < limit);
          i++) {
-        struct dns_place scratch;
-        const struct dns_place *place = dns_instance_place(
+        struct dns_address scratch;
+        const struct dns_address *address = dns_instance_address(
             dns_instances_draw(r, first, i, count), DNS_ANY, name->wire, name->size, &scratch);
 
-        if (place->kind == DNS_PLACE_HOST && host.size == 0) {
-            host = place->host;
-        } else if (place->kind == DNS_PLACE_IP && dns_seen_address_first(r, list, &place->ip)) {
-            chain_add(chain, dns_record_address(owner, chain->ttl_s, &place->ip));
+        if (address->kind == DNS_ADDRESS_HOST && host.size == 0) {
+            host = address->host;
+        } else if (address->kind == DNS_ADDRESS_IP &&
+                   dns_seen_address_first(r, list, &address->ip)) {
+            chain_add(chain, dns_record_address(owner, chain->ttl_s, &address->ip));
         }
     }
     r->instance_count = first;
@@ -127,7 +128,8 @@ static void chain_step_foreign(struct dns_resolver *r, struct chain *chain,
                                const struct dns_name_text *name)
 {
     struct dns_record records[DNS_CHAIN_RECORDS_MAX];
-    const size_t count = dns_chase(r, name, chain->in_service, records, DNS_CHAIN_RECORDS_MAX);
+    const size_t count =
+        dns_external_add(r, name, chain->in_service, records, DNS_CHAIN_RECORDS_MAX);
 
     for (size_t i = 0; i < count; i++) {
         chain_add(chain, records[i]);

@@ -67,26 +67,26 @@ static struct slice dns_address_choose(struct slice plain, struct strings tagged
     return (accept == DNS_ACCEPT_V4) == (ip.size == 4) ? plain : SLICE_EMPTY;
 }
 
-struct dns_place dns_node_place(struct slice address, struct strings tagged, enum dns_accept accept,
-                                bool wan)
+struct dns_address dns_node_address(struct slice address, struct strings tagged,
+                                    enum dns_accept accept, bool wan)
 {
     const struct slice chosen = dns_address_choose(address, tagged, 2, accept, wan);
-    struct dns_place place = {.kind = DNS_PLACE_NONE};
+    struct dns_address target = {.kind = DNS_ADDRESS_NONE};
 
     if (chosen.size == 0) {
-        return place;
+        return target;
     }
-    if (dns_ip_parse(chosen, &place.ip)) {
-        place.kind = DNS_PLACE_IP;
-        place.own = !slice_equal(chosen, address);
+    if (dns_ip_parse(chosen, &target.ip)) {
+        target.kind = DNS_ADDRESS_IP;
+        target.own = !slice_equal(chosen, address);
     } else {
-        place.kind = DNS_PLACE_HOST;
-        place.host = chosen;
+        target.kind = DNS_ADDRESS_HOST;
+        target.host = chosen;
     }
-    return place;
+    return target;
 }
 
-static bool name_is_asked(struct slice host, const uint8_t *wire, size_t wire_size)
+static bool name_is_queried(struct slice host, const uint8_t *wire, size_t wire_size)
 {
     uint8_t labels[DNS_NAME_BYTES_MAX];
     const size_t size = dns_labels_from_text(host, labels, sizeof(labels));
@@ -94,56 +94,56 @@ static bool name_is_asked(struct slice host, const uint8_t *wire, size_t wire_si
     return size > 0 && size + 1 == wire_size && memcmp(labels, wire, size) == 0;
 }
 
-struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
-                                          enum dns_accept accept)
+struct dns_address dns_instance_address_plain(const struct dns_instance *instance,
+                                              enum dns_accept accept)
 {
     const struct slice chosen =
         dns_address_choose(instance->address, instance->tagged, 3, accept, instance->wan);
-    struct dns_place place = {.kind = DNS_PLACE_NONE};
+    struct dns_address address = {.kind = DNS_ADDRESS_NONE};
 
     if (chosen.size == 0) {
         /* If the instance has its own address but in the wrong family, do not fall back to the
          * node's address. */
         return instance->address.size > 0
-                   ? place
-                   : dns_node_place(instance->node_address, instance->node_tagged, accept,
-                                    instance->wan);
+                   ? address
+                   : dns_node_address(instance->node_address, instance->node_tagged, accept,
+                                      instance->wan);
     }
-    if (dns_ip_parse(chosen, &place.ip)) {
-        place.kind = DNS_PLACE_IP;
-        place.own = true;
-        return place;
+    if (dns_ip_parse(chosen, &address.ip)) {
+        address.kind = DNS_ADDRESS_IP;
+        address.own = true;
+        return address;
     }
-    place.kind = DNS_PLACE_HOST;
-    place.own = true;
-    place.host = chosen;
-    return place;
+    address.kind = DNS_ADDRESS_HOST;
+    address.own = true;
+    address.host = chosen;
+    return address;
 }
 
-const struct dns_place *dns_instance_place(const struct dns_instance *instance, uint16_t type,
-                                           const uint8_t *wire, size_t wire_size,
-                                           struct dns_place *scratch)
+const struct dns_address *dns_instance_address(const struct dns_instance *instance, uint16_t type,
+                                               const uint8_t *wire, size_t wire_size,
+                                               struct dns_address *scratch)
 {
     const enum dns_accept accept = dns_accept_of(type);
-    const struct dns_place *place = scratch;
+    const struct dns_address *address = scratch;
 
-    if (instance->kept != NULL) {
-        place = &instance->kept->places[accept];
+    if (instance->cached != NULL) {
+        address = &instance->cached->addresses[accept];
     } else {
-        *scratch = dns_instance_place_plain(instance, accept);
+        *scratch = dns_instance_address_plain(instance, accept);
     }
-    if (place->kind == DNS_PLACE_HOST && place->own &&
-        name_is_asked(place->host, wire, wire_size)) {
+    if (address->kind == DNS_ADDRESS_HOST && address->own &&
+        name_is_queried(address->host, wire, wire_size)) {
         /* The service's address is the queried name itself, so use its node's address. */
-        const struct dns_place node =
-            dns_node_place(instance->node_address, instance->node_tagged, accept, instance->wan);
+        const struct dns_address node =
+            dns_node_address(instance->node_address, instance->node_tagged, accept, instance->wan);
 
-        if (node.kind == DNS_PLACE_IP) {
+        if (node.kind == DNS_ADDRESS_IP) {
             *scratch = node;
             return scratch;
         }
     }
-    return place;
+    return address;
 }
 
 size_t dns_instance_srv_key(const struct dns_instance *instance, uint8_t key[DNS_SRV_KEY_BYTES_MAX])
@@ -164,15 +164,15 @@ size_t dns_instance_srv_key(const struct dns_instance *instance, uint8_t key[DNS
 
 struct dns_name *dns_instance_node_name(struct dns_resolver *r, const struct dns_instance *instance)
 {
-    return instance->kept != NULL ? instance->kept->node_name
-                                  : dns_name_from_text(r, instance->node, dns_node_suffix(r));
+    return instance->cached != NULL ? instance->cached->node_name
+                                    : dns_name_from_text(r, instance->node, dns_node_suffix(r));
 }
 
 struct dns_name *dns_instance_ip_name(struct dns_resolver *r, const struct dns_instance *instance,
                                       const struct dns_ip *ip)
 {
-    return instance->kept != NULL && instance->kept->ip_name != NULL ? instance->kept->ip_name
-                                                                     : dns_name_from_ip(r, ip);
+    return instance->cached != NULL && instance->cached->ip_name != NULL ? instance->cached->ip_name
+                                                                         : dns_name_from_ip(r, ip);
 }
 
 /* --- instances and their health --- */
@@ -256,7 +256,7 @@ static uint32_t instance_weight(const struct catalog_service *service, enum dns_
 bool dns_token_ok(struct dns_resolver *r)
 {
     const bool known =
-        r->zone->caller.unrestricted || r->zone->rights != NULL || r->sites.current != NULL;
+        r->zone->caller.unrestricted || r->zone->permissions != NULL || r->sites.current != NULL;
 
     r->failed = r->failed || !known;
     r->denied = r->denied || !known;
@@ -338,7 +338,7 @@ static bool instance_has_tag(const struct dns_instance *instance, struct slice t
 /* Chooses the position in r->list for the next instance. Once the list is full, the function uses
  * reservoir sampling, so that each of the `*seen` instances has the same chance of being included.
  * Returns false if the instance is to be left out. */
-static bool collect_place(struct dns_resolver *r, size_t first, size_t *seen, size_t *index)
+static bool collect_slot(struct dns_resolver *r, size_t first, size_t *seen, size_t *index)
 {
     (*seen)++;
     if (r->instance_count < DNS_INSTANCES_MAX) {
@@ -367,7 +367,7 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
         total++;
         if (dns_instance_is_healthy(r, &instance) && instance_has_tag(&instance, tag) &&
-            collect_place(r, first, &seen, &index)) {
+            collect_slot(r, first, &seen, &index)) {
             r->instances[index] = instance;
             r->list[index] = &r->instances[index];
         }
@@ -383,8 +383,8 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
 
 /* Appends the healthy instances of a cached service that match `tag` to r->list. Returns how many
  * were appended. */
-static size_t collect_kept(struct dns_resolver *r, const struct dns_cache_slot *slot,
-                           struct slice tag)
+static size_t collect_cached(struct dns_resolver *r, const struct dns_cache_slot *slot,
+                             struct slice tag)
 {
     const size_t first = r->instance_count;
     size_t seen = 0;
@@ -397,7 +397,7 @@ static size_t collect_kept(struct dns_resolver *r, const struct dns_cache_slot *
         return slot->healthy_count;
     }
     for (size_t i = 0; i < slot->healthy_count; i++) {
-        if (instance_has_tag(slot->healthy[i], tag) && collect_place(r, first, &seen, &index)) {
+        if (instance_has_tag(slot->healthy[i], tag) && collect_slot(r, first, &seen, &index)) {
             r->list[index] = slot->healthy[i];
         }
     }
@@ -416,7 +416,7 @@ size_t dns_instances_collect(struct dns_resolver *r, struct slice service, struc
         slot = dns_cache_get(r->cache, r, service);
     }
     if (slot != NULL) {
-        return collect_kept(r, slot, tag);
+        return collect_cached(r, slot, tag);
     }
     return dns_mirror_has(r, DNS_MIRROR_SERVICE, service, NULL) ? collect_read(r, service, tag) : 0;
 }

@@ -7,7 +7,7 @@
 #include "dns/resolver/dns_resolver.h"
 
 /* The parameters of a service query. */
-struct ask {
+struct service_query {
     uint16_t type;
     uint32_t ttl_s;
     struct dns_name *owner;
@@ -17,7 +17,7 @@ struct ask {
 
 /* --- common helpers --- */
 
-static void answer_unknown(struct dns_resolver *r)
+static void respond_unknown(struct dns_resolver *r)
 {
     const struct dns_record soa = dns_record_soa(r);
 
@@ -75,61 +75,63 @@ static size_t answers_wanted(const struct dns_resolver *r)
 static_assert(UINT16_MAX / 16 + 1 < DNS_ANSWERS_MAX, "every answer that fits must be made");
 static_assert(DNS_TCP_ANSWERS_MAX < DNS_ANSWERS_MAX, "every answer that fits must be made");
 
-static void service_answer_addresses(struct dns_resolver *r, const struct ask *ask, size_t count)
+static void service_add_addresses(struct dns_resolver *r, const struct service_query *query,
+                                  size_t count)
 {
     const size_t limit = r->zone->config.a_record_limit;
     const size_t wanted = answers_wanted(r);
     const size_t most = limit != 0 && limit < wanted ? limit : wanted;
-    const enum dns_accept accept = dns_accept_of(ask->type);
+    const enum dns_accept accept = dns_accept_of(query->type);
     struct slice host = SLICE_EMPTY;
 
     assert(r->answer_count == 0);
     assert(most < DNS_ANSWERS_MAX);
     for (size_t i = 0; i < count && r->answer_count < most; i++) {
         const struct dns_instance *instance = dns_instances_draw(r, 0, i, count);
-        struct dns_place scratch;
-        const struct dns_place *place =
-            dns_instance_place(instance, ask->type, ask->wire, ask->wire_size, &scratch);
+        struct dns_address scratch;
+        const struct dns_address *address =
+            dns_instance_address(instance, query->type, query->wire, query->wire_size, &scratch);
 
-        if (place->kind == DNS_PLACE_HOST && host.size == 0) {
-            host = place->host;
+        if (address->kind == DNS_ADDRESS_HOST && host.size == 0) {
+            host = address->host;
         }
-        if (place->kind != DNS_PLACE_IP || !type_takes(ask->type, &place->ip)) {
+        if (address->kind != DNS_ADDRESS_IP || !type_takes(query->type, &address->ip)) {
             continue;
         }
-        if ((instance->kept != NULL && instance->kept->alone[accept]) ||
-            dns_seen_address_first(r, 0, &place->ip)) {
-            dns_record_set_address(&r->answers[r->answer_count++], ask->owner, ask->ttl_s,
-                                   &place->ip);
+        if ((instance->cached != NULL && instance->cached->alone[accept]) ||
+            dns_seen_address_first(r, 0, &address->ip)) {
+            dns_record_set_address(&r->answers[r->answer_count++], query->owner, query->ttl_s,
+                                   &address->ip);
         }
     }
     if (r->answer_count > 0 || host.size == 0) {
         return;
     }
-    const struct dns_record cname = {.owner = ask->owner,
-                                     .ttl_s = ask->ttl_s,
+    const struct dns_record cname = {.owner = query->owner,
+                                     .ttl_s = query->ttl_s,
                                      .type = DNS_CNAME,
                                      .target = dns_name_from_text(r, host, NULL)};
 
     if (cname.target != NULL) {
         dns_add_answer(r, &cname);
-        r->answer_count += service_chain(r, host, ask->ttl_s, r->answers + r->answer_count);
+        r->answer_count += service_chain(r, host, query->ttl_s, r->answers + r->answer_count);
     }
 }
 
 /* Appends the address records for the target of `srv` to r->glue, from where they are later written
  * to the additional section. Returns false if r->glue is full. */
-static bool srv_add_glue(struct dns_resolver *r, const struct ask *ask,
-                         const struct dns_place *place, struct dns_record *srv)
+static bool srv_add_glue(struct dns_resolver *r, const struct service_query *query,
+                         const struct dns_address *address, struct dns_record *srv)
 {
     if (r->glue_count + DNS_CHAIN_RECORDS_MAX > DNS_GLUE_MAX) {
         return false;
     }
     srv->srv.glue_index = (uint32_t)r->glue_count;
-    if (place->kind == DNS_PLACE_IP) {
-        dns_record_set_address(&r->glue[r->glue_count++], srv->srv.target, ask->ttl_s, &place->ip);
+    if (address->kind == DNS_ADDRESS_IP) {
+        dns_record_set_address(&r->glue[r->glue_count++], srv->srv.target, query->ttl_s,
+                               &address->ip);
     } else {
-        r->glue_count += service_chain(r, place->host, ask->ttl_s, r->glue + r->glue_count);
+        r->glue_count += service_chain(r, address->host, query->ttl_s, r->glue + r->glue_count);
     }
     srv->srv.glue_count = (uint32_t)(r->glue_count - srv->srv.glue_index);
     return true;
@@ -139,27 +141,27 @@ static bool srv_is_first(struct dns_resolver *r, const struct dns_instance *inst
 {
     uint8_t key[DNS_SRV_KEY_BYTES_MAX];
 
-    return (instance->kept != NULL && instance->kept->alone_srv) ||
+    return (instance->cached != NULL && instance->cached->alone_srv) ||
            dns_seen_first(r, key, dns_instance_srv_key(instance, key));
 }
 
 /* Returns the target name for an instance's SRV record. Returns NULL if the instance has no address
  * or the name is not valid in DNS. */
 static struct dns_name *srv_target(struct dns_resolver *r, const struct dns_instance *instance,
-                                   const struct dns_place *place, struct dns_name *node)
+                                   const struct dns_address *address, struct dns_name *node)
 {
-    switch (place->kind) {
-    case DNS_PLACE_IP:
-        return place->own ? dns_instance_ip_name(r, instance, &place->ip) : node;
-    case DNS_PLACE_HOST:
-        return dns_name_from_text(r, place->host, NULL);
-    case DNS_PLACE_NONE:
+    switch (address->kind) {
+    case DNS_ADDRESS_IP:
+        return address->own ? dns_instance_ip_name(r, instance, &address->ip) : node;
+    case DNS_ADDRESS_HOST:
+        return dns_name_from_text(r, address->host, NULL);
+    case DNS_ADDRESS_NONE:
         break;
     }
     return NULL;
 }
 
-static void service_answer_srv(struct dns_resolver *r, const struct ask *ask, size_t count)
+static void service_add_srv(struct dns_resolver *r, const struct service_query *query, size_t count)
 {
     const size_t wanted = answers_wanted(r);
 
@@ -170,11 +172,11 @@ static void service_answer_srv(struct dns_resolver *r, const struct ask *ask, si
         if (!srv_is_first(r, instance)) {
             continue;
         }
-        struct dns_place scratch;
-        const struct dns_place *place =
-            dns_instance_place(instance, ask->type, ask->wire, ask->wire_size, &scratch);
+        struct dns_address scratch;
+        const struct dns_address *address =
+            dns_instance_address(instance, query->type, query->wire, query->wire_size, &scratch);
         struct dns_name *node = dns_instance_node_name(r, instance);
-        struct dns_name *target = srv_target(r, instance, place, node);
+        struct dns_name *target = srv_target(r, instance, address, node);
 
         if (target == NULL) {
             continue;
@@ -182,8 +184,8 @@ static void service_answer_srv(struct dns_resolver *r, const struct ask *ask, si
         struct dns_record *srv = &r->answers[r->answer_count];
         const bool meta = r->zone->config.node_meta_txt && instance->node_meta.count > 0;
 
-        srv->owner = ask->owner;
-        srv->ttl_s = ask->ttl_s;
+        srv->owner = query->owner;
+        srv->ttl_s = query->ttl_s;
         srv->type = DNS_SRV;
         srv->foreign = false;
         srv->srv.target = target;
@@ -191,7 +193,7 @@ static void service_answer_srv(struct dns_resolver *r, const struct ask *ask, si
         srv->srv.port = (uint16_t)instance->port;
         srv->srv.meta_owner = meta ? node : NULL;
         srv->srv.meta = instance->node_meta;
-        if (!srv_add_glue(r, ask, place, srv)) {
+        if (!srv_add_glue(r, query, address, srv)) {
             r->clipped = true;
             return;
         }
@@ -212,19 +214,19 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
             ? 0
             : dns_instances_collect(r, target->service, target->tag);
 
-    dns_answer_instances(r, count, dns_zone_service_ttl_s(r->zone, target->service));
+    dns_respond_instances(r, count, dns_zone_service_ttl_s(r->zone, target->service));
 }
 
-void dns_answer_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s)
+void dns_respond_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s)
 {
     if (count == 0) {
-        answer_unknown(r);
+        respond_unknown(r);
         return;
     }
     /* Reset the count of examined instances, because its limit applies only to the CNAME chains
      * that follow. */
     r->look_count = 0;
-    const struct ask ask = {
+    const struct service_query query = {
         .type = r->query.type,
         .ttl_s = ttl_s,
         .owner = &r->question_name,
@@ -232,11 +234,11 @@ void dns_answer_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s)
         .wire_size = r->query.name.size,
     };
 
-    r->service_answer = true;
-    if (ask.type == DNS_SRV) {
-        service_answer_srv(r, &ask, count);
+    r->service_response = true;
+    if (query.type == DNS_SRV) {
+        service_add_srv(r, &query, count);
     } else {
-        service_answer_addresses(r, &ask, count);
+        service_add_addresses(r, &query, count);
     }
     if (r->answer_count == 0) {
         const struct dns_record soa = dns_record_soa(r);
@@ -289,26 +291,26 @@ static size_t node_records(struct dns_resolver *r, const struct catalog_node *no
                            struct dns_name *owner, struct dns_record *records)
 {
     const uint32_t ttl_s = r->zone->config.node_ttl_s;
-    const struct dns_place place = dns_node_place(node->address, node->tagged_addresses,
-                                                  dns_accept_of(type), dns_site_translates(r));
+    const struct dns_address address = dns_node_address(
+        node->address, node->tagged_addresses, dns_accept_of(type), dns_site_translates(r));
 
-    switch (place.kind) {
-    case DNS_PLACE_IP:
-        if (type_takes(type, &place.ip)) {
-            records[0] = dns_record_address(owner, ttl_s, &place.ip);
+    switch (address.kind) {
+    case DNS_ADDRESS_IP:
+        if (type_takes(type, &address.ip)) {
+            records[0] = dns_record_address(owner, ttl_s, &address.ip);
             return 1;
         }
         break;
-    case DNS_PLACE_HOST:
+    case DNS_ADDRESS_HOST:
         records[0] = (struct dns_record){.owner = owner,
                                          .ttl_s = ttl_s,
                                          .type = DNS_CNAME,
-                                         .target = dns_name_from_text(r, place.host, NULL)};
+                                         .target = dns_name_from_text(r, address.host, NULL)};
         if (records[0].target != NULL) {
-            return 1 + dns_chain_follow(r, place.host, false, 0, records + 1);
+            return 1 + dns_chain_follow(r, address.host, false, 0, records + 1);
         }
         break;
-    case DNS_PLACE_NONE:
+    case DNS_ADDRESS_NONE:
         break;
     }
     return 0;
@@ -323,7 +325,7 @@ void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target)
         return; /* Other query types get an empty response, whether or not the node exists. */
     }
     if (!dns_node_find(r, target, &node)) {
-        answer_unknown(r);
+        respond_unknown(r);
         return;
     }
     if (type != DNS_TXT) {
@@ -363,7 +365,7 @@ void dns_lookup_address(struct dns_resolver *r, const struct dns_target *target)
         return;
     }
     if (!dns_record_from_digits(r, target->address, owner, &record)) {
-        answer_unknown(r);
+        respond_unknown(r);
         return;
     }
     dns_add_answer(r, &record);

@@ -40,7 +40,7 @@ struct counts {
 
 /* Records which of the zone's names already appear in the question, so that the response can use
  * compression pointers to them. */
-static void place_question_names(struct dns_resolver *r)
+static void locate_question_names(struct dns_resolver *r)
 {
     const struct dns_name_text *name = &r->query.name;
     struct dns_zone *zone = r->zone;
@@ -184,7 +184,7 @@ static struct counts put_message(struct dns_resolver *r, struct dns_writer *writ
     dns_writer_bytes(writer, r->query.name.wire, r->query.name.size);
     dns_writer_u16(writer, r->query.type);
     dns_writer_u16(writer, r->query.class);
-    place_question_names(r);
+    locate_question_names(r);
 
     for (size_t i = 0; i < layout->answers && !counts.cut; i++) {
         counts.cut = !put_record(writer, &r->answers[i], &counts.answers);
@@ -264,7 +264,7 @@ static bool sums_are_of_use(const struct layout *layout, size_t bytes_max)
  * caller then shortens it without first trying to write it in full. */
 static bool is_far_too_long(struct dns_resolver *r, const struct layout *layout, size_t bytes_max)
 {
-    return r->service_answer && layout->answers >= ANSWERS_MANY &&
+    return r->service_response && layout->answers >= ANSWERS_MANY &&
            sums_are_of_use(layout, bytes_max) && sums_make(r, layout->compress) &&
            r->sums[layout->answers] > bytes_max + TRUNCATE_STEP_BYTES;
 }
@@ -383,7 +383,7 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
     size_t soft = r->tcp ? DNS_TCP_BYTES_MAX : client - DNS_SLACK_BYTES;
 
     soft = soft < hard ? soft : hard;
-    if (r->service_answer && client == DNS_UDP_BYTES_DEFAULT && !r->tcp &&
+    if (r->service_response && client == DNS_UDP_BYTES_DEFAULT && !r->tcp &&
         layout.answers > dns_zone_udp_answers_max(r->zone)) {
         /* A 512-byte UDP response is first cut to udp_answer_limit answers and then to size. Like
          * Consul, measure it without compression, although it is sent compressed. */
@@ -391,14 +391,14 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
         layout_fit(r, &layout, bytes_max, soft);
         layout.compress = compress;
     }
-    writer.limit = r->service_answer && layout.answers > 1 ? soft : hard;
+    writer.limit = r->service_response && layout.answers > 1 ? soft : hard;
     const bool far_too_long = is_far_too_long(r, &layout, bytes_max);
 
     if (!far_too_long) {
         counts = put_message(r, &writer, &layout);
     }
     /* The service response does not fit, so remove answers and write the shorter version. */
-    if (far_too_long || (writer.failed && r->service_answer)) {
+    if (far_too_long || (writer.failed && r->service_response)) {
         layout_fit(r, &layout, bytes_max, soft);
         writer = (struct dns_writer){.data = out, .limit = hard};
         counts = put_message(r, &writer, &layout);
@@ -414,6 +414,6 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
     }
     assert(!writer.failed);
     put_header(r, &writer, &counts,
-               counts.cut || (r->service_answer && shortened && r->zone->config.enable_truncate));
+               counts.cut || (r->service_response && shortened && r->zone->config.enable_truncate));
     return writer.size;
 }

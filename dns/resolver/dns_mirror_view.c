@@ -14,13 +14,13 @@ size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name)
 {
     const uint32_t hash = kind == DNS_MIRROR_ADDRESS ? 0 : dns_hash(name.data, name.size);
 
-    return (hash + (size_t)kind) & (DNS_ASKED_SLOTS - 1);
+    return (hash + (size_t)kind) & (DNS_QUERIED_SLOTS - 1);
 }
 
-void dns_asked_note(_Atomic uint32_t *asked, uint32_t now_s, enum dns_mirror_kind kind,
-                    struct slice name)
+void dns_queried_record(_Atomic uint32_t *queried, uint32_t now_s, enum dns_mirror_kind kind,
+                        struct slice name)
 {
-    _Atomic uint32_t *slot = &asked[dns_mirror_slot(kind, name)];
+    _Atomic uint32_t *slot = &queried[dns_mirror_slot(kind, name)];
 
     /* Store the time only if it has changed, which is once per second. The slot is shared by all
      * DNS threads, and a write for every query would make them contend for its CPU cache line. */
@@ -32,7 +32,7 @@ void dns_asked_note(_Atomic uint32_t *asked, uint32_t now_s, enum dns_mirror_kin
 void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name)
 {
     if (r->view.mirror != NULL) {
-        dns_asked_note(r->view.asked, r->view.now_s, kind, name);
+        dns_queried_record(r->view.queried, r->view.now_s, kind, name);
     }
 }
 

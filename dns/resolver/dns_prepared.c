@@ -218,7 +218,7 @@ void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target
     if (target->matchless ||
         !dns_site_enter(r, target->datacenter, DNS_MIRROR_QUERY, target->service) ||
         !result_get(r, target->service, &bytes) || bytes.size == 0) {
-        dns_answer_instances(r, 0, 0);
+        dns_respond_instances(r, 0, 0);
         return;
     }
     if (!query_result_decode(bytes, &result) || result.failed) {
@@ -239,5 +239,5 @@ void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target
     /* The order may depend on the client's subnet, so caches must not share the response. */
     r->query.subnet_scoped = true;
     instances_list(r, &result, abroad && r->sites.remotes != NULL && r->sites.remotes->translates);
-    dns_answer_instances(r, r->instance_count, ttl_s);
+    dns_respond_instances(r, r->instance_count, ttl_s);
 }

@@ -23,10 +23,10 @@ static void *dns_arena_take(struct dns_resolver *r, size_t size)
     if (rounded < size || sizeof(r->arena) - r->arena_used < rounded) {
         return NULL;
     }
-    void *place = r->arena + r->arena_used;
+    void *memory = r->arena + r->arena_used;
 
     r->arena_used += rounded;
-    return place;
+    return memory;
 }
 
 static uint32_t hash_folded(const uint8_t *bytes, size_t size, uint64_t hash)

@@ -54,10 +54,11 @@ size_t dns_remotes_find(const struct dns_remotes *remotes, struct slice datacent
     return DNS_REMOTES_MAX;
 }
 
-uint32_t dns_remote_asked_s(const struct dns_remote *remote, enum dns_mirror_kind kind,
-                            struct slice name)
+uint32_t dns_remote_queried_s(const struct dns_remote *remote, enum dns_mirror_kind kind,
+                              struct slice name)
 {
-    return atomic_load_explicit(&remote->asked[dns_mirror_slot(kind, name)], memory_order_relaxed);
+    return atomic_load_explicit(&remote->queried[dns_mirror_slot(kind, name)],
+                                memory_order_relaxed);
 }
 
 /* --- sites --- */
@@ -140,21 +141,21 @@ void dns_site_use(struct dns_resolver *r, struct dns_site *site)
     struct dns_sites *sites = &r->sites;
 
     if (sites->current == NULL) {
-        sites->home = (struct dns_source_state){r->txn, r->cache, r->view.mirror, r->view.asked};
+        sites->home = (struct dns_source_state){r->txn, r->cache, r->view.mirror, r->view.queried};
     }
     struct dns_source_state state = sites->home;
 
     if (site != NULL) {
         sites->mirror.find = sites->remotes->find;
         site->datacenter_name.parent = &r->zone->domain_name;
-        state =
-            (struct dns_source_state){&site->txn, site->cache, &sites->mirror, site->remote->asked};
+        state = (struct dns_source_state){&site->txn, site->cache, &sites->mirror,
+                                          site->remote->queried};
     }
     sites->current = site;
     r->txn = state.txn;
     r->cache = state.cache;
     r->view.mirror = state.mirror;
-    r->view.asked = state.asked;
+    r->view.queried = state.queried;
 }
 
 struct dns_name *dns_node_suffix(const struct dns_resolver *r)
@@ -220,7 +221,7 @@ static enum dns_remote_state remote_look(struct dns_resolver *r, struct slice da
     struct dns_site *site = store == NULL ? NULL : site_open(r, index, store);
 
     if (site != NULL) {
-        dns_asked_note(remote->asked, r->view.now_s, kind, name);
+        dns_queried_record(remote->queried, r->view.now_s, kind, name);
     }
     if (site != NULL && remotes->find(&site->txn, kind, name, out) && site_is_usable(r, site)) {
         *found = site;

@@ -45,9 +45,9 @@ struct dns_recursor {
 
 struct dns_zone {
     struct dns_config config; /* Its strings point into `strings`. */
-    /* The ACL permissions for DNS queries, or NULL; owned. config.rights and `caller` borrow from
-     * it. */
-    struct rights *rights;
+    /* The ACL permissions for DNS queries, or NULL; owned. config.permissions and `caller` borrow
+     * from it. */
+    struct permissions *permissions;
     struct caller caller;
     struct dns_recursor recursors[DNS_RECURSORS_MAX];
     /* Number of entries in `recursors`. Configured recursors that are not valid addresses are left
@@ -165,7 +165,7 @@ enum {
      * for that host name follow the CNAME. */
     DNS_CHAIN_SERVICE_RECORDS = 5,
     /* Maximum number of external names resolved through recursors for one response. */
-    DNS_CHASED_MAX = 16,
+    DNS_EXTERNAL_MAX = 16,
     /* Maximum number of NS records in a response. */
     DNS_NAME_SERVERS_MAX = 3,
     /* Maximum number of address records in a service response over TCP. */
@@ -181,8 +181,8 @@ enum {
 enum dns_accept { DNS_ACCEPT_V4, DNS_ACCEPT_V6, DNS_ACCEPT_ANY, DNS_ACCEPT_COUNT };
 
 /* The address of an instance or node: an IP address, a host name or nothing. */
-struct dns_place {
-    enum { DNS_PLACE_NONE, DNS_PLACE_IP, DNS_PLACE_HOST } kind;
+struct dns_address {
+    enum { DNS_ADDRESS_NONE, DNS_ADDRESS_IP, DNS_ADDRESS_HOST } kind;
     /* True if the address is not the node's main address. The node's DNS name would then resolve to
      * the wrong IP, so an SRV record uses a <hex>.addr name as its target. */
     bool own;
@@ -198,8 +198,8 @@ enum dns_check_state {
 };
 
 /* Values that are precomputed for a cached instance. */
-struct dns_kept {
-    struct dns_place places[DNS_ACCEPT_COUNT];
+struct dns_cached {
+    struct dns_address addresses[DNS_ACCEPT_COUNT];
     /* For each address family: true if no other instance of the service has this address and none
      * has a host name. Queries then skip the duplicate check. */
     bool alone[DNS_ACCEPT_COUNT];
@@ -209,7 +209,7 @@ struct dns_kept {
     struct dns_name *ip_name;
 };
 
-/* A service instance. Its slices borrow from the cache if `kept` is set, and otherwise from the
+/* A service instance. Its slices borrow from the cache if `cached` is set, and otherwise from the
  * transaction. */
 struct dns_instance {
     /* A number that identifies the instance's node among the nodes of this service. */
@@ -228,7 +228,7 @@ struct dns_instance {
     struct strings tagged;
     /* The values precomputed by the cache, or NULL if the instance was read from the store for this
      * query. */
-    struct dns_kept *kept;
+    struct dns_cached *cached;
 };
 
 /* Each thread has a cache of decoded service instances. The catalog's Raft indexes show whether a
@@ -289,8 +289,13 @@ struct dns_cache {
     struct dns_cache_slot slots[DNS_CACHE_SLOTS];
     /* Hash table for finding duplicate instances. A used slot holds the instance's index plus 1. */
     uint32_t keys[DNS_CACHE_KEYS];
-    enum { DNS_REVERSE_UNASKED, DNS_REVERSE_ASKED, DNS_REVERSE_KEPT, DNS_REVERSE_REFUSED } reverse;
-    /* Hash table of cached reverse lookups; valid only if `reverse` is DNS_REVERSE_KEPT. */
+    enum {
+        DNS_REVERSE_UNQUERIED,
+        DNS_REVERSE_QUERIED,
+        DNS_REVERSE_CACHED,
+        DNS_REVERSE_REFUSED
+    } reverse;
+    /* Hash table of cached reverse lookups; valid only if `reverse` is DNS_REVERSE_CACHED. */
     struct dns_reverse *reverse_slots[DNS_REVERSE_SLOTS];
     _Alignas(16) uint8_t arena[DNS_CACHE_BYTES];
 };
@@ -301,11 +306,11 @@ struct dns_bad_check {
 };
 
 /* A recursor's response for a name outside the domain. All pointers are borrowed. */
-struct dns_chased {
+struct dns_external {
     const uint8_t *name; /* In wire format, including the root. */
     size_t name_size;
-    const uint8_t *answer; /* The complete response, or NULL if none arrived. */
-    size_t answer_size;
+    const uint8_t *response; /* The complete response, or NULL if none arrived. */
+    size_t response_size;
 };
 
 /* A name outside the domain that must be resolved to complete a response. */
@@ -317,8 +322,8 @@ struct dns_wanted {
 /* The state that a resolver needs to answer from a client agent's partial store (the mirror). */
 struct dns_mirror_view {
     const struct dns_mirror *mirror; /* NULL if the store has the whole catalog. */
-    _Atomic uint32_t *asked; /* Time of each entry's last query, indexed by dns_mirror_slot. */
-    uint32_t now_s;          /* The current time, from CLOCK_MONOTONIC. */
+    _Atomic uint32_t *queried; /* Time of each entry's last query, indexed by dns_mirror_slot. */
+    uint32_t now_s;            /* The current time, from CLOCK_MONOTONIC. */
     /* True if the last query needed a name that the mirror has not fetched yet. `kind` and `name`
      * then identify the first such entry. */
     bool missing;
@@ -333,7 +338,7 @@ struct dns_source_state {
     struct store_txn *txn;
     struct dns_cache *cache;
     const struct dns_mirror *mirror;
-    _Atomic uint32_t *asked;
+    _Atomic uint32_t *queried;
 };
 
 /* The state that a resolver needs for other datacenters. The caller sets the first three members.
@@ -373,7 +378,7 @@ struct dns_slot {
 };
 
 struct dns_resolver {
-    /* The first fields hold the arguments of the current dns_resolver_answer call. */
+    /* The first fields hold the arguments of the current dns_resolver_respond call. */
     struct dns_zone *zone;
     /* NULL if the store is unavailable; queries that need it get SERVFAIL. */
     struct store_txn *txn;
@@ -398,11 +403,11 @@ struct dns_resolver {
      * response that was written serves as a fallback if no recursor replies. */
     bool forward; /* True if the client's query itself should be forwarded. */
     size_t wanted_count;
-    struct dns_wanted wanted[DNS_CHASED_MAX];
+    struct dns_wanted wanted[DNS_EXTERNAL_MAX];
     /* The recursors' responses for the external names in `wanted`. The caller sets these two fields
      * and then resolves the same query again. */
-    const struct dns_chased *chased;
-    size_t chased_count;
+    const struct dns_external *external;
+    size_t external_count;
     /* Optional cache of service instances. The caller owns it and must call dns_cache_renew for
      * each new transaction. */
     struct dns_cache *cache;
@@ -433,7 +438,7 @@ struct dns_resolver {
     size_t bad_check_count;
     /* True if the response lists a service's instances, so that Consul's rules for shortening it
      * apply. */
-    bool service_answer;
+    bool service_response;
     bool clipped; /* Some answers were omitted for lack of space. */
 
     /* sums[n] is the size in bytes of the response if it is shortened to n answers. sums_make fills
@@ -460,13 +465,13 @@ struct dns_resolver *dns_resolver_new(void);
 /* Frees a resolver, but not its cache. Accepts NULL. */
 void dns_resolver_free(struct dns_resolver *resolver);
 
-/* Like dns_answer in dns.h, but uses an existing resolver and zone, and does not allocate. The
+/* Like dns_respond in dns.h, but uses an existing resolver and zone, and does not allocate. The
  * response may be provisional. Afterwards, `forward` in the resolver says whether the query should
  * go to a recursor, `wanted` lists external names to resolve, and `view.missing` says whether a
  * mirror entry must be fetched. */
-size_t dns_resolver_answer(struct dns_resolver *resolver, struct dns_zone *zone,
-                           struct store_txn *txn, const void *query, size_t query_size, bool tcp,
-                           uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);
+size_t dns_resolver_respond(struct dns_resolver *resolver, struct dns_zone *zone,
+                            struct store_txn *txn, const void *query, size_t query_size, bool tcp,
+                            uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);
 
 /* --- dns_cache.c --- */
 
@@ -500,8 +505,8 @@ bool dns_cache_name(struct dns_cache *cache, struct slice text, struct dns_name 
 
 /* --- dns_mirror_view.c --- */
 
-/* Returns the position in dns_mirror_view.asked that holds the time of the last query for a mirror
- * entry. */
+/* Returns the position in dns_mirror_view.queried that holds the time of the last query for a
+ * mirror entry. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name);
 
 /* Records that a query has just used an entry of a client agent's partial store (the mirror), so
@@ -516,9 +521,9 @@ void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct s
 bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name,
                     struct dns_mirrored *out);
 
-/* Implements dns_mirror_note for the table `asked`. */
-void dns_asked_note(_Atomic uint32_t *asked, uint32_t now_s, enum dns_mirror_kind kind,
-                    struct slice name);
+/* Implements dns_mirror_note for the table `queried`. */
+void dns_queried_record(_Atomic uint32_t *queried, uint32_t now_s, enum dns_mirror_kind kind,
+                        struct slice name);
 /* Records in r->view that the query must wait for this entry, unless it already lacks another. */
 void dns_mirror_miss(struct dns_resolver *r, struct slice datacenter, enum dns_mirror_kind kind,
                      struct slice name);
@@ -586,19 +591,19 @@ bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_inst
 /* Returns the address families that a query of this type accepts. */
 enum dns_accept dns_accept_of(uint16_t type);
 /* Chooses and parses a node's address. A host name in the result borrows from the arguments. */
-struct dns_place dns_node_place(struct slice address, struct strings tagged, enum dns_accept accept,
-                                bool wan);
+struct dns_address dns_node_address(struct slice address, struct strings tagged,
+                                    enum dns_accept accept, bool wan);
 /* Chooses and parses an instance's address. An instance without its own address uses that of its
  * node. A host name in the result borrows from the instance. */
-struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
-                                          enum dns_accept accept);
+struct dns_address dns_instance_address_plain(const struct dns_instance *instance,
+                                              enum dns_accept accept);
 /* Returns an instance's address for a query with the given `type` and the wire-format name `wire`.
- * This is the result of dns_instance_place_plain, unless that address is the queried name itself. A
- * CNAME would then loop, so the node's IP address is used instead. The result points to `scratch`
+ * This is the result of dns_instance_address_plain, unless that address is the queried name itself.
+ * A CNAME would then loop, so the node's IP address is used instead. The result points to `scratch`
  * or into the cache. */
-const struct dns_place *dns_instance_place(const struct dns_instance *instance, uint16_t type,
-                                           const uint8_t *wire, size_t wire_size,
-                                           struct dns_place *scratch);
+const struct dns_address *dns_instance_address(const struct dns_instance *instance, uint16_t type,
+                                               const uint8_t *wire, size_t wire_size,
+                                               struct dns_address *scratch);
 /* Maximum size of the key that identifies an SRV record. */
 enum { DNS_SRV_KEY_BYTES_MAX = 288 };
 /* Writes the key by which duplicate SRV records are detected (node, port and address), and returns
@@ -638,7 +643,7 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target);
 /* Fills in the response from the first `count` instances of r->list. Sets NXDOMAIN if there are
  * none. */
-void dns_answer_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s);
+void dns_respond_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s);
 /* Fills in the response to a node query. Sets NXDOMAIN if the node does not exist. */
 void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target);
 /* Fills in the response to a query for a hex .addr name. */
@@ -715,13 +720,13 @@ void dns_add_additional(struct dns_resolver *r, const struct dns_record *record)
 /* Returns a pseudo-random number below `bound`, which must be between 1 and UINT32_MAX. */
 size_t dns_random_below(struct dns_resolver *r, size_t bound);
 
-/* --- dns_chase.c --- */
+/* --- dns_external.c --- */
 
 /* Copies the records for a name outside the domain from a recursor's response to `records`. Returns
  * the number of records, at most `records_max`. If the name has not been resolved yet, adds it to
  * r->wanted and returns 0. With `addresses_only`, only CNAME, A and AAAA records are used. */
-size_t dns_chase(struct dns_resolver *r, const struct dns_name_text *name, bool addresses_only,
-                 struct dns_record *records, size_t records_max);
+size_t dns_external_add(struct dns_resolver *r, const struct dns_name_text *name,
+                        bool addresses_only, struct dns_record *records, size_t records_max);
 
 /* --- dns_message.c --- */
 

@@ -148,24 +148,24 @@ static bool reverse_keep_services(struct dns_cache *cache, struct dns_resolver *
 /* Returns true if reverse lookups can be answered from the cache. The second reverse query after a
  * catalog change loads all addresses into the cache. Without the cache, each unknown address costs
  * a scan of all nodes and services. */
-static bool reverse_is_kept(struct dns_cache *cache, struct dns_resolver *r)
+static bool reverse_is_cached(struct dns_cache *cache, struct dns_resolver *r)
 {
     const size_t arena_used = cache->arena_used;
 
     switch (cache->reverse) {
-    case DNS_REVERSE_UNASKED:
-        cache->reverse = DNS_REVERSE_ASKED;
+    case DNS_REVERSE_UNQUERIED:
+        cache->reverse = DNS_REVERSE_QUERIED;
         return false;
-    case DNS_REVERSE_ASKED:
+    case DNS_REVERSE_QUERIED:
         memset(cache->reverse_slots, 0, sizeof(cache->reverse_slots));
         if (reverse_keep_nodes(cache, r) && reverse_keep_services(cache, r)) {
-            cache->reverse = DNS_REVERSE_KEPT;
+            cache->reverse = DNS_REVERSE_CACHED;
             return true;
         }
         cache->arena_used = arena_used;
         cache->reverse = DNS_REVERSE_REFUSED;
         return false;
-    case DNS_REVERSE_KEPT:
+    case DNS_REVERSE_CACHED:
         return true;
     case DNS_REVERSE_REFUSED:
         break;
@@ -199,7 +199,7 @@ static struct dns_name *reverse_name(struct dns_resolver *r, const struct dns_ip
     if (r->view.mirror != NULL) {
         return reverse_mirrored(r, ip);
     }
-    if (r->cache != NULL && reverse_is_kept(r->cache, r)) {
+    if (r->cache != NULL && reverse_is_cached(r->cache, r)) {
         const struct dns_reverse *entry = *reverse_find(r->cache, ip);
 
         return entry == NULL ? NULL : entry->name;

@@ -190,10 +190,11 @@ struct dns_zone *dns_zone_new(const struct dns_config *config)
     copy_strings(&copier, &zone->config);
     assert(zone->config.domain != NULL);
     assert(zone->config.datacenter != NULL);
-    zone->rights = config->rights.size == 0 ? NULL : rights_new(config->rights);
-    zone->config.rights = zone->rights == NULL ? SLICE_EMPTY : zone->rights->bytes;
-    zone->caller = (struct caller){.rights = zone->rights, .unrestricted = !config->restricted};
-    if (zone->config.rights.size != config->rights.size || !zone_names(zone)) {
+    zone->permissions = config->permissions.size == 0 ? NULL : permissions_new(config->permissions);
+    zone->config.permissions = zone->permissions == NULL ? SLICE_EMPTY : zone->permissions->bytes;
+    zone->caller =
+        (struct caller){.permissions = zone->permissions, .unrestricted = !config->restricted};
+    if (zone->config.permissions.size != config->permissions.size || !zone_names(zone)) {
         goto fail;
     }
     for (size_t i = 0; i < zone->config.recursor_count; i++) {
@@ -211,7 +212,7 @@ fail:
 void dns_zone_free(struct dns_zone *zone)
 {
     if (zone != NULL) {
-        free(zone->rights);
+        free(zone->permissions);
         free(zone->strings);
         free(zone);
     }

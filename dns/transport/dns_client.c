@@ -23,33 +23,34 @@ struct in6_addr dns_client_address(const struct sockaddr_storage *peer)
     return address;
 }
 
-struct in6_addr dns_asker_address(const struct dns_asker *asker)
+struct in6_addr dns_sender_address(const struct dns_sender *sender)
 {
-    return asker->conn != NULL ? asker->conn->client : dns_client_address(asker->header->msg_name);
+    return sender->conn != NULL ? sender->conn->client
+                                : dns_client_address(sender->header->msg_name);
 }
 
-uint32_t dns_client_hash(const struct dns_asker *asker)
+uint32_t dns_client_hash(const struct dns_sender *sender)
 {
-    const struct in6_addr address = dns_asker_address(asker);
+    const struct in6_addr address = dns_sender_address(sender);
 
     return dns_hash(&address, sizeof(address));
 }
 
-void dns_client_keep(struct dns_client *client, const struct dns_asker *asker)
+void dns_client_keep(struct dns_client *client, const struct dns_sender *sender)
 {
-    client->conn = asker->conn;
+    client->conn = sender->conn;
     client->control_size = 0;
-    if (asker->conn != NULL) {
-        asker->conn->waiting_count++;
+    if (sender->conn != NULL) {
+        sender->conn->waiting_count++;
         return;
     }
-    client->udp_fd = asker->udp_fd;
-    client->peer_size = asker->header->msg_namelen;
+    client->udp_fd = sender->udp_fd;
+    client->peer_size = sender->header->msg_namelen;
     assert(client->peer_size <= sizeof(client->peer));
-    memcpy(&client->peer, asker->header->msg_name, client->peer_size);
-    client->control_size = asker->header->msg_controllen;
+    memcpy(&client->peer, sender->header->msg_name, client->peer_size);
+    client->control_size = sender->header->msg_controllen;
     assert(client->control_size <= sizeof(client->control));
-    memcpy(client->control, asker->header->msg_control, client->control_size);
+    memcpy(client->control, sender->header->msg_control, client->control_size);
 }
 
 void dns_client_drop(struct dns_client *client)
@@ -70,25 +71,26 @@ static struct msghdr dns_client_header(struct dns_client *client)
                            .msg_controllen = client->control_size};
 }
 
-void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
-                       const struct dns_asker *how, bool confirmed, const void *query, size_t size)
+void dns_client_respond(struct dns_worker *worker, struct dns_client *client,
+                        const struct dns_sender *how, bool confirmed, const void *query,
+                        size_t size)
 {
     struct msghdr header = dns_client_header(client);
-    struct dns_asker asker = *how;
+    struct dns_sender sender = *how;
 
-    asker.conn = client->conn;
-    asker.udp_fd = client->udp_fd;
-    asker.header = &header;
-    asker.again = true;
+    sender.conn = client->conn;
+    sender.udp_fd = client->udp_fd;
+    sender.header = &header;
+    sender.again = true;
     dns_worker_renew(worker);
     worker->confirming = confirmed;
-    const size_t answer_size =
-        dns_worker_answer(worker, &asker, query, size, worker->tcp_out + DNS_FRAME_BYTES,
-                          asker.conn != NULL ? DNS_MESSAGE_BYTES_MAX : DNS_UDP_BYTES_MAX);
+    const size_t response_size =
+        dns_worker_respond(worker, &sender, query, size, worker->tcp_out + DNS_FRAME_BYTES,
+                           sender.conn != NULL ? DNS_MESSAGE_BYTES_MAX : DNS_UDP_BYTES_MAX);
 
     worker->confirming = false;
-    if (answer_size > 0) {
-        dns_client_send(worker, client, answer_size);
+    if (response_size > 0) {
+        dns_client_send(worker, client, response_size);
         /* The query has to wait once more. That wait has saved its own copy of the client, so
          * release this copy. */
     } else {
@@ -101,7 +103,7 @@ void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_
     uint8_t *framed = worker->tcp_out;
     struct dns_conn *conn = client->conn;
 
-    dns_worker_count_answer(worker, framed + DNS_FRAME_BYTES);
+    dns_worker_count_response(worker, framed + DNS_FRAME_BYTES);
     if (conn != NULL) {
         framed[0] = (uint8_t)(size >> 8);
         framed[1] = (uint8_t)size;
@@ -111,12 +113,12 @@ void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_
     }
     struct iovec vector = {framed + DNS_FRAME_BYTES, size};
     struct msghdr query = dns_client_header(client);
-    struct msghdr answer = {.msg_name = &client->peer,
-                            .msg_namelen = client->peer_size,
-                            .msg_iov = &vector,
-                            .msg_iovlen = 1};
+    struct msghdr response = {.msg_name = &client->peer,
+                              .msg_namelen = client->peer_size,
+                              .msg_iov = &vector,
+                              .msg_iovlen = 1};
 
-    dns_udp_reuse_control(&answer, &query);
+    dns_udp_reuse_control(&response, &query);
     /* A datagram that cannot be sent is dropped, which UDP clients must expect anyway. */
-    (void)sendmsg(client->udp_fd, &answer, MSG_DONTWAIT);
+    (void)sendmsg(client->udp_fd, &response, MSG_DONTWAIT);
 }

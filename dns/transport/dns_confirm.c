@@ -63,13 +63,13 @@ static bool client_is_welcome(const struct dns_confirmer *confirmer, uint32_t ha
     return of_client < DNS_PARKED_PER_CLIENT_MAX;
 }
 
-bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
-                       size_t size)
+bool dns_confirm_begin(struct dns_worker *worker, const struct dns_sender *sender,
+                       const void *query, size_t size)
 {
     struct dns_server *server = worker->server;
     struct dns_confirmer *confirmer = worker->confirmer;
 
-    const uint32_t client_hash = dns_client_hash(asker);
+    const uint32_t client_hash = dns_client_hash(sender);
 
     if (server->confirm == NULL || confirmer->count == DNS_PARKED_MAX ||
         size > DNS_UDP_QUERY_BYTES_MAX || !client_is_welcome(confirmer, client_hash)) {
@@ -80,7 +80,7 @@ bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker,
 
     confirmer->count++;
     confirmer->client_hashes[index] = client_hash;
-    dns_client_keep(&parked->client, asker);
+    dns_client_keep(&parked->client, sender);
     parked->size = size;
     memcpy(parked->query, query, size);
     /* Assign the query's sequence number before requesting the store update. The agent reads the
@@ -115,8 +115,9 @@ void dns_confirm_serve(struct dns_worker *worker)
         confirmer->first = (confirmer->first + 1) % DNS_PARKED_MAX;
         confirmer->count--;
         if (!dropped) {
-            dns_client_answer(worker, &parked->client, &(struct dns_asker){.unconfirmed = !is_good},
-                              true, parked->query, parked->size);
+            dns_client_respond(worker, &parked->client,
+                               &(struct dns_sender){.unconfirmed = !is_good}, true, parked->query,
+                               parked->size);
         }
     }
 }

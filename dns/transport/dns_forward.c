@@ -1,5 +1,5 @@
 /* Manages the queries that wait for recursors. There are two kinds. A client's query may be
- * forwarded unchanged. A "chase" is this server's own query for an external host name that appears
+ * forwarded unchanged. A "lookup" is this server's own query for an external host name that appears
  * in a response. This file enforces the limits and chooses the next recursor. dns_upstream.c
  * communicates with the chosen recursor. */
 
@@ -13,7 +13,7 @@
 #include "dns/transport/dns_server_internal.h"
 
 /* Maximum size of our query for an external host name: header, name, type and class. */
-enum { CHASE_QUERY_BYTES_MAX = 12 + DNS_NAME_BYTES_MAX + 4 };
+enum { LOOKUP_QUERY_BYTES_MAX = 12 + DNS_NAME_BYTES_MAX + 4 };
 
 struct job;
 
@@ -28,12 +28,12 @@ struct forward {
     struct forward *sooner, *later; /* List of outstanding attempts, ordered by deadline. */
     uint64_t deadline_ms;
     size_t recursor_tries; /* Number of recursors that have failed or were skipped. */
-    uint8_t *answer;       /* The response to our query for an external name; owned. */
-    size_t answer_size;
-    /* Size of `chase`, which is this server's own query for an external host name. 0 if the
+    uint8_t *response;     /* The response to our query for an external name; owned. */
+    size_t response_size;
+    /* Size of `lookup`, which is this server's own query for an external host name. 0 if the
      * client's query is forwarded instead. */
-    size_t chase_size;
-    uint8_t chase[CHASE_QUERY_BYTES_MAX];
+    size_t lookup_size;
+    uint8_t lookup[LOOKUP_QUERY_BYTES_MAX];
 };
 
 /* A client query that is waiting for recursors. */
@@ -44,11 +44,11 @@ struct job {
     /* The random generator's state before the query was first resolved. Resolving it again from
      * this state picks the same instances. */
     uint64_t seed;
-    size_t answer_limit;   /* The largest UDP response that the client accepts. */
+    size_t response_limit; /* The largest UDP response that the client accepts. */
     size_t recursor_first; /* Index of the first recursor to try; the others follow cyclically. */
     size_t forward_count;
     size_t waiting_count;
-    struct forward *forwards[DNS_CHASED_MAX];
+    struct forward *forwards[DNS_EXTERNAL_MAX];
     size_t size;
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
 };
@@ -247,11 +247,11 @@ static void forward_stop(struct dns_forwarder *forwarder, struct forward *forwar
 static bool forward_attempt(struct dns_worker *worker, struct forward *forward,
                             const struct dns_recursor *recursor)
 {
-    const bool chase = forward->chase_size > 0;
+    const bool lookup = forward->lookup_size > 0;
 
-    return dns_upstream_ask(worker, &forward->upstream, forward->kind, recursor,
-                            chase ? forward->chase : forward->job->query,
-                            chase ? forward->chase_size : forward->job->size);
+    return dns_upstream_query(worker, &forward->upstream, forward->kind, recursor,
+                              lookup ? forward->lookup : forward->job->query,
+                              lookup ? forward->lookup_size : forward->job->size);
 }
 
 /* Sends the query to the next usable recursor. Returns false if none is left. */
@@ -290,10 +290,10 @@ static uint32_t hash_add(uint32_t hash, const void *data, size_t size)
     return hash;
 }
 
-static struct job_key job_key(const struct dns_resolver *resolver, const struct dns_asker *asker)
+static struct job_key job_key(const struct dns_resolver *resolver, const struct dns_sender *sender)
 {
     const struct dns_query *query = &resolver->query;
-    struct job_key key = {.client_hash = dns_client_hash(asker), .busy = true};
+    struct job_key key = {.client_hash = dns_client_hash(sender), .busy = true};
     const uint8_t kind[] = {(uint8_t)(query->type >> 8), (uint8_t)query->type,
                             (uint8_t)(query->class >> 8), (uint8_t)query->class};
 
@@ -357,8 +357,8 @@ static struct forward *forward_take(struct dns_forwarder *forwarder)
 static void forward_give_back(struct dns_forwarder *forwarder, struct forward *forward)
 {
     forward_stop(forwarder, forward);
-    free(forward->answer);
-    forward->answer = NULL;
+    free(forward->response);
+    forward->response = NULL;
     forward->job = NULL;
     forward->next_free = forwarder->free_forwards;
     forwarder->free_forwards = forward;
@@ -377,11 +377,11 @@ static bool job_add_forward(struct dns_forwarder *forwarder, struct job *job,
     forward->job = job;
     forward->kind = job->client.conn != NULL ? DNS_UPSTREAM_TCP : DNS_UPSTREAM_UDP;
     forward->recursor_tries = 0;
-    forward->answer = NULL;
-    forward->answer_size = 0;
-    forward->chase_size = 0;
+    forward->response = NULL;
+    forward->response_size = 0;
+    forward->lookup_size = 0;
     if (wanted != NULL) {
-        struct dns_writer writer = {.data = forward->chase, .limit = sizeof(forward->chase)};
+        struct dns_writer writer = {.data = forward->lookup, .limit = sizeof(forward->lookup)};
 
         dns_writer_u16(&writer, 0);
         dns_writer_u16(&writer, DNS_FLAG_RD);
@@ -393,8 +393,8 @@ static bool job_add_forward(struct dns_forwarder *forwarder, struct job *job,
         dns_writer_u16(&writer, DNS_A);
         dns_writer_u16(&writer, DNS_CLASS_IN);
         assert(!writer.failed);
-        forward->chase_size = writer.size;
-        forward->kind = DNS_UPSTREAM_CHASE;
+        forward->lookup_size = writer.size;
+        forward->kind = DNS_UPSTREAM_LOOKUP;
     }
     job->forwards[job->forward_count++] = forward;
     return true;
@@ -413,12 +413,12 @@ static void job_free(struct dns_forwarder *forwarder, struct job *job)
     forwarder->free_jobs = job;
 }
 
-bool dns_forward_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
-                       size_t size, uint64_t seed)
+bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sender,
+                       const void *query, size_t size, uint64_t seed)
 {
     struct dns_forwarder *forwarder = worker->forwarder;
     struct dns_resolver *resolver = worker->resolver;
-    const struct job_key key = job_key(resolver, asker);
+    const struct job_key key = job_key(resolver, sender);
     const uint16_t edns_size = resolver->query.edns ? resolver->query.edns_size : 0;
 
     if (worker->zone->recursor_count == 0) {
@@ -434,23 +434,23 @@ bool dns_forward_begin(struct dns_worker *worker, const struct dns_asker *asker,
     }
     job->busy = true;
     forwarder->keys[job - forwarder->jobs] = key;
-    dns_client_keep(&job->client, asker);
+    dns_client_keep(&job->client, sender);
     job->seed = seed;
     job->recursor_first = worker->zone->config.recursor_random
                               ? dns_random_below(resolver, worker->zone->recursor_count)
                               : 0;
-    job->answer_limit = edns_size > DNS_UDP_BYTES_DEFAULT ? edns_size : DNS_UDP_BYTES_DEFAULT;
+    job->response_limit = edns_size > DNS_UDP_BYTES_DEFAULT ? edns_size : DNS_UDP_BYTES_DEFAULT;
     job->size = size;
     memcpy(job->query, query, size);
     job->forward_count = 0;
     job->waiting_count = 0;
-    bool room = true;
+    bool has_space = true;
 
     if (resolver->forward) {
-        room = job_add_forward(forwarder, job, NULL);
+        has_space = job_add_forward(forwarder, job, NULL);
     }
-    for (size_t i = 0; i < resolver->wanted_count && room; i++) {
-        room = job_add_forward(forwarder, job, &resolver->wanted[i]);
+    for (size_t i = 0; i < resolver->wanted_count && has_space; i++) {
+        has_space = job_add_forward(forwarder, job, &resolver->wanted[i]);
     }
     for (size_t i = 0; i < job->forward_count; i++) {
         job->waiting_count += forward_start(worker, job->forwards[i]);
@@ -477,32 +477,33 @@ static void job_deliver(struct dns_worker *worker, struct job *job, size_t size)
 }
 
 /* Resolves the query again, now with the recursors' responses, and sends the result. */
-static void job_answer(struct dns_worker *worker, struct job *job)
+static void job_respond(struct dns_worker *worker, struct job *job)
 {
     struct dns_resolver *resolver = worker->resolver;
-    struct dns_chased chased[DNS_CHASED_MAX];
+    struct dns_external external[DNS_EXTERNAL_MAX];
     uint64_t random = job->seed;
 
     for (size_t i = 0; i < job->forward_count; i++) {
         const struct forward *forward = job->forwards[i];
 
-        chased[i] = (struct dns_chased){
-            .name = forward->chase + DNS_HEADER_BYTES,
-            .name_size = forward->chase_size == 0 ? 0 : forward->chase_size - DNS_HEADER_BYTES - 4,
-            .answer = forward->answer,
-            .answer_size = forward->answer_size};
+        external[i] = (struct dns_external){
+            .name = forward->lookup + DNS_HEADER_BYTES,
+            .name_size =
+                forward->lookup_size == 0 ? 0 : forward->lookup_size - DNS_HEADER_BYTES - 4,
+            .response = forward->response,
+            .response_size = forward->response_size};
     }
     dns_worker_renew(worker);
     resolver->sites.since_ms = 0; /* The query has already waited for the mirrors. */
-    resolver->chased = chased;
-    resolver->chased_count = job->forward_count;
-    const size_t size = dns_resolver_answer(
+    resolver->external = external;
+    resolver->external_count = job->forward_count;
+    const size_t size = dns_resolver_respond(
         resolver, worker->zone, worker->txn_live ? &worker->txn : NULL, job->query, job->size,
         job->client.conn != NULL, (uint64_t)time(NULL), &random, worker->tcp_out + DNS_FRAME_BYTES,
         job->client.conn != NULL ? DNS_MESSAGE_BYTES_MAX : DNS_UDP_BYTES_MAX);
 
-    resolver->chased = NULL;
-    resolver->chased_count = 0;
+    resolver->external = NULL;
+    resolver->external_count = 0;
     /* The query produced a response when it first arrived, so it cannot be ignored now. */
     assert(size > 0);
     job_deliver(worker, job, size);
@@ -513,7 +514,7 @@ static void job_end_wait(struct dns_worker *worker, struct job *job)
     assert(job->waiting_count > 0);
     job->waiting_count--;
     if (job->waiting_count == 0) {
-        job_answer(worker, job);
+        job_respond(worker, job);
     }
 }
 
@@ -526,7 +527,7 @@ static void job_pass_on(struct dns_worker *worker, struct job *job, size_t size,
     uint8_t *message = worker->tcp_out + DNS_FRAME_BYTES;
 
     memcpy(message, job->query, 2);
-    if (job->client.conn == NULL && size > job->answer_limit) {
+    if (job->client.conn == NULL && size > job->response_limit) {
         message[2] |= DNS_FLAG_TC >> 8;
         memset(message + 6, 0, 6); /* Set the three record counts to zero. */
         size = question_end;
@@ -559,15 +560,15 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
         }
         return;
     }
-    if (forward->chase_size == 0) {
+    if (forward->lookup_size == 0) {
         job_pass_on(worker, job, size, forward->upstream.question_end);
         return;
     }
-    forward->answer = malloc(size);
+    forward->response = malloc(size);
     /* If memory ran out, the client is answered without the records for this external name. */
-    if (forward->answer != NULL) {
-        memcpy(forward->answer, worker->tcp_out + DNS_FRAME_BYTES, size);
-        forward->answer_size = size;
+    if (forward->response != NULL) {
+        memcpy(forward->response, worker->tcp_out + DNS_FRAME_BYTES, size);
+        forward->response_size = size;
     }
     job_end_wait(worker, job);
 }

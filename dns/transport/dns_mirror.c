@@ -54,7 +54,7 @@ void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters)
     free(waiters);
 }
 
-/* Queries for other datacenters get only half of the places, so that a failed link leaves room for
+/* Queries for other datacenters get only half of the slots, so that a failed link leaves room for
  * local names. */
 static bool client_is_welcome(const struct dns_mirror_waiters *waiters, uint32_t hash, bool remote)
 {
@@ -120,13 +120,13 @@ static void waiter_remove(struct dns_mirror_waiters *waiters, size_t index)
     }
 }
 
-bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
+bool dns_mirror_wait(struct dns_worker *worker, const struct dns_sender *sender, const void *query,
                      size_t size)
 {
     const struct dns_mirror_view *view = &worker->resolver->view;
     struct dns_mirror_waiters *waiters = worker->waiters;
-    const uint32_t client_hash = dns_client_hash(asker);
-    uint64_t deadline_ms = asker->mirror_deadline_ms;
+    const uint32_t client_hash = dns_client_hash(sender);
+    uint64_t deadline_ms = sender->mirror_deadline_ms;
 
     assert(view->missing);
     if (deadline_ms == 0) {
@@ -152,7 +152,7 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
     /* A failover has other datacenters to turn to if this one stays silent. */
     waiter->again_ms =
         view->kind == DNS_MIRROR_FAILOVER ? worker->now_ms + WANT_AGAIN_MS : deadline_ms;
-    dns_client_keep(&waiter->client, asker);
+    dns_client_keep(&waiter->client, sender);
     waiter->size = size;
     memcpy(waiter->query, query, size);
     waiter_want(worker, waiter);
@@ -162,17 +162,17 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
 /* Takes a query off the list of those that wait for a mirror entry, and resolves it again. If it
  * still lacks an entry and its deadline has not passed, it goes back on the list with the same
  * deadline. */
-static void waiter_answer(struct dns_worker *worker, size_t index)
+static void waiter_respond(struct dns_worker *worker, size_t index)
 {
     struct dns_mirror_waiters *waiters = worker->waiters;
     struct waiter taken = waiters->list[index];
 
     waiter_remove(waiters, index);
-    dns_client_answer(worker, &taken.client,
-                      &(struct dns_asker){.again = true,
-                                          .mirror_deadline_ms = taken.deadline_ms,
-                                          .mirror_since_ms = taken.since_ms},
-                      taken.confirmed, taken.query, taken.size);
+    dns_client_respond(worker, &taken.client,
+                       &(struct dns_sender){.again = true,
+                                            .mirror_deadline_ms = taken.deadline_ms,
+                                            .mirror_since_ms = taken.since_ms},
+                       taken.confirmed, taken.query, taken.size);
 }
 
 void dns_mirror_serve(struct dns_worker *worker)
@@ -186,7 +186,7 @@ void dns_mirror_serve(struct dns_worker *worker)
     dns_worker_renew(worker);
     while (index < waiters->count) {
         if (waiter_is_ready(worker, &waiters->list[index])) {
-            waiter_answer(worker, index);
+            waiter_respond(worker, index);
         } else {
             index++;
         }
@@ -204,7 +204,7 @@ int dns_mirror_expire(struct dns_worker *worker)
         waiters->due_ms = worker->now_ms + WANT_AGAIN_MS;
         for (size_t i = 0; i < waiters->count;) {
             if (waiters->list[i].again_ms <= worker->now_ms) {
-                waiter_answer(worker, i);
+                waiter_respond(worker, i);
             } else {
                 waiter_want(worker, &waiters->list[i++]);
             }
@@ -234,8 +234,8 @@ void dns_server_mirrored(struct dns_server *dns)
     dns_server_wake(dns);
 }
 
-uint32_t dns_server_asked_s(const struct dns_server *dns, enum dns_mirror_kind kind,
-                            struct slice name)
+uint32_t dns_server_queried_s(const struct dns_server *dns, enum dns_mirror_kind kind,
+                              struct slice name)
 {
-    return atomic_load_explicit(&dns->asked[dns_mirror_slot(kind, name)], memory_order_relaxed);
+    return atomic_load_explicit(&dns->queried[dns_mirror_slot(kind, name)], memory_order_relaxed);
 }

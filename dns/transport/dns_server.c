@@ -27,7 +27,7 @@ enum {
 
 /* --- answering --- */
 
-void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message)
+void dns_worker_count_response(struct dns_worker *worker, const uint8_t *message)
 {
     const unsigned rcode = message[3] & (DNS_RCODE_COUNT - 1u);
 
@@ -38,31 +38,31 @@ void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message)
 }
 
 /* Runs the resolver. If `store` is false, the resolver treats the store as unavailable. */
-static size_t worker_resolve(struct dns_worker *worker, const struct dns_asker *asker,
+static size_t worker_resolve(struct dns_worker *worker, const struct dns_sender *sender,
                              const void *query, size_t size, bool store, void *out,
                              size_t out_bytes)
 {
-    worker->resolver->prepared.sender = dns_asker_address(asker);
+    worker->resolver->prepared.sender = dns_sender_address(sender);
     worker->resolver->sites.since_ms =
-        asker->mirror_deadline_ms != 0 ? asker->mirror_since_ms : worker->now_ms;
-    return dns_resolver_answer(
+        sender->mirror_deadline_ms != 0 ? sender->mirror_since_ms : worker->now_ms;
+    return dns_resolver_respond(
         worker->resolver, worker->zone, store && worker->txn_live ? &worker->txn : NULL, query,
-        size, asker->conn != NULL, (uint64_t)time(NULL), &worker->random, out, out_bytes);
+        size, sender->conn != NULL, (uint64_t)time(NULL), &worker->random, out, out_bytes);
 }
 
-size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *asker,
-                         const void *query, size_t size, void *out, size_t out_bytes)
+size_t dns_worker_respond(struct dns_worker *worker, const struct dns_sender *sender,
+                          const void *query, size_t size, void *out, size_t out_bytes)
 {
     const struct dns_resolver *resolver = worker->resolver;
     const uint64_t seed = worker->random;
-    size_t answer_size =
-        worker_resolve(worker, asker, query, size, !asker->unconfirmed, out, out_bytes);
+    size_t response_size =
+        worker_resolve(worker, sender, query, size, !sender->unconfirmed, out, out_bytes);
 
     if (resolver->omitted_meta) {
         dns_worker_count(worker, DNS_COUNT_OMITTED_META);
     }
-    if (!asker->again) {
-        dns_worker_count(worker, asker->conn == NULL ? DNS_COUNT_UDP : DNS_COUNT_TCP);
+    if (!sender->again) {
+        dns_worker_count(worker, sender->conn == NULL ? DNS_COUNT_UDP : DNS_COUNT_TCP);
         if (resolver->from_store) {
             dns_worker_count(worker, resolver->target.kind == DNS_TARGET_REVERSE
                                          ? DNS_COUNT_REVERSE
@@ -72,28 +72,28 @@ size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *aske
     if (resolver->denied) {
         dns_worker_count(worker, DNS_COUNT_DENIED);
     }
-    if (answer_size == 0) {
+    if (response_size == 0) {
         dns_worker_count(worker, DNS_COUNT_SILENT);
         return 0;
     }
     if (resolver->view.missing) {
-        if (dns_mirror_wait(worker, asker, query, size)) {
-            dns_worker_count_by(worker, DNS_COUNT_CONFIRMED, asker->mirror_deadline_ms == 0);
+        if (dns_mirror_wait(worker, sender, query, size)) {
+            dns_worker_count_by(worker, DNS_COUNT_CONFIRMED, sender->mirror_deadline_ms == 0);
             return 0;
         }
         dns_worker_count(worker, DNS_COUNT_UNCONFIRMED);
     } else if (resolver->from_remote) {
         dns_worker_count_by(worker, DNS_COUNT_STALE, resolver->sites.remembered);
     } else if (resolver->from_store) {
-        bool refused = asker->unconfirmed;
+        bool refused = sender->unconfirmed;
 
         if (dns_confirm_is_needed(worker)) {
-            if (dns_confirm_begin(worker, asker, query, size)) {
+            if (dns_confirm_begin(worker, sender, query, size)) {
                 dns_worker_count(worker, DNS_COUNT_CONFIRMED);
                 return 0;
             }
             refused = true;
-            answer_size = worker_resolve(worker, asker, query, size, false, out, out_bytes);
+            response_size = worker_resolve(worker, sender, query, size, false, out, out_bytes);
         }
         if (refused) {
             dns_worker_count(worker, DNS_COUNT_UNCONFIRMED);
@@ -102,10 +102,10 @@ size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *aske
         }
     }
     if ((resolver->forward || resolver->wanted_count > 0) &&
-        dns_forward_begin(worker, asker, query, size, seed)) {
+        dns_forward_begin(worker, sender, query, size, seed)) {
         return 0;
     }
-    return answer_size;
+    return response_size;
 }
 
 static void worker_reset_txn(struct dns_worker *worker)
@@ -189,7 +189,7 @@ static void worker_count_times(struct dns_worker *worker, enum dns_count queries
                                uint64_t *seen)
 {
     const uint64_t total = atomic_load_explicit(&worker->counts[queries], memory_order_relaxed);
-    const uint64_t ns = worker->now_ns - worker->turn_ns;
+    const uint64_t ns = worker->now_ns - worker->iteration_ns;
     const uint64_t count = total - *seen;
     unsigned bucket = 0;
 
@@ -207,7 +207,8 @@ static void worker_count_times(struct dns_worker *worker, enum dns_count queries
 /* Handles epoll events, connections first and listeners last. The order matters because accepting a
  * connection or delivering a delayed response may close another connection. A pending event for the
  * closed connection would then hold a dangling pointer. */
-static void worker_turn(struct dns_worker *worker, const struct epoll_event *events, int count)
+static void worker_handle_events(struct dns_worker *worker, const struct epoll_event *events,
+                                 int count)
 {
     struct dns_source *sockets[DNS_EVENTS_MAX];
     size_t socket_count = 0;
@@ -284,10 +285,11 @@ static void *worker_main(void *argument)
             continue;
         }
         worker_read_clock(worker);
-        worker->turn_ns = worker->now_ns;
+        worker->iteration_ns = worker->now_ns;
         worker_follow_config(worker);
         if (polled[udp_count].revents != 0) {
-            worker_turn(worker, events, epoll_wait(worker->epoll_fd, events, DNS_EVENTS_MAX, 0));
+            worker_handle_events(worker, events,
+                                 epoll_wait(worker->epoll_fd, events, DNS_EVENTS_MAX, 0));
         }
         for (size_t i = 0; i < udp_count; i++) {
             if (polled[i].revents != 0) {
@@ -584,7 +586,7 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
         worker->waiters = dns_mirror_waiters_new();
         worker->resolver->sites.remotes = options->remotes;
         worker->resolver->view.mirror = server->mirror.find != NULL ? &server->mirror : NULL;
-        worker->resolver->view.asked = server->asked;
+        worker->resolver->view.queried = server->queried;
     }
     if (worker->resolver == NULL || (mirrors && worker->waiters == NULL) ||
         worker->resolver->cache == NULL || worker->batch == NULL || worker->tcp_out == NULL ||
@@ -723,17 +725,17 @@ int dns_server_reload(struct dns_server *dns, const struct dns_config *config)
     struct dns_config next = *config;
 
     next.restricted = dns->config->config.restricted;
-    next.rights = dns->config->config.rights;
+    next.permissions = dns->config->config.permissions;
     return server_configure(dns, &next);
 }
 
-int dns_server_set_rights(struct dns_server *dns, bool restricted, struct slice rights)
+int dns_server_set_permissions(struct dns_server *dns, bool restricted, struct slice permissions)
 {
     struct dns_config next = dns->config->config;
-    const bool same = next.restricted == restricted && slice_equal(rights, next.rights);
+    const bool same = next.restricted == restricted && slice_equal(permissions, next.permissions);
 
     next.restricted = restricted;
-    next.rights = rights;
+    next.permissions = permissions;
     return same || server_configure(dns, &next) == 0 ? 0 : DNS_ENOMEM;
 }
 

@@ -31,7 +31,7 @@ enum {
     /* Timeout for idle connections. A connection is idle while the client neither sends a complete
      * query nor reads a response. */
     DNS_TCP_IDLE_MS = 10000,
-    DNS_TCP_ACCEPTS_PER_TURN = 64,
+    DNS_TCP_ACCEPTS_PER_ITERATION = 64,
     /* Maximum number of epoll events handled per event loop iteration. */
     DNS_EVENTS_MAX = 64,
     DNS_JOBS_MAX = 512, /* Maximum number of queries per thread that wait for recursors. */
@@ -94,7 +94,7 @@ struct dns_conn {
 
 struct dns_udp_batch {
     struct mmsghdr messages[DNS_BATCH_MAX];
-    struct mmsghdr answers[DNS_BATCH_MAX];
+    struct mmsghdr responses[DNS_BATCH_MAX];
     struct iovec in_vectors[DNS_BATCH_MAX];
     struct iovec out_vectors[DNS_BATCH_MAX];
     struct sockaddr_storage peers[DNS_BATCH_MAX];
@@ -104,7 +104,7 @@ struct dns_udp_batch {
 };
 
 /* The sender of the query that is being processed. */
-struct dns_asker {
+struct dns_sender {
     struct dns_conn *conn; /* The client's TCP connection, or NULL for UDP. */
     int udp_fd;            /* The UDP socket that received the query. */
     /* For UDP: the received datagram's header, with the client's address and the local address. */
@@ -193,7 +193,7 @@ struct dns_worker {
     uint64_t random;
     uint64_t now_ms;
     uint64_t now_ns;
-    uint64_t turn_ns; /* Start of the current or most recent event loop iteration. */
+    uint64_t iteration_ns; /* Start of the current or most recent event loop iteration. */
     /* Number of domain queries and reverse queries already added to the latency histograms. */
     uint64_t domain_seen, reverse_seen;
     /* Time since the store was last known to be up to date, as of the last dns_worker_renew. */
@@ -236,15 +236,15 @@ struct dns_server {
     _Atomic uint64_t fresh_ms;
     atomic_bool absent; /* True while the store holds none of the cluster's state. */
     /* When each mirror entry was last queried, in seconds, indexed by dns_mirror_slot. */
-    _Atomic uint32_t asked[DNS_ASKED_SLOTS];
+    _Atomic uint32_t queried[DNS_QUERIED_SLOTS];
     unsigned worker_count;
     struct dns_worker *workers;
 };
 
 /* Answers one query from the current store, and returns the size of the response in `out`. Returns
  * 0 if the query is ignored, or if it has to wait and will be answered later. */
-size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *asker,
-                         const void *query, size_t size, void *out, size_t out_bytes);
+size_t dns_worker_respond(struct dns_worker *worker, const struct dns_sender *sender,
+                          const void *query, size_t size, void *out, size_t out_bytes);
 /* Renews the worker's read transaction, so that the next queries see the latest state. */
 void dns_worker_renew(struct dns_worker *worker);
 static inline void dns_worker_count_by(struct dns_worker *worker, unsigned which, uint64_t by)
@@ -259,29 +259,30 @@ static inline void dns_worker_count(struct dns_worker *worker, enum dns_count wh
     dns_worker_count_by(worker, which, 1);
 }
 /* Counts a response by its rcode and TC flag. */
-void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message);
+void dns_worker_count_response(struct dns_worker *worker, const uint8_t *message);
 
 /* --- dns_client.c --- */
 
 /* Returns the peer's address, with IPv4 mapped to IPv6. */
 struct in6_addr dns_client_address(const struct sockaddr_storage *peer);
 /* Returns the address of a query's sender, in the same form. */
-struct in6_addr dns_asker_address(const struct dns_asker *asker);
+struct in6_addr dns_sender_address(const struct dns_sender *sender);
 /* Returns a hash of the sender's address, for per-client limits. */
-uint32_t dns_client_hash(const struct dns_asker *asker);
+uint32_t dns_client_hash(const struct dns_sender *sender);
 /* Saves the sender of a query, so that the response can be sent later. Over TCP, the query counts
  * in the connection's waiting_count until dns_client_drop. */
-void dns_client_keep(struct dns_client *client, const struct dns_asker *asker);
+void dns_client_keep(struct dns_client *client, const struct dns_sender *sender);
 void dns_client_drop(struct dns_client *client);
 /* Sends the `size` bytes at worker->tcp_out + DNS_FRAME_BYTES and then calls dns_client_drop. This
  * may close the client's connection. */
 void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_t size);
 /* Resolves a query again after it has waited, and either sends the response or lets the query wait
- * once more. `client` is the query's sender, and `how` supplies the dns_asker fields `unconfirmed`
+ * once more. `client` is the query's sender, and `how` supplies the dns_sender fields `unconfirmed`
  * and `mirror_deadline_ms`. `confirmed` is true if the query has already waited for the store to
  * catch up and must not do so again. */
-void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
-                       const struct dns_asker *how, bool confirmed, const void *query, size_t size);
+void dns_client_respond(struct dns_worker *worker, struct dns_client *client,
+                        const struct dns_sender *how, bool confirmed, const void *query,
+                        size_t size);
 
 /* --- dns_confirm.c: queries that wait for the store to be brought up to date --- */
 
@@ -291,8 +292,8 @@ bool dns_confirm_is_needed(const struct dns_worker *worker);
 /* Asks the agent to bring the store up to date with the cluster, and holds the query back until
  * that has finished. Returns false if too many queries are waiting, the query is too large, or
  * there is no `confirm` callback. */
-bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
-                       size_t size);
+bool dns_confirm_begin(struct dns_worker *worker, const struct dns_sender *sender,
+                       const void *query, size_t size);
 /* Answers the waiting queries whose store update has succeeded or failed. */
 void dns_confirm_serve(struct dns_worker *worker);
 /* Discards a connection's queries that wait for a store update. */
@@ -308,7 +309,7 @@ struct dns_mirror_waiters *dns_mirror_waiters_new(void); /* Returns NULL if memo
 void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters);
 /* Makes a query wait until its missing mirror entry arrives. The resolver must have just processed
  * this query. Returns false if the query cannot wait or its deadline has passed. */
-bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
+bool dns_mirror_wait(struct dns_worker *worker, const struct dns_sender *sender, const void *query,
                      size_t size);
 /* Answers the waiting queries whose mirror entries are now in the store. */
 void dns_mirror_serve(struct dns_worker *worker);
@@ -320,8 +321,8 @@ void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn);
 
 void dns_udp_prepare(struct dns_udp_batch *batch);
 void dns_udp_serve(struct dns_worker *worker, int fd);
-/* Sets up `answer` so that it is sent from the local address on which `query` arrived. */
-void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query);
+/* Sets up `response` so that it is sent from the local address on which `query` arrived. */
+void dns_udp_reuse_control(struct msghdr *response, struct msghdr *query);
 
 void dns_tcp_accept(struct dns_worker *worker, int listener);
 /* Opens the spare descriptor (dns_worker.spare_fd), whose only purpose is to be closed when the
@@ -344,13 +345,13 @@ enum dns_upstream_kind {
     DNS_UPSTREAM_TCP,
     /* This server's own query for an external host name. It uses UDP, retries over TCP if the
      * response is truncated, and accepts any rcode. */
-    DNS_UPSTREAM_CHASE
+    DNS_UPSTREAM_LOOKUP
 };
 
 enum dns_upstream_state {
     DNS_UPSTREAM_IDLE,
     DNS_UPSTREAM_WAITING,
-    DNS_UPSTREAM_ANSWERED,
+    DNS_UPSTREAM_RESPONDED,
     DNS_UPSTREAM_FAILED /* Connection refused, error rcode, timeout, or out of resources. */
 };
 
@@ -381,15 +382,15 @@ void dns_upstream_init(struct dns_upstream *upstream);
 /* Sends the DNS message `question` to `recursor`, with a new random ID. The message must stay valid
  * until the recursor has responded or the attempt has ended otherwise. Returns false if it cannot
  * be sent. */
-bool dns_upstream_ask(struct dns_worker *worker, struct dns_upstream *upstream,
-                      enum dns_upstream_kind kind, const struct dns_recursor *recursor,
-                      const uint8_t *question, size_t size);
+bool dns_upstream_query(struct dns_worker *worker, struct dns_upstream *upstream,
+                        enum dns_upstream_kind kind, const struct dns_recursor *recursor,
+                        const uint8_t *question, size_t size);
 /* Handles an event on the socket to the recursor, and returns the new state. The state must be
- * DNS_UPSTREAM_WAITING. In state DNS_UPSTREAM_ANSWERED, the response is the `received` bytes at
+ * DNS_UPSTREAM_WAITING. In state DNS_UPSTREAM_RESPONDED, the response is the `received` bytes at
  * worker->tcp_out + DNS_FRAME_BYTES. */
 enum dns_upstream_state dns_upstream_serve(struct dns_upstream *upstream);
 /* Ends a query to a recursor whose deadline has passed. Returns DNS_UPSTREAM_FAILED, or
- * DNS_UPSTREAM_ANSWERED if an earlier truncated UDP response can be used instead. */
+ * DNS_UPSTREAM_RESPONDED if an earlier truncated UDP response can be used instead. */
 enum dns_upstream_state dns_upstream_expire(struct dns_upstream *upstream);
 /* Returns the time at which dns_upstream_expire must be called for a waiting upstream. */
 uint64_t dns_upstream_deadline_ms(const struct dns_upstream *upstream);
@@ -407,8 +408,8 @@ void dns_forward_prepare(struct dns_worker *worker);
  * have responded. The resolver must have just processed `query`, and `seed` is the state that the
  * random generator had before that. Returns false if no recursor can be asked; the caller must then
  * respond itself. */
-bool dns_forward_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
-                       size_t size, uint64_t seed);
+bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sender,
+                       const void *query, size_t size, uint64_t seed);
 void dns_forward_serve(struct dns_worker *worker, struct dns_source *source);
 /* Ends the queries to recursors that have timed out, trying the next recursor where there is one.
  * Returns the milliseconds until the next deadline, or -1 if there is none. */

@@ -141,8 +141,8 @@ int dns_spare_open(const struct dns_worker *worker)
  * call also shows whether a client is waiting at all, since Linux reports EMFILE either way. If the
  * spare cannot be reopened afterwards, the function closes the connection that has been idle
  * longest or, if there is none, the new one. Returns the new descriptor, or -1. */
-static int accept_without_room(struct dns_worker *worker, int listener,
-                               struct sockaddr_storage *peer)
+static int accept_without_descriptors(struct dns_worker *worker, int listener,
+                                      struct sockaddr_storage *peer)
 {
     socklen_t size = sizeof(*peer);
 
@@ -170,13 +170,13 @@ static int accept_without_room(struct dns_worker *worker, int listener,
 
 void dns_tcp_accept(struct dns_worker *worker, int listener)
 {
-    for (unsigned i = 0; i < DNS_TCP_ACCEPTS_PER_TURN; i++) {
+    for (unsigned i = 0; i < DNS_TCP_ACCEPTS_PER_ITERATION; i++) {
         struct sockaddr_storage peer = {0};
         socklen_t size = sizeof(peer);
         int fd = accept4(listener, (struct sockaddr *)&peer, &size, SOCK_NONBLOCK | SOCK_CLOEXEC);
 
         if (fd < 0 && (errno == EMFILE || errno == ENFILE)) {
-            fd = accept_without_room(worker, listener, &peer);
+            fd = accept_without_descriptors(worker, listener, &peer);
         }
         if (fd < 0) {
             return;
@@ -249,7 +249,7 @@ static bool conn_write(struct dns_worker *worker, struct dns_conn *conn, const u
 
 /* Answers all complete queries in the input buffer. Returns false if the connection must be
  * closed. */
-static bool conn_answer(struct dns_worker *worker, struct dns_conn *conn)
+static bool conn_respond(struct dns_worker *worker, struct dns_conn *conn)
 {
     size_t at = 0;
     size_t out_size = 0;
@@ -266,21 +266,21 @@ static bool conn_answer(struct dns_worker *worker, struct dns_conn *conn)
         if (conn->in_size - at - 2 < size) {
             break;
         }
-        const size_t answer_size =
-            dns_worker_answer(worker, &(struct dns_asker){.conn = conn}, conn->in + at + 2, size,
-                              out + 2, DNS_MESSAGE_BYTES_MAX);
+        const size_t response_size =
+            dns_worker_respond(worker, &(struct dns_sender){.conn = conn}, conn->in + at + 2, size,
+                               out + 2, DNS_MESSAGE_BYTES_MAX);
 
         at += 2 + size;
-        if (answer_size == 0) {
+        if (response_size == 0) {
             /* The query was ignored or will be answered later. Close the connection only if it was
              * too short to be a DNS message. */
             good = size >= DNS_HEADER_BYTES;
             continue;
         }
-        dns_worker_count_answer(worker, out + 2);
-        out[0] = (uint8_t)(answer_size >> 8);
-        out[1] = (uint8_t)answer_size;
-        out_size += 2 + answer_size;
+        dns_worker_count_response(worker, out + 2);
+        out[0] = (uint8_t)(response_size >> 8);
+        out[1] = (uint8_t)response_size;
+        out_size += 2 + response_size;
         if (DNS_TCP_OUT_BYTES - out_size < 2 + DNS_MESSAGE_BYTES_MAX) {
             good = conn_write(worker, conn, worker->tcp_out, out_size);
             out_size = 0;
@@ -315,7 +315,7 @@ static bool conn_read(struct dns_worker *worker, struct dns_conn *conn)
     }
     conn->in_size += (size_t)rc;
     dns_worker_renew(worker);
-    return conn_answer(worker, conn);
+    return conn_respond(worker, conn);
 }
 
 static bool conn_flush(struct dns_worker *worker, struct dns_conn *conn)
@@ -339,7 +339,7 @@ static bool conn_flush(struct dns_worker *worker, struct dns_conn *conn)
     }
     dns_worker_renew(worker);
     /* Answer the queries that stayed in the input buffer while output was blocked. */
-    return conn_answer(worker, conn) &&
+    return conn_respond(worker, conn) &&
            (!conn->in_over || conn->waiting_count > 0 || conn->out != NULL);
 }
 

@@ -15,18 +15,18 @@ void dns_udp_prepare(struct dns_udp_batch *batch)
             .msg_iovlen = 1,
             .msg_control = batch->controls[i],
         };
-        batch->answers[i].msg_hdr.msg_iov = &batch->out_vectors[i];
-        batch->answers[i].msg_hdr.msg_iovlen = 1;
+        batch->responses[i].msg_hdr.msg_iov = &batch->out_vectors[i];
+        batch->responses[i].msg_hdr.msg_iovlen = 1;
     }
 }
 
 /* The query's PKTINFO control message is reused for the response. For IPv4, its interface index is
  * cleared so that the kernel chooses the outgoing interface, because the route back to the client
  * may not use the interface on which the query arrived. */
-void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query)
+void dns_udp_reuse_control(struct msghdr *response, struct msghdr *query)
 {
-    answer->msg_control = NULL;
-    answer->msg_controllen = 0;
+    response->msg_control = NULL;
+    response->msg_controllen = 0;
     if (query->msg_controllen == 0) {
         return;
     }
@@ -44,8 +44,8 @@ void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query)
     } else if (control->cmsg_level != IPPROTO_IPV6 || control->cmsg_type != IPV6_PKTINFO) {
         return;
     }
-    answer->msg_control = control;
-    answer->msg_controllen = query->msg_controllen;
+    response->msg_control = control;
+    response->msg_controllen = query->msg_controllen;
 }
 
 /* Sends the batch of responses. A datagram that cannot be sent is dropped, which UDP clients must
@@ -57,7 +57,7 @@ static void send_batch(struct dns_udp_batch *batch, int fd, unsigned count)
     /* The loop ends, because each iteration sends or drops at least one datagram unless a signal
      * interrupts the call. */
     while (sent < count) {
-        const int rc = sendmmsg(fd, batch->answers + sent, count - sent, MSG_DONTWAIT);
+        const int rc = sendmmsg(fd, batch->responses + sent, count - sent, MSG_DONTWAIT);
 
         if (rc > 0) {
             sent += (unsigned)rc;
@@ -89,21 +89,21 @@ void dns_udp_serve(struct dns_worker *worker, int fd)
     for (int i = 0; i < received; i++) {
         struct msghdr *query = &batch->messages[i].msg_hdr;
         uint8_t *out = batch->out[count];
-        const struct dns_asker asker = {.udp_fd = fd, .header = query};
+        const struct dns_sender sender = {.udp_fd = fd, .header = query};
         const size_t size =
-            dns_worker_answer(worker, &asker, batch->in[i], batch->messages[i].msg_len, out,
-                              sizeof(batch->out[count]));
+            dns_worker_respond(worker, &sender, batch->in[i], batch->messages[i].msg_len, out,
+                               sizeof(batch->out[count]));
 
         if (size == 0) {
             continue;
         }
-        dns_worker_count_answer(worker, out);
-        struct msghdr *answer = &batch->answers[count].msg_hdr;
+        dns_worker_count_response(worker, out);
+        struct msghdr *response = &batch->responses[count].msg_hdr;
 
         batch->out_vectors[count] = (struct iovec){out, size};
-        answer->msg_name = query->msg_name;
-        answer->msg_namelen = query->msg_namelen;
-        dns_udp_reuse_control(answer, query);
+        response->msg_name = query->msg_name;
+        response->msg_namelen = query->msg_namelen;
+        dns_udp_reuse_control(response, query);
         count++;
     }
     send_batch(batch, fd, count);

@@ -18,22 +18,22 @@ enum { RCODE_MASK = 0xf };
 
 /* --- responses --- */
 
-enum match { MATCH_NOT, MATCH_FAILURE, MATCH_ANSWER };
+enum match { MATCH_NOT, MATCH_FAILURE, MATCH_RESPONSE };
 
 /* Checks whether `message` is the recursor's response to our query. Returns MATCH_NOT if it is
  * unrelated, MATCH_FAILURE if its rcode means that the next recursor should be tried, and otherwise
- * MATCH_ANSWER. For MATCH_ANSWER, it also sets upstream->question_end. */
+ * MATCH_RESPONSE. For MATCH_RESPONSE, it also sets upstream->question_end. */
 static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *message, size_t size)
 {
     struct dns_reader reader = dns_reader_from(message, size);
-    struct dns_reader asked = dns_reader_from(upstream->question, upstream->question_size);
-    struct dns_name_text name, asked_name;
+    struct dns_reader sent = dns_reader_from(upstream->question, upstream->question_size);
+    struct dns_name_text name, queried_name;
     const uint16_t id = dns_reader_u16(&reader);
     const uint16_t flags = dns_reader_u16(&reader);
     const uint16_t question_count = dns_reader_u16(&reader);
     const unsigned rcode = flags & RCODE_MASK;
     const bool failure =
-        upstream->kind != DNS_UPSTREAM_CHASE && rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN;
+        upstream->kind != DNS_UPSTREAM_LOOKUP && rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN;
 
     (void)dns_reader_bytes(&reader, 6);
     if (reader.failed || id != upstream->id || (flags & DNS_FLAG_QR) == 0) {
@@ -42,21 +42,21 @@ static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *m
     if (question_count != 1) { /* Old servers omit the question from error responses. */
         return question_count == 0 && failure ? MATCH_FAILURE : MATCH_NOT;
     }
-    (void)dns_reader_bytes(&asked, DNS_HEADER_BYTES);
+    (void)dns_reader_bytes(&sent, DNS_HEADER_BYTES);
     dns_reader_name(&reader, &name);
-    dns_reader_name(&asked, &asked_name);
+    dns_reader_name(&sent, &queried_name);
     if (!slice_equal_nocase(slice_from((const char *)name.wire, name.size),
-                            slice_from((const char *)asked_name.wire, asked_name.size))) {
+                            slice_from((const char *)queried_name.wire, queried_name.size))) {
         return MATCH_NOT;
     }
     const uint32_t kind = dns_reader_u32(&reader); /* Type and class. */
 
     if (reader.failed ||
-        (!asked.failed && dns_reader_left(&asked) >= 4 && kind != dns_reader_u32(&asked))) {
+        (!sent.failed && dns_reader_left(&sent) >= 4 && kind != dns_reader_u32(&sent))) {
         return MATCH_NOT;
     }
     upstream->question_end = (size_t)(reader.at - message);
-    return failure ? MATCH_FAILURE : MATCH_ANSWER;
+    return failure ? MATCH_FAILURE : MATCH_RESPONSE;
 }
 
 static uint8_t *upstream_message(const struct dns_upstream *upstream)
@@ -148,9 +148,9 @@ static enum dns_upstream_state upstream_begin(struct dns_upstream *upstream, boo
     return upstream_write(upstream, EPOLL_CTL_ADD);
 }
 
-bool dns_upstream_ask(struct dns_worker *worker, struct dns_upstream *upstream,
-                      enum dns_upstream_kind kind, const struct dns_recursor *recursor,
-                      const uint8_t *question, size_t size)
+bool dns_upstream_query(struct dns_worker *worker, struct dns_upstream *upstream,
+                        enum dns_upstream_kind kind, const struct dns_recursor *recursor,
+                        const uint8_t *question, size_t size)
 {
     assert(upstream->state == DNS_UPSTREAM_IDLE);
     assert(size >= DNS_HEADER_BYTES && size <= DNS_UDP_QUERY_BYTES_MAX);
@@ -174,7 +174,7 @@ static enum dns_upstream_state upstream_retry_over_tcp(struct dns_upstream *upst
 {
     upstream->cut = malloc(upstream->received);
     if (upstream->cut == NULL) {
-        return DNS_UPSTREAM_ANSWERED;
+        return DNS_UPSTREAM_RESPONDED;
     }
     upstream->cut_size = upstream->received;
     memcpy(upstream->cut, upstream_message(upstream), upstream->cut_size);
@@ -193,14 +193,14 @@ static enum dns_upstream_state upstream_read_udp(struct dns_upstream *upstream)
     }
     const enum match match = upstream_match(upstream, message, (size_t)rc);
 
-    if (match != MATCH_ANSWER) { /* A datagram that does not match may be forged: keep waiting. */
+    if (match != MATCH_RESPONSE) { /* A datagram that does not match may be forged: keep waiting. */
         return match == MATCH_NOT ? DNS_UPSTREAM_WAITING : DNS_UPSTREAM_FAILED;
     }
     upstream->received = (size_t)rc;
-    if (upstream->kind == DNS_UPSTREAM_CHASE && (message[2] & DNS_FLAG_TC >> 8) != 0) {
+    if (upstream->kind == DNS_UPSTREAM_LOOKUP && (message[2] & DNS_FLAG_TC >> 8) != 0) {
         return upstream_retry_over_tcp(upstream);
     }
-    return DNS_UPSTREAM_ANSWERED;
+    return DNS_UPSTREAM_RESPONDED;
 }
 
 /* Reads the recursor's response over TCP: the length prefix and then the message. Unlike over UDP,
@@ -230,12 +230,13 @@ static enum dns_upstream_state upstream_read_tcp(struct dns_upstream *upstream)
         }
         upstream->frame_bytes += (size_t)rc;
     }
-    if (size < DNS_HEADER_BYTES || upstream_match(upstream, upstream->body, size) != MATCH_ANSWER) {
+    if (size < DNS_HEADER_BYTES ||
+        upstream_match(upstream, upstream->body, size) != MATCH_RESPONSE) {
         return DNS_UPSTREAM_FAILED;
     }
     memcpy(upstream_message(upstream), upstream->body, size);
     upstream->received = size;
-    return DNS_UPSTREAM_ANSWERED;
+    return DNS_UPSTREAM_RESPONDED;
 }
 
 /* Records the new state. If the retry over TCP failed, falls back to the truncated UDP response. */
@@ -245,7 +246,7 @@ static enum dns_upstream_state upstream_set_state(struct dns_upstream *upstream,
     if (state == DNS_UPSTREAM_FAILED && upstream->cut != NULL) {
         upstream->received = upstream->cut_size;
         memcpy(upstream_message(upstream), upstream->cut, upstream->received);
-        state = DNS_UPSTREAM_ANSWERED;
+        state = DNS_UPSTREAM_RESPONDED;
     }
     upstream->state = state;
     return state;

@@ -31,24 +31,25 @@ enum caller_access caller_access_from(struct slice word)
 /* The merged ACL rules for one name. `exact` is the access level for exactly this name, and
  * `prefix` is the level for all names that start with it. A level of 0 means that there is no such
  * rule. */
-struct rights_rule {
+struct permissions_rule {
     struct slice name;
     /* The rule whose name is the longest proper prefix of this name. */
-    const struct rights_rule *parent;
+    const struct permissions_rule *parent;
     uint8_t resource;
     uint8_t exact;
     uint8_t prefix;
 };
 
-void rights_put_head(struct buffer *out, struct slice accessor, uint64_t expires_ms, bool allow)
+void permissions_put_head(struct buffer *out, struct slice accessor, uint64_t expires_ms,
+                          bool allow)
 {
     buffer_put_string(out, accessor);
     buffer_put_u64(out, expires_ms);
     buffer_put_u8(out, allow);
 }
 
-void rights_put_rule(struct buffer *out, enum caller_resource resource, struct slice name,
-                     bool prefix, enum caller_access access)
+void permissions_put_rule(struct buffer *out, enum caller_resource resource, struct slice name,
+                          bool prefix, enum caller_access access)
 {
     assert(resource < RESOURCE_PUBLIC);
     assert(access <= ACCESS_DENY);
@@ -58,18 +59,18 @@ void rights_put_rule(struct buffer *out, enum caller_resource resource, struct s
     buffer_put_string(out, name);
 }
 
-/* Parses rights->bytes. Stores the rules in rights->rules if that array has been allocated. Returns
- * the number of rules, or -1 if the bytes are malformed. */
-static int64_t rights_read(struct rights *rights)
+/* Parses permissions->bytes. Stores the rules in permissions->rules if that array has been
+ * allocated. Returns the number of rules, or -1 if the bytes are malformed. */
+static int64_t permissions_read(struct permissions *permissions)
 {
-    struct reader it = reader_from(rights->bytes);
+    struct reader it = reader_from(permissions->bytes);
     int64_t count = 0;
 
-    rights->accessor = reader_string(&it);
-    rights->expires_ms = reader_u64(&it);
-    rights->allow = reader_u8(&it) != 0;
+    permissions->accessor = reader_string(&it);
+    permissions->expires_ms = reader_u64(&it);
+    permissions->allow = reader_u8(&it) != 0;
     for (; it.at < it.end && !it.failed; count++) {
-        struct rights_rule rule = {.resource = reader_u8(&it)};
+        struct permissions_rule rule = {.resource = reader_u8(&it)};
 
         rule.exact = reader_u8(&it);
         rule.prefix = reader_u8(&it);
@@ -78,8 +79,8 @@ static int64_t rights_read(struct rights *rights)
             rule.prefix > ACCESS_DENY) {
             return -1;
         }
-        if (rights->rules != NULL) {
-            rights->rules[count] = rule;
+        if (permissions->rules != NULL) {
+            permissions->rules[count] = rule;
         }
     }
     return it.failed ? -1 : count;
@@ -87,15 +88,16 @@ static int64_t rights_read(struct rights *rights)
 
 static int rule_compare(const void *left, const void *right)
 {
-    const struct rights_rule *a = left;
-    const struct rights_rule *b = right;
+    const struct permissions_rule *a = left;
+    const struct permissions_rule *b = right;
 
     return a->resource != b->resource ? a->resource - b->resource : slice_compare(a->name, b->name);
 }
 
 /* Starts at `rule` and follows the `parent` links, which lead to ever shorter names. Returns the
  * first rule whose name is a prefix of `name`, or NULL if there is none. */
-static const struct rights_rule *rule_above(const struct rights_rule *rule, struct slice name)
+static const struct permissions_rule *rule_above(const struct permissions_rule *rule,
+                                                 struct slice name)
 {
     while (rule != NULL && !slice_starts_with(name, rule->name)) {
         rule = rule->parent;
@@ -104,14 +106,14 @@ static const struct rights_rule *rule_above(const struct rights_rule *rule, stru
 }
 
 /* Sorts the rules, merges rules for the same name, and links each rule to its parent. */
-static void rights_index(struct rights *rights, size_t count)
+static void permissions_index(struct permissions *permissions, size_t count)
 {
-    struct rights_rule *last = NULL;
+    struct permissions_rule *last = NULL;
     uint32_t kept = 0;
 
-    qsort(rights->rules, count, sizeof(*rights->rules), rule_compare);
+    qsort(permissions->rules, count, sizeof(*permissions->rules), rule_compare);
     for (size_t i = 0; i < count; i++) {
-        struct rights_rule rule = rights->rules[i];
+        struct permissions_rule rule = permissions->rules[i];
 
         if (last != NULL && rule_compare(last, &rule) == 0) {
             last->exact = rule.exact > last->exact ? rule.exact : last->exact;
@@ -121,42 +123,42 @@ static void rights_index(struct rights *rights, size_t count)
         if (last != NULL && last->resource == rule.resource) {
             rule.parent = rule_above(last, rule.name);
         }
-        last = &rights->rules[kept++];
+        last = &permissions->rules[kept++];
         *last = rule;
         for (size_t later = rule.resource + 1U; later <= RESOURCE_PUBLIC; later++) {
-            rights->first[later] = kept;
+            permissions->first[later] = kept;
         }
     }
 }
 
-struct rights *rights_new(struct slice bytes)
+struct permissions *permissions_new(struct slice bytes)
 {
-    const int64_t count = rights_read(&(struct rights){.bytes = bytes});
-    struct rights *rights =
-        count < 0
-            ? NULL
-            : calloc(1, sizeof(*rights) + (size_t)count * sizeof(struct rights_rule) + bytes.size);
+    const int64_t count = permissions_read(&(struct permissions){.bytes = bytes});
+    struct permissions *permissions =
+        count < 0 ? NULL
+                  : calloc(1, sizeof(*permissions) +
+                                  (size_t)count * sizeof(struct permissions_rule) + bytes.size);
 
-    if (rights != NULL) {
-        rights->rules = (struct rights_rule *)(void *)(rights + 1);
-        rights->bytes =
-            slice_from(memcpy(rights->rules + count, bytes.data, bytes.size), bytes.size);
-        rights_index(rights, (size_t)rights_read(rights));
+    if (permissions != NULL) {
+        permissions->rules = (struct permissions_rule *)(void *)(permissions + 1);
+        permissions->bytes =
+            slice_from(memcpy(permissions->rules + count, bytes.data, bytes.size), bytes.size);
+        permissions_index(permissions, (size_t)permissions_read(permissions));
     }
-    return rights;
+    return permissions;
 }
 
 /* Returns the index of the resource's first rule whose name sorts after `name`. */
-static uint32_t rights_behind(const struct rights *rights, enum caller_resource resource,
-                              struct slice name)
+static uint32_t permissions_upper_bound(const struct permissions *permissions,
+                                        enum caller_resource resource, struct slice name)
 {
-    uint32_t low = rights->first[resource];
-    uint32_t high = rights->first[resource + 1];
+    uint32_t low = permissions->first[resource];
+    uint32_t high = permissions->first[resource + 1];
 
     while (low < high) {
         const uint32_t middle = low + (high - low) / 2;
 
-        if (slice_compare(rights->rules[middle].name, name) <= 0) {
+        if (slice_compare(permissions->rules[middle].name, name) <= 0) {
             low = middle + 1;
         } else {
             high = middle;
@@ -166,11 +168,11 @@ static uint32_t rights_behind(const struct rights *rights, enum caller_resource 
 }
 
 /* Returns true if any rule for a name under `prefix` grants less than write access. */
-static bool rights_limit_tree(const struct rights *rights, enum caller_resource resource,
-                              struct slice prefix)
+static bool permissions_limit_tree(const struct permissions *permissions,
+                                   enum caller_resource resource, struct slice prefix)
 {
-    for (uint32_t i = rights->first[resource]; i < rights->first[resource + 1]; i++) {
-        const struct rights_rule *rule = &rights->rules[i];
+    for (uint32_t i = permissions->first[resource]; i < permissions->first[resource + 1]; i++) {
+        const struct permissions_rule *rule = &permissions->rules[i];
 
         if (slice_starts_with(rule->name, prefix) &&
             ((rule->exact != 0 && rule->exact != ACCESS_WRITE) ||
@@ -183,7 +185,7 @@ static bool rights_limit_tree(const struct rights *rights, enum caller_resource 
 
 /* Returns how closely a rule matches a name that starts with the rule's name, and stores the access
  * that it grants. A higher rank takes precedence, and 0 means that the rule does not apply. */
-static size_t rule_rank(const struct rights_rule *rule, struct slice name, uint8_t *level)
+static size_t rule_rank(const struct permissions_rule *rule, struct slice name, uint8_t *level)
 {
     const bool exact = rule->name.size == name.size && rule->exact != 0;
 
@@ -194,15 +196,15 @@ static size_t rule_rank(const struct rights_rule *rule, struct slice name, uint8
 /* Returns true if a rule for another spelling of the service's name withholds write access, and is
  * more specific than all rules for this spelling. The catalog and DNS ignore case, so a write to
  * "PG" would otherwise get around a rule that protects "pg". */
-static bool rights_limit_spelling(const struct rights *rights, struct slice name)
+static bool permissions_limit_spelling(const struct permissions *permissions, struct slice name)
 {
     size_t own = 0;
     size_t other = 0;
     bool limited = false;
 
-    for (uint32_t i = rights->first[RESOURCE_SERVICE]; i < rights->first[RESOURCE_SERVICE + 1];
-         i++) {
-        const struct rights_rule *rule = &rights->rules[i];
+    for (uint32_t i = permissions->first[RESOURCE_SERVICE];
+         i < permissions->first[RESOURCE_SERVICE + 1]; i++) {
+        const struct permissions_rule *rule = &permissions->rules[i];
         uint8_t level;
 
         if (rule->name.size > name.size ||
@@ -226,30 +228,31 @@ static bool rights_limit_spelling(const struct rights *rights, struct slice name
 static bool caller_is_granted(const struct caller *caller, enum caller_resource resource,
                               struct slice name, enum caller_access access)
 {
-    const struct rights *rights = caller->rights;
+    const struct permissions *permissions = caller->permissions;
     const bool tree = access == ACCESS_WRITE_TREE;
 
     assert(access != ACCESS_DENY);
     if (caller->unrestricted || resource == RESOURCE_PUBLIC) {
         return true;
     }
-    if (rights == NULL || (tree && rights_limit_tree(rights, resource, name)) ||
+    if (permissions == NULL || (tree && permissions_limit_tree(permissions, resource, name)) ||
         (resource == RESOURCE_SERVICE && access == ACCESS_WRITE &&
-         rights_limit_spelling(rights, name))) {
+         permissions_limit_spelling(permissions, name))) {
         return false;
     }
     /* Find the last rule that sorts at or before `name`. Every rule whose name is a prefix of
      * `name` is either that rule or reachable through its `parent` links. */
-    const uint32_t behind = rights_behind(rights, resource, name);
-    const struct rights_rule *rule =
-        behind == rights->first[resource] ? NULL : rule_above(&rights->rules[behind - 1], name);
+    const uint32_t behind = permissions_upper_bound(permissions, resource, name);
+    const struct permissions_rule *rule = behind == permissions->first[resource]
+                                              ? NULL
+                                              : rule_above(&permissions->rules[behind - 1], name);
     uint8_t level = rule != NULL && rule->name.size == name.size && !tree ? rule->exact : 0;
 
     for (; level == 0 && rule != NULL; rule = rule->parent) {
         level = rule->prefix;
     }
     if (level == 0) {
-        return rights->allow && resource != RESOURCE_ACL;
+        return permissions->allow && resource != RESOURCE_ACL;
     }
     return level != ACCESS_DENY && level >= (tree ? ACCESS_WRITE : access);
 }
@@ -287,5 +290,6 @@ bool caller_sees_check(const struct caller *caller, const struct catalog_check *
 
 const char *caller_refusal(const struct caller *caller)
 {
-    return caller->rights == NULL && !caller->unrestricted ? "ACL not found" : "Permission denied";
+    return caller->permissions == NULL && !caller->unrestricted ? "ACL not found"
+                                                                : "Permission denied";
 }

@@ -51,29 +51,30 @@ enum caller_access caller_access_from(struct slice word);
 /* --- permissions: all rules of one token --- */
 
 /* Begins the encoding of a token's permissions by appending its header. The rules follow in any
- * order (rights_put_rule). The same encoding is used in storage and on the network. `expires_ms` is
- * the token's expiry as Unix time in milliseconds, or 0 for none. `allow` is true if the default
- * policy is "allow". Sets out->failed if memory runs out. */
-void rights_put_head(struct buffer *out, struct slice accessor, uint64_t expires_ms, bool allow);
+ * order (permissions_put_rule). The same encoding is used in storage and on the network.
+ * `expires_ms` is the token's expiry as Unix time in milliseconds, or 0 for none. `allow` is true
+ * if the default policy is "allow". Sets out->failed if memory runs out. */
+void permissions_put_head(struct buffer *out, struct slice accessor, uint64_t expires_ms,
+                          bool allow);
 /* Appends a rule to encoded permissions. If `prefix` is true, the rule applies to all names that
  * start with `name`. Sets out->failed if memory runs out. */
-void rights_put_rule(struct buffer *out, enum caller_resource resource, struct slice name,
-                     bool prefix, enum caller_access access);
+void permissions_put_rule(struct buffer *out, enum caller_resource resource, struct slice name,
+                          bool prefix, enum caller_access access);
 
-struct rights {
+struct permissions {
     struct slice bytes;    /* A copy of the encoded permissions. */
     struct slice accessor; /* The token's accessor ID, which is not secret. */
     uint64_t expires_ms;
     /* The remaining fields are private. */
     bool allow;
-    struct rights_rule *rules;           /* Sorted by resource and then by name. */
+    struct permissions_rule *rules;      /* Sorted by resource and then by name. */
     uint32_t first[RESOURCE_PUBLIC + 1]; /* Index of each resource's first rule. */
 };
 
 /* Decodes permissions from a copy of the untrusted `bytes`. The caller frees the result with
  * free(). The result is immutable, so any thread may read it. Returns NULL if the bytes are
  * malformed or memory runs out. */
-struct rights *rights_new(struct slice bytes);
+struct permissions *permissions_new(struct slice bytes);
 
 /* --- callers --- */
 
@@ -91,7 +92,7 @@ struct caller_denial {
 /* The identity behind a request. A zeroed caller has no permissions. */
 struct caller {
     /* The permissions of the request's token; borrowed. NULL if the token is unknown. */
-    const struct rights *rights;
+    const struct permissions *permissions;
     bool unrestricted;         /* True if ACLs are disabled. */
     bool key_list;             /* Listing keys needs ACCESS_LIST (acl.enable_key_list_policy). */
     unsigned char address[16]; /* The client's IP address; IPv4 uses the first four bytes. */

@@ -23,15 +23,15 @@ void server_acl_refresh(struct server_acl *acl)
     struct store_txn txn;
     struct caller caller;
 
-    /* Schedule an immediate retry by server_acl_turn (1 is a time in the past). If the refresh
+    /* Schedule an immediate retry by server_acl_tick (1 is a time in the past). If the refresh
      * succeeds, the code below replaces this value. */
     acl->dns_due_ms = 1;
     if (!acl->running || store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
         return;
     }
     const struct config *config = acl->options.config;
-    struct rights *rights = acl_lookups_resolve(acl->options.lookups, &txn,
-                                                acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
+    struct permissions *permissions = acl_lookups_resolve(
+        acl->options.lookups, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
 
     /* A server that was configured without ACLs has no token for DNS. Treat the token as unknown:
      * SERVFAIL makes resolvers try another server, whereas they would trust NXDOMAIN. */
@@ -39,8 +39,8 @@ void server_acl_refresh(struct server_acl *acl)
         !caller_may(&caller, RESOURCE_SERVICE, SLICE_EMPTY, ACCESS_READ) &&
         slice_equal(acl_secret_for(&config->acl, ACL_USE_DNS),
                     SLICE_LITERAL(ACL_ANONYMOUS_SECRET))) {
-        free(rights);
-        rights = NULL;
+        free(permissions);
+        permissions = NULL;
     }
     /* If a built-in policy is missing, make the leader create the built-in ACL records again. This
      * happens after restoring a snapshot from a cluster without ACLs, or from an older one. */
@@ -52,14 +52,14 @@ void server_acl_refresh(struct server_acl *acl)
     acl->watched = acl->watched || watch_add_prefix(acl->options.watches, &acl->watch,
                                                     STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
     if ((acl->options.dns == NULL ||
-         dns_server_set_rights(acl->options.dns, config->acl.enabled,
-                               rights == NULL ? SLICE_EMPTY : rights->bytes) == 0) &&
+         dns_server_set_permissions(acl->options.dns, config->acl.enabled,
+                                    permissions == NULL ? SLICE_EMPTY : permissions->bytes) == 0) &&
         acl->watched) {
-        acl->dns_due_ms = rights != NULL             ? rights->expires_ms
+        acl->dns_due_ms = permissions != NULL        ? permissions->expires_ms
                           : acl_is_secondary(config) ? wall_now_ms() + ACL_LOOKUP_RETRY_MS
                                                      : 0;
     }
-    free(rights);
+    free(permissions);
 }
 
 static void acl_on_change(struct watch *watch)
@@ -163,7 +163,7 @@ static void acl_reap(void *context, const struct acl_record *token)
     }
 }
 
-void server_acl_turn(struct server_acl *acl)
+void server_acl_tick(struct server_acl *acl)
 {
     struct store_txn txn;
 
@@ -173,7 +173,7 @@ void server_acl_turn(struct server_acl *acl)
     if (acl_is_expired(acl->dns_due_ms, wall_now_ms())) {
         server_acl_refresh(acl);
     }
-    acl_replicator_turn(&acl->replication);
+    acl_replicator_tick(&acl->replication);
     if (!replica_is_leader(acl->options.replica) || !acl->options.config->acl.enabled) {
         acl->initialized = false;
     } else if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
@@ -198,7 +198,7 @@ void server_acl_start(struct server_acl *acl, const struct server_acl_options *o
                                                        .lookups = options->lookups},
                                .adopts = acl->adopts};
     server_acl_refresh(acl);
-    server_acl_turn(acl);
+    server_acl_tick(acl);
 }
 
 void server_acl_stop(struct server_acl *acl)

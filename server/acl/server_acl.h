@@ -43,9 +43,9 @@ struct server_acl {
  * replica has stopped. */
 void server_acl_start(struct server_acl *acl, const struct server_acl_options *options);
 /* Does the work that is due. Call it several times a second and whenever leadership changes. */
-void server_acl_turn(struct server_acl *acl);
+void server_acl_tick(struct server_acl *acl);
 /* Looks up the permissions of the ACL token that DNS uses, and passes them to the DNS responder.
- * Call it after that token or its policies have changed. If this fails, server_acl_turn retries. */
+ * Call it after that token or its policies have changed. If this fails, server_acl_tick retries. */
 void server_acl_refresh(struct server_acl *acl);
 /* Stops the background work and removes the watch. */
 void server_acl_stop(struct server_acl *acl);

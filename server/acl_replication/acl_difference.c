@@ -284,7 +284,7 @@ static void record_skip(struct comparison *comparison, const struct acl_record *
         return;
     }
     for (enum caller_resource resource = 0; resource < RESOURCE_PUBLIC; resource++) {
-        rights_put_rule(&compiled, resource, SLICE_EMPTY, true, ACCESS_DENY);
+        permissions_put_rule(&compiled, resource, SLICE_EMPTY, true, ACCESS_DENY);
     }
     stand_in = (struct acl_record){
         .kind = ACL_POLICY,

@@ -340,22 +340,22 @@ static bool stage_is_source(enum stage stage)
     return stage == STAGE_SOURCE || stage == STAGE_SOURCE_AGAIN;
 }
 
-static void answer_take(struct acl_fetch *fetch, const struct upstream_answer *answer)
+static void take_response(struct acl_fetch *fetch, const struct upstream_response *response)
 {
     const enum acl_table table = fetch->stage <= STAGE_SECRETS ? ACL_TOKENS
                                  : fetch->stage == STAGE_ROLES ? ACL_ROLES
                                                                : ACL_POLICIES;
     const bool batch = fetch->stage == STAGE_SECRETS || fetch->stage == STAGE_RULES;
     const bool list = fetch->result.listed && !batch;
-    json_t *json = acl_fetched_parse(answer->body);
+    json_t *json = acl_fetched_parse(response->body);
 
     if (stage_is_source(fetch->stage)) {
-        source_take(fetch, json, answer->index);
+        source_take(fetch, json, response->index);
     } else if (!acl_fetched_add(&fetch->fetched, table, json, !list)) {
         fetch_fail(fetch, ACL_REPLICATION_FAILING, "the primary datacenter sent a malformed record",
                    SLICE_EMPTY);
     } else if (list) {
-        fetch->result.indexes[table] = answer->index;
+        fetch->result.indexes[table] = response->index;
     }
     json_decref(json);
 }
@@ -385,18 +385,18 @@ static bool denial_take(struct acl_fetch *fetch, struct slice text)
     return true;
 }
 
-static void fetch_on_answer(void *context, const struct upstream_answer *answer)
+static void fetch_on_response(void *context, const struct upstream_response *response)
 {
     struct fetch_call *slot = context;
     struct acl_fetch *fetch = slot->fetch;
 
     slot->call = NULL;
     fetch->pending--;
-    if (answer->status == 200) {
-        answer_take(fetch, answer);
-    } else if (answer->status != 403 || !denial_take(fetch, answer->body)) {
+    if (response->status == 200) {
+        take_response(fetch, response);
+    } else if (response->status != 403 || !denial_take(fetch, response->body)) {
         fetch_fail(fetch, ACL_REPLICATION_FAILING,
-                   "a request to the primary datacenter failed: ", answer->body);
+                   "a request to the primary datacenter failed: ", response->body);
     }
     fetch_advance(fetch);
 }
@@ -416,15 +416,15 @@ static void fetch_send(struct acl_fetch *fetch)
                                                  .target = json_slice(json_array_get(queued, 0)),
                                                  .token = json_slice(json_array_get(queued, 1)),
                                                  .body = body,
-                                                 .answer_ms = fetch->all ? ACL_FETCH_LIST_MS
-                                                                         : ACL_FETCH_TOKEN_MS,
-                                                 .answer_bytes_max = ACL_FETCH_BYTES_MAX,
+                                                 .timeout_ms = fetch->all ? ACL_FETCH_LIST_MS
+                                                                          : ACL_FETCH_TOKEN_MS,
+                                                 .response_bytes_max = ACL_FETCH_BYTES_MAX,
                                                  .repeatable = true};
 
         slot->fetch = fetch;
         slot->call = router_call(fetch->options.router,
                                  slice_from_text(fetch->options.config->primary_datacenter),
-                                 &request, fetch_on_answer, slot);
+                                 &request, fetch_on_response, slot);
         fetch->pending += slot->call != NULL;
         fetch_check(fetch, slot->call == NULL ? STORE_ENOMEM : STORE_OK);
     }

@@ -124,19 +124,19 @@ void acl_lookups_stop(struct acl_lookups *lookups)
     }
 }
 
-struct rights *acl_lookups_resolve(struct acl_lookups *lookups, struct store_txn *txn,
-                                   struct slice secret, struct caller *out)
+struct permissions *acl_lookups_resolve(struct acl_lookups *lookups, struct store_txn *txn,
+                                        struct slice secret, struct caller *out)
 {
     const struct config *config = lookups->options.config;
-    struct rights *rights = NULL;
+    struct permissions *permissions = NULL;
 
     if (config->acl.enabled) { /* A token that cannot be read is treated as unknown. */
         (void)acl_resolve(txn, secret, config->datacenter, config->acl.allow, wall_now_ms(),
-                          &rights);
+                          &permissions);
     }
-    if (rights == NULL) {
+    if (permissions == NULL) {
         acl_lookups_add(lookups, secret);
     }
-    *out = (struct caller){.rights = rights, .unrestricted = !config->acl.enabled};
-    return rights;
+    *out = (struct caller){.permissions = permissions, .unrestricted = !config->acl.enabled};
+    return permissions;
 }

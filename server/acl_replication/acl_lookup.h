@@ -48,8 +48,8 @@ void acl_lookups_stop(struct acl_lookups *lookups);
  * with that token. Returns the token's permissions. `*out` points to them, and they must be
  * released with free(). Returns NULL if ACLs are disabled or the token is unknown. A
  * secondary datacenter then looks the token up in the background. */
-struct rights *acl_lookups_resolve(struct acl_lookups *lookups, struct store_txn *txn,
-                                   struct slice secret, struct caller *out);
+struct permissions *acl_lookups_resolve(struct acl_lookups *lookups, struct store_txn *txn,
+                                        struct slice secret, struct caller *out);
 
 /* Compares two secrets in a time that does not depend on their content. */
 bool acl_secret_equal(struct slice a, struct slice b);

@@ -35,14 +35,14 @@ static void watches_cancel(struct acl_replicator *replication)
 }
 
 /* A failure also leads to a fetch, which reports it. */
-static void watch_on_answer(void *context, const struct upstream_answer *answer)
+static void watch_on_response(void *context, const struct upstream_response *response)
 {
     struct replication_watch *watch = context;
 
-    (void)answer;
+    (void)response;
     watch->call = NULL;
     watch->replication->due = true;
-    acl_replicator_turn(watch->replication);
+    acl_replicator_tick(watch->replication);
 }
 
 static void watch_start(struct acl_replicator *replication, size_t slot, const char *target,
@@ -59,7 +59,7 @@ static void watch_start(struct acl_replicator *replication, size_t slot, const c
 
     watch->replication = replication;
     watch->call = router_call(server->router, slice_from_text(server->config->primary_datacenter),
-                              &request, watch_on_answer, watch);
+                              &request, watch_on_response, watch);
     replication->due |= watch->call == NULL;
 }
 
@@ -232,7 +232,7 @@ static void leadership_begin(struct acl_replicator *replication, struct store_tx
     }
 }
 
-void acl_replicator_turn(struct acl_replicator *replication)
+void acl_replicator_tick(struct acl_replicator *replication)
 {
     const struct acl_replicator_options *options = &replication->options;
     struct store_txn txn;

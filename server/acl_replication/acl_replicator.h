@@ -35,7 +35,7 @@ struct acl_replicator {
 };
 
 /* Does the work that is due. Call it several times a second and whenever leadership changes. */
-void acl_replicator_turn(struct acl_replicator *replication);
+void acl_replicator_tick(struct acl_replicator *replication);
 /* Schedules a restart of replication. Call it when the replication token may have changed. */
 void acl_replicator_restart(struct acl_replicator *replication);
 /* Cancels all requests to the primary datacenter. */

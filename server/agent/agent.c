@@ -73,8 +73,8 @@ int agent_new(const struct agent_options *options, struct agent **out, struct er
     agent->catalog = options->catalog;
     agent->own_tls = options->tls;
     agent->tls_ready = options->tls != NULL;
-    agent->on_settled = options->on_settled;
-    agent->on_unsettled = options->on_unsettled;
+    agent->on_synced = options->on_synced;
+    agent->on_unsynced = options->on_unsynced;
     agent->context = options->context;
     agent_set_config(agent, agent->config);
     agent->waiters.next = agent->waiters.previous = &agent->waiters;
@@ -105,7 +105,7 @@ int agent_new(const struct agent_options *options, struct agent **out, struct er
         agent_free(agent);
         return rc;
     }
-    agent_settle(agent);
+    agent_resync(agent);
     *out = agent;
     return AGENT_OK;
 }

@@ -83,12 +83,12 @@ struct agent_options {
     struct tls_context *const *tls;
     struct agent_catalog catalog;
     /* Called on the event loop when the catalog has caught up with this node's services and check
-     * results, after startup, agent_settle() or on_unsettled. May be NULL. */
-    void (*on_settled)(void *context);
+     * results, after startup, agent_resync() or on_unsynced. May be NULL. */
+    void (*on_synced)(void *context);
     /* Called on the event loop when syncing with the catalog has stalled, so that the catalog's
-     * view of this node may be out of date. on_settled follows once the agent has caught up. May be
+     * view of this node may be out of date. on_synced follows once the agent has caught up. May be
      * NULL. */
-    void (*on_unsettled)(void *context);
+    void (*on_unsynced)(void *context);
     void *context;
 };
 
@@ -106,13 +106,13 @@ void agent_free(struct agent *agent);
 void agent_cluster_size(struct agent *agent, size_t members);
 
 /* Immediately runs all checks and compares all local records with the catalog. Calls
- * options.on_settled once the catalog has the results. Call this function when the node rejoins the
+ * options.on_synced once the catalog has the results. Call this function when the node rejoins the
  * cluster after a network partition, because the catalog's view of this node may be very old.
  * agent_new() also calls this function. */
-void agent_settle(struct agent *agent);
+void agent_resync(struct agent *agent);
 /* Returns whether the catalog can be assumed to have this node's current state. That is the case if
- * the work of the most recent agent_settle() has completed and syncing has not stalled since. */
-bool agent_is_settled(const struct agent *agent);
+ * the work of the most recent agent_resync() has completed and syncing has not stalled since. */
+bool agent_is_synced(const struct agent *agent);
 
 /* Tells the agent which of its services are "tied", that is, linked to the leader key of a Patroni
  * cluster (kv/catalog/primary.h). The list replaces the previous one and is copied. For each

@@ -10,44 +10,44 @@
 /* Accumulates the result of an alias check while the agent examines the checks that the alias
  * follows. The first critical check determines the result. If none is critical, the last check with
  * a warning does. */
-struct alias_verdict {
+struct alias_status {
     enum probe_status status;
     struct buffer output;
 };
 
-/* Merges the state of one check that the alias follows into `verdict`. Returns true if that check
+/* Merges the state of one check that the alias follows into `summary`. Returns true if that check
  * is critical, in which case the result is final. If that check is itself an alias, its output is
  * not quoted. Otherwise two aliases that follow each other would grow their outputs without
  * limit. */
-static bool alias_add(struct alias_verdict *verdict, struct slice name, struct slice type,
+static bool alias_add(struct alias_status *summary, struct slice name, struct slice type,
                       struct slice status, struct slice output)
 {
     const bool alias = slice_equal(type, SLICE_LITERAL("alias"));
     const bool critical = slice_equal(status, SLICE_LITERAL("critical"));
 
     if (!critical && !slice_equal(status, SLICE_LITERAL("warning"))) {
-        if (verdict->status == PROBE_PASSING) {
-            buffer_clear(&verdict->output);
-            buffer_append_text(&verdict->output, "All checks passing.");
+        if (summary->status == PROBE_PASSING) {
+            buffer_clear(&summary->output);
+            buffer_append_text(&summary->output, "All checks passing.");
         }
         return false;
     }
-    verdict->status = critical ? PROBE_CRITICAL : PROBE_WARNING;
-    buffer_clear(&verdict->output);
-    buffer_append_text(&verdict->output, "Aliased check \"");
-    buffer_append_slice(&verdict->output, name);
-    buffer_append_text(&verdict->output, "\" failing: ");
-    buffer_append_slice(&verdict->output, alias ? SLICE_EMPTY : output);
+    summary->status = critical ? PROBE_CRITICAL : PROBE_WARNING;
+    buffer_clear(&summary->output);
+    buffer_append_text(&summary->output, "Aliased check \"");
+    buffer_append_slice(&summary->output, name);
+    buffer_append_text(&summary->output, "\" failing: ");
+    buffer_append_slice(&summary->output, alias ? SLICE_EMPTY : output);
     return critical;
 }
 
-static void alias_add_missing(const struct agent_check *check, struct alias_verdict *verdict)
+static void alias_add_missing(const struct agent_check *check, struct alias_status *summary)
 {
-    verdict->status = PROBE_CRITICAL;
-    buffer_append_text(&verdict->output, "Service ");
-    buffer_append_slice(&verdict->output, check->spec.alias_service);
-    buffer_append_text(&verdict->output, " could not be found on node ");
-    buffer_append_slice(&verdict->output, check->spec.alias_node);
+    summary->status = PROBE_CRITICAL;
+    buffer_append_text(&summary->output, "Service ");
+    buffer_append_slice(&summary->output, check->spec.alias_service);
+    buffer_append_text(&summary->output, " could not be found on node ");
+    buffer_append_slice(&summary->output, check->spec.alias_node);
 }
 
 /* Returns whether an alias follows the given check. An alias follows the checks of its service and
@@ -59,16 +59,16 @@ static bool alias_concerns(struct slice alias_service, struct slice service_id, 
                                 : slice_equal(service_id, alias_service);
 }
 
-/* Evaluates an alias check against this agent's own checks, and puts the result in `verdict`.
+/* Evaluates an alias check against this agent's own checks, and puts the result in `summary`.
  * Returns false if there is no result yet, because a check that the alias follows has had no result
  * since startup. */
-static bool alias_look_here(const struct agent_check *check, struct alias_verdict *verdict)
+static bool alias_look_here(const struct agent_check *check, struct alias_status *summary)
 {
     const struct agent *agent = check->agent;
     const struct slice service_id = check->spec.alias_service;
 
     if (service_id.size > 0 && agent_service_find(agent, service_id) == NULL) {
-        alias_add_missing(check, verdict);
+        alias_add_missing(check, summary);
         return true;
     }
     for (size_t i = 0; i < agent->check_count; i++) {
@@ -83,7 +83,7 @@ static bool alias_look_here(const struct agent_check *check, struct alias_verdic
         if (other->unjudged) {
             return false;
         }
-        if (alias_add(verdict, other->spec.name, type, status, buffer_slice(&other->output))) {
+        if (alias_add(summary, other->spec.name, type, status, buffer_slice(&other->output))) {
             return true;
         }
     }
@@ -112,17 +112,17 @@ bool agent_alias_is_local(const struct agent_check *check)
     return !restricted && alias_is_of_this_node(check);
 }
 
-static void alias_conclude(struct agent_check *check, struct alias_verdict *verdict)
+static void alias_conclude(struct agent_check *check, struct alias_status *summary)
 {
-    if (verdict->output.size == 0) {
-        buffer_append_text(&verdict->output, "No checks found.");
+    if (summary->output.size == 0) {
+        buffer_append_text(&summary->output, "No checks found.");
     }
-    if (verdict->output.failed) {
+    if (summary->output.failed) {
         log_write(LOG_ERROR, "agent", "failed to evaluate an alias check: check=%s error=\"%s\"",
                   check->id, "out of memory");
         return;
     }
-    agent_check_update(check, verdict->status, buffer_slice(&verdict->output));
+    agent_check_update(check, summary->status, buffer_slice(&summary->output));
 }
 
 /* --- aliases that read the catalog --- */
@@ -130,7 +130,7 @@ static void alias_conclude(struct agent_check *check, struct alias_verdict *verd
 struct agent_alias_fetch {
     /* the alias check; NULL if it was stopped during this catalog read */
     struct agent_check *check;
-    struct alias_verdict verdict;
+    struct alias_status summary;
     bool found; /* The catalog has the aliased service. */
 };
 
@@ -157,9 +157,9 @@ static void alias_on_check(void *context, const struct catalog_check *other)
          slice_equal_nocase(other->id, slice_from_text(fetch->check->id)))) {
         return; /* An alias that followed itself would stay critical forever. */
     }
-    if (fetch->verdict.status != PROBE_CRITICAL &&
+    if (fetch->summary.status != PROBE_CRITICAL &&
         alias_concerns(fetch->check->spec.alias_service, other->service_id, other->type)) {
-        (void)alias_add(&fetch->verdict, other->name, other->type, other->status, other->output);
+        (void)alias_add(&fetch->summary, other->name, other->type, other->status, other->output);
     }
 }
 
@@ -177,12 +177,12 @@ static void alias_on_done(void *context, const char *failure)
                       failure);
         } else {
             if (check->spec.alias_service.size > 0 && !fetch->found) {
-                alias_add_missing(check, &fetch->verdict);
+                alias_add_missing(check, &fetch->summary);
             }
-            alias_conclude(check, &fetch->verdict);
+            alias_conclude(check, &fetch->summary);
         }
     }
-    buffer_deinit(&fetch->verdict.output);
+    buffer_deinit(&fetch->summary.output);
     free(fetch);
 }
 
@@ -200,12 +200,12 @@ void agent_alias_evaluate(struct agent_check *check)
     const struct agent_catalog *catalog = &check->agent->catalog;
 
     if (agent_alias_is_local(check)) {
-        struct alias_verdict verdict = {.status = PROBE_PASSING};
+        struct alias_status summary = {.status = PROBE_PASSING};
 
-        if (alias_look_here(check, &verdict)) {
-            alias_conclude(check, &verdict);
+        if (alias_look_here(check, &summary)) {
+            alias_conclude(check, &summary);
         }
-        buffer_deinit(&verdict.output);
+        buffer_deinit(&summary.output);
         return;
     }
     if (check->alias_fetch != NULL) {
@@ -224,7 +224,7 @@ void agent_alias_evaluate(struct agent_check *check)
         return; /* Out of memory. The check's timer will start another attempt. */
     }
     fetch->check = check;
-    fetch->verdict.status = PROBE_PASSING;
+    fetch->summary.status = PROBE_PASSING;
     check->alias_fetch = fetch;
     /* Allow a stale read, which works without a Raft leader. An alias check lags anyway, and the
      * lack of a leader says nothing about the health of the aliased service. */

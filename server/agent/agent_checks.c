@@ -116,8 +116,8 @@ static bool agent_check_hurries(const struct agent_check *check)
 
 /* Applies the result of one run. The status changes only after enough consecutive results of the
  * same kind (success_before_passing, failures_before_critical). */
-static void agent_check_judge(struct agent_check *check, enum probe_status status,
-                              struct slice output)
+static void agent_check_apply_result(struct agent_check *check, enum probe_status status,
+                                     struct slice output)
 {
     if (status != PROBE_PASSING && agent_check_hurries(check)) {
         /* The check is being repeated quickly because its Patroni member has a new role. Ignore the
@@ -151,7 +151,7 @@ static void agent_check_judge(struct agent_check *check, enum probe_status statu
 }
 
 /* Schedules the check's next run after a run has ended, normally one interval from now.
- * agent_settle() runs all checks at once, so after such a run the delay is random, which spreads
+ * agent_resync() runs all checks at once, so after such a run the delay is random, which spreads
  * the checks out again. */
 static void agent_check_ran(struct agent_check *check)
 {
@@ -174,7 +174,7 @@ static void agent_check_on_probed(void *context, enum probe_status status, struc
 
     assert(check->magic == AGENT_CHECK_MAGIC);
     check->probe = NULL;
-    agent_check_judge(check, status, output);
+    agent_check_apply_result(check, status, output);
     agent_check_ran(check);
 }
 
@@ -248,7 +248,7 @@ static void agent_check_probe(struct agent_check *check)
     check->probe = probe_start(check->agent->loop, &spec, agent_check_on_probed, check);
     if (check->probe == NULL) {
         agent_check_schedule(check, agent_check_interval_ms(check));
-        agent_check_judge(check, PROBE_CRITICAL, SLICE_LITERAL("out of memory"));
+        agent_check_apply_result(check, PROBE_CRITICAL, SLICE_LITERAL("out of memory"));
     }
 }
 
@@ -257,7 +257,7 @@ static void agent_check_on_report(void *context, enum probe_status status, struc
     struct agent_check *check = context;
 
     assert(check->magic == AGENT_CHECK_MAGIC);
-    agent_check_judge(check, status, output);
+    agent_check_apply_result(check, status, output);
 }
 
 static void agent_check_on_ended(void *context)
@@ -286,7 +286,7 @@ static void agent_check_run(struct agent_check *check)
      * because its service would then count as healthy. */
     if (!check->from_config && !check->agent->scripts.remote) {
         agent_check_schedule(check, agent_check_interval_ms(check));
-        agent_check_judge(
+        agent_check_apply_result(
             check, PROBE_CRITICAL,
             SLICE_LITERAL("The script was not run, because enable_script_checks is false"));
         return;
@@ -294,7 +294,7 @@ static void agent_check_run(struct agent_check *check)
     check->script = script_start(check->agent->loop, &spec, &handlers);
     if (check->script == NULL) {
         agent_check_schedule(check, agent_check_interval_ms(check));
-        agent_check_judge(check, PROBE_CRITICAL, SLICE_LITERAL("out of memory"));
+        agent_check_apply_result(check, PROBE_CRITICAL, SLICE_LITERAL("out of memory"));
     }
 }
 

@@ -307,7 +307,7 @@ int agent_definition_refuse_kinds(const struct agent_check_definition *check,
                                   struct errmsg *err)
 {
     const struct {
-        bool asked;
+        bool requested;
         const char *name;
     } kinds[] = {
         {check->docker.size > 0, "Docker"},
@@ -315,7 +315,7 @@ int agent_definition_refuse_kinds(const struct agent_check_definition *check,
     };
 
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
-        if (kinds[i].asked) {
+        if (kinds[i].requested) {
             return errmsg_set(err, AGENT_EINTERNAL,
                               "%s checks are not part of Proconsul: use HTTP, TCP, UDP, gRPC, "
                               "H2PING, TTL, script or alias checks",

@@ -68,7 +68,7 @@ enum {
     /* After a slow or failed write of a service, the agent assumes for this long that a delayed
      * copy of the write may still reach the catalog and bring back old tags. */
     AGENT_STRAY_WRITE_MS = 60 * 1000,
-    AGENT_SETTLE_CHECKS_MS = 5 * 1000, /* how long agent_settle() waits for the checks to run */
+    AGENT_RESYNC_CHECKS_MS = 5 * 1000, /* how long agent_resync() waits for the checks to run */
     /* Maximum time that the response to a registration waits for the catalog. It is longer than a
      * typical election and shorter than client timeouts (Patroni's is 3.3 s). Consul waits 7 s. */
     AGENT_SYNCED_MS_MAX = 2000,
@@ -172,7 +172,7 @@ struct agent_check {
     bool deleted;
     /* Only the output has changed. The agent sends it to the catalog at output_due_ms. */
     bool output_deferred;
-    bool ran;      /* False while agent_settle() waits for this check to run. */
+    bool ran;      /* False while agent_resync() waits for this check to run. */
     bool reported; /* A client has updated this TTL check since it was registered. */
     /* True if the check has had no result since the agent started. The catalog may still have the
      * result from before the restart. */
@@ -272,18 +272,18 @@ struct agent {
      * same for writes to the disk. */
     bool sync_is_late, store_is_late;
 
-    /* agent_settle.c */
-    void (*on_settled)(void *context);
-    void (*on_unsettled)(void *context);
+    /* agent_resync.c */
+    void (*on_synced)(void *context);
+    void (*on_unsynced)(void *context);
     void *context;
     /* True while the agent is bringing the catalog up to date after startup, a reconnection or a
      * stalled sync. Meanwhile, the catalog's view of this node may be very old. */
-    bool settling;
-    /* A comparison of all records with the catalog has completed since agent_settle(). */
-    bool settle_compared;
-    /* After this time, the agent can count as settled even if some checks that agent_settle()
+    bool resyncing;
+    /* A comparison of all records with the catalog has completed since agent_resync(). */
+    bool resync_compared;
+    /* After this time, the agent can count as synced even if some checks that agent_resync()
      * started have not finished. */
-    uint64_t settle_due_ms;
+    uint64_t resync_due_ms;
     /* when the pending sync with the catalog will count as stalled; reset to 0 after any
      * progress */
     uint64_t overdue_ms;
@@ -296,7 +296,7 @@ void agent_set_config(struct agent *agent, const struct config *config);
 /* Returns a random number below `bound`, or 0 if `bound` is 0. */
 uint64_t agent_random(uint64_t bound);
 
-/* --- agent_rights.c --- */
+/* --- agent_authorize.c --- */
 
 /* Checks that the client has write permission for the named service, or for this node if `service`
  * is empty. This function and the next two return AGENT_OK, or an agent_error with Consul's message
@@ -503,16 +503,16 @@ bool agent_alias_is_local(const struct agent_check *check);
 /* Makes a stopped alias check ignore the response to its pending catalog read. */
 void agent_alias_forget(struct agent_check *check);
 
-/* --- agent_settle.c --- */
+/* --- agent_resync.c --- */
 
-/* Ends the settling phase and calls on_settled if the checks have run and the catalog has all local
+/* Ends the resync and calls on_synced if the checks have run and the catalog has all local
  * records and results. Returns the time at which to call this function again, or UINT64_MAX if no
  * timer is needed. */
-uint64_t agent_settle_turn(struct agent *agent);
+uint64_t agent_resync_tick(struct agent *agent);
 /* Checks whether syncing with the catalog has made no progress for AGENT_OVERDUE_MS. If so, marks
- * the agent as not settled, schedules a comparison with the catalog and calls on_unsettled. Returns
+ * the agent as not synced, schedules a comparison with the catalog and calls on_unsynced. Returns
  * the time at which to check again, or UINT64_MAX if no timer is needed. */
-uint64_t agent_settle_watch(struct agent *agent);
+uint64_t agent_resync_watch(struct agent *agent);
 
 /* --- agent_tags.c --- */
 

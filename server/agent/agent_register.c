@@ -78,7 +78,7 @@ static json_t *agent_check_normalise(const struct agent_check_input *input)
 
 /* Returns whether the agent can store this id. Ids are stored as C strings, so they must not
  * contain a NUL. */
-static bool agent_id_is_kept(struct slice id)
+static bool agent_id_is_storable(struct slice id)
 {
     return id.size <= AGENT_ID_BYTES_MAX &&
            (id.size == 0 || memchr(id.data, '\0', id.size) == NULL);
@@ -90,7 +90,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
     enum agent_sync_state state = AGENT_SYNC_DIRTY;
     bool found;
 
-    if (input->id.size == 0 || !agent_id_is_kept(input->id)) {
+    if (input->id.size == 0 || !agent_id_is_storable(input->id)) {
         return errmsg_set(err, AGENT_EINTERNAL,
                           "CheckID is missing, is longer than %d bytes, or contains a NUL byte",
                           AGENT_ID_BYTES_MAX);
@@ -357,7 +357,7 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
         return rc;
     }
     input->id = given->id.size > 0 ? given->id : given->name;
-    if (!agent_id_is_kept(input->id) || !agent_id_is_kept(input->name)) {
+    if (!agent_id_is_storable(input->id) || !agent_id_is_storable(input->name)) {
         return errmsg_set(input->err, AGENT_EINVAL,
                           "service ID or name is longer than %d bytes or contains a NUL byte",
                           AGENT_ID_BYTES_MAX);

@@ -31,14 +31,14 @@ enum {
     AGENT_STORE_JOBS_BYTES_MAX = 32 * 1024 * 1024,
 };
 
-static const char *const folder_names[] = {"services", "checks", "check-states"};
+static const char *const directory_names[] = {"services", "checks", "check-states"};
 /* Consul saves the states of TTL checks in this subdirectory of "checks". */
 #define CONSUL_STATES "state"
 
 /* One file to write, or to remove if `text` is NULL. */
 struct agent_store_job {
     struct agent_store_job *next;
-    enum agent_store_folder folder;
+    enum agent_store_directory directory;
     char name[AGENT_STORE_NAME_BYTES];
     char *text;
     size_t text_bytes;
@@ -65,11 +65,11 @@ static void agent_store_name(struct slice id, char out[AGENT_STORE_NAME_BYTES])
                    hash_slice(HASH_INITIAL, id), hash_slice(0x9E3779B97F4A7C15ULL, id));
 }
 
-static bool agent_store_path(const struct agent_store *store, enum agent_store_folder folder,
+static bool agent_store_path(const struct agent_store *store, enum agent_store_directory directory,
                              const char *name, char out[AGENT_STORE_PATH_BYTES_MAX])
 {
     const int size = snprintf(out, AGENT_STORE_PATH_BYTES_MAX, "%s/%s%s%s", store->data_dir,
-                              folder_names[folder], name[0] == '\0' ? "" : "/", name);
+                              directory_names[directory], name[0] == '\0' ? "" : "/", name);
     return size > 0 && size < AGENT_STORE_PATH_BYTES_MAX;
 }
 
@@ -77,12 +77,12 @@ static bool agent_store_path(const struct agent_store *store, enum agent_store_f
 
 static int agent_store_run(const struct agent_store *store, const struct agent_store_job *job)
 {
-    const bool durable = job->folder != AGENT_STORE_STATES;
+    const bool durable = job->directory != AGENT_STORE_STATES;
     char directory[AGENT_STORE_PATH_BYTES_MAX];
     char path[AGENT_STORE_PATH_BYTES_MAX];
 
-    if (!agent_store_path(store, job->folder, "", directory) ||
-        !agent_store_path(store, job->folder, job->name, path)) {
+    if (!agent_store_path(store, job->directory, "", directory) ||
+        !agent_store_path(store, job->directory, job->name, path)) {
         return ENAMETOOLONG;
     }
     if (job->text != NULL) {
@@ -124,7 +124,7 @@ static void agent_store_on_done(uv_work_t *work, int status)
         log_write(LOG_ERROR, "agent",
                   "failed to update the saved registration %s/%s/%s; the change will be lost at "
                   "the next restart: %s",
-                  store->data_dir, folder_names[job->folder], job->name,
+                  store->data_dir, directory_names[job->directory], job->name,
                   strerror(job->failed_errno));
     }
     store->first = job->next;
@@ -175,14 +175,14 @@ int agent_store_new(uv_loop_t *loop, const char *data_dir, void (*on_written)(vo
     store->loop = loop;
     store->on_written = on_written;
     store->context = context;
-    for (int folder = AGENT_STORE_SERVICES; folder <= AGENT_STORE_STATES; folder++) {
-        if (!agent_store_path(store, (enum agent_store_folder)folder, "", path)) {
+    for (int directory = AGENT_STORE_SERVICES; directory <= AGENT_STORE_STATES; directory++) {
+        if (!agent_store_path(store, (enum agent_store_directory)directory, "", path)) {
             errno = ENAMETOOLONG;
         } else if (mkdir(path, 0700) == 0 || errno == EEXIST) {
             continue;
         }
         const int rc = errmsg_set_errno(err, AGENT_EINTERNAL, "cannot create directory %s/%s",
-                                        data_dir, folder_names[folder]);
+                                        data_dir, directory_names[directory]);
         agent_store_destroy(store);
         return rc;
     }
@@ -280,47 +280,49 @@ static struct slice agent_store_translate(json_t *document)
 
 /* Converts a file that Consul wrote to Proconsul's format and renames it as Proconsul would name
  * it. Later updates and removals can then find the file. */
-static void agent_store_adopt(const struct agent_store *store, enum agent_store_folder folder,
+static void agent_store_adopt(const struct agent_store *store, enum agent_store_directory directory,
                               const char *path, json_t *document)
 {
-    const struct slice id = folder == AGENT_STORE_STATES
+    const struct slice id = directory == AGENT_STORE_STATES
                                 ? json_slice(json_object_get(document, "CheckID"))
                                 : agent_store_translate(document);
-    char name[AGENT_STORE_NAME_BYTES], ours[AGENT_STORE_PATH_BYTES_MAX];
+    char name[AGENT_STORE_NAME_BYTES], local[AGENT_STORE_PATH_BYTES_MAX];
 
     agent_store_name(id, name);
-    if (id.size > 0 && agent_store_path(store, folder, name, ours) && rename(path, ours) != 0) {
+    if (id.size > 0 && agent_store_path(store, directory, name, local) &&
+        rename(path, local) != 0) {
         log_write(LOG_ERROR, "agent",
                   "failed to rename the registration file %s that Consul wrote: %s", path,
                   strerror(errno));
     }
 }
 
-static int agent_store_load_directory(struct agent_store *store, enum agent_store_folder folder,
-                                      const char *folder_path,
+static int agent_store_load_directory(struct agent_store *store,
+                                      enum agent_store_directory directory,
+                                      const char *directory_path,
                                       void (*visit)(void *context, const json_t *document),
                                       void *context, struct errmsg *err)
 {
     struct dirent **entries = NULL;
-    const int count = scandir(folder_path, &entries, agent_store_is_file, alphasort);
+    const int count = scandir(directory_path, &entries, agent_store_is_file, alphasort);
 
     if (count < 0) {
-        return errmsg_set_errno(err, AGENT_EINTERNAL, "cannot read %.300s", folder_path);
+        return errmsg_set_errno(err, AGENT_EINTERNAL, "cannot read %.300s", directory_path);
     }
     for (int i = 0; i < count; i++) {
         char path[AGENT_STORE_PATH_BYTES_MAX];
         char problem[256] = "the path is too long, or the directory has too many files";
         json_t *document = NULL;
 
-        if (i < AGENT_STORE_FILES_MAX && snprintf(path, sizeof(path), "%s/%s", folder_path,
+        if (i < AGENT_STORE_FILES_MAX && snprintf(path, sizeof(path), "%s/%s", directory_path,
                                                   entries[i]->d_name) < (int)sizeof(path)) {
             document = agent_store_read(path, problem, sizeof(problem));
         }
         if (document == NULL) {
-            log_write(LOG_ERROR, "agent", "skipping the saved registration %s/%s: %s", folder_path,
-                      entries[i]->d_name, problem);
+            log_write(LOG_ERROR, "agent", "skipping the saved registration %s/%s: %s",
+                      directory_path, entries[i]->d_name, problem);
         } else {
-            agent_store_adopt(store, folder, path, document);
+            agent_store_adopt(store, directory, path, document);
             visit(context, document);
             json_decref(document);
         }
@@ -330,22 +332,22 @@ static int agent_store_load_directory(struct agent_store *store, enum agent_stor
     return AGENT_OK;
 }
 
-int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
+int agent_store_load(struct agent_store *store, enum agent_store_directory directory,
                      void (*visit)(void *context, const json_t *document), void *context,
                      struct errmsg *err)
 {
     char path[AGENT_STORE_PATH_BYTES_MAX];
 
-    if (!agent_store_path(store, folder, "", path)) {
+    if (!agent_store_path(store, directory, "", path)) {
         return errmsg_set(err, AGENT_EINTERNAL, "data_dir is too long");
     }
-    const int rc = agent_store_load_directory(store, folder, path, visit, context, err);
+    const int rc = agent_store_load_directory(store, directory, path, visit, context, err);
 
     /* Loading moves Consul's files away, so any that exist are newer than Proconsul's. */
-    if (rc == AGENT_OK && folder == AGENT_STORE_STATES &&
+    if (rc == AGENT_OK && directory == AGENT_STORE_STATES &&
         agent_store_path(store, AGENT_STORE_CHECKS, CONSUL_STATES, path) &&
         access(path, R_OK) == 0) {
-        return agent_store_load_directory(store, folder, path, visit, context, err);
+        return agent_store_load_directory(store, directory, path, visit, context, err);
     }
     return rc;
 }
@@ -353,7 +355,7 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
 /* Returns the queued job for the file `name` if that job has not started yet, or NULL. A new write
  * to the same file reuses the job, so at most one job per file waits while the disk hangs. */
 static struct agent_store_job *agent_store_waiting(const struct agent_store *store,
-                                                   enum agent_store_folder folder,
+                                                   enum agent_store_directory directory,
                                                    const char name[AGENT_STORE_NAME_BYTES])
 {
     struct agent_store_job *job = store->first;
@@ -361,7 +363,7 @@ static struct agent_store_job *agent_store_waiting(const struct agent_store *sto
     if (job != NULL && store->working) {
         job = job->next;
     }
-    while (job != NULL && (job->folder != folder || strcmp(job->name, name) != 0)) {
+    while (job != NULL && (job->directory != directory || strcmp(job->name, name) != 0)) {
         job = job->next;
     }
     return job;
@@ -370,7 +372,7 @@ static struct agent_store_job *agent_store_waiting(const struct agent_store *sto
 /* Appends a new job for the file `name` to the queue. Returns the job, or NULL if memory runs out
  * or the queue is full. */
 static struct agent_store_job *agent_store_append(struct agent_store *store,
-                                                  enum agent_store_folder folder,
+                                                  enum agent_store_directory directory,
                                                   const char name[AGENT_STORE_NAME_BYTES])
 {
     struct agent_store_job *job =
@@ -379,7 +381,7 @@ static struct agent_store_job *agent_store_append(struct agent_store *store,
     if (job == NULL) {
         return NULL;
     }
-    job->folder = folder;
+    job->directory = directory;
     memcpy(job->name, name, sizeof(job->name));
     if (store->last == NULL) {
         store->first = job;
@@ -392,28 +394,28 @@ static struct agent_store_job *agent_store_append(struct agent_store *store,
 }
 
 /* Queues a write, or a removal if `text` is NULL. Takes ownership of `text`. */
-static void agent_store_queue(struct agent_store *store, enum agent_store_folder folder,
+static void agent_store_queue(struct agent_store *store, enum agent_store_directory directory,
                               struct slice id, char *text)
 {
     const size_t text_bytes = text == NULL ? 0 : strlen(text);
     char name[AGENT_STORE_NAME_BYTES];
 
     agent_store_name(id, name);
-    struct agent_store_job *job = agent_store_waiting(store, folder, name);
+    struct agent_store_job *job = agent_store_waiting(store, directory, name);
     const size_t replaced_bytes = job == NULL ? 0 : job->text_bytes;
     const bool fits = text_bytes <= AGENT_STORE_FILE_BYTES_MAX &&
                       (text == NULL || store->job_bytes - replaced_bytes + text_bytes <=
                                            AGENT_STORE_JOBS_BYTES_MAX);
 
     if (fits && job == NULL) {
-        job = agent_store_append(store, folder, name);
+        job = agent_store_append(store, directory, name);
     }
     if (!fits || job == NULL) {
         log_write(
             LOG_ERROR, "agent",
             "failed to update the saved registration %s/%s/%s; the change will be lost at the next "
             "restart: it is too large, memory ran out, or too many disk writes are pending",
-            store->data_dir, folder_names[folder], name);
+            store->data_dir, directory_names[directory], name);
         free(text);
         return;
     }
@@ -424,8 +426,8 @@ static void agent_store_queue(struct agent_store *store, enum agent_store_folder
     agent_store_pump(store);
 }
 
-void agent_store_put(struct agent_store *store, enum agent_store_folder folder, struct slice id,
-                     const json_t *document)
+void agent_store_put(struct agent_store *store, enum agent_store_directory directory,
+                     struct slice id, const json_t *document)
 {
     char *text = json_dumps(document, JSON_COMPACT);
 
@@ -433,15 +435,16 @@ void agent_store_put(struct agent_store *store, enum agent_store_folder folder, 
         log_write(LOG_ERROR, "agent", "failed to save a registration to disk: out of memory");
         return;
     }
-    agent_store_queue(store, folder, id, text);
+    agent_store_queue(store, directory, id, text);
 }
 
-void agent_store_remove(struct agent_store *store, enum agent_store_folder folder, struct slice id)
+void agent_store_remove(struct agent_store *store, enum agent_store_directory directory,
+                        struct slice id)
 {
-    agent_store_queue(store, folder, id, NULL);
+    agent_store_queue(store, directory, id, NULL);
 }
 
-uint64_t agent_store_asked(const struct agent_store *store)
+uint64_t agent_store_queued(const struct agent_store *store)
 {
     return store->written + store->job_count;
 }

@@ -16,7 +16,7 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 
-enum agent_store_folder { AGENT_STORE_SERVICES, AGENT_STORE_CHECKS, AGENT_STORE_STATES };
+enum agent_store_directory { AGENT_STORE_SERVICES, AGENT_STORE_CHECKS, AGENT_STORE_STATES };
 enum {
     /* Maximum size of a saved service or check. A request body has at most 1 MiB, but it can grow
      * when it is encoded again, because a short number such as 1e99 becomes 23 characters. */
@@ -45,23 +45,24 @@ void agent_store_free(struct agent_store *store);
  * Returns AGENT_EINTERNAL and fills `err` if the directory cannot be read. Ignoring this error
  * would be harmful: an agent that starts without its saved registrations removes them all from the
  * catalog. */
-int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
+int agent_store_load(struct agent_store *store, enum agent_store_directory directory,
                      void (*visit)(void *context, const json_t *document), void *context,
                      struct errmsg *err);
 
 /* Queues a write of `document` for the object `id`. Both are borrowed for the call. The write
  * replaces any queued operation on the same object that has not started. If the write fails or the
  * queue is full, an error is logged and the change is lost at the next restart. */
-void agent_store_put(struct agent_store *store, enum agent_store_folder folder, struct slice id,
-                     const json_t *document);
+void agent_store_put(struct agent_store *store, enum agent_store_directory directory,
+                     struct slice id, const json_t *document);
 /* Queues the removal of the file for the object `id`, which is borrowed for the call. Queueing and
  * errors work as in agent_store_put(). A missing file is not an error. */
-void agent_store_remove(struct agent_store *store, enum agent_store_folder folder, struct slice id);
+void agent_store_remove(struct agent_store *store, enum agent_store_directory directory,
+                        struct slice id);
 /* Returns the number of writes and removals queued since startup. */
-uint64_t agent_store_asked(const struct agent_store *store);
+uint64_t agent_store_queued(const struct agent_store *store);
 /* Returns the number of writes and removals that have finished, successfully or not. Operations
- * finish in the order in which they were queued. To wait for an operation, call agent_store_asked()
- * after queueing it, and wait until this count reaches that value. */
+ * finish in the order in which they were queued. To wait for an operation, call
+ * agent_store_queued() after queueing it, and wait until this count reaches that value. */
 uint64_t agent_store_written(const struct agent_store *store);
 
 #endif

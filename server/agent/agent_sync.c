@@ -80,40 +80,40 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
 /* The next three functions compare a local record with the catalog's record of the same key. Each
  * first copies the fields that it ignores, so that any new field is compared. */
 
-static bool agent_node_equal(const struct catalog_node *ours, const struct catalog_node *theirs)
+static bool agent_node_equal(const struct catalog_node *local, const struct catalog_node *theirs)
 {
     struct catalog_node other = *theirs;
 
-    other.name = ours->name;
-    other.datacenter = ours->datacenter;
-    other.locality = ours->locality; /* Only the catalog API sets it. */
-    return catalog_record_equal(&catalog_node_schema, ours, &other);
+    other.name = local->name;
+    other.datacenter = local->datacenter;
+    other.locality = local->locality; /* Only the catalog API sets it. */
+    return catalog_record_equal(&catalog_node_schema, local, &other);
 }
 
-static bool agent_service_equal(const struct catalog_service *ours,
+static bool agent_service_equal(const struct catalog_service *local,
                                 const struct catalog_service *theirs)
 {
     struct catalog_service other = *theirs;
 
-    other.node = ours->node;
-    return catalog_record_equal(&catalog_service_schema, ours, &other);
+    other.node = local->node;
+    return catalog_record_equal(&catalog_service_schema, local, &other);
 }
 
-static bool agent_check_equal(const struct catalog_check *ours, const struct catalog_check *theirs,
+static bool agent_check_equal(const struct catalog_check *local, const struct catalog_check *theirs,
                               bool with_output)
 {
     struct catalog_check other = *theirs;
 
-    other.node = ours->node;
-    other.id = ours->id;
-    other.definition = ours->definition;
+    other.node = local->node;
+    other.id = local->id;
+    other.definition = local->definition;
     /* The catalog fills in the service's name and tags. */
-    other.service_name = ours->service_name;
-    other.service_tags = ours->service_tags;
+    other.service_name = local->service_name;
+    other.service_tags = local->service_tags;
     if (!with_output) {
-        other.output = ours->output;
+        other.output = local->output;
     }
-    return catalog_record_equal(&catalog_check_schema, ours, &other);
+    return catalog_record_equal(&catalog_check_schema, local, &other);
 }
 
 /* --- the full comparison --- */
@@ -186,7 +186,7 @@ static void agent_check_recall(struct agent_check *check, const struct catalog_c
 static void agent_compare_check(struct agent *agent, const struct catalog_check *theirs)
 {
     struct agent_check *check = agent_check_find_any(agent, theirs->id);
-    struct catalog_check ours;
+    struct catalog_check local;
 
     if (slice_equal(theirs->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
         agent->node_failed = !slice_equal(theirs->status, SLICE_LITERAL("passing"));
@@ -214,9 +214,9 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
     if (check->unjudged) {
         agent_check_recall(check, theirs);
     }
-    agent_check_record(agent, check, &ours);
+    agent_check_record(agent, check, &local);
     agent_compare_result(agent, &check->sync,
-                         agent_check_equal(&ours, theirs, !check->output_deferred));
+                         agent_check_equal(&local, theirs, !check->output_deferred));
 }
 
 /* Finishes the first comparison with the catalog after startup. A check that has not run yet keeps
@@ -276,12 +276,12 @@ static void agent_compare_node(struct agent *agent, const struct catalog_node *t
 {
     struct buffer tagged = {0};
     struct buffer meta = {0};
-    struct catalog_node ours;
+    struct catalog_node local;
 
     agent->node.seen = true;
-    agent_sync_node(agent, &ours, &tagged, &meta);
+    agent_sync_node(agent, &local, &tagged, &meta);
     if (!agent_compare_skips(agent, &agent->node)) {
-        agent_compare_result(agent, &agent->node, agent_node_equal(&ours, theirs));
+        agent_compare_result(agent, &agent->node, agent_node_equal(&local, theirs));
     }
     buffer_deinit(&tagged);
     buffer_deinit(&meta);
@@ -360,8 +360,8 @@ uint64_t agent_sync_oldest(const struct agent *agent)
 
 /* Records the outcome of a catalog write. `generation` is the number of the local change that was
  * sent. Returns true if the record now counts as synced. */
-static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
-                              enum agent_outcome outcome)
+static bool agent_sync_complete(struct agent_sync *sync, uint64_t generation,
+                                enum agent_outcome outcome)
 {
     sync->in_flight = false;
     sync->written = true;
@@ -397,15 +397,15 @@ size_t agent_unreported_checks(const struct agent *agent)
 
         count +=
             agent_check_has_failed(check) &&
-            (check->sync.rejected || (agent->settling && check->sync.state != AGENT_SYNC_DONE));
+            (check->sync.rejected || (agent->resyncing && check->sync.state != AGENT_SYNC_DONE));
     }
     return count;
 }
 
 /* Records the outcome of a check's write. `alone` is false if it was sent with its service. */
-static void agent_proposal_settle_check(struct agent *agent,
-                                        const struct agent_proposal_object *object,
-                                        enum agent_outcome outcome, bool alone)
+static void agent_proposal_complete_check(struct agent *agent,
+                                          const struct agent_proposal_object *object,
+                                          enum agent_outcome outcome, bool alone)
 {
     struct agent_check *check = agent_check_find_any(agent, slice_from_text(object->id));
 
@@ -417,7 +417,7 @@ static void agent_proposal_settle_check(struct agent *agent,
         (outcome == AGENT_OUTCOME_DENIED && agent_token_advance(agent, NULL, check))) {
         outcome = AGENT_OUTCOME_FAILED;
     }
-    const bool synced = agent_sync_settle(&check->sync, object->generation, outcome);
+    const bool synced = agent_sync_complete(&check->sync, object->generation, outcome);
 
     if (outcome != AGENT_OUTCOME_FAILED && check->sync.rejected && agent_check_has_failed(check)) {
         log_write(LOG_WARN, "agent",
@@ -435,9 +435,9 @@ static void agent_proposal_settle_check(struct agent *agent,
     }
 }
 
-static void agent_proposal_settle_service(struct agent *agent,
-                                          const struct agent_proposal *proposal,
-                                          enum agent_outcome outcome)
+static void agent_proposal_complete_service(struct agent *agent,
+                                            const struct agent_proposal *proposal,
+                                            enum agent_outcome outcome)
 {
     const struct agent_proposal_object *object = &proposal->object;
     struct agent_service *service = agent_service_find_any(agent, slice_from_text(object->id));
@@ -454,7 +454,7 @@ static void agent_proposal_settle_service(struct agent *agent,
         agent_token_advance(agent, service, NULL)) {
         outcome = AGENT_OUTCOME_FAILED; /* The service stays dirty. */
     }
-    if (service == NULL || !agent_sync_settle(&service->sync, object->generation, outcome)) {
+    if (service == NULL || !agent_sync_complete(&service->sync, object->generation, outcome)) {
         return;
     }
     if (service->deleted) {
@@ -465,25 +465,25 @@ static void agent_proposal_settle_service(struct agent *agent,
     }
 }
 
-static void agent_proposal_settle(struct agent *agent, const struct agent_proposal *proposal,
-                                  enum agent_outcome outcome)
+static void agent_proposal_complete(struct agent *agent, const struct agent_proposal *proposal,
+                                    enum agent_outcome outcome)
 {
     switch (proposal->kind) {
     case AGENT_PROPOSAL_NODE:
-        if (agent_sync_settle(&agent->node, proposal->object.generation, outcome) &&
+        if (agent_sync_complete(&agent->node, proposal->object.generation, outcome) &&
             outcome == AGENT_OUTCOME_DONE) {
             log_write(LOG_INFO, "agent", "Synced node info");
         }
         break;
     case AGENT_PROPOSAL_SERVICE:
-        agent_proposal_settle_service(agent, proposal, outcome);
+        agent_proposal_complete_service(agent, proposal, outcome);
         break;
     case AGENT_PROPOSAL_CHECK:
-        agent_proposal_settle_check(agent, &proposal->object, outcome, true);
+        agent_proposal_complete_check(agent, &proposal->object, outcome, true);
         break;
     }
     for (size_t i = 0; i < proposal->check_count; i++) {
-        agent_proposal_settle_check(agent, &proposal->checks[i], outcome, false);
+        agent_proposal_complete_check(agent, &proposal->checks[i], outcome, false);
     }
 }
 
@@ -522,7 +522,7 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
     }
     assert(agent->proposals_in_flight > 0);
     agent->proposals_in_flight--;
-    agent_proposal_settle(agent, proposal, outcome);
+    agent_proposal_complete(agent, proposal, outcome);
     agent_proposal_free(proposal);
     switch (outcome) {
     case AGENT_OUTCOME_DONE:
@@ -598,7 +598,7 @@ static void agent_send_register(struct agent *agent, struct agent_proposal *prop
         registration.service.node = registration.node.name;
     }
     if (tagged.failed || meta.failed || checks->failed) {
-        agent_proposal_settle(agent, proposal, AGENT_OUTCOME_FAILED);
+        agent_proposal_complete(agent, proposal, AGENT_OUTCOME_FAILED);
         agent_proposal_free(proposal);
         agent_sync_failed(agent, "out of memory");
     } else {
@@ -883,7 +883,7 @@ static void agent_fetch_on_done(void *context, const char *failure)
         if (agent_sync_oldest(agent) == UINT64_MAX) {
             agent->overdue_ms = 0;
         }
-        agent->settle_compared = !agent->fetch_again;
+        agent->resync_compared = !agent->fetch_again;
         agent->sync_is_late = false;
         agent->full_due_ms = uv_now(agent->loop);
         if (!agent->fetch_again) {
@@ -964,7 +964,7 @@ void agent_sync_on_timer(uv_timer_t *timer)
         return;
     }
     if (now_ms < agent->retry_at_ms) {
-        const uint64_t overdue_ms = agent_settle_watch(agent);
+        const uint64_t overdue_ms = agent_resync_watch(agent);
 
         agent_sync_schedule(agent,
                             overdue_ms < agent->retry_at_ms ? overdue_ms : agent->retry_at_ms);
@@ -985,11 +985,11 @@ void agent_sync_on_timer(uv_timer_t *timer)
     if (agent->compared) {
         agent_send_changes(agent);
     }
-    const uint64_t settle_ms = agent_settle_turn(agent);
-    const uint64_t overdue_ms = agent_settle_watch(agent);
+    const uint64_t resync_ms = agent_resync_tick(agent);
+    const uint64_t overdue_ms = agent_resync_watch(agent);
 
     due_ms = overdue_ms < due_ms ? overdue_ms : due_ms;
-    due_ms = settle_ms < due_ms ? settle_ms : due_ms;
+    due_ms = resync_ms < due_ms ? resync_ms : due_ms;
     due_ms = agent->full_due_ms < due_ms ? agent->full_due_ms : due_ms;
     if (due_ms != UINT64_MAX && !uv_is_active((uv_handle_t *)timer)) {
         /* Wait at least 1 ms, so that the event loop can poll its sockets before this timer fires

@@ -57,9 +57,9 @@ void agent_wait_cancel(struct agent_waiter *waiter)
 
 /* Returns the number of disk writes that a new request must wait for. Returns 0 if the disk is
  * known to hang. */
-static uint64_t wait_asked(const struct agent *agent)
+static uint64_t wait_queued(const struct agent *agent)
 {
-    return agent->store == NULL || agent->store_is_late ? 0 : agent_store_asked(agent->store);
+    return agent->store == NULL || agent->store_is_late ? 0 : agent_store_queued(agent->store);
 }
 
 static uint64_t wait_stored(const struct agent *agent)
@@ -129,11 +129,11 @@ bool agent_wait_synced(struct agent *agent, struct agent_waiter *waiter)
     const bool in_catalog = agent_sync_rests(agent) || agent->sync_is_late ||
                             agent_sync_oldest(agent) > agent->next_generation;
 
-    if (agent->closing || (in_catalog && wait_asked(agent) <= wait_stored(agent))) {
+    if (agent->closing || (in_catalog && wait_queued(agent) <= wait_stored(agent))) {
         return false;
     }
     waiter->generation = in_catalog ? 0 : agent->next_generation;
-    waiter->stored = wait_asked(agent);
+    waiter->stored = wait_queued(agent);
     waiter->deadline_ms = uv_now(agent->loop) + AGENT_SYNCED_MS_MAX;
     wait_append(&agent->sync_waiters, waiter);
     agent_wait_schedule(agent);
@@ -168,7 +168,7 @@ void agent_on_wait_timer(uv_timer_t *timer)
          * requests do not wait for it until one of its writes completes again. */
         agent->sync_is_late =
             agent->sync_is_late || agent_sync_oldest(agent) <= agent->next_generation;
-        agent->store_is_late = wait_stored(agent) < wait_asked(agent);
+        agent->store_is_late = wait_stored(agent) < wait_queued(agent);
     }
     const bool all = agent->wakes_soon;
     agent->wakes_soon = false;

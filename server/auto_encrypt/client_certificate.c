@@ -139,13 +139,13 @@ static void certificate_on_read(struct stream *stream, ssize_t count)
 
 static void certificate_forget(struct client_certificate *certificate)
 {
-    certificate->asking = false;
+    certificate->requesting = false;
     buffer_deinit(&certificate->key);
     buffer_deinit(&certificate->call);
     buffer_deinit(&certificate->reply);
 }
 
-static void certificate_ask(struct client_certificate *certificate);
+static void certificate_request(struct client_certificate *certificate);
 
 static void certificate_on_close(struct stream *stream)
 {
@@ -154,7 +154,7 @@ static void certificate_on_close(struct stream *stream)
     certificate_forget(certificate);
     if (certificate->running && !certificate->issued &&
         certificate->failures < CERTIFICATE_QUICK_TRIES) {
-        certificate_ask(certificate);
+        certificate_request(certificate);
     }
 }
 
@@ -191,7 +191,7 @@ static const struct member *certificate_next_server(struct client_certificate *c
     const size_t count = membership_count(membership);
 
     for (size_t left = count; left > 0; left--) {
-        const struct member *member = membership_at(membership, certificate->turn++ % count);
+        const struct member *member = membership_at(membership, certificate->next_server++ % count);
 
         if (member->server_port != 0 && member->status == MEMBER_ALIVE) {
             return member;
@@ -200,7 +200,7 @@ static const struct member *certificate_next_server(struct client_certificate *c
     return NULL;
 }
 
-static void certificate_ask(struct client_certificate *certificate)
+static void certificate_request(struct client_certificate *certificate)
 {
     static const struct stream_handlers handlers = {.on_connect = certificate_on_connect,
                                                     .on_alloc = certificate_on_alloc,
@@ -214,7 +214,7 @@ static void certificate_ask(struct client_certificate *certificate)
     if (server == NULL || stream_address(server->address, server->server_port, &address) != 0) {
         return;
     }
-    certificate->asked_ms = uv_now(options->loop);
+    certificate->requested_ms = uv_now(options->loop);
     int rc = certificate_prepare(certificate, &err);
 
     if (rc == 0) {
@@ -222,30 +222,30 @@ static void certificate_ask(struct client_certificate *certificate)
                                   (const struct sockaddr *)&address, &handlers, certificate);
         (void)errmsg_set(&err, rc, "%s", rc == 0 ? "" : uv_strerror(rc));
     }
-    certificate->asking = certificate->stream.open;
+    certificate->requesting = certificate->stream.open;
     if (rc != 0) {
         certificate_fail(certificate, slice_from_text(err.text));
     }
-    if (!certificate->asking) {
+    if (!certificate->requesting) {
         certificate_forget(certificate);
     }
 }
 
-void client_certificate_turn(struct client_certificate *certificate, bool connected)
+void client_certificate_tick(struct client_certificate *certificate, bool connected)
 {
     if (!certificate->running) {
         return;
     }
     const uint64_t now_ms = uv_now(certificate->options.loop);
-    const uint64_t waited_ms = duration_since_ms(certificate->asked_ms, now_ms);
+    const uint64_t waited_ms = duration_since_ms(certificate->requested_ms, now_ms);
 
-    if (certificate->asking) {
+    if (certificate->requesting) {
         if (waited_ms >= CERTIFICATE_CALL_MS * (2U + certificate->failures) / 2) {
             certificate_fail(certificate, SLICE_LITERAL("the server did not respond in time"));
         }
     } else if (now_ms >= certificate->renew_ms ? waited_ms >= CERTIFICATE_RETRY_MS
                                                : !connected && waited_ms >= CERTIFICATE_DOUBT_MS) {
-        certificate_ask(certificate);
+        certificate_request(certificate);
     }
 }
 
@@ -255,7 +255,7 @@ void client_certificate_start(struct client_certificate *certificate,
     if (options->config->auto_encrypt.tls) {
         *certificate = (struct client_certificate){.options = *options, .running = true};
         random_bytes(&certificate->spread, sizeof(certificate->spread));
-        certificate->turn = certificate->spread;
+        certificate->next_server = certificate->spread;
     }
 }
 

@@ -39,13 +39,13 @@ struct client_certificate {
     bool issued; /* This agent has a certificate. */
     /* The remaining members are private. */
     bool running;
-    bool asking;       /* `stream` is in use. */
-    bool complained;   /* The current series of failures has been logged as an error. */
-    uint8_t spread;    /* a random number that spreads agents over the servers and over time */
-    unsigned failures; /* failed requests in a row, up to CERTIFICATE_QUICK_TRIES */
-    uint64_t asked_ms; /* when the last request started (uv_now) */
-    uint64_t renew_ms; /* when to ask for the next certificate (uv_now) */
-    size_t turn;       /* selects the server for the next request */
+    bool requesting;       /* `stream` is in use. */
+    bool complained;       /* The current series of failures has been logged as an error. */
+    uint8_t spread;        /* a random number that spreads agents over the servers and over time */
+    unsigned failures;     /* failed requests in a row, up to CERTIFICATE_QUICK_TRIES */
+    uint64_t requested_ms; /* when the last request started (uv_now) */
+    uint64_t renew_ms;     /* when to ask for the next certificate (uv_now) */
+    size_t next_server;    /* selects the server for the next request */
     struct buffer key, call, reply;
     struct stream stream;
 };
@@ -57,7 +57,7 @@ void client_certificate_start(struct client_certificate *certificate,
  * second and when the members change. `connected` says whether the agent has a connection to a
  * server. If it has none, the cluster may have been rebuilt with another CA, so the agent asks for
  * a new certificate every few seconds. */
-void client_certificate_turn(struct client_certificate *certificate, bool connected);
+void client_certificate_tick(struct client_certificate *certificate, bool connected);
 /* Abandons a request in progress. */
 void client_certificate_stop(struct client_certificate *certificate);
 

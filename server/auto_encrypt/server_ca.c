@@ -18,7 +18,7 @@ enum {
 };
 
 /* Reads the CAs and passes them to the TLS listeners. After a failure, `due_ms` stays in the past,
- * so the next turn retries. */
+ * so the next tick retries. */
 static void ca_refresh(struct server_ca *ca)
 {
     const struct server_ca_options *options = &ca->options;
@@ -99,7 +99,7 @@ static void ca_create(struct server_ca *ca)
     buffer_deinit(&command);
 }
 
-void server_ca_turn(struct server_ca *ca)
+void server_ca_tick(struct server_ca *ca)
 {
     if (!ca->running) {
         return;

@@ -33,7 +33,7 @@ struct server_ca {
  * replica has stopped. */
 void server_ca_start(struct server_ca *ca, const struct server_ca_options *options);
 /* Does the work that is due, and retries what has failed. Call it about once a second. */
-void server_ca_turn(struct server_ca *ca);
+void server_ca_tick(struct server_ca *ca);
 /* Stops the work and removes the watch. */
 void server_ca_stop(struct server_ca *ca);
 

@@ -290,7 +290,7 @@ static void log_find_fields(struct log_event *event, struct log_field fields[LOG
     }
 }
 
-static void log_tap_tell(const struct log_event *event)
+static void log_tap_notify(const struct log_event *event)
 {
     (void)pthread_mutex_lock(&log_tap_lock);
     if (log_tap_call != NULL && (int)event->level >= atomic_load(&log_tap_level)) {
@@ -324,7 +324,7 @@ void log_write(enum log_level level, const char *module, const char *format, ...
         va_end(arguments);
     }
     if (tapped) {
-        log_tap_tell(&event);
+        log_tap_notify(&event);
     }
     if ((int)level >= atomic_load_explicit(&log_level_now, memory_order_relaxed)) {
         log_output(&event);

@@ -97,7 +97,7 @@ int log_facility(const char *name);
  * with a message in `err` if the log file cannot be created. */
 int log_open(const struct log_options *options, struct errmsg *err);
 /* Returns whether the log also goes to a file or to syslog. */
-bool log_is_kept(void);
+bool log_is_persisted(void);
 /* Returns whether the log is written as JSON, in which case log_write must extract the fields. */
 bool log_is_json(void);
 /* Writes the event to stderr, the log file and syslog, as configured. A warning or error is dropped

@@ -225,7 +225,7 @@ int log_open(const struct log_options *options, struct errmsg *err)
                : errmsg_set_errno(err, -1, "log_file: cannot write to %.300s", options->file);
 }
 
-bool log_is_kept(void)
+bool log_is_persisted(void)
 {
     return sinks.open && (sinks.file >= 0 || sinks.syslog >= 0);
 }

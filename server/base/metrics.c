@@ -39,7 +39,7 @@ struct metrics_entry {
     char *name;  /* owned */
     char *label; /* owned; "name=value", or "" */
     const char *help;
-    bool kept;       /* whether the metric is reported, which telemetry.prefix_filter decides */
+    bool enabled;    /* whether the metric is reported, which telemetry.prefix_filter decides */
     atomic_bool set; /* for a gauge, whether it has a value */
     _Atomic uint64_t count; /* number of events in the current interval */
     _Atomic double sum;     /* sum of the current interval's events, or the value of a gauge */
@@ -88,7 +88,7 @@ static const struct {
 static bool metrics_filter(const struct metrics *metrics, const char *name)
 {
     char full[2 * METRICS_NAME_BYTES_MAX];
-    bool kept = metrics->filter_default;
+    bool enabled = metrics->filter_default;
     size_t longest = 0;
 
     (void)snprintf(full, sizeof(full), "%s.%s", metrics->prefix, name);
@@ -97,11 +97,11 @@ static bool metrics_filter(const struct metrics *metrics, const char *name)
         const struct slice prefix = slice_from_text(rule + 1);
 
         if (slice_starts_with(slice_from_text(full), prefix) && prefix.size >= longest) {
-            kept = rule[0] == '+';
+            enabled = rule[0] == '+';
             longest = prefix.size;
         }
     }
-    return kept;
+    return enabled;
 }
 
 static void metrics_entry_free(struct metrics_entry *entry)
@@ -144,7 +144,7 @@ int metrics_add(struct metrics *metrics, enum metric_kind kind, const char *name
     entry->name = strdup(name);
     entry->label = metrics_label(metrics, label);
     entry->help = help;
-    entry->kept = metrics_filter(metrics, name);
+    entry->enabled = metrics_filter(metrics, name);
     if (kind == METRIC_SAMPLE) {
         entry->buckets = calloc(METRICS_BUCKETS, sizeof(*entry->buckets));
         entry->buckets_last = calloc(METRICS_BUCKETS, sizeof(*entry->buckets_last));
@@ -392,7 +392,7 @@ static struct metrics_sum metrics_current(struct metrics_entry *entry)
     };
 }
 
-static void metrics_entry_turn(struct metrics_entry *entry)
+static void metrics_entry_rotate(struct metrics_entry *entry)
 {
     if (entry->kind == METRIC_GAUGE) {
         return;
@@ -417,13 +417,13 @@ bool metrics_is_due(const struct metrics *metrics, uint64_t now_ms)
     return metrics != NULL && now_ms >= metrics->interval_end_ms;
 }
 
-void metrics_turn(struct metrics *metrics, uint64_t now_ms, int64_t wall_s)
+void metrics_rotate(struct metrics *metrics, uint64_t now_ms, int64_t wall_s)
 {
     if (!metrics_is_due(metrics, now_ms)) {
         return;
     }
     for (int i = 0; i < atomic_load(&metrics->count); i++) {
-        metrics_entry_turn(metrics->entries[i]);
+        metrics_entry_rotate(metrics->entries[i]);
     }
     metrics->last_start_s = metrics->interval_start_s;
     metrics->interval_start_s = wall_s;
@@ -447,7 +447,7 @@ static size_t metrics_sorted(struct metrics *metrics, struct metrics_entry *out[
     size_t count = 0;
 
     for (int i = 0; i < atomic_load(&metrics->count); i++) {
-        if (metrics->entries[i]->kept) {
+        if (metrics->entries[i]->enabled) {
             out[count++] = metrics->entries[i];
         }
     }
@@ -573,7 +573,7 @@ void metrics_put_statsd(struct metrics *metrics, const char *tags, struct buffer
     for (int i = 0; metrics != NULL && i < atomic_load(&metrics->count); i++) {
         struct metrics_entry *entry = metrics->entries[i];
 
-        if (entry->kept &&
+        if (entry->enabled &&
             (entry->kind == METRIC_GAUGE ? atomic_load(&entry->set) : entry->last.count > 0)) {
             metrics_put_statsd_line(metrics, entry, tags, out);
         }

@@ -89,7 +89,7 @@ void metrics_count_total(struct metrics *metrics, int metric, uint64_t total);
 bool metrics_is_due(const struct metrics *metrics, uint64_t now_ms);
 /* Starts a new interval if the current one has ended. A timer calls this. `now_ms` is monotonic
  * time and `wall_s` is Unix time. */
-void metrics_turn(struct metrics *metrics, uint64_t now_ms, int64_t wall_s);
+void metrics_rotate(struct metrics *metrics, uint64_t now_ms, int64_t wall_s);
 
 /* Appends the last complete interval in Consul's JSON format, or the current interval if none is
  * complete yet. It includes the gauges that have a value, and the counters and samples that had

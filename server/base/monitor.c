@@ -96,7 +96,7 @@ static void monitor_set_tap(struct monitor *monitor)
     log_tap_set(monitor->count == 0 ? NULL : monitor_tap, monitor, level);
 }
 
-static void monitor_tell(struct monitor *monitor, const struct log_event *event)
+static void monitor_notify(struct monitor *monitor, const struct log_event *event)
 {
     struct monitor_client *next;
 
@@ -108,7 +108,7 @@ static void monitor_tell(struct monitor *monitor, const struct log_event *event)
     }
 }
 
-static void monitor_tell_dropped(struct monitor *monitor, uint64_t count)
+static void monitor_notify_dropped(struct monitor *monitor, uint64_t count)
 {
     struct monitor_client *next;
 
@@ -135,11 +135,11 @@ static void monitor_on_async(uv_async_t *async)
         struct log_event event;
 
         monitor_take_event(&reader, &event, fields);
-        monitor_tell(monitor, &event);
+        monitor_notify(monitor, &event);
     }
     buffer_deinit(&events);
     if (dropped > 0) {
-        monitor_tell_dropped(monitor, dropped);
+        monitor_notify_dropped(monitor, dropped);
     }
 }
 

@@ -11,9 +11,9 @@
 #include "kv/util/units.h"
 
 /* Counts the entries of a directory, excluding "." and "..". */
-static double usage_count(const char *folder)
+static double usage_count(const char *directory)
 {
-    DIR *dir = opendir(folder);
+    DIR *dir = opendir(directory);
     size_t count = 0;
 
     while (dir != NULL && readdir(dir) != NULL) {

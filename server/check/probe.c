@@ -36,7 +36,7 @@ struct probe {
     struct buffer current; /* the URL after any redirects, or the address of another check */
     unsigned redirects;
     struct probe_request request;
-    struct answer answer;
+    struct http_response response;
     uint64_t output_bytes_max;
     struct buffer output;
 
@@ -75,7 +75,7 @@ static void probe_on_timer_closed(uv_handle_t *handle)
     buffer_deinit(&probe->current);
     buffer_deinit(&probe->output);
     probe_request_deinit(&probe->request);
-    answer_deinit(&probe->answer);
+    http_response_deinit(&probe->response);
     probe->magic = 0;
     free(probe);
 }
@@ -138,7 +138,7 @@ static void probe_fail(struct probe *probe, const char *text)
 
 /* --- the response --- */
 
-static void probe_ask(struct probe *probe);
+static void probe_send(struct probe *probe);
 
 static bool probe_is_method(const struct probe *probe, struct slice method)
 {
@@ -157,7 +157,7 @@ static void probe_lead_to(struct probe *probe, bool named, bool with_body)
     if (probe_url_parse(buffer_slice(&probe->url), &first, &problem) &&
         probe_url_parse(buffer_slice(&probe->current), &to, &problem)) {
         probe_request_redirect(&probe->request, &first, &to, named, with_body);
-    } /* If the new URL is invalid, probe_ask() rejects it. */
+    } /* If the new URL is invalid, probe_send() rejects it. */
     buffer_deinit(&problem);
 }
 
@@ -165,8 +165,8 @@ static void probe_lead_to(struct probe *probe, bool named, bool with_body)
  * true. */
 static bool probe_redirect(struct probe *probe)
 {
-    const unsigned code = answer_status(&probe->answer);
-    const struct slice location = answer_location(&probe->answer);
+    const unsigned code = http_response_status(&probe->response);
+    const struct slice location = http_response_location(&probe->response);
 
     if (code != 301 && code != 302 && code != 303 && code != 307 && code != 308) {
         return false;
@@ -189,13 +189,13 @@ static bool probe_redirect(struct probe *probe)
     return true;
 }
 
-static void probe_answered(struct probe *probe)
+static void probe_on_response(struct probe *probe)
 {
-    const unsigned code = answer_status(&probe->answer);
+    const unsigned code = http_response_status(&probe->response);
 
     if (probe_redirect(probe)) {
         probe_close_stream(probe);
-        probe_ask(probe);
+        probe_send(probe);
         return;
     }
     buffer_clear(&probe->output);
@@ -204,9 +204,9 @@ static void probe_answered(struct probe *probe)
     buffer_append_char(&probe->output, ' ');
     probe_url_put_masked(&probe->output, buffer_slice(&probe->url));
     buffer_printf(&probe->output, ": %u ", code);
-    buffer_append_slice(&probe->output, answer_reason(&probe->answer));
+    buffer_append_slice(&probe->output, http_response_reason(&probe->response));
     buffer_append_text(&probe->output, " Output: ");
-    buffer_append_slice(&probe->output, answer_body(&probe->answer));
+    buffer_append_slice(&probe->output, http_response_body(&probe->response));
     probe_finish(probe, code >= 200 && code < 300 ? PROBE_PASSING
                         : code == 429             ? PROBE_WARNING
                                                   : PROBE_CRITICAL);
@@ -242,13 +242,13 @@ static void probe_on_receive(void *context, struct slice bytes)
         probe_pass(probe); /* Any response to a datagram will do. */
         return;
     }
-    if (!answer_feed(&probe->answer, bytes, &problem)) {
+    if (!http_response_feed(&probe->response, bytes, &problem)) {
         return;
     }
     if (problem != NULL) {
         probe_fail(probe, problem);
     } else {
-        probe_answered(probe);
+        probe_on_response(probe);
     }
 }
 
@@ -259,8 +259,8 @@ static void probe_on_end(void *context, const char *problem)
     /* The connection has ended. That is the normal end of a response body without a declared
      * length. Even if the body was cut short, the HTTP status decides the result once it has
      * arrived. */
-    if (probe->http && answer_has_status(&probe->answer)) {
-        probe_answered(probe);
+    if (probe->http && http_response_has_status(&probe->response)) {
+        probe_on_response(probe);
     } else {
         probe_fail(probe, problem);
     }
@@ -311,8 +311,8 @@ static void probe_prepare_http(struct probe *probe, struct buffer *request, stru
 {
     struct probe_url url;
 
-    answer_begin(&probe->answer, probe_is_method(probe, SLICE_LITERAL("HEAD")),
-                 probe->output_bytes_max, PROBE_RESPONSE_BYTES_MAX);
+    http_response_begin(&probe->response, probe_is_method(probe, SLICE_LITERAL("HEAD")),
+                        probe->output_bytes_max, PROBE_RESPONSE_BYTES_MAX);
     problem->failed = probe->current.failed;
     if (!probe_url_parse(buffer_slice(&probe->current), &url, problem)) {
         return;
@@ -366,7 +366,7 @@ static bool probe_lacks_tls(const struct probe *probe)
 
 /* Connects to `current` and sends the request. This is called at the start and after each
  * redirect. */
-static void probe_ask(struct probe *probe)
+static void probe_send(struct probe *probe)
 {
     static const struct probe_stream_events events = {
         .on_connect = probe_on_connect,
@@ -419,7 +419,7 @@ static void probe_timed_out(struct probe *probe)
     } else {
         /* A timeout makes the check critical even if status 200 has arrived, because the service is
          * hanging. Consul would consider only the HTTP status. */
-        probe_fail(probe, answer_has_status(&probe->answer)
+        probe_fail(probe, http_response_has_status(&probe->response)
                               ? "context deadline exceeded (Client.Timeout or context cancellation "
                                 "while reading body)"
                               : "context deadline exceeded (Client.Timeout exceeded while awaiting "
@@ -439,7 +439,7 @@ static void probe_on_timer(uv_timer_t *timer)
     if (uv_timer_start(timer, probe_on_timer, probe->timeout_ms, 0) != 0) {
         probe_fail(probe, "timer failed");
     } else {
-        probe_ask(probe);
+        probe_send(probe);
     }
 }
 

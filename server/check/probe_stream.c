@@ -164,7 +164,7 @@ static void probe_stream_on_read(struct stream *tcp, ssize_t count)
 }
 
 /* Sends the request, if there is one. The TLS handshake, if any, has completed. */
-static void probe_stream_ask(struct probe_stream *stream)
+static void probe_stream_send(struct probe_stream *stream)
 {
     if (stream->request.size == 0) {
         stream->events->on_connect(stream->context);
@@ -183,7 +183,7 @@ static void probe_stream_ask(struct probe_stream *stream)
 static void probe_stream_on_secure(struct stream *tcp, int status)
 {
     if (status == 0) {
-        probe_stream_ask(probe_stream_of(tcp->context));
+        probe_stream_send(probe_stream_of(tcp->context));
     } else {
         probe_stream_on_read(tcp, status);
     }
@@ -194,7 +194,7 @@ static void probe_stream_connected(struct probe_stream *stream)
     const struct probe_stream_target *target = &stream->target;
 
     if (target->tls == NULL) {
-        probe_stream_ask(stream);
+        probe_stream_send(stream);
         return;
     }
     struct tls *tls = tls_client_new(

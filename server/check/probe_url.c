@@ -181,7 +181,7 @@ bool probe_url_is_below(const struct probe_url *url, const struct probe_url *bas
 /* Returns the prefix of the base URL's path to which a relative `location` is appended. If
  * `location` is only a query, the prefix is the whole path. Otherwise the prefix ends at the path's
  * last slash. */
-static struct slice probe_url_folder(const struct probe_url *base, struct slice location)
+static struct slice probe_url_directory(const struct probe_url *base, struct slice location)
 {
     const char *query = memchr(base->path.data, '?', base->path.size);
     size_t size = query == NULL ? base->path.size : (size_t)(query - base->path.data);
@@ -206,9 +206,9 @@ void probe_url_resolve(const struct probe_url *base, struct slice location, stru
         buffer_append_text(out, base->user.size > 0 ? "@" : "");
         buffer_append_slice(out, base->authority);
         if (location.data[0] != '/') {
-            const struct slice folder = probe_url_folder(base, location);
+            const struct slice directory = probe_url_directory(base, location);
 
-            buffer_append_slice(out, folder.size > 0 ? folder : SLICE_LITERAL("/"));
+            buffer_append_slice(out, directory.size > 0 ? directory : SLICE_LITERAL("/"));
         }
     }
     buffer_append_slice(out, location);

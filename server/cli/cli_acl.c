@@ -172,16 +172,17 @@ static int acl_show(const struct cli_call *call, const char *method, const char 
                     const char *failure)
 {
     char *text = body == NULL ? NULL : json_dumps(body, JSON_COMPACT);
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {"the response is not valid JSON"};
-    json_t *root = cli_ask(call, method, path, text == NULL ? SLICE_EMPTY : slice_from_text(text),
-                           &answer, &err) == 0
-                       ? json_loadb(answer.body.data, answer.body.size, 0, NULL)
-                       : NULL;
+    json_t *root =
+        cli_send_buffered(call, method, path, text == NULL ? SLICE_EMPTY : slice_from_text(text),
+                          &response, &err) == 0
+            ? json_loadb(response.body.data, response.body.size, 0, NULL)
+            : NULL;
 
     free(text);
     json_decref(body);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     if (root == NULL) {
         return cli_fail("%s: %s", failure, err.text);
     }
@@ -507,16 +508,16 @@ static int acl_list(const struct cli_call *call)
 
 static int acl_delete(const struct cli_call *call)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct acl_target target;
     struct errmsg err;
 
     if (!target_find(call, "Error deleting", "", &target)) {
         return 1;
     }
-    const int rc = cli_ask(call, "DELETE", target.path, SLICE_EMPTY, &answer, &err);
+    const int rc = cli_send_buffered(call, "DELETE", target.path, SLICE_EMPTY, &response, &err);
 
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     if (rc != 0) {
         return cli_fail("%s: %s", target.failure, err.text);
     }
@@ -527,7 +528,7 @@ static int acl_delete(const struct cli_call *call)
 static int acl_set_agent_token(const struct cli_call *call)
 {
     struct buffer secret = {0}, body = {0};
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err;
     char path[64];
 
@@ -554,12 +555,13 @@ static int acl_set_agent_token(const struct cli_call *call)
     json_member_string(&body, "Token", buffer_slice(&secret));
     buffer_append_char(&body, '}');
     (void)snprintf(path, sizeof(path), "/v1/agent/token/%s", recovery ? "agent_master" : type);
-    if (status == 0 && cli_ask(call, "PUT", path, buffer_slice(&body), &answer, &err) != 0) {
+    if (status == 0 &&
+        cli_send_buffered(call, "PUT", path, buffer_slice(&body), &response, &err) != 0) {
         status = cli_fail("Failed to set ACL token \"%s\": %s", type, err.text);
     } else if (status == 0) {
         (void)printf("ACL token \"%s\" set successfully\n", type);
     }
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     buffer_deinit(&secret);
     buffer_deinit(&body);
     return status;
@@ -567,19 +569,19 @@ static int acl_set_agent_token(const struct cli_call *call)
 
 /* Returns the response as a value to release with json_decref, or prints `failure` and the reason
  * and returns NULL. */
-static json_t *replication_ask(const struct cli_call *call, const char *method, const char *path,
-                               const char *failure)
+static json_t *replication_request(const struct cli_call *call, const char *method,
+                                   const char *path, const char *failure)
 {
     struct errmsg err = {"the response is not JSON"};
-    struct cli_answer answer = {0};
-    json_t *json = cli_ask(call, method, path, SLICE_EMPTY, &answer, &err) == 0
-                       ? json_loadb(answer.body.data, answer.body.size, 0, NULL)
+    struct cli_response response = {0};
+    json_t *json = cli_send_buffered(call, method, path, SLICE_EMPTY, &response, &err) == 0
+                       ? json_loadb(response.body.data, response.body.size, 0, NULL)
                        : NULL;
 
     if (json == NULL) {
         (void)cli_fail("%s: %s", failure, err.text);
     }
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return json;
 }
 
@@ -588,7 +590,7 @@ static int acl_replication_show(const struct cli_call *call)
     static const char *const members[] = {"SourceDatacenter", "ReplicationType", "LastSuccess",
                                           "LastError", "LastErrorMessage"};
     json_t *status =
-        replication_ask(call, "GET", "/v1/acl/replication", "Error reading the status");
+        replication_request(call, "GET", "/v1/acl/replication", "Error reading the status");
 
     if (status == NULL) {
         return 1;
@@ -614,7 +616,7 @@ static int acl_replication_show(const struct cli_call *call)
 static int acl_replication_continue(const struct cli_call *call)
 {
     const bool dry = cli_option_on(call, "dry-run");
-    json_t *counts = replication_ask(
+    json_t *counts = replication_request(
         call, "PUT", dry ? "/v1/acl/replication/resume?dry-run" : "/v1/acl/replication/resume",
         "Error resuming ACL replication");
 

@@ -19,7 +19,7 @@ static void cli_agent_usage(FILE *out)
 
 /* Returns true if -h or -help appears in any position, even as the value of another flag. In "-node
  * -h", Consul would take -h as the node name, but nobody is expected to rely on that. */
-static bool cli_agent_asks_for_help(int argc, char **argv)
+static bool cli_agent_wants_help(int argc, char **argv)
 {
     for (int i = 0; i < argc; i++) {
         if (strcmp(argv[i], "-h") == 0 || strcmp(argv[i], "-help") == 0 ||
@@ -41,7 +41,7 @@ struct config *cli_load_config(int argc, char **argv, bool opens_log, const char
     for (const char *line = buffer_slice(&problems).data, *end = line + problems.size, *next;
          (next = memchr(line, '\n', (size_t)(end - line))) != NULL; line = next + 1) {
         (void)cli_fail("%s%.*s", prefix, (int)(next - line), line);
-        if (opens_log && log_is_kept()) {
+        if (opens_log && log_is_persisted()) {
             log_write(LOG_ERROR, "agent", "Error starting agent: error=\"%.*s\"",
                       (int)(next - line), line);
         }
@@ -56,7 +56,7 @@ struct config *cli_load_config(int argc, char **argv, bool opens_log, const char
 
 int cli_agent(const struct cli_call *call)
 {
-    if (cli_agent_asks_for_help(call->argc, call->argv)) {
+    if (cli_agent_wants_help(call->argc, call->argv)) {
         cli_agent_usage(stdout);
         return 0;
     }

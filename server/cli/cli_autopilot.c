@@ -118,7 +118,7 @@ static int autopilot_change(json_t *root, const struct cli_call *call, struct er
 static int autopilot_store(json_t *root, const struct cli_call *call, bool *stored,
                            struct errmsg *err)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     char path[96];
     char *text = json_dumps(root, JSON_COMPACT);
     int rc = -1;
@@ -128,11 +128,11 @@ static int autopilot_store(json_t *root, const struct cli_call *call, bool *stor
     if (text == NULL) {
         (void)errmsg_set(err, -1, "out of memory");
     } else {
-        rc = cli_ask(call, "PUT", path, slice_from_text(text), &answer, err);
+        rc = cli_send_buffered(call, "PUT", path, slice_from_text(text), &response, err);
     }
-    *stored = rc == 0 && slice_starts_with(buffer_slice(&answer.body), SLICE_LITERAL("true"));
+    *stored = rc == 0 && slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true"));
     free(text);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc;
 }
 

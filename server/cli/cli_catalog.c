@@ -40,19 +40,19 @@ static void catalog_put_query(struct buffer *path, const struct cli_call *call)
 static json_t *catalog_fetch(const struct cli_call *call, struct buffer *path, const char *what)
 {
     struct errmsg err = {""};
-    json_t *answer = NULL;
+    json_t *response = NULL;
 
     buffer_append_char(path, 0);
     if (path->failed) {
         (void)errmsg_set(&err, -1, "out of memory");
     } else {
-        answer = cli_fetch(call, path->data, &err);
+        response = cli_fetch(call, path->data, &err);
     }
-    if (answer == NULL) {
+    if (response == NULL) {
         (void)cli_fail("%s: %s", what, err.text);
     }
     buffer_deinit(path);
-    return answer;
+    return response;
 }
 
 /* Appends a JSON object as a table cell of the form "a=1, b=2". */
@@ -258,7 +258,7 @@ int cli_session_list(const struct cli_call *call)
 
 int cli_session_destroy(const struct cli_call *call)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer path = {0};
     struct errmsg err = {""};
     int rc;
@@ -270,14 +270,14 @@ int cli_session_destroy(const struct cli_call *call)
     cli_put_escaped(&path, call->argv[0]);
     buffer_append_char(&path, 0);
     rc = path.failed ? errmsg_set(&err, -1, "out of memory")
-                     : cli_ask(call, "PUT", path.data, SLICE_EMPTY, &answer, &err);
+                     : cli_send_buffered(call, "PUT", path.data, SLICE_EMPTY, &response, &err);
     if (rc == 0) {
         (void)printf("Destroyed session: %s\n", call->argv[0]);
     } else {
         (void)cli_fail("Error destroying session: %s", err.text);
     }
     buffer_deinit(&path);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
 }
 

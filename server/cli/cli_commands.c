@@ -249,27 +249,27 @@ static const struct cli_command raft_commands[] = {
      .run = cli_raft_transfer_leader},
     CLI_END,
 };
-static const struct cli_option folder_options[] = {
+static const struct cli_option directory_options[] = {
     {"data-dir", CLI_TEXT, "path", "The server's data directory (data_dir)."},
     CLI_END,
 };
-static const char folder_about[] =
+static const char directory_about[] =
     "Reads the data directory without contacting a server, and changes nothing. The exit status is "
     "0 if the data is intact, and 1 if anything is corrupt or missing.";
 static const struct cli_command log_commands[] = {
     {.name = "dump",
      .synopsis = "Verifies the Raft log and prints every record",
      .arguments = "-data-dir=DIR",
-     .about = folder_about,
-     .options = folder_options,
+     .about = directory_about,
+     .options = directory_options,
      .local = true,
      .examples = "operator log dump -data-dir=/var/lib/proconsul",
      .run = cli_log_dump},
     {.name = "verify",
      .synopsis = "Verifies the Raft log with the checks that a server runs at startup",
      .arguments = "-data-dir=DIR",
-     .about = folder_about,
-     .options = folder_options,
+     .about = directory_about,
+     .options = directory_options,
      .local = true,
      .examples = "operator log verify -data-dir=/var/lib/proconsul",
      .run = cli_log_verify},
@@ -279,8 +279,8 @@ static const struct cli_command state_commands[] = {
     {.name = "dump",
      .synopsis = "Prints every record of the newest snapshot, or of FILE",
      .arguments = "-data-dir=DIR [FILE]",
-     .about = folder_about,
-     .options = folder_options,
+     .about = directory_about,
+     .options = directory_options,
      .local = true,
      .arguments_max = 1,
      .examples = "operator snapshot dump -data-dir=/var/lib/proconsul",
@@ -288,8 +288,8 @@ static const struct cli_command state_commands[] = {
     {.name = "verify",
      .synopsis = "Verifies every snapshot in the data directory, or only FILE",
      .arguments = "-data-dir=DIR [FILE]",
-     .about = folder_about,
-     .options = folder_options,
+     .about = directory_about,
+     .options = directory_options,
      .local = true,
      .arguments_max = 1,
      .examples = "operator snapshot verify -data-dir=/var/lib/proconsul",

@@ -28,7 +28,7 @@ static const struct debug_target {
 
 struct debug {
     const struct cli_call *call;
-    char folder[PATH_MAX - 32];
+    char directory[PATH_MAX - 32];
     unsigned wanted; /* bit mask of the entries of debug_targets to capture */
 };
 
@@ -49,23 +49,23 @@ static void debug_capture(const struct debug *debug, unsigned which)
                                   .path = target->path,
                                   .body_fd = -1,
                                   .silence_s = which == DEBUG_LOGS ? INT_MAX / 1000 : 0};
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err;
     char path[PATH_MAX];
 
     if ((debug->wanted >> which & 1) == 0) {
         return;
     }
-    (void)snprintf(path, sizeof(path), "%s/%s", debug->folder, target->file);
-    request.answer_fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
-    if (request.answer_fd < 0 || cli_send(debug->call, &request, &answer, &err) != 0) {
+    (void)snprintf(path, sizeof(path), "%s/%s", debug->directory, target->file);
+    request.response_fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
+    if (request.response_fd < 0 || cli_send(debug->call, &request, &response, &err) != 0) {
         (void)cli_fail("Capture of %s failed: %s", target->name,
-                       request.answer_fd < 0 ? strerror(errno) : err.text);
+                       request.response_fd < 0 ? strerror(errno) : err.text);
     }
-    if (request.answer_fd >= 0) {
-        (void)close(request.answer_fd);
+    if (request.response_fd >= 0) {
+        (void)close(request.response_fd);
     }
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
 }
 
 static void debug_follow_log(void *debug)
@@ -107,7 +107,7 @@ static bool debug_archive(const struct debug *debug)
                                                           .shell = true,
                                                           .input = -1,
                                                           .name = "FOLDER",
-                                                          .variable = debug->folder});
+                                                          .variable = debug->directory});
     int status = 1;
 
     return pid > 0 && waitpid(pid, &status, 0) == pid && status == 0;
@@ -143,18 +143,19 @@ int cli_debug(const struct cli_call *call)
         return cli_fail("Capture validation failed: error querying target agent: %s", err.text);
     }
     json_decref(self);
-    (void)snprintf(debug.folder, sizeof(debug.folder), "consul-debug-%lld", (long long)time(NULL));
+    (void)snprintf(debug.directory, sizeof(debug.directory), "consul-debug-%lld",
+                   (long long)time(NULL));
     if (cli_option_text(call, "output") != NULL) {
-        (void)snprintf(debug.folder, sizeof(debug.folder), "%s", cli_option(call, "output"));
+        (void)snprintf(debug.directory, sizeof(debug.directory), "%s", cli_option(call, "output"));
     }
-    if (mkdir(debug.folder, 0700) != 0) {
-        return cli_fail("Capture validation failed: cannot create directory %s: %s", debug.folder,
-                        strerror(errno));
+    if (mkdir(debug.directory, 0700) != 0) {
+        return cli_fail("Capture validation failed: cannot create directory %s: %s",
+                        debug.directory, strerror(errno));
     }
     debug_run(&debug, duration_s, interval_s);
     if (archives && !debug_archive(&debug)) {
-        return cli_fail("Archive creation failed; the files are in %s", debug.folder);
+        return cli_fail("Archive creation failed; the files are in %s", debug.directory);
     }
-    (void)printf("Saved debug archive: %s%s\n", debug.folder, archives ? ".tar.gz" : "");
+    (void)printf("Saved debug archive: %s%s\n", debug.directory, archives ? ".tar.gz" : "");
     return 0;
 }

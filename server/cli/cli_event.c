@@ -47,12 +47,12 @@ static bool event_put_filters(struct buffer *path, const struct cli_call *call)
 
 static int event_send(const struct cli_call *call, const char *path, const char *payload)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
-    const int rc = cli_ask(call, "PUT", path, slice_from_text(payload), &answer, &err);
+    const int rc = cli_send_buffered(call, "PUT", path, slice_from_text(payload), &response, &err);
 
     if (rc == 0) {
-        json_t *event = json_loadb(answer.body.data, answer.body.size, 0, NULL);
+        json_t *event = json_loadb(response.body.data, response.body.size, 0, NULL);
         const char *id = json_string_value(json_object_get(event, "ID"));
 
         (void)printf("Event ID: %s\n", id == NULL ? "" : id);
@@ -60,7 +60,7 @@ static int event_send(const struct cli_call *call, const char *path, const char 
     } else {
         (void)fprintf(stderr, "Error firing event: %s\n", err.text);
     }
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
 }
 
@@ -158,13 +158,13 @@ static const json_t *rtt_find_wan(const json_t *datacenters, const char *name)
     return NULL;
 }
 
-static int rtt_print(const json_t *answer, const char *const nodes[2], bool wan)
+static int rtt_print(const json_t *response, const char *const nodes[2], bool wan)
 {
     const json_t *found[2];
 
     for (size_t i = 0; i < 2; i++) {
         found[i] =
-            wan ? rtt_find_wan(answer, nodes[i]) : rtt_find(answer, nodes[i], strlen(nodes[i]));
+            wan ? rtt_find_wan(response, nodes[i]) : rtt_find(response, nodes[i], strlen(nodes[i]));
         if (found[i] == NULL) {
             (void)fprintf(stderr, "Could not find a coordinate for node \"%s\"\n", nodes[i]);
             return 1;
@@ -214,15 +214,15 @@ int cli_rtt(const struct cli_call *call)
         (void)fprintf(stderr,
                       "Node names must be specified as <node name>.<datacenter> with -wan\n");
     } else {
-        json_t *answer =
+        json_t *response =
             cli_fetch(call, wan ? "/v1/coordinate/datacenters" : "/v1/coordinate/nodes", &err);
 
-        if (answer == NULL) {
+        if (response == NULL) {
             (void)fprintf(stderr, "Error getting coordinates: %s\n", err.text);
         } else {
-            rc = rtt_print(answer, nodes, wan);
+            rc = rtt_print(response, nodes, wan);
         }
-        json_decref(answer);
+        json_decref(response);
     }
     json_decref(self);
     buffer_deinit(&own);

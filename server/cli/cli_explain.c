@@ -103,24 +103,24 @@ static void print_events(const json_t *events)
 }
 
 /* Prints the explanation oldest first, so that the newest lines stay visible in a terminal. */
-static void print_answer(const json_t *answer, const char *target, const char *name)
+static void print_response(const json_t *response, const char *target, const char *name)
 {
-    const json_t *spans = json_object_get(answer, "Spans");
-    const json_t *events = json_object_get(answer, "Events");
+    const json_t *spans = json_object_get(response, "Spans");
+    const json_t *events = json_object_get(response, "Events");
     char begins[WALL_TEXT_BYTES];
 
-    if (json_is_true(json_object_get(answer, "Truncated"))) {
+    if (json_is_true(json_object_get(response, "Truncated"))) {
         (void)printf(
             "Only the latest events are shown. See /v1/operator/journal for earlier events.\n");
     }
-    if (json_object_get(answer, "JournalBegins") == NULL) {
+    if (json_object_get(response, "JournalBegins") == NULL) {
         (void)printf("The journal is empty. Either disable_journal is set, or a server runs a "
                      "version that has no journal.\n");
     } else if (json_array_size(strcmp(target, "key") == 0 ? spans : events) == 0) {
         (void)printf(
             "The journal (kept since %s) has no history of %s %s in this time range.\nCheck the "
             "name, and check that the token can read sessions and nodes.\n",
-            local_time(answer, "JournalBegins", "%F %T", begins), target, name);
+            local_time(response, "JournalBegins", "%F %T", begins), target, name);
     }
     print_events(events);
     for (size_t i = 0; i < json_array_size(spans); i++) {
@@ -152,24 +152,24 @@ int cli_explain(const struct cli_call *call)
                   escaped.failed ? "" : escaped.data + strlen("/v1/kv/"));
     cli_put_escaped(&path, since != NULL ? since : "");
     buffer_append_char(&path, 0);
-    json_t *answer = path.failed ? NULL : cli_fetch(call, path.data, &err);
+    json_t *response = path.failed ? NULL : cli_fetch(call, path.data, &err);
 
     buffer_deinit(&path);
     buffer_deinit(&escaped);
-    if (answer == NULL) {
+    if (response == NULL) {
         return cli_fail("Error reading the journal: %s", err.text);
     }
     if (cli_wants_json(call)) {
-        (void)json_dumpf(answer, stdout, JSON_INDENT(4) | JSON_REAL_PRECISION(12));
+        (void)json_dumpf(response, stdout, JSON_INDENT(4) | JSON_REAL_PRECISION(12));
         (void)putchar('\n');
     } else {
-        print_answer(answer, target, name);
+        print_response(response, target, name);
     }
-    if (json_is_false(json_object_get(answer, "KnownLeader"))) {
+    if (json_is_false(json_object_get(response, "KnownLeader"))) {
         (void)fprintf(stderr, "\nThe server that responded has NO LEADER. Events since it lost the "
                               "leader are not in the journal yet.\nRun `proconsul members` and "
                               "check that more than half of the servers are alive.\n");
     }
-    json_decref(answer);
+    json_decref(response);
     return 0;
 }

@@ -80,7 +80,7 @@ static void keyring_print(const json_t *pools, const char *member)
 static int keyring_run(const struct cli_call *call, enum keyring_action action, const char *path)
 {
     const char *key = cli_option(call, keyring_actions[action].flag);
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer body = {0};
     struct errmsg err = {""};
     json_t *pools = NULL;
@@ -98,15 +98,15 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
         json_open(&body, '{');
         json_member_text(&body, "Key", key);
         buffer_append_char(&body, '}');
-        rc =
-            cli_ask(call, keyring_actions[action].method, path, buffer_slice(&body), &answer, &err);
+        rc = cli_send_buffered(call, keyring_actions[action].method, path, buffer_slice(&body),
+                               &response, &err);
     }
     if (rc != 0) {
         (void)fprintf(stderr, "error: %s\n", err.text);
     }
     json_decref(pools);
     buffer_deinit(&body);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
 }
 

@@ -55,7 +55,7 @@ bool cli_read_data(const char *argument, struct buffer *out)
  * the message for an HTTP error contains only the status code. */
 static json_t *kv_list(const struct cli_call *call, struct buffer *path)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
     json_t *list = NULL;
 
@@ -63,12 +63,12 @@ static json_t *kv_list(const struct cli_call *call, struct buffer *path)
     if (path->failed) {
         (void)errmsg_set(&err, -1, "out of memory");
     } else {
-        list = cli_fetch_next(call, path->data, 0, &answer, &err);
+        list = cli_fetch_next(call, path->data, 0, &response, &err);
     }
     if (list == NULL) {
-        (void)(answer.status != 0 && answer.status != 200
+        (void)(response.status != 0 && response.status != 200
                    ? cli_fail("Error querying Consul agent: Unexpected response code: %d",
-                              answer.status)
+                              response.status)
                    : cli_fail("Error querying Consul agent: %s", err.text));
     }
     buffer_deinit(path);
@@ -208,16 +208,16 @@ int cli_kv_export(const struct cli_call *call)
 static int kv_send(const struct cli_call *call, const char *method, struct buffer *path,
                    struct slice body, struct errmsg *err)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     int rc = -1;
 
     buffer_append_char(path, 0);
     if (path->failed) {
         (void)errmsg_set(err, -1, "out of memory");
-    } else if (cli_ask(call, method, path->data, body, &answer, err) == 0) {
-        rc = slice_starts_with(buffer_slice(&answer.body), SLICE_LITERAL("true")) ? 1 : 0;
+    } else if (cli_send_buffered(call, method, path->data, body, &response, err) == 0) {
+        rc = slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ? 1 : 0;
     }
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     buffer_deinit(path);
     return rc;
 }

@@ -45,7 +45,7 @@ struct lock {
     const struct cli_call *call;
     const char *prefix;
     struct buffer path; /* URL path of PREFIX/.lock, without a query */
-    uint64_t places;
+    uint64_t limit;
     char session[UUID_TEXT_BYTES + 1];
     uint64_t deadline_ms; /* time by which the lock must be acquired; UINT64_MAX for no limit */
     bool verbose;
@@ -80,7 +80,7 @@ static void lock_say(const struct lock *lock, const char *text)
 static int lock_put(const struct lock *lock, const struct buffer *path, const char *query,
                     struct slice value, struct errmsg *err)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer target = {0};
     int rc = -1;
 
@@ -89,11 +89,11 @@ static int lock_put(const struct lock *lock, const struct buffer *path, const ch
     buffer_append_char(&target, 0);
     if (target.failed) {
         (void)errmsg_set(err, -1, "out of memory");
-    } else if (cli_ask(lock->call, "PUT", target.data, value, &answer, err) == 0) {
-        rc = slice_starts_with(buffer_slice(&answer.body), SLICE_LITERAL("true")) ? 1 : 0;
+    } else if (cli_send_buffered(lock->call, "PUT", target.data, value, &response, err) == 0) {
+        rc = slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ? 1 : 0;
     }
     buffer_deinit(&target);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc;
 }
 
@@ -115,7 +115,7 @@ static uint64_t lock_wait_ms(const struct lock *lock)
  * (`err` has a message). */
 static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg *err)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer target = {0};
     json_t *entry = NULL;
 
@@ -125,10 +125,10 @@ static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg
                   lock_wait_ms(lock), 0);
     json_t *list = target.failed
                        ? NULL
-                       : cli_fetch_next(lock->call, target.data, LOCK_SILENCE_S, &answer, err);
+                       : cli_fetch_next(lock->call, target.data, LOCK_SILENCE_S, &response, err);
 
     if (list != NULL) {
-        *index = answer.index;
+        *index = response.index;
         entry = json_incref(json_array_get(list, 0));
     }
     json_decref(list);
@@ -139,7 +139,7 @@ static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg
 static int lock_session_open(struct lock *lock, struct errmsg *err)
 {
     const char *name = cli_option_text(lock->call, "name");
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer body = {0};
     char text[512];
     int rc;
@@ -150,27 +150,28 @@ static int lock_session_open(struct lock *lock, struct errmsg *err)
     json_member_text(&body, "Name", name == NULL ? text : name);
     json_member_text(&body, "TTL", "15s");
     buffer_append_char(&body, '}');
-    rc = cli_ask(lock->call, "PUT", "/v1/session/create", buffer_slice(&body), &answer, err);
+    rc = cli_send_buffered(lock->call, "PUT", "/v1/session/create", buffer_slice(&body), &response,
+                           err);
     if (rc == 0) {
-        json_t *root = json_loadb(answer.body.data, answer.body.size, 0, NULL);
+        json_t *root = json_loadb(response.body.data, response.body.size, 0, NULL);
 
         (void)snprintf(lock->session, sizeof(lock->session), "%s", json_get_text(root, "ID"));
         json_decref(root);
     }
     buffer_deinit(&body);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc;
 }
 
 static void lock_session_put(const struct lock *lock, const char *what)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg ignored;
     char path[96];
 
     (void)snprintf(path, sizeof(path), "/v1/session/%s/%s", what, lock->session);
-    (void)cli_ask(lock->call, "PUT", path, SLICE_EMPTY, &answer, &ignored);
-    buffer_deinit(&answer.body);
+    (void)cli_send_buffered(lock->call, "PUT", path, SLICE_EMPTY, &response, &ignored);
+    buffer_deinit(&response.body);
 }
 
 /* Runs in a helper process and renews the session until the process is killed. */
@@ -228,7 +229,7 @@ static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err
  * meantime. */
 static void lock_free(const struct lock *lock)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
     struct buffer path = {0};
     uint64_t index = 0;
@@ -242,11 +243,11 @@ static void lock_free(const struct lock *lock)
         buffer_append_slice(&path, buffer_slice(&lock->path));
         buffer_printf(&path, "?cas=%" JSON_INTEGER_FORMAT "%c",
                       json_integer_value(json_object_get(entry, "ModifyIndex")), 0);
-        (void)cli_ask(lock->call, "DELETE", path.data, SLICE_EMPTY, &answer, &err);
+        (void)cli_send_buffered(lock->call, "DELETE", path.data, SLICE_EMPTY, &response, &err);
     }
     json_decref(entry);
     buffer_deinit(&path);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
 }
 
 /* --- semaphore ---
@@ -301,7 +302,7 @@ static int semaphore_write(const struct lock *lock, const json_t *entry, json_t 
     char *text = json_dumps(holders, JSON_COMPACT);
 
     json_open(&value, '{');
-    json_member_u64(&value, "Limit", lock->places);
+    json_member_u64(&value, "Limit", lock->limit);
     json_member_json(&value, "Holders", text == NULL ? "{}" : text);
     buffer_append_char(&value, '}');
     (void)snprintf(query, sizeof(query), "?cas=%" JSON_INTEGER_FORMAT "&flags=%s",
@@ -330,7 +331,7 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
 
     if (holders == NULL) {
         rc = -1;
-    } else if (json_object_size(holders) < lock->places) {
+    } else if (json_object_size(holders) < lock->limit) {
         (void)json_object_set_new(holders, lock->session, json_true());
         rc = semaphore_write(lock, entry, holders, err);
         /* If the check-and-set failed because another contender wrote first, reset the index so
@@ -367,7 +368,7 @@ static int semaphore_enter(const struct lock *lock, struct errmsg *err)
 
 static void semaphore_free(const struct lock *lock)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
     struct buffer path = {0};
     int rc = 0;
@@ -395,19 +396,21 @@ static void semaphore_free(const struct lock *lock)
             buffer_append_slice(&path, buffer_slice(&lock->path));
             buffer_printf(&path, "?cas=%" JSON_INTEGER_FORMAT "%c",
                           json_integer_value(json_object_get(entry, "ModifyIndex")), 0);
-            buffer_deinit(&answer.body);
-            rc = cli_ask(lock->call, "DELETE", path.data, SLICE_EMPTY, &answer, &err) != 0 ? -1
-                 : slice_starts_with(buffer_slice(&answer.body), SLICE_LITERAL("true"))    ? 1
-                                                                                           : 0;
+            buffer_deinit(&response.body);
+            rc = cli_send_buffered(lock->call, "DELETE", path.data, SLICE_EMPTY, &response, &err) !=
+                         0
+                     ? -1
+                 : slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ? 1
+                                                                                          : 0;
         }
         json_decref(entry);
     }
     buffer_clear(&path);
     semaphore_put_contender(&path, lock);
     buffer_append_char(&path, 0);
-    buffer_deinit(&answer.body);
-    (void)cli_ask(lock->call, "DELETE", path.data, SLICE_EMPTY, &answer, &err);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
+    (void)cli_send_buffered(lock->call, "DELETE", path.data, SLICE_EMPTY, &response, &err);
+    buffer_deinit(&response.body);
     buffer_deinit(&path);
 }
 
@@ -447,7 +450,7 @@ static void lock_watch(void *context)
             continue;
         }
         const bool ours =
-            lock->places > 1 ? semaphore_is_ours(lock, entry) : lock_is_ours(lock, entry);
+            lock->limit > 1 ? semaphore_is_ours(lock, entry) : lock_is_ours(lock, entry);
 
         json_decref(entry);
         failures = 0;
@@ -463,13 +466,13 @@ static int lock_acquire(const struct lock *lock)
 {
     struct errmsg err = {""};
     uint64_t index = 0;
-    int rc = lock->places > 1 ? semaphore_enter(lock, &err) : 0;
+    int rc = lock->limit > 1 ? semaphore_enter(lock, &err) : 0;
 
     while (rc == 0) {
         if (lock_signalled != 0 || monotonic_now_ms() >= lock->deadline_ms) {
             return cli_fail("Shutdown triggered or timeout during lock acquisition");
         }
-        rc = lock->places > 1 ? semaphore_try(lock, &index, &err) : lock_try(lock, &index, &err);
+        rc = lock->limit > 1 ? semaphore_try(lock, &index, &err) : lock_try(lock, &index, &err);
     }
     return rc > 0 ? 0 : cli_fail("Lock acquisition failed: %s", err.text);
 }
@@ -558,11 +561,11 @@ static int lock_hold(struct lock *lock)
     if (status == 0) {
         status = lock_run(lock);
         lock_stop(lock->watcher);
-        if (lock->places == 1) {
+        if (lock->limit == 1) {
             lock_free(lock);
         }
     }
-    if (lock->places > 1) {
+    if (lock->limit > 1) {
         semaphore_free(lock);
     }
     lock_stop(lock->renewer);
@@ -577,11 +580,11 @@ int cli_lock(const struct cli_call *call)
         cli_option_duration(call, "timeout", cli_option_duration(call, "try", 0));
     struct errmsg err = {""};
     struct lock lock = {.call = call,
-                        .places = cli_option_uint(call, "n", 1),
+                        .limit = cli_option_uint(call, "n", 1),
                         .deadline_ms = UINT64_MAX,
                         .verbose = cli_option_on(call, "verbose")};
 
-    if (lock.places == 0) {
+    if (lock.limit == 0) {
         return cli_fail("Lock holder limit must be positive");
     }
     if (call->argc < 2) {

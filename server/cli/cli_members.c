@@ -192,17 +192,18 @@ int cli_members(const struct cli_call *call)
 static int members_put(const struct cli_call *call, const char *path, const char *argument,
                        const char *query, struct errmsg *err)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer target = {0};
 
     buffer_append_text(&target, path);
     cli_put_escaped(&target, argument);
     buffer_append_text(&target, query);
     buffer_append_char(&target, 0);
-    const int rc = target.failed ? errmsg_set(err, -1, "out of memory")
-                                 : cli_ask(call, "PUT", target.data, SLICE_EMPTY, &answer, err);
+    const int rc = target.failed
+                       ? errmsg_set(err, -1, "out of memory")
+                       : cli_send_buffered(call, "PUT", target.data, SLICE_EMPTY, &response, err);
     buffer_deinit(&target);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc;
 }
 

@@ -81,7 +81,7 @@ static int maint_set(const struct cli_call *call, bool enable, const char *servi
                      const char *reason)
 {
     const char *what = service == NULL ? "node" : "service";
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer path = {0};
     struct errmsg err = {""};
     int rc;
@@ -93,9 +93,9 @@ static int maint_set(const struct cli_call *call, bool enable, const char *servi
     cli_put_escaped(&path, reason);
     buffer_append_char(&path, 0);
     rc = path.failed ? errmsg_set(&err, -1, "out of memory")
-                     : cli_ask(call, "PUT", path.data, SLICE_EMPTY, &answer, &err);
+                     : cli_send_buffered(call, "PUT", path.data, SLICE_EMPTY, &response, &err);
     buffer_deinit(&path);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     if (rc != 0) {
         return cli_fail("Error %s %s maintenance: %s", enable ? "enabling" : "disabling", what,
                         err.text);
@@ -142,7 +142,7 @@ int cli_monitor(const struct cli_call *call)
 {
     const char *level = cli_option_text(call, "log-level");
     struct buffer path = {0};
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
 
     buffer_append_text(&path, "/v1/agent/monitor?loglevel=");
@@ -152,14 +152,14 @@ int cli_monitor(const struct cli_call *call)
     const struct cli_request request = {.method = "GET",
                                         .path = path.failed ? "/" : path.data,
                                         .body_fd = -1,
-                                        .answer_fd = STDOUT_FILENO,
+                                        .response_fd = STDOUT_FILENO,
                                         .silence_s = NODE_MONITOR_SILENCE_S};
     (void)signal(SIGINT, monitor_on_signal);
     (void)signal(SIGTERM, monitor_on_signal);
-    const int rc = cli_send(call, &request, &answer, &err);
+    const int rc = cli_send(call, &request, &response, &err);
 
     buffer_deinit(&path);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     if (rc != 0) {
         return cli_fail("Error starting monitor: %s", err.text);
     }
@@ -169,14 +169,14 @@ int cli_monitor(const struct cli_call *call)
 
 int cli_reload(const struct cli_call *call)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
     const char *path = cli_option(call, "socket");
-    const int rc = path != NULL
-                       ? reload_socket_request(path, &err)
-                       : cli_ask(call, "PUT", "/v1/agent/reload", SLICE_EMPTY, &answer, &err);
+    const int rc = path != NULL ? reload_socket_request(path, &err)
+                                : cli_send_buffered(call, "PUT", "/v1/agent/reload", SLICE_EMPTY,
+                                                    &response, &err);
 
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     if (rc != 0) {
         return cli_fail("Error reloading: %s", err.text);
     }

@@ -57,28 +57,28 @@ static int operator_snapshot(const char *data_dir, bool dump, const char *name)
 }
 
 /* Returns the value of -data-dir. Prints an error and returns NULL if it is missing or too long. */
-static const char *operator_folder(const struct cli_call *call)
+static const char *operator_directory(const struct cli_call *call)
 {
-    const char *folder = cli_option_text(call, "data-dir");
+    const char *directory = cli_option_text(call, "data-dir");
 
-    if (folder == NULL) {
+    if (directory == NULL) {
         (void)cli_misuse(call, "-data-dir is missing: specify the server's data directory");
-    } else if (strlen(folder) > OPERATOR_PATH_BYTES_MAX - sizeof("/snapshots")) {
+    } else if (strlen(directory) > OPERATOR_PATH_BYTES_MAX - sizeof("/snapshots")) {
         (void)cli_fail("the -data-dir path is too long");
-        folder = NULL;
+        directory = NULL;
     }
-    return folder;
+    return directory;
 }
 
 static int operator_look(const struct cli_call *call, bool log, bool dump)
 {
-    const char *folder = operator_folder(call);
+    const char *directory = operator_directory(call);
 
-    if (folder == NULL) {
+    if (directory == NULL) {
         return OPERATOR_STATUS_MISUSE;
     }
-    return log ? operator_log(folder, dump)
-               : operator_snapshot(folder, dump, call->argc > 0 ? call->argv[0] : NULL);
+    return log ? operator_log(directory, dump)
+               : operator_snapshot(directory, dump, call->argc > 0 ? call->argv[0] : NULL);
 }
 
 int cli_log_verify(const struct cli_call *call)

@@ -63,7 +63,7 @@ int cli_raft_remove_peer(const struct cli_call *call)
     const char *id = cli_option(call, "id");
     const bool by_address = address != NULL && address[0] != 0;
     const bool by_id = id != NULL && id[0] != 0;
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer path = {0};
     struct errmsg err = {""};
     int rc = -1;
@@ -76,7 +76,7 @@ int cli_raft_remove_peer(const struct cli_call *call)
         buffer_printf(&path, "/v1/operator/raft/peer?%s=", by_id ? "id" : "address");
         cli_put_escaped(&path, by_id ? id : address);
         buffer_append_char(&path, 0);
-        rc = cli_ask(call, "DELETE", path.data, SLICE_EMPTY, &answer, &err);
+        rc = cli_send_buffered(call, "DELETE", path.data, SLICE_EMPTY, &response, &err);
     }
     if (rc != 0) {
         (void)fprintf(stderr, "Error removing peer: %s\n", err.text);
@@ -85,14 +85,14 @@ int cli_raft_remove_peer(const struct cli_call *call)
                      by_id ? id : address);
     }
     buffer_deinit(&path);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
 }
 
 int cli_raft_transfer_leader(const struct cli_call *call)
 {
     const char *id = cli_option(call, "id");
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct buffer path = {0};
     struct errmsg err = {""};
     int rc;
@@ -104,7 +104,7 @@ int cli_raft_transfer_leader(const struct cli_call *call)
     }
     buffer_append_char(&path, 0);
     rc = path.failed ? errmsg_set(&err, -1, "out of memory")
-                     : cli_ask(call, "POST", path.data, SLICE_EMPTY, &answer, &err);
+                     : cli_send_buffered(call, "POST", path.data, SLICE_EMPTY, &response, &err);
     if (rc != 0) {
         (void)fprintf(stderr, "Error transfering leadership: Failed to transfer leadership: %s\n",
                       err.text);
@@ -112,6 +112,6 @@ int cli_raft_transfer_leader(const struct cli_call *call)
         (void)printf("Success\n");
     }
     buffer_deinit(&path);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
 }

@@ -40,18 +40,18 @@ static int services_register_one(const struct cli_call *call, const json_t *defi
 {
     const char *name = json_string_value(json_find(definition, "name"));
     char *body = json_dumps(definition, JSON_COMPACT);
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
     int rc = -1;
 
     if (body == NULL) {
         (void)errmsg_set(&err, -1, "out of memory");
     } else {
-        rc = cli_ask(call, "PUT", "/v1/agent/service/register", slice_from_text(body), &answer,
-                     &err);
+        rc = cli_send_buffered(call, "PUT", "/v1/agent/service/register", slice_from_text(body),
+                               &response, &err);
     }
     free(body);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     name = name == NULL ? "" : name;
     if (rc != 0) {
         return cli_fail("Error registering service \"%s\": %s", name, err.text);
@@ -154,7 +154,7 @@ int cli_services_register(const struct cli_call *call)
 
 static int services_deregister_one(const struct cli_call *call, const char *id)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
     struct buffer path = {0};
     int rc;
@@ -163,9 +163,9 @@ static int services_deregister_one(const struct cli_call *call, const char *id)
     cli_put_escaped(&path, id);
     buffer_append_char(&path, 0);
     rc = path.failed ? errmsg_set(&err, -1, "out of memory")
-                     : cli_ask(call, "PUT", path.data, SLICE_EMPTY, &answer, &err);
+                     : cli_send_buffered(call, "PUT", path.data, SLICE_EMPTY, &response, &err);
     buffer_deinit(&path);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     if (rc != 0) {
         return cli_fail("Error deregistering service \"%s\": %s", id, err.text);
     }

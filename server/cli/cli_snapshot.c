@@ -25,11 +25,11 @@ enum { SNAPSHOT_PATH_BYTES_MAX = 4096 };
 
 /* --- files --- */
 
-static const char *temporary_folder(void)
+static const char *temporary_directory(void)
 {
-    const char *folder = getenv("TMPDIR");
+    const char *directory = getenv("TMPDIR");
 
-    return folder == NULL || folder[0] == '\0' ? "/tmp" : folder;
+    return directory == NULL || directory[0] == '\0' ? "/tmp" : directory;
 }
 
 /* Writes the message for an errno value with a lower-case first letter, as Go prints it. */
@@ -98,15 +98,15 @@ static bool snapshot_name(const struct cli_call *call, const char *path, struct 
     const char *list = cli_option(call, "append-filename");
     const char *slash = strrchr(path, '/');
     const char *dot = strrchr(slash != NULL ? slash : path, '.');
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
     bool done = true;
 
     buffer_append(out, path, dot != NULL ? (size_t)(dot - path) : strlen(path));
     if (list != NULL && list[0] != '\0') {
-        done = cli_ask(call, "GET", "/v1/agent/self", SLICE_EMPTY, &answer, &err) == 0;
+        done = cli_send_buffered(call, "GET", "/v1/agent/self", SLICE_EMPTY, &response, &err) == 0;
         if (done) {
-            json_t *self = json_loadb(answer.body.data, answer.body.size, 0, NULL);
+            json_t *self = json_loadb(response.body.data, response.body.size, 0, NULL);
 
             done = name_append_all(out, list, self);
             json_decref(self);
@@ -115,7 +115,7 @@ static bool snapshot_name(const struct cli_call *call, const char *path, struct 
                           "Error connecting to Consul agent and fetching datacenter/version: %s\n",
                           err.text);
         }
-        buffer_deinit(&answer.body);
+        buffer_deinit(&response.body);
     }
     buffer_append_text(out, dot != NULL ? dot : "");
     buffer_append_char(out, '\0');
@@ -159,16 +159,16 @@ static int save_fetch(const struct cli_call *call, int fd)
                                                     ? "/v1/snapshot?format=consul"
                                                     : "/v1/snapshot",
                                         .body_fd = -1,
-                                        .answer_fd = fd,
+                                        .response_fd = fd,
                                         .progress = "KiB received"};
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
-    const int rc = cli_send(call, &request, &answer, &err);
+    const int rc = cli_send(call, &request, &response, &err);
 
     if (rc != 0) {
         (void)fprintf(stderr, "Error saving snapshot: %s\n", err.text);
     }
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
 }
 
@@ -183,7 +183,7 @@ static int save_verify(int fd, const char *path)
 
     if (fsync(fd) != 0) {
         status = save_say_file(path, errno);
-    } else if (archive_open(fd, temporary_folder(), SNAPSHOT_STATE_BYTES_MAX, &import.archive,
+    } else if (archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX, &import.archive,
                             &archive, &err) != SNAPSHOT_OK) {
         (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (rename(save_name, path) != 0) {
@@ -252,8 +252,8 @@ static json_t *locks_of_file(int fd, struct errmsg *err)
 {
     struct consul_import import = consul_import_begin("");
     struct archive *archive = NULL;
-    json_t *locks = archive_open(fd, temporary_folder(), SNAPSHOT_STATE_BYTES_MAX, &import.archive,
-                                 &archive, err) == SNAPSHOT_OK
+    json_t *locks = archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX,
+                                 &import.archive, &archive, err) == SNAPSHOT_OK
                         ? cli_inspect_locks(archive, err)
                         : NULL;
 
@@ -269,16 +269,17 @@ static json_t *locks_of_cluster(const struct cli_call *call, struct errmsg *err)
 {
     struct cli_request request = {
         .method = "GET", .path = "/v1/snapshot", .body_fd = -1, .progress = "KiB received"};
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
 
-    if (archive_file_open(temporary_folder(), &request.answer_fd, err) != SNAPSHOT_OK) {
+    if (archive_file_open(temporary_directory(), &request.response_fd, err) != SNAPSHOT_OK) {
         return NULL;
     }
-    json_t *locks =
-        cli_send(call, &request, &answer, err) == 0 ? locks_of_file(request.answer_fd, err) : NULL;
+    json_t *locks = cli_send(call, &request, &response, err) == 0
+                        ? locks_of_file(request.response_fd, err)
+                        : NULL;
 
-    (void)close(request.answer_fd); /* The file is temporary, so an error loses nothing. */
-    buffer_deinit(&answer.body);
+    (void)close(request.response_fd); /* The file is temporary, so an error loses nothing. */
+    buffer_deinit(&response.body);
     return locks;
 }
 
@@ -360,9 +361,9 @@ int cli_snapshot_restore(const struct cli_call *call)
         .progress = "KiB sent",
         .path = cli_option_on(call, "without-acls") ? "/v1/snapshot?without-acls" : "/v1/snapshot",
         .body_fd = open(path, O_RDONLY | O_CLOEXEC),
-        .answer_fd = -1,
+        .response_fd = -1,
     };
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct errmsg err = {""};
     char text[256];
 
@@ -377,16 +378,16 @@ int cli_snapshot_restore(const struct cli_call *call)
         (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
         return status;
     }
-    const int rc = cli_send(call, &request, &answer, &err);
+    const int rc = cli_send(call, &request, &response, &err);
 
     if (rc != 0) {
         (void)fprintf(stderr, "Error restoring snapshot: %s\n", err.text);
     } else {
-        (void)printf("%.*sRestored snapshot\n", (int)answer.body.size,
-                     buffer_slice(&answer.body).data);
+        (void)printf("%.*sRestored snapshot\n", (int)response.body.size,
+                     buffer_slice(&response.body).data);
     }
     (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
 }
 
@@ -456,7 +457,7 @@ int cli_snapshot_inspect(const struct cli_call *call)
         (void)fprintf(stderr, "Error opening snapshot file: open %s: %s\n", path, text);
         return 1;
     }
-    if (archive_open(fd, temporary_folder(), SNAPSHOT_STATE_BYTES_MAX, &import.archive, &archive,
+    if (archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX, &import.archive, &archive,
                      &err) != SNAPSHOT_OK) {
         (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (strcmp(call->command->name, "decode") == 0) {

@@ -171,18 +171,18 @@ static void watch_put(struct buffer *out, json_t *shape, json_t *value)
 /* Appends the result as Consul's CLI prints it. A key watch yields a single entry instead of an
  * array, and a missing key or prefix yields null. */
 static void watch_put_result(struct buffer *out, const struct config_watch_type *type,
-                             json_t *answer)
+                             json_t *response)
 {
     json_t *shapes = json_loads(watch_shapes, 0, NULL);
     json_t *shape = json_object_get(shapes, type->name);
     const bool keys = strncmp(type->name, "key", 3) == 0;
 
-    if (keys && json_array_size(answer) == 0) {
+    if (keys && json_array_size(response) == 0) {
         buffer_append_text(out, "null");
     } else if (strcmp(type->name, "key") == 0) {
-        watch_put(out, json_array_get(shape, 0), json_array_get(answer, 0));
+        watch_put(out, json_array_get(shape, 0), json_array_get(response, 0));
     } else {
-        watch_put(out, shape, answer);
+        watch_put(out, shape, response);
     }
     json_decref(shapes);
 }
@@ -314,15 +314,16 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
 static json_t *watch_fetch(const struct watch_run *run, bool once, uint64_t *index)
 {
     struct errmsg err = {"out of memory"};
-    struct cli_answer head = {0};
+    struct cli_response head = {0};
     struct buffer target = {0};
-    json_t *answer = NULL;
+    json_t *response = NULL;
 
     watch_put_path(&target, run->plan, run->type);
     buffer_printf(&target, "index=%" PRIu64 "%c", *index, 0);
     for (unsigned wait_s = WATCH_RETRY_S;
          !target.failed &&
-         (answer = cli_fetch_next(run->call, target.data, WATCH_SILENCE_S, &head, &err)) == NULL &&
+         (response = cli_fetch_next(run->call, target.data, WATCH_SILENCE_S, &head, &err)) ==
+             NULL &&
          !once;) {
         (void)cli_fail("consul.watch: Watch errored: type=%s error=\"%s\" retry=%us",
                        run->type->name, err.text, wait_s);
@@ -333,12 +334,12 @@ static json_t *watch_fetch(const struct watch_run *run, bool once, uint64_t *ind
                  : 2 * wait_s < WATCH_RETRY_S_MAX ? 2 * wait_s
                                                   : WATCH_RETRY_S_MAX;
     }
-    if (answer == NULL) {
+    if (response == NULL) {
         (void)cli_fail("Error querying Consul agent: %s", err.text);
     }
     buffer_deinit(&target);
     *index = head.index;
-    return answer;
+    return response;
 }
 
 /* Without a handler, prints the first result and returns. Otherwise runs the handler for the first
@@ -349,21 +350,21 @@ static int watch_follow(const struct watch_run *run)
     char seen[UUID_TEXT_BYTES + 1] = "";
     struct buffer last = {0};
     uint64_t index = 0;
-    json_t *answer;
+    json_t *response;
     int status = 1;
 
     (void)signal(SIGINT, watch_on_signal);
     (void)signal(SIGTERM, watch_on_signal);
-    for (uint64_t before = UINT64_MAX; (answer = watch_fetch(run, once, &index)) != NULL;
+    for (uint64_t before = UINT64_MAX; (response = watch_fetch(run, once, &index)) != NULL;
          before = index) {
         const bool events = strcmp(run->type->name, "event") == 0;
         struct buffer result = {0};
 
         if (events) {
-            watch_keep_new_events(answer, seen);
+            watch_keep_new_events(response, seen);
         }
-        watch_put_result(&result, run->type, answer);
-        json_decref(answer);
+        watch_put_result(&result, run->type, response);
+        json_decref(response);
         status = 0;
         if (once) {
             json_indent(&last, buffer_slice(&result));

@@ -104,8 +104,8 @@ static int config_compare_names(const struct dirent **a, const struct dirent **b
     return strcmp((*a)->d_name, (*b)->d_name);
 }
 
-static int config_read_folder(struct config_settings *settings, const char *path,
-                              struct errmsg *err)
+static int config_read_directory(struct config_settings *settings, const char *path,
+                                 struct errmsg *err)
 {
     struct dirent **entries = NULL;
     struct stat status;
@@ -143,7 +143,7 @@ static int config_read_source(struct config_settings *settings, const char *path
         return errmsg_set(err, -1, "config: Open failed on %.300s. open %.100s: %s", path, path,
                           errno == ENOENT ? "no such file or directory" : strerror(errno));
     }
-    return S_ISDIR(status.st_mode) ? config_read_folder(settings, path, err)
+    return S_ISDIR(status.st_mode) ? config_read_directory(settings, path, err)
                                    : config_read_file(settings, path, err);
 }
 

@@ -121,9 +121,9 @@ struct config_settings {
     /* files skipped because their names end in neither .json nor .hcl, each preceded by a space */
     struct buffer skipped;
     struct slice text; /* the text of the file being read */
-    /* positions of the keys in `text`, from which hcl_place computes lines and columns for
+    /* positions of the keys in `text`, from which hcl_position computes lines and columns for
      * messages */
-    json_t *places;
+    json_t *positions;
     bool incomplete;           /* set if a file could not be read */
     bool quiet;                /* suppresses warnings in the log */
     enum config_format format; /* -config-format, which overrides file extensions */

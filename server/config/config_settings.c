@@ -11,7 +11,7 @@
 
 /* The configuration file and the section that are being read. `keys` is the table of keys that are
  * valid there, and the other fields are used in error messages. */
-struct config_place {
+struct config_location {
     const char *source; /* file name */
     const char *prefix; /* prefix for key paths in messages, such as "" or "service." */
     const struct config_key *keys;
@@ -50,13 +50,14 @@ void config_settings_deinit(struct config_settings *settings)
 }
 
 /* Records the file position of the member `name` of `object`, for use in later error messages. */
-static void config_note_origin(struct config_settings *settings, const struct config_place *place,
-                               const char *path, const json_t *object, const char *name)
+static void config_note_origin(struct config_settings *settings,
+                               const struct config_location *location, const char *path,
+                               const json_t *object, const char *name)
 {
     struct buffer origin = {0};
 
-    buffer_append_text(&origin, place->source);
-    hcl_place(&origin, settings->text, settings->places, object, name);
+    buffer_append_text(&origin, location->source);
+    hcl_position(&origin, settings->text, settings->positions, object, name);
     (void)json_object_set_new(settings->origins, path,
                               json_stringn_nocheck(origin.data, origin.size));
     buffer_deinit(&origin);
@@ -65,24 +66,26 @@ static void config_note_origin(struct config_settings *settings, const struct co
 /* Records, for later error messages, the file position of a service, check or watch definition
  * `item` that is about to be appended to `list`. The position of the item's first member stands for
  * that of the item. */
-static void config_note_item(struct config_settings *settings, const struct config_place *place,
-                             const char *name, const json_t *list, json_t *item)
+static void config_note_item(struct config_settings *settings,
+                             const struct config_location *location, const char *name,
+                             const json_t *list, json_t *item)
 {
     const char *first = json_object_iter_key(json_object_iter(item));
     char path[32];
 
     (void)snprintf(path, sizeof(path), "%s.%zu", name, json_array_size(list));
-    config_note_origin(settings, place, path, item, first != NULL ? first : "");
+    config_note_origin(settings, location, path, item, first != NULL ? first : "");
 }
 
 /* Records an error about the member `name` of `object`. The caller then continues with the next
  * member. */
-static void config_note_problem(struct config_settings *settings, const struct config_place *place,
-                                const json_t *object, const char *name, const struct errmsg *err)
+static void config_note_problem(struct config_settings *settings,
+                                const struct config_location *location, const json_t *object,
+                                const char *name, const struct errmsg *err)
 {
     if (settings->problems.size < CONFIG_PROBLEMS_BYTES_MAX) {
-        buffer_printf(&settings->problems, "failed to parse %s", place->source);
-        hcl_place(&settings->problems, settings->text, settings->places, object, name);
+        buffer_printf(&settings->problems, "failed to parse %s", location->source);
+        hcl_position(&settings->problems, settings->text, settings->positions, object, name);
         buffer_printf(&settings->problems, ": %s\n", err->text);
     }
 }
@@ -167,30 +170,30 @@ static const char *config_type_name(const json_t *value)
     return "nil";
 }
 
-static int config_wrong_type(const struct config_place *place, const char *path,
+static int config_wrong_type(const struct config_location *location, const char *path,
                              const char *expected, const json_t *value, struct errmsg *err)
 {
     return errmsg_set(err, -1, "'%s%s' expected type '%s', got unconvertible type '%s'",
-                      place->prefix, path, expected, config_type_name(value));
+                      location->prefix, path, expected, config_type_name(value));
 }
 
-static int config_check_list(const struct config_place *place, const char *path,
+static int config_check_list(const struct config_location *location, const char *path,
                              const json_t *value, struct errmsg *err)
 {
     if (!json_is_array(value)) {
         return errmsg_set(err, -1,
                           "'%s%s': source data must be an array or slice, "
                           "got %s",
-                          place->prefix, path, config_type_name(value));
+                          location->prefix, path, config_type_name(value));
     }
     return 0;
 }
 
-static int config_check_strings(const struct config_place *place, const char *path, json_t *value,
-                                struct errmsg *err)
+static int config_check_strings(const struct config_location *location, const char *path,
+                                json_t *value, struct errmsg *err)
 {
     char element[CONFIG_PATH_BYTES_MAX + 32];
-    int rc = config_check_list(place, path, value, err);
+    int rc = config_check_list(location, path, value, err);
 
     for (size_t i = 0; rc == 0 && i < json_array_size(value); i++) {
         json_t *item = config_unwrap(json_array_get(value, i));
@@ -199,13 +202,13 @@ static int config_check_strings(const struct config_place *place, const char *pa
             (void)json_array_set(value, i, item); /* Replacing an item cannot fail. */
         } else {
             (void)snprintf(element, sizeof(element), "%s[%zu]", path, i);
-            rc = config_wrong_type(place, element, "string", item, err);
+            rc = config_wrong_type(location, element, "string", item, err);
         }
     }
     return rc;
 }
 
-static int config_check_map(const struct config_place *place, const char *path, json_t *value,
+static int config_check_map(const struct config_location *location, const char *path, json_t *value,
                             struct errmsg *err)
 {
     char element[CONFIG_PATH_BYTES_MAX + 160];
@@ -213,7 +216,7 @@ static int config_check_map(const struct config_place *place, const char *path, 
     json_t *item;
 
     if (!json_is_object(value)) {
-        return errmsg_set(err, -1, "'%s%s' expected a map, got '%s'", place->prefix, path,
+        return errmsg_set(err, -1, "'%s%s' expected a map, got '%s'", location->prefix, path,
                           config_type_name(value));
     }
     json_object_foreach(value, name, item)
@@ -222,7 +225,7 @@ static int config_check_map(const struct config_place *place, const char *path, 
 
         if (!json_is_string(text)) {
             (void)snprintf(element, sizeof(element), "%s[%.128s]", path, name);
-            return config_wrong_type(place, element, "string", text, err);
+            return config_wrong_type(location, element, "string", text, err);
         }
         if (text != item && json_object_set(value, name, text) != 0) {
             return errmsg_set(err, -1, "out of memory");
@@ -231,25 +234,25 @@ static int config_check_map(const struct config_place *place, const char *path, 
     return 0;
 }
 
-static int config_check_duration(const struct config_place *place, const char *path,
+static int config_check_duration(const struct config_location *location, const char *path,
                                  const json_t *value, struct errmsg *err)
 {
     struct errmsg reason;
     int64_t ns;
 
     if (!json_is_string(value)) {
-        return config_wrong_type(place, path, "string", value, err);
+        return config_wrong_type(location, path, "string", value, err);
     }
     const struct slice text = {json_string_value(value), json_string_length(value)};
     if (text.size > 0 && !duration_parse(text, &ns, &reason)) {
-        return errmsg_set(err, -1, "%s%s: invalid duration: \"%.100s\": %.200s", place->prefix,
+        return errmsg_set(err, -1, "%s%s: invalid duration: \"%.100s\": %.200s", location->prefix,
                           path, text.data, reason.text);
     }
     return 0;
 }
 
 /* Checks that a value has the type that its key requires. */
-static int config_check_kind(const struct config_place *place, const struct config_key *key,
+static int config_check_kind(const struct config_location *location, const struct config_key *key,
                              json_t *value, struct errmsg *err)
 {
     bool right = true;
@@ -266,11 +269,11 @@ static int config_check_kind(const struct config_place *place, const struct conf
         right = json_is_string(value);
         break;
     case CONFIG_DURATION:
-        return config_check_duration(place, key->path, value, err);
+        return config_check_duration(location, key->path, value, err);
     case CONFIG_STRINGS:
-        return config_check_strings(place, key->path, value, err);
+        return config_check_strings(location, key->path, value, err);
     case CONFIG_MAP:
-        return config_check_map(place, key->path, value, err);
+        return config_check_map(location, key->path, value, err);
     case CONFIG_SERVICE:
     case CONFIG_SERVICES:
     case CONFIG_CHECK:
@@ -278,7 +281,8 @@ static int config_check_kind(const struct config_place *place, const struct conf
     case CONFIG_ANY:
         break; /* Values of these kinds are validated later, by the code that reads them. */
     }
-    return right ? 0 : config_wrong_type(place, key->path, config_kind_name(key->kind), value, err);
+    return right ? 0
+                 : config_wrong_type(location, key->path, config_kind_name(key->kind), value, err);
 }
 
 /* Returns whether a value disables its feature: false, null, zero, a negative number (for ports),
@@ -311,8 +315,9 @@ static bool config_is_off(const struct config_key *key, const json_t *value)
 
 /* Returns an error if Proconsul rejects this key. If the key is accepted but has no effect, adds it
  * to `settings->ignored`. */
-static int config_check_use(struct config_settings *settings, const struct config_place *place,
-                            const struct config_key *key, const json_t *value, struct errmsg *err)
+static int config_check_use(struct config_settings *settings,
+                            const struct config_location *location, const struct config_key *key,
+                            const json_t *value, struct errmsg *err)
 {
     const bool off = config_is_off(key, value);
 
@@ -333,19 +338,21 @@ static int config_check_use(struct config_settings *settings, const struct confi
         if (off) {
             return 0;
         }
-        return errmsg_set(err, -1, "config key %s%s is refused: %s", place->prefix, key->path,
+        return errmsg_set(err, -1, "config key %s%s is refused: %s", location->prefix, key->path,
                           key->note);
     }
-    buffer_printf(&settings->ignored, " %s%s", place->prefix, key->path);
+    buffer_printf(&settings->ignored, " %s%s", location->prefix, key->path);
     return 0;
 }
 
-static int config_unknown(const struct config_place *place, const char *path, struct errmsg *err)
+static int config_unknown(const struct config_location *location, const char *path,
+                          struct errmsg *err)
 {
-    const struct config_key *nearest = config_key_nearest(place->keys, place->key_count, path);
+    const struct config_key *nearest =
+        config_key_nearest(location->keys, location->key_count, path);
 
-    return errmsg_set(err, -1, "invalid config key %s%.150s (did you mean %s%s?)", place->prefix,
-                      path, place->prefix, nearest->path);
+    return errmsg_set(err, -1, "invalid config key %s%.150s (did you mean %s%s?)", location->prefix,
+                      path, location->prefix, nearest->path);
 }
 
 /* --- Service and check definitions --- */
@@ -353,11 +360,11 @@ static int config_unknown(const struct config_place *place, const char *path, st
 /* Finds a key of a service or check definition, ignoring case and underscores. Consul also accepts
  * the HTTP API's spelling here, so EnableTagOverride matches enable_tag_override. Returns NULL for
  * an unknown key. */
-static const struct config_key *config_definition_key(const struct config_place *place,
+static const struct config_key *config_definition_key(const struct config_location *location,
                                                       const char *path)
 {
-    for (size_t i = 0; i < place->key_count; i++) {
-        const char *a = place->keys[i].path;
+    for (size_t i = 0; i < location->key_count; i++) {
+        const char *a = location->keys[i].path;
         const char *b = path;
 
         for (;;) {
@@ -370,34 +377,35 @@ static const struct config_key *config_definition_key(const struct config_place 
             b++;
         }
         if (*a == '\0' && *b == '\0') {
-            return &place->keys[i];
+            return &location->keys[i];
         }
     }
     return NULL;
 }
 
 static int config_read_definition(struct config_settings *settings,
-                                  const struct config_place *place, json_t *definition,
+                                  const struct config_location *location, json_t *definition,
                                   json_t **out, struct errmsg *err);
 
 /* Reads a check, or a list of checks, inside a service definition. */
 static int config_read_inner_checks(struct config_settings *settings,
-                                    const struct config_place *place, const struct config_key *key,
-                                    json_t *value, json_t **out, struct errmsg *err)
+                                    const struct config_location *location,
+                                    const struct config_key *key, json_t *value, json_t **out,
+                                    struct errmsg *err)
 {
     char prefix[CONFIG_PATH_BYTES_MAX];
-    struct config_place inner = {
-        .source = place->source,
+    struct config_location inner = {
+        .source = location->source,
         .prefix = prefix,
         .keys = config_check_keys,
         .key_count = config_check_key_count,
     };
 
-    (void)snprintf(prefix, sizeof(prefix), "%s%s.", place->prefix, key->path);
+    (void)snprintf(prefix, sizeof(prefix), "%s%s.", location->prefix, key->path);
     if (json_is_object(value)) {
         return config_read_definition(settings, &inner, value, out, err);
     }
-    int rc = config_check_list(place, key->path, value, err);
+    int rc = config_check_list(location, key->path, value, err);
     if (rc != 0) {
         return rc;
     }
@@ -419,8 +427,8 @@ static int config_read_inner_checks(struct config_settings *settings,
 }
 
 /* Reads "weights", the only nested section in a definition. */
-static int config_read_weights(const struct config_place *place, const char *name, json_t *value,
-                               json_t **out, struct errmsg *err)
+static int config_read_weights(const struct config_location *location, const char *name,
+                               json_t *value, json_t **out, struct errmsg *err)
 {
     char path[CONFIG_PATH_BYTES_MAX];
     const char *member;
@@ -428,21 +436,21 @@ static int config_read_weights(const struct config_place *place, const char *nam
 
     value = config_unwrap(value);
     if (!json_is_object(value)) {
-        return errmsg_set(err, -1, "'%s%s' expected a map, got '%s'", place->prefix, name,
+        return errmsg_set(err, -1, "'%s%s' expected a map, got '%s'", location->prefix, name,
                           config_type_name(value));
     }
     json_t *weights = json_object();
     json_object_foreach(value, member, number)
     {
         (void)snprintf(path, sizeof(path), "weights.%.128s", member);
-        const struct config_key *key = config_definition_key(place, path);
+        const struct config_key *key = config_definition_key(location, path);
         number = config_unwrap(number);
         int rc = 0;
 
         if (key == NULL) {
-            rc = config_unknown(place, path, err);
+            rc = config_unknown(location, path, err);
         } else if (!json_is_number(number)) {
-            rc = config_wrong_type(place, path, "int", number, err);
+            rc = config_wrong_type(location, path, "int", number, err);
         } else if (json_object_set(weights, strchr(key->path, '.') + 1, number) != 0) {
             rc = errmsg_set(err, -1, "out of memory");
         }
@@ -458,10 +466,11 @@ static int config_read_weights(const struct config_place *place, const char *nam
 /* Validates one member of a service or check definition and adds it to `copy`, the normalized
  * definition. In `copy`, the member's name is spelled as in the key table, such as
  * "enable_tag_override". */
-static int config_read_member(struct config_settings *settings, const struct config_place *place,
-                              const char *name, json_t *value, json_t *copy, struct errmsg *err)
+static int config_read_member(struct config_settings *settings,
+                              const struct config_location *location, const char *name,
+                              json_t *value, json_t *copy, struct errmsg *err)
 {
-    const struct config_key *key = config_definition_key(place, name);
+    const struct config_key *key = config_definition_key(location, name);
     json_t *taken = NULL;
     int rc;
 
@@ -469,18 +478,18 @@ static int config_read_member(struct config_settings *settings, const struct con
     if (json_is_null(value)) {
         return 0; /* Go treats null like a missing member. */
     }
-    if (key == NULL && strcasecmp(name, "weights") == 0 && place->keys == config_service_keys) {
-        rc = config_read_weights(place, "weights", value, &taken, err);
+    if (key == NULL && strcasecmp(name, "weights") == 0 && location->keys == config_service_keys) {
+        rc = config_read_weights(location, "weights", value, &taken, err);
         name = "weights";
     } else if (key == NULL) {
-        return config_unknown(place, name, err);
+        return config_unknown(location, name, err);
     } else if (key->kind == CONFIG_CHECK || key->kind == CONFIG_CHECKS) {
-        rc = config_read_inner_checks(settings, place, key, value, &taken, err);
+        rc = config_read_inner_checks(settings, location, key, value, &taken, err);
         name = json_is_array(value) ? "checks" : "check";
     } else {
-        rc = config_check_kind(place, key, value, err);
+        rc = config_check_kind(location, key, value, err);
         if (rc == 0) {
-            rc = config_check_use(settings, place, key, value, err);
+            rc = config_check_use(settings, location, key, value, err);
         }
         name = key->path;
         taken = json_incref(value);
@@ -495,7 +504,7 @@ static int config_read_member(struct config_settings *settings, const struct con
 /* Validates a service or check definition, and stores in `*out` a copy whose keys are spelled as in
  * the key table. The caller owns `*out`. */
 static int config_read_definition(struct config_settings *settings,
-                                  const struct config_place *place, json_t *definition,
+                                  const struct config_location *location, json_t *definition,
                                   json_t **out, struct errmsg *err)
 {
     const char *name;
@@ -504,7 +513,7 @@ static int config_read_definition(struct config_settings *settings,
     definition = config_unwrap(definition);
     if (!json_is_object(definition)) {
         return errmsg_set(err, -1, "'%.*s' expected a map, got '%s'",
-                          (int)strlen(place->prefix) - 1, place->prefix,
+                          (int)strlen(location->prefix) - 1, location->prefix,
                           config_type_name(definition));
     }
     json_t *copy = json_object();
@@ -513,8 +522,8 @@ static int config_read_definition(struct config_settings *settings,
     }
     json_object_foreach(definition, name, value)
     {
-        if (config_read_member(settings, place, name, value, copy, err) != 0) {
-            config_note_problem(settings, place, definition, name, err);
+        if (config_read_member(settings, location, name, value, copy, err) != 0) {
+            config_note_problem(settings, location, definition, name, err);
         }
     }
     *out = copy;
@@ -524,15 +533,15 @@ static int config_read_definition(struct config_settings *settings,
 /* Reads a top-level service, services, check or checks key and appends its definitions to the
  * matching list. */
 static int config_read_definitions(struct config_settings *settings,
-                                   const struct config_place *place, const struct config_key *key,
-                                   json_t *value, struct errmsg *err)
+                                   const struct config_location *location,
+                                   const struct config_key *key, json_t *value, struct errmsg *err)
 {
     const bool service = key->kind == CONFIG_SERVICE || key->kind == CONFIG_SERVICES;
     const bool single = key->kind == CONFIG_SERVICE || key->kind == CONFIG_CHECK;
     json_t *list = service ? settings->services : settings->checks;
     char prefix[32];
-    struct config_place inner = {
-        .source = place->source,
+    struct config_location inner = {
+        .source = location->source,
         .prefix = prefix,
         .keys = service ? config_service_keys : config_check_keys,
         .key_count = service ? config_service_key_count : config_check_key_count,
@@ -542,7 +551,7 @@ static int config_read_definitions(struct config_settings *settings,
     (void)snprintf(prefix, sizeof(prefix), "%s.", key->path);
     const bool one = single && !json_is_array(value);
     if (!one) {
-        rc = config_check_list(place, key->path, value, err);
+        rc = config_check_list(location, key->path, value, err);
     }
     const size_t count = one ? 1 : json_array_size(value);
     for (size_t i = 0; rc == 0 && i < count; i++) {
@@ -554,7 +563,7 @@ static int config_read_definitions(struct config_settings *settings,
         }
         json_t *item = one ? value : json_array_get(value, i);
 
-        config_note_item(settings, place, service ? "services" : "checks", list, item);
+        config_note_item(settings, location, service ? "services" : "checks", list, item);
         rc = config_read_definition(settings, &inner, item, &definition, err);
         if (rc == 0 && json_array_append_new(list, definition) != 0) {
             rc = errmsg_set(err, -1, "out of memory");
@@ -583,7 +592,7 @@ static int config_merge(json_t *values, const struct config_key *key, json_t *va
 int config_settings_set(struct config_settings *settings, const char *name,
                         const struct config_key *key, json_t *value, struct errmsg *err)
 {
-    const struct config_place place = {
+    const struct config_location location = {
         .source = name,
         .prefix = "",
         .keys = config_keys,
@@ -599,20 +608,20 @@ int config_settings_set(struct config_settings *settings, const char *name,
         rc = 0;
     } else if (key->kind == CONFIG_SERVICE || key->kind == CONFIG_SERVICES ||
                key->kind == CONFIG_CHECK || key->kind == CONFIG_CHECKS) {
-        rc = config_read_definitions(settings, &place, key, given, err);
+        rc = config_read_definitions(settings, &location, key, given, err);
     } else if (strcmp(key->path, "watches") == 0) {
-        rc = config_check_list(&place, key->path, given, err);
+        rc = config_check_list(&location, key->path, given, err);
         for (size_t i = 0; rc == 0 && i < json_array_size(given); i++) {
-            config_note_item(settings, &place, key->path, settings->watches,
+            config_note_item(settings, &location, key->path, settings->watches,
                              json_array_get(given, i));
             rc = json_array_append(settings->watches, json_array_get(given, i)) == 0
                      ? 0
                      : errmsg_set(err, -1, "out of memory");
         }
     } else {
-        rc = config_check_kind(&place, key, given, err);
+        rc = config_check_kind(&location, key, given, err);
         if (rc == 0) {
-            rc = config_check_use(settings, &place, key, given, err);
+            rc = config_check_use(settings, &location, key, given, err);
         }
         if (rc == 0 && config_merge(settings->values, key, given) != 0) {
             rc = errmsg_set(err, -1, "out of memory");
@@ -624,9 +633,9 @@ int config_settings_set(struct config_settings *settings, const char *name,
 
 /* Reads one section of a file and its subsections. The recursion is limited by
  * CONFIG_SECTIONS_MAX. */
-static void config_read_section(struct config_settings *settings, const struct config_place *place,
-                                const char *parent, json_t *section, unsigned depth,
-                                struct errmsg *err)
+static void config_read_section(struct config_settings *settings,
+                                const struct config_location *location, const char *parent,
+                                json_t *section, unsigned depth, struct errmsg *err)
 {
     char path[CONFIG_PATH_BYTES_MAX];
     const char *name;
@@ -642,22 +651,22 @@ static void config_read_section(struct config_settings *settings, const struct c
         const struct config_key *key = config_key_find(config_keys, config_key_count, path);
 
         if (key != NULL) {
-            rc = config_settings_set(settings, place->source, key, json_incref(value), err);
-            config_note_origin(settings, place, key->path, section, name);
+            rc = config_settings_set(settings, location->source, key, json_incref(value), err);
+            config_note_origin(settings, location, key->path, section, name);
         } else if (!config_key_is_section(config_keys, config_key_count, path) ||
                    depth >= CONFIG_SECTIONS_MAX) {
-            rc = config_unknown(place, path, err);
+            rc = config_unknown(location, path, err);
         } else if (json_is_null(below)) {
             rc = 0;
         } else if (!json_is_object(below)) {
             rc =
                 errmsg_set(err, -1, "'%s' expected a map, got '%s'", path, config_type_name(below));
         } else {
-            config_read_section(settings, place, path, below, depth + 1, err);
+            config_read_section(settings, location, path, below, depth + 1, err);
             rc = 0;
         }
         if (rc != 0) {
-            config_note_problem(settings, place, section, name, err);
+            config_note_problem(settings, location, section, name, err);
         }
     }
 }
@@ -684,7 +693,7 @@ static json_t *config_parse(const struct config_settings *settings, const char *
     json_t *root;
 
     if (config_is_hcl(settings, name, text)) {
-        root = hcl_parse_placed(text, settings->places, &problem);
+        root = hcl_parse_with_positions(text, settings->positions, &problem);
         if (root == NULL) {
             (void)errmsg_set(err, -1, "failed to parse %s:%s", name, problem.text);
         }
@@ -702,14 +711,14 @@ static json_t *config_parse(const struct config_settings *settings, const char *
         (void)errmsg_set(err, -1, "failed to parse %s:%d:%d: %s", name, reason.line, reason.column,
                          reason.text);
     }
-    hcl_place_json(text, root, settings->places);
+    hcl_locate_json(text, root, settings->positions);
     return root;
 }
 
 int config_settings_read(struct config_settings *settings, const char *name, struct slice text,
                          struct errmsg *err)
 {
-    const struct config_place place = {
+    const struct config_location location = {
         .source = name,
         .prefix = "",
         .keys = config_keys,
@@ -720,18 +729,18 @@ int config_settings_read(struct config_settings *settings, const char *name, str
         return 0; /* Consul also accepts an empty file. */
     }
     settings->text = text;
-    settings->places = json_object();
+    settings->positions = json_object();
     json_t *root = config_parse(settings, name, text, err);
     int rc = root == NULL ? -1 : 0;
 
     if (json_is_object(root)) {
-        config_read_section(settings, &place, "", root, 0, err);
+        config_read_section(settings, &location, "", root, 0, err);
     } else if (root != NULL) {
         rc = errmsg_set(err, -1, "failed to parse %s: expected an object, got '%s'", name,
                         config_type_name(root));
     }
-    json_decref(settings->places);
-    settings->places = NULL;
+    json_decref(settings->positions);
+    settings->positions = NULL;
     json_decref(root);
     return rc;
 }

@@ -18,7 +18,7 @@ enum {
     HCL_KEYS_MAX = 4,
     /* The buffer size for a numeric literal. */
     HCL_NUMBER_BYTES_MAX = 64,
-    HCL_PLACE_BYTES = 160,
+    HCL_POSITION_BYTES = 160,
 };
 
 /* A list or object that is being parsed. `value` is owned by its parent. */
@@ -31,7 +31,7 @@ struct hcl {
     const char *start, *at, *end;
     struct errmsg *err;
     /* receives the position of each key, for error messages; NULL if positions are not needed */
-    json_t *places;
+    json_t *positions;
     enum hcl_repeats repeats;
     bool failed;
     size_t depth;
@@ -41,7 +41,7 @@ struct hcl {
 
 /* --- Source positions --- */
 
-static void place_count(const char *start, const char *at, size_t *line, size_t *column)
+static void position_count(const char *start, const char *at, size_t *line, size_t *column)
 {
     *line = *column = 1;
     for (const char *c = start; c < at; c++) {
@@ -50,37 +50,38 @@ static void place_count(const char *start, const char *at, size_t *line, size_t 
     }
 }
 
-/* Builds the key under which the source position of an object's member is stored in `places`. The
- * key consists of the address of the enclosing object and the member's name. The address of the
+/* Builds the key under which the source position of an object's member is stored in `positions`.
+ * The key consists of the address of the enclosing object and the member's name. The address of the
  * member's value would not be unique, because jansson has only one instance each of true and
  * false. */
-static const char *place_key(char out[HCL_PLACE_BYTES], const json_t *object, const char *name)
+static const char *position_key(char out[HCL_POSITION_BYTES], const json_t *object,
+                                const char *name)
 {
-    (void)snprintf(out, HCL_PLACE_BYTES, "%p %.128s", (const void *)object, name);
+    (void)snprintf(out, HCL_POSITION_BYTES, "%p %.128s", (const void *)object, name);
     return out;
 }
 
 /* Records a member's position. If memory runs out, error messages simply omit the position. */
-static void place_note(const struct hcl *hcl, const json_t *object, const char *name,
-                       const char *at)
+static void position_record(const struct hcl *hcl, const json_t *object, const char *name,
+                            const char *at)
 {
-    char key[HCL_PLACE_BYTES];
+    char key[HCL_POSITION_BYTES];
 
-    if (hcl->places != NULL) {
-        (void)json_object_set_new_nocheck(hcl->places, place_key(key, object, name),
+    if (hcl->positions != NULL) {
+        (void)json_object_set_new_nocheck(hcl->positions, position_key(key, object, name),
                                           json_integer(at - hcl->start));
     }
 }
 
-void hcl_place(struct buffer *out, struct slice text, const json_t *places, const json_t *object,
-               const char *name)
+void hcl_position(struct buffer *out, struct slice text, const json_t *positions,
+                  const json_t *object, const char *name)
 {
-    char key[HCL_PLACE_BYTES];
-    const json_t *offset = json_object_get(places, place_key(key, object, name));
+    char key[HCL_POSITION_BYTES];
+    const json_t *offset = json_object_get(positions, position_key(key, object, name));
     size_t line, column;
 
     if (offset != NULL) {
-        place_count(text.data, text.data + json_integer_value(offset), &line, &column);
+        position_count(text.data, text.data + json_integer_value(offset), &line, &column);
         buffer_printf(out, ":%zu:%zu", line, column);
     }
 }
@@ -89,7 +90,7 @@ void hcl_place(struct buffer *out, struct slice text, const json_t *places, cons
  * records the position of each member name. The scan starts just after the opening bracket and ends
  * at the closing bracket. The recursion is bounded, because jansson has limited the nesting
  * depth. */
-static void place_members(struct hcl *hcl, const json_t *value)
+static void locate_members(struct hcl *hcl, const json_t *value)
 {
     const json_t *next = json_array_get(value, 0);
     const char *text = NULL; /* start of the most recent string literal */
@@ -105,29 +106,29 @@ static void place_members(struct hcl *hcl, const json_t *value)
         } else if (c == ':') {
             json_t *name = json_loadb(text, (size_t)(hcl->at - 1 - text), JSON_DECODE_ANY, NULL);
 
-            place_note(hcl, value, json_slice(name).data, text);
+            position_record(hcl, value, json_slice(name).data, text);
             next = json_object_get(value, json_slice(name).data);
             json_decref(name);
         } else if (c == ',') {
             next = json_array_get(value, ++position);
         } else if (c == '{' || c == '[') {
-            place_members(hcl, next);
+            locate_members(hcl, next);
         } else if (c == '}' || c == ']') {
             return;
         }
     }
 }
 
-void hcl_place_json(struct slice text, const json_t *root, json_t *places)
+void hcl_locate_json(struct slice text, const json_t *root, json_t *positions)
 {
     const char *brace = json_is_object(root) ? memchr(text.data, '{', text.size) : NULL;
 
     if (brace != NULL) {
-        place_members(&(struct hcl){.start = text.data,
-                                    .at = brace + 1,
-                                    .end = text.data + text.size,
-                                    .places = places},
-                      root);
+        locate_members(&(struct hcl){.start = text.data,
+                                     .at = brace + 1,
+                                     .end = text.data + text.size,
+                                     .positions = positions},
+                       root);
     }
 }
 
@@ -140,7 +141,7 @@ static void hcl_fail(struct hcl *hcl, const char *at, const char *what)
 
     if (!hcl->failed) {
         hcl->failed = true;
-        place_count(hcl->start, at, &line, &column);
+        position_count(hcl->start, at, &line, &column);
         (void)errmsg_set(hcl->err, -1, "%zu:%zu: %s", line, column, what);
     }
 }
@@ -516,7 +517,7 @@ static void hcl_read_item(struct hcl *hcl)
         hcl_skip(hcl, false);
     }
     if (count > 0) {
-        place_note(hcl, hcl->frames[hcl->depth - 1].value, keys[0], begin);
+        position_record(hcl, hcl->frames[hcl->depth - 1].value, keys[0], begin);
     }
     if (hcl->failed) {
         /* The error has already been recorded. */
@@ -655,12 +656,12 @@ static json_t *hcl_read(struct hcl hcl, struct slice text, void (*read)(struct h
 
 json_t *hcl_parse(struct slice text, struct errmsg *err)
 {
-    return hcl_parse_placed(text, NULL, err);
+    return hcl_parse_with_positions(text, NULL, err);
 }
 
-json_t *hcl_parse_placed(struct slice text, json_t *places, struct errmsg *err)
+json_t *hcl_parse_with_positions(struct slice text, json_t *positions, struct errmsg *err)
 {
-    return hcl_read((struct hcl){.err = err, .places = places}, text, hcl_read_items);
+    return hcl_read((struct hcl){.err = err, .positions = positions}, text, hcl_read_items);
 }
 
 json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err)

@@ -18,9 +18,9 @@ enum { HCL_DEPTH_MAX = 32 }; /* maximum nesting depth of blocks, lists and objec
  * error, returns NULL with a message in `err` that starts with "line:column: ". */
 json_t *hcl_parse(struct slice text, struct errmsg *err);
 /* Like hcl_parse, but also records where each member name occurs in `text`. The positions are added
- * to the JSON object `places`, from which hcl_place later gets the line and column for an error
- * message. */
-json_t *hcl_parse_placed(struct slice text, json_t *places, struct errmsg *err);
+ * to the JSON object `positions`, from which hcl_position later gets the line and column for an
+ * error message. */
+json_t *hcl_parse_with_positions(struct slice text, json_t *positions, struct errmsg *err);
 
 /* The treatment of a name that is assigned twice in one object. */
 enum hcl_repeats {
@@ -33,13 +33,14 @@ enum hcl_repeats {
 /* Parses HCL, or JSON if hcl_is_json says so. Ownership is as in hcl_parse. Returns NULL with a
  * message in `err` if the text is malformed or violates `repeats`. */
 json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err);
-/* Records in `places` where each member name of a JSON document occurs in `text`, as
- * hcl_parse_placed does for HCL. `root` must be the result of parsing `text` with jansson. */
-void hcl_place_json(struct slice text, const json_t *root, json_t *places);
+/* Records in `positions` where each member name of a JSON document occurs in `text`, as
+ * hcl_parse_with_positions does for HCL. `root` must be the result of parsing `text` with jansson.
+ */
+void hcl_locate_json(struct slice text, const json_t *root, json_t *positions);
 /* Appends ":line:column" for the member `name` of `object`. Appends nothing if its position is not
- * in `places`. */
-void hcl_place(struct buffer *out, struct slice text, const json_t *places, const json_t *object,
-               const char *name);
+ * in `positions`. */
+void hcl_position(struct buffer *out, struct slice text, const json_t *positions,
+                  const json_t *object, const char *name);
 /* Returns whether the first non-blank character is a brace. HCL treats such text as JSON. */
 bool hcl_is_json(struct slice text);
 

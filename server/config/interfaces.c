@@ -213,14 +213,14 @@ static void address_add(struct cidr *address, unsigned kept_bits, int64_t amount
 {
     unsigned carry = 0;
 
-    for (size_t place = 0; place < address->ip_size; place++) {
-        const size_t i = address->ip_size - 1 - place;
+    for (size_t position = 0; position < address->ip_size; position++) {
+        const size_t i = address->ip_size - 1 - position;
         const uint8_t mask = mask_byte(kept_bits, i);
         const uint8_t extension = amount < 0 ? 0xff : 0;
 
         carry += address->ip[i];
-        carry +=
-            place < 8 ? (unsigned)((uint64_t)amount >> (8 * place) & 0xff) : (unsigned)extension;
+        carry += position < 8 ? (unsigned)((uint64_t)amount >> (8 * position) & 0xff)
+                              : (unsigned)extension;
         address->ip[i] = (uint8_t)((address->ip[i] & mask) | (carry & (uint8_t)~mask));
         carry >>= 8;
     }

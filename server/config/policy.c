@@ -75,8 +75,8 @@ static int policy_put(const struct policy_section *section, const char *name, co
         strpbrk(json_string_value(level), "READWIT") != NULL) {
         return 0;
     }
-    rights_put_rule(section->out, section->resource, slice_from_text(name),
-                    section->prefix || !caller_resource_is_named(section->resource), access);
+    permissions_put_rule(section->out, section->resource, slice_from_text(name),
+                         section->prefix || !caller_resource_is_named(section->resource), access);
     return 0;
 }
 

@@ -14,9 +14,9 @@ enum policy_origin {
     POLICY_IMPORTED,
 };
 
-/* Compiles the untrusted policy `text` and appends its rules to `out` with rights_put_rule. As in
- * Consul 1.8, unknown resource names are ignored. Returns 0, or -1 with Consul's message in `err`,
- * in which case `out` may contain some of the rules. */
+/* Compiles the untrusted policy `text` and appends its rules to `out` with permissions_put_rule. As
+ * in Consul 1.8, unknown resource names are ignored. Returns 0, or -1 with Consul's message in
+ * `err`, in which case `out` may contain some of the rules. */
 int policy_compile(struct slice text, enum policy_origin origin, struct buffer *out,
                    struct errmsg *err);
 

@@ -31,7 +31,7 @@ enum {
     DAEMON_STALL_MS_WARN = 500,
     /* This long after startup, the program pages that only startup needed are dropped from memory.
      * Free heap memory is also returned to the system at this interval. */
-    DAEMON_SETTLED_MS = 5000,
+    DAEMON_TRIM_MS = 5000,
     /* How often a client agent repeats process_drop_start. Some code runs once but late: OpenSSL's
      * initialization for the first repair datagram alone maps 2 MiB. */
     DAEMON_DROP_MS = 60 * 1000,
@@ -51,7 +51,7 @@ struct daemon_life {
     uint64_t trim_ms;         /* when to return free memory to the system next */
     uint64_t stall_ms_max;    /* longest stall of the event loop so far */
     /* when to drop the program pages that only startup needed; 0 for never again */
-    uint64_t settled_ms;
+    uint64_t drop_pages_ms;
     int lock_fd; /* holds the lock on data_dir/.lock; -1 with -dev */
     int exit_status;
     bool handles_open;
@@ -64,9 +64,9 @@ static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
     struct daemon *daemon = life->daemon;
     const char *dir = daemon->config->data_dir;
 
-    if (dir != NULL &&
-        (process_make_folder(dir, err) != 0 || process_lock_folder(dir, &life->lock_fd, err) != 0 ||
-         (daemon->config->server && data_format_check(dir, err) != 0))) {
+    if (dir != NULL && (process_make_directory(dir, err) != 0 ||
+                        process_lock_directory(dir, &life->lock_fd, err) != 0 ||
+                        (daemon->config->server && data_format_check(dir, err) != 0))) {
         return -1;
     }
     daemon->restarted = process_has_run(dir);
@@ -142,7 +142,7 @@ static void daemon_on_back(void *context)
     }
     /* If the local services and checks have not started yet, they sync when they start. */
     if (daemon->agent != NULL) {
-        agent_settle(daemon->agent);
+        agent_resync(daemon->agent);
     }
 }
 
@@ -221,7 +221,7 @@ void daemon_stop_membership(struct daemon *daemon)
     daemon->membership = NULL;
 }
 
-static void daemon_on_settled(void *context)
+static void daemon_on_synced(void *context)
 {
     struct daemon *daemon = context;
 
@@ -230,7 +230,7 @@ static void daemon_on_settled(void *context)
     }
 }
 
-static void daemon_on_unsettled(void *context)
+static void daemon_on_unsynced(void *context)
 {
     struct daemon *daemon = context;
 
@@ -249,8 +249,8 @@ int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalo
         .open_files = daemon->open_files_before,
         .tls = daemon->config->tls_for_checks ? &daemon->trust.certified : NULL,
         .catalog = *catalog,
-        .on_settled = daemon_on_settled,
-        .on_unsettled = daemon_on_unsettled,
+        .on_synced = daemon_on_synced,
+        .on_unsynced = daemon_on_unsynced,
         .context = daemon,
     };
 
@@ -438,12 +438,12 @@ static void daemon_on_watchdog(uv_timer_t *handle)
         life->pulse_ms = now_ms + process_pulse();
     }
     if (now_ms >= life->trim_ms) {
-        life->trim_ms = now_ms + DAEMON_SETTLED_MS;
+        life->trim_ms = now_ms + DAEMON_TRIM_MS;
         process_tame_allocator(true);
         process_trim();
     }
-    if (life->settled_ms != 0 && now_ms >= life->settled_ms) {
-        life->settled_ms = daemon->config->server ? 0 : now_ms + DAEMON_DROP_MS;
+    if (life->drop_pages_ms != 0 && now_ms >= life->drop_pages_ms) {
+        life->drop_pages_ms = daemon->config->server ? 0 : now_ms + DAEMON_DROP_MS;
         process_drop_start();
     }
     life->watchdog_due_ms = now_ms + life->watchdog_ms;
@@ -626,7 +626,7 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
 
     if (daemon_start(&life, &err) == 0) {
         life.watchdog_due_ms = uv_hrtime() / NS_PER_MS + life.watchdog_ms;
-        life.settled_ms = uv_hrtime() / NS_PER_MS + DAEMON_SETTLED_MS;
+        life.drop_pages_ms = uv_hrtime() / NS_PER_MS + DAEMON_TRIM_MS;
         (void)uv_run(&life.loop, UV_RUN_DEFAULT);
         log_write(LOG_INFO, "agent", "Requesting shutdown");
     } else {

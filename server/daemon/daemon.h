@@ -57,7 +57,7 @@ struct daemon_role {
     bool (*on_loss)(void *context, const char *ip, double ratio, uint64_t period_ms);
     /* Writes this node's network coordinate (coordinate_of_self) to the catalog. A failure is
      * ignored, because a later update replaces the coordinate anyway. */
-    void (*tell_coordinate)(void *context);
+    void (*publish_coordinate)(void *context);
 };
 
 /* The network coordinate that this node last wrote to the catalog, and the schedule for updating

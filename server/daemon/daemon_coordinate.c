@@ -19,37 +19,37 @@ enum {
 };
 static const double COORDINATE_MOVED_S = 0.0005;
 
-static bool has_moved(const struct gossip_coordinate *told, const struct gossip_coordinate *own)
+static bool has_moved(const struct gossip_coordinate *reported, const struct gossip_coordinate *own)
 {
     double squares = 0;
 
     for (size_t i = 0; i < GOSSIP_DIMENSIONS; i++) {
-        squares += (told->vector[i] - own->vector[i]) * (told->vector[i] - own->vector[i]);
+        squares += (reported->vector[i] - own->vector[i]) * (reported->vector[i] - own->vector[i]);
     }
-    return sqrt(squares) + fabs(told->height - own->height) +
-               fabs(told->adjustment - own->adjustment) >
+    return sqrt(squares) + fabs(reported->height - own->height) +
+               fabs(reported->adjustment - own->adjustment) >
            COORDINATE_MOVED_S;
 }
 
 void daemon_coordinate_tick(struct daemon *daemon, uint64_t now_ms)
 {
-    struct daemon_coordinate *told = &daemon->coordinate;
+    struct daemon_coordinate *reported = &daemon->coordinate;
     uint16_t random;
 
-    if (now_ms < told->look_ms || daemon->config->disable_coordinates) {
+    if (now_ms < reported->look_ms || daemon->config->disable_coordinates) {
         return;
     }
-    const bool first = told->look_ms == 0;
+    const bool first = reported->look_ms == 0;
     const struct gossip_coordinate *own =
         gossip_coordinate(pool_gossip(membership_pool(daemon->membership)));
 
     const uint32_t delay_ms = first ? COORDINATE_FIRST_MS : COORDINATE_LOOK_MS;
     /* Add jitter, so that the agents do not all report at once. */
     random_bytes(&random, sizeof(random));
-    told->look_ms = now_ms + delay_ms + random % delay_ms;
-    if (!first && (now_ms >= told->again_ms || has_moved(&told->value, own))) {
-        told->value = *own;
-        told->again_ms = now_ms + COORDINATE_AGAIN_MS;
-        daemon->role->tell_coordinate(daemon->context);
+    reported->look_ms = now_ms + delay_ms + random % delay_ms;
+    if (!first && (now_ms >= reported->again_ms || has_moved(&reported->value, own))) {
+        reported->value = *own;
+        reported->again_ms = now_ms + COORDINATE_AGAIN_MS;
+        daemon->role->publish_coordinate(daemon->context);
     }
 }

@@ -81,8 +81,8 @@ static uint64_t dns_total(const struct dns_stats *stats, size_t index)
  * cumulative histogram, and `seen` is its copy from the previous call, which this function updates.
  * The histogram's buckets are powers of two, so each sample is accurate only to a factor of two.
  * The samples are scaled so that their count and sum are exact. */
-static void dns_tell_times(struct metrics *metrics, int metric, const struct dns_times *now,
-                           struct dns_times *seen)
+static void dns_report_times(struct metrics *metrics, int metric, const struct dns_times *now,
+                             struct dns_times *seen)
 {
     double weight = 0;
 
@@ -116,7 +116,7 @@ static void daemon_dns_denied(struct daemon_dns *dns)
     }
 }
 
-static void dns_tell_metrics(struct daemon_dns *dns)
+static void dns_report_metrics(struct daemon_dns *dns)
 {
     struct metrics *metrics = dns->daemon->metrics;
     struct dns_stats stats;
@@ -127,8 +127,8 @@ static void dns_tell_metrics(struct daemon_dns *dns)
         daemon_dns_denied(dns);
     }
     metrics_count_total(metrics, METRIC_DNS_QUERIES, stats.udp_queries + stats.tcp_queries);
-    dns_tell_times(metrics, METRIC_DNS_DOMAIN_QUERY, &stats.domain_times, &dns->domain_times);
-    dns_tell_times(metrics, METRIC_DNS_PTR_QUERY, &stats.reverse_times, &dns->reverse_times);
+    dns_report_times(metrics, METRIC_DNS_DOMAIN_QUERY, &stats.domain_times, &dns->domain_times);
+    dns_report_times(metrics, METRIC_DNS_PTR_QUERY, &stats.reverse_times, &dns->reverse_times);
     if (stats.age_known) {
         metrics_gauge(metrics, METRIC_DNS_STALENESS, (double)stats.age_ms);
     }
@@ -153,7 +153,7 @@ static void dns_on_timer(uv_timer_t *timer)
     daemon_recursors_tick(dns->recursors, dns->server);
     if (now_ms >= dns->metrics_ms) {
         dns->metrics_ms = now_ms + METRICS_MS;
-        dns_tell_metrics(dns);
+        dns_report_metrics(dns);
     }
 }
 

@@ -54,7 +54,7 @@ void daemon_dns_reload(struct daemon_dns *dns, const struct config *config);
 /* Stops the DNS threads and frees `dns`. The source's callbacks are not called again. The event
  * loop must run once more to close the handles. Accepts NULL. */
 void daemon_dns_stop(struct daemon_dns *dns);
-/* Returns the settings for DNS mirrors that both roles share. `dns` is the place where
+/* Returns the settings for DNS mirrors that both roles share. `dns` is where
  * daemon_dns_start stores its result, and is borrowed for as long as the mirrors exist. */
 struct dns_feed_agent daemon_dns_feed_agent(const struct daemon *daemon, struct daemon_dns **dns);
 

@@ -170,10 +170,10 @@ static void files_on_worked(uv_work_t *work, int status)
     } else if (!files->records) {
         /* Wait for a poll without further changes, because a certificate and its key, or a file
          * that is being written, change in several steps. */
-        const bool settled = files->fingerprint == files->previous;
+        const bool stable = files->fingerprint == files->previous;
 
         files->previous = files->fingerprint;
-        if (settled && files->fingerprint != files->applied && !files->daemon->stopping) {
+        if (stable && files->fingerprint != files->applied && !files->daemon->stopping) {
             files->applied = files->fingerprint;
             log_write(LOG_INFO, "agent", "a configuration or TLS file has changed");
             (void)daemon_reload(files->daemon, &ignored); /* daemon_reload logs any error. */

@@ -184,8 +184,8 @@ void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms)
     } else {
         daemon_certificates_watch(daemon);
     }
-    metrics_turn(daemon->metrics, now_ms, (int64_t)time(NULL));
-    v1_metrics_turned(&daemon->v1);
+    metrics_rotate(daemon->metrics, now_ms, (int64_t)time(NULL));
+    v1_metrics_rotated(&daemon->v1);
     statsd_feed(daemon);
 }
 

@@ -22,7 +22,7 @@ static int certificates_read_port(const struct config_tls *tls, bool always,
                                   struct tls_context **out, struct errmsg *err)
 {
     const struct tls_options options = {.ca_file = tls->ca_file,
-                                        .ca_folder = tls->ca_path,
+                                        .ca_directory = tls->ca_path,
                                         .certificate_file = tls->cert_file,
                                         .key_file = tls->key_file,
                                         .cipher_suites = tls->cipher_suites,
@@ -60,17 +60,17 @@ void daemon_certificates_free(const struct daemon_certificates *certificates)
     tls_context_free(certificates->rpc);
 }
 
-/* Installs the newly loaded TLS context `context` in `*place`. If `*place` already has a context,
+/* Installs the newly loaded TLS context `context` in `*slot`. If `*slot` already has a context,
  * the new settings are moved into that one, because running health checks hold pointers to it. For
  * the same reason, an existing context is kept even if `context` is NULL because its files are no
  * longer configured. */
-static void certificates_take_port(struct tls_context **place, struct tls_context *context,
+static void certificates_take_port(struct tls_context **slot, struct tls_context *context,
                                    const char *port)
 {
-    if (*place == NULL) {
-        *place = context;
+    if (*slot == NULL) {
+        *slot = context;
     } else if (context != NULL) {
-        tls_context_replace(*place, context);
+        tls_context_replace(*slot, context);
     } else {
         log_write(LOG_WARN, TLS_LOG,
                   "the removal of ca_file, ca_path, cert_file and key_file takes effect only after "
@@ -105,8 +105,8 @@ static void certificates_take(struct daemon *daemon, const struct config *config
  * is true. Also lowers `*least_s` to the number of seconds until the certificate or CA expires, if
  * that is smaller. A certificate that is `automatic` comes from auto_encrypt. It is always
  * short-lived, so it is a problem only if it has expired. */
-static unsigned certificates_judge(const struct tls_context *context, const char *port, bool needed,
-                                   bool automatic, bool logs, int64_t *least_s)
+static unsigned certificates_evaluate(const struct tls_context *context, const char *port,
+                                      bool needed, bool automatic, bool logs, int64_t *least_s)
 {
     unsigned faults =
         needed && !automatic && (context == NULL || !tls_context_is_for(context, NULL));
@@ -117,10 +117,10 @@ static unsigned certificates_judge(const struct tls_context *context, const char
             "no certificate, so every handshake will fail; set cert_file and key_file: port=%s",
             port);
     }
-    for (int authority = 0; context != NULL && authority < 2; authority++) {
-        const int64_t left_s = tls_context_seconds_left(context, authority);
+    for (int ca = 0; context != NULL && ca < 2; ca++) {
+        const int64_t left_s = tls_context_seconds_left(context, ca);
 
-        if (automatic && !authority && left_s >= 0) {
+        if (automatic && !ca && left_s >= 0) {
             continue;
         }
         *least_s = left_s < *least_s ? left_s : *least_s;
@@ -128,7 +128,7 @@ static unsigned certificates_judge(const struct tls_context *context, const char
         if (left_s < CERTIFICATE_WARN_DAYS * DAY_S && logs) {
             log_write(left_s < 0 ? LOG_ERROR : LOG_WARN, TLS_LOG,
                       "the %s %s; replace it and reload: port=%s days_left=%lld",
-                      authority ? "CA certificate" : "certificate",
+                      ca ? "CA certificate" : "certificate",
                       left_s < 0 ? "has expired" : "expires soon", port,
                       (long long)(left_s / DAY_S));
         }
@@ -143,12 +143,12 @@ void daemon_certificates_watch(struct daemon *daemon)
     const bool server = daemon->config->server;
     int64_t least_s = INT64_MAX;
     unsigned faults =
-        certificates_judge(trust->certified, "server", server && trust->verify_outgoing,
-                           daemon->config->tls_rpc.automatic, logs, &least_s);
+        certificates_evaluate(trust->certified, "server", server && trust->verify_outgoing,
+                              daemon->config->tls_rpc.automatic, logs, &least_s);
 
     if (daemon->https.port >= 0) {
-        faults += certificates_judge(daemon->https.context, "https", true,
-                                     daemon->config->tls_https.automatic, logs, &least_s);
+        faults += certificates_evaluate(daemon->https.context, "https", true,
+                                        daemon->config->tls_https.automatic, logs, &least_s);
     }
     if (server && trust->verify_server_hostname &&
         !tls_context_is_for(trust->certified, trust->server_name)) {
@@ -203,7 +203,7 @@ int daemon_security_use_keys(struct daemon *daemon, struct errmsg *err)
 
 /* Applies the ACL tokens that were set through the API and saved in acl-tokens.json. They override
  * the tokens in the configuration. */
-static void tokens_apply_kept(struct daemon *daemon)
+static void tokens_apply_persisted(struct daemon *daemon)
 {
     const char *name;
     json_t *value;
@@ -244,7 +244,7 @@ static void tokens_load(struct daemon *daemon)
         log_write(LOG_ERROR, "agent",
                   "cannot read the persisted ACL tokens; set them again: file=%s", path);
     }
-    tokens_apply_kept(daemon);
+    tokens_apply_persisted(daemon);
 }
 
 static int tokens_keep(struct daemon *daemon, enum acl_use use, struct slice secret,
@@ -350,7 +350,7 @@ void daemon_security_reload(struct daemon *daemon, const struct config *config,
     secrets_guard(config);
     certificates_take(daemon, config, certificates);
     memcpy(daemon->config->acl.tokens, config->acl.tokens, sizeof(config->acl.tokens));
-    tokens_apply_kept(daemon);
+    tokens_apply_persisted(daemon);
     if (redial || memcmp(before.tokens, daemon->config->acl.tokens, sizeof(before.tokens)) != 0) {
         credentials_changed(daemon, redial);
     }
@@ -368,7 +368,7 @@ static void report_port(struct buffer *out, const char *name, const char *addres
 void daemon_security_report(const struct daemon *daemon)
 {
     const struct config *config = daemon->config;
-    const bool judged = config->acl.enabled && !config->acl.allow;
+    const bool token_required = config->acl.enabled && !config->acl.allow;
     /* A client agent gets all permissions from the servers, so their default policy applies. */
     const char *open_to =
         config->server ? "anybody may read and write"
@@ -381,12 +381,12 @@ void daemon_security_report(const struct daemon *daemon)
     report_port(&open, "HTTP", http, config->http_port,
                 !config->acl.enabled ? open_to
                 : !config->server    ? "the servers' ACLs apply, not encrypted"
-                : judged             ? "token required, not encrypted"
+                : token_required     ? "token required, not encrypted"
                                      : open_to);
-    if (!judged && !daemon->https.verify_incoming) {
+    if (!token_required && !daemon->https.verify_incoming) {
         report_port(&open, "HTTPS", daemon->https.addresses, daemon->https.port, open_to);
     }
-    if (!judged) {
+    if (!token_required) {
         report_port(&open, "DNS",
                     config->dns_address != NULL ? config->dns_address : config->client_addr,
                     config->dns_port, "anybody may look up");
@@ -415,7 +415,7 @@ void daemon_security_report(const struct daemon *daemon)
         report_port(&open, "RPC", config->bind_addr, config->server_port,
                     "consul_agent_cidrs may act as client agents without the gossip key");
     }
-    if (config->auto_encrypt.allow_tls && !judged) {
+    if (config->auto_encrypt.allow_tls && !token_required) {
         report_port(&open, "auto_encrypt", config->bind_addr, config->server_port,
                     "whoever may connect gets an agent's certificate");
     }

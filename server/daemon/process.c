@@ -145,7 +145,7 @@ uint64_t process_raise_open_files(void)
     return before;
 }
 
-int process_make_folder(const char *path, struct errmsg *err)
+int process_make_directory(const char *path, struct errmsg *err)
 {
     char part[4096];
 
@@ -170,7 +170,7 @@ int process_make_folder(const char *path, struct errmsg *err)
     return 0;
 }
 
-int process_lock_folder(const char *path, int *lock_fd, struct errmsg *err)
+int process_lock_directory(const char *path, int *lock_fd, struct errmsg *err)
 {
     char file[4096];
 
@@ -231,20 +231,20 @@ static bool process_goes_on(bool must_keep, const struct errmsg *err)
 
 bool process_has_run(const char *data_dir)
 {
-    struct uuid kept = {{0}};
+    struct uuid persisted = {{0}};
     struct errmsg err;
 
-    return data_dir != NULL && process_read_node_id(data_dir, &kept, &err) == 0 &&
-           !uuid_is_zero(&kept);
+    return data_dir != NULL && process_read_node_id(data_dir, &persisted, &err) == 0 &&
+           !uuid_is_zero(&persisted);
 }
 
 int process_choose_node_id(const char *data_dir, const char *configured, bool must_keep,
                            struct uuid *id, struct errmsg *err)
 {
     char text[UUID_TEXT_BYTES + 1];
-    struct uuid kept = {{0}};
+    struct uuid persisted = {{0}};
 
-    if (data_dir != NULL && process_read_node_id(data_dir, &kept, err) != 0 &&
+    if (data_dir != NULL && process_read_node_id(data_dir, &persisted, err) != 0 &&
         !process_goes_on(must_keep, err)) {
         return -1;
     }
@@ -252,9 +252,9 @@ int process_choose_node_id(const char *data_dir, const char *configured, bool mu
         const bool parsed = uuid_parse(slice_from_text(configured), id);
         assert(parsed); /* The configuration was validated earlier. */
     } else {
-        *id = uuid_is_zero(&kept) ? random_uuid() : kept;
+        *id = uuid_is_zero(&persisted) ? random_uuid() : persisted;
     }
-    if (data_dir != NULL && !uuid_equal(&kept, id)) {
+    if (data_dir != NULL && !uuid_equal(&persisted, id)) {
         uuid_format(id, text);
         if (process_write_file(data_dir, "node-id", text, err) != 0 &&
             !process_goes_on(must_keep, err)) {
@@ -321,7 +321,7 @@ static struct {
     void *context;
 } process_guard = {.read_fd = -1, .write_fd = -1};
 
-static void process_guard_tell(char what)
+static void process_guard_notify(char what)
 {
     const int error = errno;
     const ssize_t written = write(process_guard.write_fd, &what, 1);
@@ -334,13 +334,13 @@ static void process_guard_tell(char what)
 static void process_guard_on_signal(int signal_number)
 {
     (void)signal_number;
-    process_guard_tell(GUARD_SIGNAL);
+    process_guard_notify(GUARD_SIGNAL);
 }
 
 static void *process_guard_run(void *context)
 {
     const uint64_t end_ms = uv_hrtime() / NS_PER_MS + PROCESS_STOP_MS_MAX;
-    struct pollfd told = {.fd = process_guard.read_fd, .events = POLLIN};
+    struct pollfd notification = {.fd = process_guard.read_fd, .events = POLLIN};
     char what = 0;
 
     (void)context;
@@ -354,8 +354,8 @@ static void *process_guard_run(void *context)
                 PROCESS_STOP_MS_MAX);
             _exit(1); /* Exit without further cleanup, as the process does on a second SIGTERM. */
         }
-        if (poll(&told, 1, (int)(end_ms - now_ms)) == 1 && read(told.fd, &what, 1) == 1 &&
-            what == GUARD_SIGNAL) {
+        if (poll(&notification, 1, (int)(end_ms - now_ms)) == 1 &&
+            read(notification.fd, &what, 1) == 1 && what == GUARD_SIGNAL) {
             process_guard.on_signal(process_guard.context);
         }
     }
@@ -388,7 +388,7 @@ bool process_guard_start(void (*on_signal)(void *context), void *context)
 
 void process_guard_end(void)
 {
-    process_guard_tell(GUARD_DONE);
+    process_guard_notify(GUARD_DONE);
     /* Cannot fail: the thread exists and is about to exit. */
     (void)pthread_join(process_guard.thread, NULL);
 }

@@ -32,11 +32,11 @@ uint64_t process_raise_open_files(void);
 
 /* Creates the data directory (mode 0700) and any missing parents. Returns 0, or -1 with `err`
  * set. */
-int process_make_folder(const char *path, struct errmsg *err);
+int process_make_directory(const char *path, struct errmsg *err);
 /* Locks the data directory, because two servers that shared it would corrupt each other's log. The
  * lock is held until the caller closes `*lock_fd` or the process exits. Returns 0, or -1 with `err`
  * set. The caller must close `*lock_fd` if it is not -1, even after a failure. */
-int process_lock_folder(const char *path, int *lock_fd, struct errmsg *err);
+int process_lock_directory(const char *path, int *lock_fd, struct errmsg *err);
 /* Returns true if an earlier process has saved a node ID in `data_dir`, which may be NULL. */
 bool process_has_run(const char *data_dir);
 /* Sets `*id` to the node ID and saves the ID in data_dir. The ID is `configured`, or else the one

@@ -34,10 +34,10 @@ struct event {
 struct inquiry {
     struct store_txn *txn;
     struct explain_question question;
-    uint64_t after, index; /* ID of the last entry scanned; highest Raft index seen */
-    struct buffer answer;  /* the JSON result; empty until the scan is complete */
-    size_t told;           /* number of events processed for `answer` so far */
-    struct buffer clues;   /* array of struct clue: the journal entries that may explain an event */
+    uint64_t after, index;  /* ID of the last entry scanned; highest Raft index seen */
+    struct buffer response; /* the JSON result; empty until the scan is complete */
+    size_t reported;        /* number of events processed for `response` so far */
+    struct buffer clues; /* array of struct clue: the journal entries that may explain an event */
     /* The journal entries to explain. During the scan this is a ring buffer that keeps the newest
      * ones. Afterwards it is sorted. */
     struct event events[EXPLAIN_EVENTS_MAX];
@@ -393,33 +393,33 @@ int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *
                  uint64_t *index, bool *done)
 {
     inquiry->txn = txn;
-    if (inquiry->answer.size == 0) {
+    if (inquiry->response.size == 0) {
         const int rc = inquiry_collect(inquiry);
 
         if (rc != STORE_ENOTFOUND) {
             return rc;
         }
-        inquiry_put_head(inquiry, &inquiry->answer);
+        inquiry_put_head(inquiry, &inquiry->response);
     }
-    for (int i = 0; i < STEP_EVENTS && inquiry->told < inquiry->count; i++) {
-        const struct event *event = &inquiry->events[inquiry->told++];
+    for (int i = 0; i < STEP_EVENTS && inquiry->reported < inquiry->count; i++) {
+        const struct event *event = &inquiry->events[inquiry->reported++];
 
         if (event->time_ms >= inquiry->question.since_ms) {
-            inquiry_put_event(inquiry, event, &inquiry->answer);
+            inquiry_put_event(inquiry, event, &inquiry->response);
         }
     }
-    if (inquiry->told == inquiry->count) {
-        buffer_append_slice(out, buffer_slice(&inquiry->answer));
+    if (inquiry->reported == inquiry->count) {
+        buffer_append_slice(out, buffer_slice(&inquiry->response));
         buffer_append_text(out, "]}");
         *index = inquiry->index;
         *done = true;
     }
-    return inquiry->answer.failed ? STORE_ENOMEM : STORE_OK;
+    return inquiry->response.failed ? STORE_ENOMEM : STORE_OK;
 }
 
 void explain_free(void *inquiry)
 {
     buffer_deinit(&((struct inquiry *)inquiry)->clues);
-    buffer_deinit(&((struct inquiry *)inquiry)->answer);
+    buffer_deinit(&((struct inquiry *)inquiry)->response);
     free(inquiry);
 }

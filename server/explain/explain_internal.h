@@ -2,7 +2,7 @@
 #define SERVER_EXPLAIN_EXPLAIN_INTERNAL_H
 
 /* Interface between explain.c, which finds related journal entries, explain_timing.c, which decides
- * which of them can be a cause, and explain_words.c, which writes the sentences. */
+ * which of them can be a cause, and explain_text.c, which writes the sentences. */
 
 #include "server/explain/explain.h"
 

@@ -26,7 +26,7 @@ enum {
     /* Maximum number of open parentheses and pending operators at any point in a filter
      * expression. */
     FILTER_DEPTH_MAX = 64,
-    FILTER_PIECES_MAX = 8, /* Maximum number of components in a filter selector. */
+    FILTER_COMPONENTS_MAX = 8, /* Maximum number of components in a filter selector. */
     /* Maximum total number of instructions ("steps" in regex.h) in a filter's compiled regular
      * expressions. */
     FILTER_STEPS_MAX = 1024,

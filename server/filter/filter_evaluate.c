@@ -187,27 +187,27 @@ static struct value evaluation_field(struct evaluation *evaluation,
 }
 
 /* Evaluates a comparison on the part of `value` that the selector names from component number
- * `piece` onwards. If the selector passes through a list, the result is true if any element
+ * `component` onwards. If the selector passes through a list, the result is true if any element
  * matches. The recursion is one level deep, because no list contains another. */
 static bool match_run(struct evaluation *evaluation, const struct filter_match *match,
-                      struct value value, size_t piece, size_t element)
+                      struct value value, size_t component, size_t element)
 {
-    while (piece < match->selector.count) {
-        const struct filter_field *field = &match->path[piece];
+    while (component < match->selector.count) {
+        const struct filter_field *field = &match->path[component];
 
-        value = field->name == NULL ? value_find(&value, match->selector.pieces[piece])
+        value = field->name == NULL ? value_find(&value, match->selector.components[component])
                                     : evaluation_field(evaluation, field, &value, element);
-        piece++;
+        component++;
         if (value.missing) {
             return match->comparison != OPERATOR_EQUAL && match->comparison != OPERATOR_IN;
         }
-        if (field->name != NULL && field->type == TYPE_LIST && piece < match->selector.count) {
+        if (field->name != NULL && field->type == TYPE_LIST && component < match->selector.count) {
             const size_t count = field->source == SOURCE_CHECKS ? evaluation->record->check_count
                                                                 : json_array_size(value.json);
 
             for (size_t i = 0; i < count; i++) {
                 if (match_run(evaluation, match, value_of_json(json_array_get(value.json, i)),
-                              piece, i)) {
+                              component, i)) {
                     return true;
                 }
             }

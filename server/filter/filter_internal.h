@@ -67,10 +67,10 @@ enum filter_comparison {
 /* A selector: the dotted path to a field, such as Service.Meta.role. The slices point into the
  * filter's `text`. */
 struct filter_selector {
-    /* Number of components in the path. Only the first FILTER_PIECES_MAX are stored in `pieces`,
-     * but `text` has all of them. */
+    /* Number of components in the path. Only the first FILTER_COMPONENTS_MAX are stored in
+     * `components`, but `text` has all of them. */
     size_t count;
-    struct slice pieces[FILTER_PIECES_MAX];
+    struct slice components[FILTER_COMPONENTS_MAX];
     struct slice text; /* the components joined with dots */
 };
 
@@ -79,7 +79,7 @@ struct filter_match {
     enum filter_comparison comparison;
     enum filter_type type;
     /* The field that each component of the selector names. For a map key, its name is NULL. */
-    struct filter_field path[FILTER_PIECES_MAX];
+    struct filter_field path[FILTER_COMPONENTS_MAX];
     struct filter_selector selector;
     struct slice value;
     int64_t number;

@@ -257,11 +257,11 @@ static struct slice parse_identifier(struct parser *parser)
     return text_since(parser, text);
 }
 
-static bool parse_index(struct parser *parser, struct slice *piece)
+static bool parse_index(struct parser *parser, struct slice *component)
 {
     parser->at++;
     (void)filter_parse_blanks(parser);
-    if (!parse_string(parser, piece)) {
+    if (!parse_string(parser, component)) {
         filter_parse_fail(parser, parser->at, "rule \"index\": Invalid index");
         return false;
     }
@@ -277,14 +277,14 @@ static bool parse_index(struct parser *parser, struct slice *piece)
 bool filter_parse_selector(struct parser *parser, struct filter_selector *selector)
 {
     const size_t start = parser->filter->text_bytes;
-    struct slice piece = parse_identifier(parser);
+    struct slice component = parse_identifier(parser);
 
-    if (piece.size == 0) {
+    if (component.size == 0) {
         return false;
     }
     for (selector->count = 0;;) {
-        if (selector->count < FILTER_PIECES_MAX) {
-            selector->pieces[selector->count] = piece;
+        if (selector->count < FILTER_COMPONENTS_MAX) {
+            selector->components[selector->count] = component;
         }
         selector->count++;
         const char next = filter_parse_peek(parser, 0);
@@ -295,8 +295,8 @@ bool filter_parse_selector(struct parser *parser, struct filter_selector *select
         text_put(parser, '.');
         if (next == '.') {
             parser->at++;
-            piece = parse_identifier(parser);
-        } else if (!parse_index(parser, &piece)) {
+            component = parse_identifier(parser);
+        } else if (!parse_index(parser, &component)) {
             return false;
         }
     }

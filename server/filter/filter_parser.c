@@ -56,7 +56,7 @@ static bool match_resolve(const struct filter_field *fields, struct filter_match
 {
     enum filter_type type = TYPE_STRUCT;
 
-    if (match->selector.count > FILTER_PIECES_MAX) {
+    if (match->selector.count > FILTER_COMPONENTS_MAX) {
         return false; /* No field is nested that deeply. */
     }
     for (size_t i = 0; i < match->selector.count; i++) {
@@ -66,7 +66,7 @@ static bool match_resolve(const struct filter_field *fields, struct filter_match
             continue;
         }
         if ((type != TYPE_STRUCT && type != TYPE_LIST) ||
-            !filter_field_find(fields, match->selector.pieces[i], &match->path[i])) {
+            !filter_field_find(fields, match->selector.components[i], &match->path[i])) {
             return false;
         }
         type = match->path[i].type;

@@ -44,7 +44,7 @@ static void query_interrupt(struct blocking_query *query)
     }
 }
 
-static void query_on_response(void *context, const struct upstream_answer *response)
+static void query_on_response(void *context, const struct upstream_response *response)
 {
     struct blocking_query *query = context;
 

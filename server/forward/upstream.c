@@ -425,7 +425,7 @@ static void upstream_check_silence(struct upstream *upstream)
     {
         const bool was_silent = line->silent;
 
-        line->silent = line->up && mux_conn_unanswered_ms(line->mux_conn) >= UPSTREAM_SILENT_MS;
+        line->silent = line->up && mux_conn_ping_age_ms(line->mux_conn) >= UPSTREAM_SILENT_MS;
         if (line == upstream->line && line->silent) {
             upstream_note_loss(upstream);
         } else if (line == upstream->line && was_silent) {
@@ -600,7 +600,7 @@ void upstream_reconnect(struct upstream *upstream)
      * retransmission delay with each loss, so such a connection would stay blocked for seconds, and
      * a new one is faster. */
     if (upstream->line != NULL &&
-        mux_conn_unanswered_ms(upstream->line->mux_conn) < UPSTREAM_RACE_MS) {
+        mux_conn_ping_age_ms(upstream->line->mux_conn) < UPSTREAM_RACE_MS) {
         return;
     }
     while (!LIST_EMPTY(&upstream->lines)) {

@@ -35,9 +35,9 @@ enum {
     UPSTREAM_SERVERS_MAX = 64,
     /* Default timeout for the response to a request that the client agent itself makes with
      * upstream_call. */
-    UPSTREAM_ANSWER_MS = 15 * 1000,
+    UPSTREAM_TIMEOUT_MS = 15 * 1000,
     /* Default maximum size of the response to a client agent's own request. */
-    UPSTREAM_ANSWER_BYTES_MAX = 16 * 1024 * 1024,
+    UPSTREAM_RESPONSE_BYTES_MAX = 16 * 1024 * 1024,
     /* When no server is available, a blocking query waits at least this long for one before it
      * fails, even if rpc_hold_timeout is shorter. Clients repeat a blocking query as soon as it
      * ends, so failing at once would put them in a busy loop. */
@@ -122,13 +122,13 @@ struct upstream_exchange;
 
 struct upstream_handlers {
     /* Delivers the next bytes of the response, borrowed for the call. */
-    void (*on_answer)(void *context, struct slice bytes);
+    void (*on_response)(void *context, struct slice bytes);
     /* The exchange has ended and must not be used again. `problem` is NULL if the response is
      * complete. Otherwise it says why the response is truncated or missing. */
     void (*on_end)(void *context, const char *problem);
     /* Called when the caller may send more of a streamed (`open_ended`) request body. May be NULL
      * for other requests. */
-    void (*on_room)(void *context);
+    void (*on_writable)(void *context);
 };
 
 struct upstream_terms {
@@ -146,7 +146,7 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
                                         const struct upstream_terms *terms, struct buffer *request,
                                         const struct upstream_handlers *handlers, void *context);
 /* Queues a copy of `bytes` as the next part of a streamed (`open_ended`) request body. Returns
- * false if the caller should wait for on_room before it sends more. */
+ * false if the caller should wait for on_writable before it sends more. */
 bool upstream_send(struct upstream_exchange *exchange, struct slice bytes);
 /* Makes a blocking query return its current result soon, by resending it with a minimal ?wait. Has
  * no effect on other requests. */
@@ -177,11 +177,11 @@ struct upstream_request {
      * timeout from `wait_ms`. */
     uint64_t index;
     uint64_t wait_ms;
-    /* Timeout for the response to any other request, or 0 for UPSTREAM_ANSWER_MS. */
-    uint64_t answer_ms;
+    /* Timeout for the response to any other request, or 0 for UPSTREAM_TIMEOUT_MS. */
+    uint64_t timeout_ms;
     /* Maximum size of the response. The call fails if the response is larger. 0 selects
-     * UPSTREAM_ANSWER_BYTES_MAX. */
-    size_t answer_bytes_max;
+     * UPSTREAM_RESPONSE_BYTES_MAX. */
+    size_t response_bytes_max;
     /* The request is safe to execute twice, so it is retried if the server fails. GET requests are
      * retried unless `once` is set. */
     bool repeatable;
@@ -193,7 +193,7 @@ struct upstream_request {
 };
 
 /* The result of a call. It is valid only during the upstream_done callback. */
-struct upstream_answer {
+struct upstream_response {
     unsigned status;    /* HTTP status, or 0 if the call failed. `body` then holds the reason. */
     uint64_t index;     /* Value of X-Consul-Index, or 0 if it is absent. */
     struct slice body;  /* The complete response body. */
@@ -204,7 +204,7 @@ struct upstream_answer {
 struct upstream_call;
 /* Receives the result of a call. The call is freed afterwards and must not be cancelled any
  * more. */
-typedef void (*upstream_done)(void *context, const struct upstream_answer *answer);
+typedef void (*upstream_done)(void *context, const struct upstream_response *response);
 
 /* Sends one request to the current server. `done` is called exactly once, in a later event loop
  * iteration, unless the call is cancelled. Returns NULL without calling `done` if memory runs

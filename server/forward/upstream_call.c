@@ -14,8 +14,8 @@ struct upstream_call {
     struct upstream *upstream;
     struct upstream_exchange *exchange; /* NULL once the exchange has ended. */
     uv_timer_t timer;                   /* Timeout for the whole response. */
-    size_t answer_bytes_max;
-    struct buffer answer; /* The raw response. */
+    size_t response_bytes_max;
+    struct buffer response; /* The raw response. */
     upstream_done done;
     void *context;
 };
@@ -24,7 +24,7 @@ static void call_on_closed(uv_handle_t *handle)
 {
     struct upstream_call *call = handle->data;
 
-    buffer_deinit(&call->answer);
+    buffer_deinit(&call->response);
     free(call);
 }
 
@@ -37,32 +37,32 @@ void upstream_cancel(struct upstream_call *call)
     uv_close((uv_handle_t *)&call->timer, call_on_closed);
 }
 
-static void call_end(struct upstream_call *call, const struct upstream_answer *answer)
+static void call_end(struct upstream_call *call, const struct upstream_response *response)
 {
-    call->done(call->context, answer);
+    call->done(call->context, response);
     upstream_cancel(call);
 }
 
 static void call_fail(struct upstream_call *call, const char *problem)
 {
-    call_end(call, &(struct upstream_answer){.body = slice_from_text(problem)});
+    call_end(call, &(struct upstream_response){.body = slice_from_text(problem)});
 }
 
-static void call_on_answer(void *context, struct slice bytes)
+static void call_on_response(void *context, struct slice bytes)
 {
     struct upstream_call *call = context;
 
-    buffer_append_slice(&call->answer, bytes);
-    if (call->answer.failed || call->answer.size > call->answer_bytes_max) {
+    buffer_append_slice(&call->response, bytes);
+    if (call->response.failed || call->response.size > call->response_bytes_max) {
         call_fail(call,
-                  call->answer.failed ? "out of memory" : "the server's response is too large");
+                  call->response.failed ? "out of memory" : "the server's response is too large");
     }
 }
 
 static void call_on_end(void *context, const char *problem)
 {
     struct upstream_call *call = context;
-    struct answer parsed = {0};
+    struct http_response parsed = {0};
     const char *server = upstream_exchange_server(call->exchange);
 
     call->exchange = NULL;
@@ -70,24 +70,24 @@ static void call_on_end(void *context, const char *problem)
         call_fail(call, problem);
         return;
     }
-    answer_begin(&parsed, false, call->answer_bytes_max, UINT64_MAX);
-    (void)answer_feed(&parsed, buffer_slice(&call->answer), &problem);
-    if (!answer_end(&parsed)) {
+    http_response_begin(&parsed, false, call->response_bytes_max, UINT64_MAX);
+    (void)http_response_feed(&parsed, buffer_slice(&call->response), &problem);
+    if (!http_response_end(&parsed)) {
         call_fail(call, problem != NULL ? problem : "the server's response is malformed");
     } else if (parsed.body.failed) {
         call_fail(call, "out of memory");
     } else {
-        call_end(call, &(struct upstream_answer){.status = answer_status(&parsed),
-                                                 .index = answer_index(&parsed),
-                                                 .body = answer_body(&parsed),
-                                                 .hidden = parsed.filtered,
-                                                 .server = server});
+        call_end(call, &(struct upstream_response){.status = http_response_status(&parsed),
+                                                   .index = http_response_index(&parsed),
+                                                   .body = http_response_body(&parsed),
+                                                   .hidden = parsed.filtered,
+                                                   .server = server});
     }
-    answer_deinit(&parsed);
+    http_response_deinit(&parsed);
 }
 
 static const struct upstream_handlers call_handlers = {
-    .on_answer = call_on_answer,
+    .on_response = call_on_response,
     .on_end = call_on_end,
 };
 
@@ -107,7 +107,7 @@ static uint64_t request_timeout_ms(const struct upstream_request *request)
         return request->wait_ms + duration_wait_jitter_ms(request->wait_ms) +
                UPSTREAM_WAIT_MARGIN_MS;
     }
-    return request->answer_ms == 0 ? UPSTREAM_ANSWER_MS : request->answer_ms;
+    return request->timeout_ms == 0 ? UPSTREAM_TIMEOUT_MS : request->timeout_ms;
 }
 
 static void request_put_target(struct buffer *out, const struct upstream_request *request)
@@ -156,8 +156,8 @@ struct upstream_call *upstream_call(struct upstream *upstream,
     call->upstream = upstream;
     call->done = done;
     call->context = context;
-    call->answer_bytes_max =
-        request->answer_bytes_max == 0 ? UPSTREAM_ANSWER_BYTES_MAX : request->answer_bytes_max;
+    call->response_bytes_max = request->response_bytes_max == 0 ? UPSTREAM_RESPONSE_BYTES_MAX
+                                                                : request->response_bytes_max;
     LIST_INSERT_HEAD(&upstream->calls, call, entry);
     call->exchange = upstream_open(upstream, &terms, &bytes, &call_handlers, call);
     if (call->exchange == NULL) {

@@ -149,7 +149,7 @@ static void exchange_failed(struct upstream_exchange *exchange, int error)
 
     exchange->tries =
         duration_since_ms(exchange->try_ms, now_ms) > UPSTREAM_TRIES_MS ? 1 : exchange->tries + 1;
-    if (exchange->state == EXCHANGE_ANSWERED || !repeats || exchange->open_ended ||
+    if (exchange->state == EXCHANGE_RESPONDED || !repeats || exchange->open_ended ||
         exchange->tries > UPSTREAM_TRIES_MAX) {
         exchange_end(exchange, "rpc error making call: EOF");
         return;
@@ -170,13 +170,14 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
 
     if (count > 0) {
         if (exchange->state == EXCHANGE_SENT) {
-            exchange->state = EXCHANGE_ANSWERED;
+            exchange->state = EXCHANGE_RESPONDED;
             if (!exchange->writing && !exchange->open_ended) {
                 buffer_deinit(&exchange->request);
             }
         }
-        exchange->handlers->on_answer(exchange->context, slice_from(upstream_input, (size_t)count));
-    } else if (count == UV_EOF && exchange->state == EXCHANGE_ANSWERED) {
+        exchange->handlers->on_response(exchange->context,
+                                        slice_from(upstream_input, (size_t)count));
+    } else if (count == UV_EOF && exchange->state == EXCHANGE_RESPONDED) {
         /* A Consul server does not report whether it is fit, except through this error. */
         if (exchange->bridged && bridge_found_no_leader(stream)) {
             upstream_avoid(exchange->upstream, &exchange->server);
@@ -241,12 +242,12 @@ static void exchange_on_written(struct stream_write *write, int status)
     }
     if (exchange->open_ended) {
         exchange_write_more(exchange);
-    } else if (exchange->state == EXCHANGE_ANSWERED) {
+    } else if (exchange->state == EXCHANGE_RESPONDED) {
         buffer_deinit(&exchange->request);
     }
     if (exchange->crowded) {
         exchange->crowded = false;
-        exchange->handlers->on_room(exchange->context);
+        exchange->handlers->on_writable(exchange->context);
     }
 }
 

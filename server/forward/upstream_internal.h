@@ -43,7 +43,7 @@ struct line {
 enum exchange_state {
     EXCHANGE_WAITING, /* Waiting for a server. */
     EXCHANGE_SENT,
-    EXCHANGE_ANSWERED, /* The response has started to arrive. */
+    EXCHANGE_RESPONDED, /* The response has started to arrive. */
 };
 
 struct upstream_exchange {
@@ -56,7 +56,7 @@ struct upstream_exchange {
     bool repeatable, waits, open_ended;
     /* `paused` means that the caller has stopped the delivery of the response with upstream_pause.
      * `crowded` means that too much of a streamed request body is still unsent, so the caller must
-     * wait for the on_room callback before it sends more. */
+     * wait for the on_writable callback before it sends more. */
     bool paused, crowded;
     bool writing;
     bool hurried; /* The blocking query must not wait any more (upstream_hurry). */

@@ -15,16 +15,17 @@
  * have it. */
 static const struct slice event_prefix = {"consul:event:", 13};
 
-struct events_kept {
+struct events_stored {
     struct buffer bytes;
     struct event event; /* points into `bytes` */
 };
 
 struct events {
     struct events_handlers handlers;
-    struct events_kept kept[EVENTS_KEPT_MAX];
-    /* Number of events ever stored. The newest is at index (kept_total - 1) % EVENTS_KEPT_MAX. */
-    uint64_t kept_total;
+    struct events_stored stored[EVENTS_STORED_MAX];
+    /* Number of events ever stored. The newest is at index (stored_total - 1) % EVENTS_STORED_MAX.
+     */
+    uint64_t stored_total;
 };
 
 struct events *events_new(const struct events_handlers *handlers)
@@ -42,8 +43,8 @@ void events_free(struct events *events)
     if (events == NULL) {
         return;
     }
-    for (size_t i = 0; i < EVENTS_KEPT_MAX; i++) {
-        buffer_deinit(&events->kept[i].bytes);
+    for (size_t i = 0; i < EVENTS_STORED_MAX; i++) {
+        buffer_deinit(&events->stored[i].bytes);
     }
     free(events);
 }
@@ -162,7 +163,7 @@ const char *events_fire(struct pool *pool, const struct event *event)
 
 void events_receive(struct events *events, struct slice name, struct slice payload, uint64_t ltime)
 {
-    struct events_kept *kept = &events->kept[events->kept_total % EVENTS_KEPT_MAX];
+    struct events_stored *stored = &events->stored[events->stored_total % EVENTS_STORED_MAX];
     struct buffer copy = {0};
     struct event event;
 
@@ -178,25 +179,25 @@ void events_receive(struct events *events, struct slice name, struct slice paylo
         buffer_deinit(&copy);
         return;
     }
-    buffer_deinit(&kept->bytes);
-    kept->bytes = copy;
-    const bool decoded = events_decode(name, buffer_slice(&kept->bytes), &kept->event);
+    buffer_deinit(&stored->bytes);
+    stored->bytes = copy;
+    const bool decoded = events_decode(name, buffer_slice(&stored->bytes), &stored->event);
     assert(decoded); /* The same bytes were decoded successfully above. */
     (void)decoded;
-    kept->event.ltime = ltime;
-    events->kept_total++;
+    stored->event.ltime = ltime;
+    events->stored_total++;
     events->handlers.on_event(events->handlers.context);
 }
 
 uint64_t events_count(const struct events *events)
 {
-    return events->kept_total < EVENTS_KEPT_MAX ? events->kept_total : EVENTS_KEPT_MAX;
+    return events->stored_total < EVENTS_STORED_MAX ? events->stored_total : EVENTS_STORED_MAX;
 }
 
 const struct event *events_at(const struct events *events, uint64_t position)
 {
-    const uint64_t first = events->kept_total - events_count(events);
+    const uint64_t first = events->stored_total - events_count(events);
 
     assert(position < events_count(events));
-    return &events->kept[(first + position) % EVENTS_KEPT_MAX].event;
+    return &events->stored[(first + position) % EVENTS_STORED_MAX].event;
 }

@@ -17,7 +17,7 @@
 
 struct pool;
 
-enum { EVENTS_KEPT_MAX = 256 /* Maximum number of user events remembered, as in Consul. */ };
+enum { EVENTS_STORED_MAX = 256 /* Maximum number of user events remembered, as in Consul. */ };
 
 /* A user event. An empty slice may have NULL as its `data`. */
 struct event {
@@ -53,7 +53,7 @@ const char *events_fire(struct pool *pool, const struct event *event);
  * this agent, or cannot be copied. */
 void events_receive(struct events *events, struct slice name, struct slice payload, uint64_t ltime);
 
-/* Returns the number of stored events, which is at most EVENTS_KEPT_MAX. */
+/* Returns the number of stored events, which is at most EVENTS_STORED_MAX. */
 uint64_t events_count(const struct events *events);
 /* Returns the event at `position`, which must be less than events_count(). The oldest event is at
  * 0. The result is valid until the next event is stored. */

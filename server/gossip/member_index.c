@@ -272,7 +272,7 @@ void member_index_edited(struct member_index *member_index, struct entry *entry,
     if (!key_equal(before, member, MEMBER_INDEX_ADDRESS) || !uuid_equal(&before->id, &member->id) ||
         (member->status == MEMBER_ALIVE && before->status != MEMBER_ALIVE &&
          before->status != MEMBER_LEAVING)) {
-        entry->since = ++member_index->turns;
+        entry->since = ++member_index->sequence;
     }
     entry->foreign = false;
     table_link(member_index, entry);

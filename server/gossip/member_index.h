@@ -29,7 +29,7 @@ struct entry {
      * join this gossip pool because one of the two clusters had no cluster id yet. */
     bool foreign;
     bool was_alive; /* The member has been alive at some time. */
-    /* A sequence number, taken from the counter member_index.turns when the member last became
+    /* A sequence number, taken from the counter member_index.sequence when the member last became
      * alive or changed its id or address. If two entries have the same id or address, it tells
      * which one appeared later. */
     uint64_t since;
@@ -43,7 +43,7 @@ struct member_index {
     size_t shown_count;
     size_t shown_capacity;
     size_t server_count;
-    uint64_t turns;
+    uint64_t sequence;
     struct entries changes;
 };
 

@@ -213,13 +213,13 @@ static void entry_set_status(struct membership *membership, struct entry *entry,
               member->name, member->address);
 }
 
-void member_describe(struct member *member, const struct gossip_member *said)
+void member_describe(struct member *member, const struct gossip_member *source)
 {
-    (void)uv_inet_ntop(said->address.ip_size == 4 ? AF_INET : AF_INET6, said->address.ip,
+    (void)uv_inet_ntop(source->address.ip_size == 4 ? AF_INET : AF_INET6, source->address.ip,
                        member->address, sizeof(member->address)); /* The buffer is large enough. */
-    member->serf_port = said->address.port;
-    member->silent = said->silent;
-    memcpy(member->versions, said->versions, sizeof(member->versions));
+    member->serf_port = source->address.port;
+    member->silent = source->silent;
+    memcpy(member->versions, source->versions, sizeof(member->versions));
     if (!uuid_parse(member_tag(member, "id"), &member->id)) {
         member->id = (struct uuid){{0}};
     }
@@ -231,31 +231,31 @@ void member_describe(struct member *member, const struct gossip_member *said)
 
 /* Updates an entry from the gossip core's view of the member. */
 static void entry_update(struct membership *membership, struct entry *entry,
-                         const struct gossip_member *said)
+                         const struct gossip_member *source)
 {
     const char *old_tags = entry->member.tags.data;
     struct member *member = &entry->member;
 
-    if (!slice_equal(member->tags, said->meta)) {
-        char *tags = malloc(said->meta.size);
+    if (!slice_equal(member->tags, source->meta)) {
+        char *tags = malloc(source->meta.size);
 
         if (tags == NULL) {
             /* Out of memory. The entry stays as it is until the next gossip event about this
              * member. */
             return;
         }
-        memcpy(tags, said->meta.data, said->meta.size);
-        member->tags = slice_from(tags, said->meta.size);
+        memcpy(tags, source->meta.data, source->meta.size);
+        member->tags = slice_from(tags, source->meta.size);
     }
     const struct member before = member_index_edit(&membership->member_index, entry);
-    member_describe(member, said);
+    member_describe(member, source);
     if (before.serf_port != 0 &&
         (before.serf_port != member->serf_port || strcmp(before.address, member->address) != 0)) {
         log_write(LOG_INFO, LOG_MODULE,
                   "member changed its address: name=%s address=%s:%u was=%s:%u", member->name,
                   member->address, member->serf_port, before.address, before.serf_port);
     }
-    entry_set_status(membership, entry, (enum member_status)said->status);
+    entry_set_status(membership, entry, (enum member_status)source->status);
     member_index_edited(&membership->member_index, entry, &before);
     if (old_tags != member->tags.data) {
         free((char *)(uintptr_t)old_tags);
@@ -461,15 +461,15 @@ static void on_timer(uv_timer_t *timer)
 
 /* --- this member --- */
 
-static void self_tell(struct membership *membership)
+static void self_announce(struct membership *membership)
 {
     struct own_tags tags;
 
     own_tags(membership, &membership->self->member, &tags);
-    const bool told =
+    const bool fits =
         gossip_set_tags(pool_gossip(membership->pool), pool_now_us(), tags.list, tags.count);
-    assert(told); /* The tags always fit into GOSSIP_META_BYTES_MAX. */
-    (void)told;
+    assert(fits); /* The tags always fit into GOSSIP_META_BYTES_MAX. */
+    (void)fits;
     pool_wake(membership->pool);
     entry_update(membership, membership->self, gossip_self(pool_gossip(membership->pool)));
 }
@@ -478,7 +478,7 @@ static void self_set_synced(struct membership *membership, bool synced)
 {
     if (membership->synced != synced) {
         membership->synced = synced;
-        self_tell(membership);
+        self_announce(membership);
     }
 }
 
@@ -521,7 +521,7 @@ void membership_cluster_id(struct membership *membership, const struct uuid *id)
         return;
     }
     membership->identity.cluster_id = *id;
-    self_tell(membership);
+    self_announce(membership);
     for (size_t i = membership->member_index.server_count; i > 1; i--) {
         struct entry *entry = membership->member_index.shown[i - 1];
         struct uuid other;
@@ -536,7 +536,7 @@ void membership_cluster_id(struct membership *membership, const struct uuid *id)
 void membership_wan_port(struct membership *membership, uint16_t port)
 {
     membership->wan_port = port;
-    self_tell(membership);
+    self_announce(membership);
 }
 
 void membership_takeover(struct membership *membership, const struct membership_takeover *takeover)
@@ -546,7 +546,7 @@ void membership_takeover(struct membership *membership, const struct membership_
     if (own->phase != takeover->phase || own->hidden != takeover->hidden ||
         own->settings != takeover->settings) {
         *own = *takeover;
-        self_tell(membership);
+        self_announce(membership);
     }
     apply_admission(membership);
 }
@@ -557,7 +557,7 @@ void membership_bootstrapped(struct membership *membership)
 
     if (self->bootstrap_expect != 0) {
         self->bootstrap_expect = 0;
-        self_tell(membership);
+        self_announce(membership);
     }
 }
 

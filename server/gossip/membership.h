@@ -74,7 +74,7 @@ bool member_tag_next(const struct member *member, size_t *position, struct gossi
 
 /* Derives the id, the addresses and the server fields of `member` from the gossip core's view of it
  * and from member->tags, which the caller has set. */
-void member_describe(struct member *member, const struct gossip_member *said);
+void member_describe(struct member *member, const struct gossip_member *source);
 /* Returns whether the member is a server that runs Consul itself. */
 bool member_is_consul_server(const struct member *member);
 

@@ -34,7 +34,7 @@ struct exchange {
     struct join *join; /* the join attempt that this exchange belongs to, or NULL */
     /* This node opened the connection and sends the request. If false, it accepted the connection
      * and sends the response. */
-    bool asks;
+    bool outgoing;
     bool peeks; /* The request is that of gossip_peek, and the join follows. */
 };
 
@@ -253,7 +253,7 @@ static void exchange_on_written(struct stream_write *write, int status)
 {
     struct exchange *exchange = write->context;
 
-    if (exchange->stream.open && (status < 0 || !exchange->asks)) {
+    if (exchange->stream.open && (status < 0 || !exchange->outgoing)) {
         exchange_end(exchange, status < 0 ? uv_strerror(status) : NULL);
     }
 }
@@ -305,11 +305,11 @@ static void pool_note_heard(struct pool *pool)
     }
 }
 
-static bool exchange_ask(struct pool *pool, const struct gossip_address *to, struct slice request,
-                         struct join *join, bool peeks);
+static bool exchange_request(struct pool *pool, const struct gossip_address *to,
+                             struct slice request, struct join *join, bool peeks);
 
 /* Sends `to` a request to join, or to see its members first. */
-static void join_ask(struct join *join, const struct gossip_address *to, bool peeks)
+static void join_send(struct join *join, const struct gossip_address *to, bool peeks)
 {
     struct buffer request = {0};
 
@@ -318,12 +318,12 @@ static void join_ask(struct join *join, const struct gossip_address *to, bool pe
     } else {
         gossip_join(join->pool->gossip, &request);
     }
-    (void)exchange_ask(join->pool, to, buffer_slice(&request), join, peeks);
+    (void)exchange_request(join->pool, to, buffer_slice(&request), join, peeks);
     buffer_deinit(&request);
 }
 
 /* Processes the peer's message once it has been received completely. */
-static void exchange_turn(struct exchange *exchange)
+static void exchange_process(struct exchange *exchange)
 {
     struct pool *pool = exchange->pool;
     struct errmsg err;
@@ -343,12 +343,12 @@ static void exchange_turn(struct exchange *exchange)
                               "cluster first");
         }
         if (fits && !exchange->join->only_peeks) {
-            join_ask(exchange->join, &exchange->peer, false);
+            join_send(exchange->join, &exchange->peer, false);
         }
         exchange_end(exchange, fits ? NULL : err.text);
-    } else if (exchange->asks) {
-        const bool taken =
-            gossip_answer(pool->gossip, pool_now_us(), buffer_slice(&exchange->received), &err);
+    } else if (exchange->outgoing) {
+        const bool taken = gossip_receive_response(pool->gossip, pool_now_us(),
+                                                   buffer_slice(&exchange->received), &err);
         pool->joined |= taken && exchange->join != NULL;
         exchange_end(exchange, taken ? NULL : err.text);
     } else {
@@ -375,7 +375,7 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
     exchange->received.size += (size_t)count;
     pool->exchange_bytes += (size_t)count;
     if (gossip_scan_stream(&exchange->scan, buffer_slice(&exchange->received))) {
-        exchange_turn(exchange);
+        exchange_process(exchange);
     } else if (exchange->received.size > GOSSIP_STREAM_BYTES_MAX ||
                pool->exchange_bytes > POOL_EXCHANGE_BYTES_MAX) {
         exchange_end(exchange, "the gossip message is too large");
@@ -409,8 +409,8 @@ static struct exchange *exchange_new(struct pool *pool)
 }
 
 /* Opens a connection and sends `request`. Returns false if no exchange could be created. */
-static bool exchange_ask(struct pool *pool, const struct gossip_address *to, struct slice request,
-                         struct join *join, bool peeks)
+static bool exchange_request(struct pool *pool, const struct gossip_address *to,
+                             struct slice request, struct join *join, bool peeks)
 {
     struct exchange *exchange = exchange_new(pool);
     struct sockaddr_storage address;
@@ -418,7 +418,7 @@ static bool exchange_ask(struct pool *pool, const struct gossip_address *to, str
     if (exchange == NULL) {
         return false;
     }
-    exchange->asks = true;
+    exchange->outgoing = true;
     exchange->peeks = peeks;
     exchange->peer = *to;
     exchange->join = join;
@@ -530,8 +530,8 @@ static void join_on_resolved(void *context, int status, const struct resolve_res
             join->joined = true;
             continue;
         }
-        join_ask(join, &address,
-                 pool->peeks || join->only_peeks || (pool->screens && join->done == NULL));
+        join_send(join, &address,
+                  pool->peeks || join->only_peeks || (pool->screens && join->done == NULL));
     }
     join->waiting--;
     join_finish(join);
@@ -633,7 +633,7 @@ static void pool_join_all(struct pool *pool, uint64_t now_us)
     for (size_t i = 0; i < pool->join.count; i++) {
         join_retry(pool, pool->join.texts[i], false);
     }
-    for (size_t i = 0; alone && i < POOL_KNOWN_ASKED && i < pool->known.count; i++) {
+    for (size_t i = 0; alone && i < POOL_KNOWN_TRIED && i < pool->known.count; i++) {
         join_retry(pool, pool->known.texts[pool->known_next++ % pool->known.count], true);
     }
     pool->join_us =
@@ -740,10 +740,10 @@ static void pool_on_send(void *context, const struct gossip_address *to, struct 
 
 static void pool_on_call(void *context, const struct gossip_address *to, struct slice request)
 {
-    (void)exchange_ask(context, to, request, NULL, false);
+    (void)exchange_request(context, to, request, NULL, false);
 }
 
-static void pool_on_tell(void *context, const struct gossip_event *event)
+static void pool_on_notify(void *context, const struct gossip_event *event)
 {
     struct pool *pool = context;
     char address[96];
@@ -833,7 +833,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
         .context = pool,
         .send = pool_on_send,
         .call = pool_on_call,
-        .tell = pool_on_tell,
+        .notify = pool_on_notify,
         .refuse = options->refuse == NULL ? NULL : pool_on_newcomer,
         .is_outcast = options->is_outcast == NULL ? NULL : pool_is_outcast,
     };

@@ -22,7 +22,7 @@ enum {
      * member. */
     POOL_JOIN_ALONE_MS_MAX = 8000,
     /* Number of member addresses saved by an earlier run that are tried in each attempt to join. */
-    POOL_KNOWN_ASKED = 3,
+    POOL_KNOWN_TRIED = 3,
     /* If this node receives no gossip for this long, it assumes that it was cut off from the
      * network or stalled, and that the other members may have declared it dead. The next message
      * then triggers pool_options.on_back. */

@@ -279,7 +279,7 @@ static bool wan_join_missing(struct wan *wan, bool due)
             }
         }
     }
-    for (size_t i = 0; due && i < POOL_KNOWN_ASKED && i < wan->remembered_count; i++) {
+    for (size_t i = 0; due && i < POOL_KNOWN_TRIED && i < wan->remembered_count; i++) {
         const struct wan_remembered *server =
             &wan->remembered[wan->remembered_next++ % wan->remembered_count];
 
@@ -539,18 +539,18 @@ bool wan_force_leave(struct wan *wan, struct slice name, bool prune)
 static bool wan_describe_member(const struct wan *wan, size_t position, struct wan_server *out)
 {
     const struct gossip *gossip = pool_gossip(wan->pool);
-    const struct gossip_member *said = gossip_at(gossip, position);
+    const struct gossip_member *source = gossip_at(gossip, position);
 
-    if (said == NULL) {
+    if (source == NULL) {
         return false;
     }
-    out->member = (struct member){.self = said == gossip_self(gossip),
-                                  .status = (enum member_status)said->status,
-                                  .tags = said->meta};
-    (void)slice_copy_text(said->name, out->member.name, sizeof(out->member.name)); /* It fits. */
-    member_describe(&out->member, said);
-    out->round_trip_us = said->round_trip_us;
-    out->coordinate = out->member.self ? gossip_coordinate(gossip) : said->coordinate;
+    out->member = (struct member){.self = source == gossip_self(gossip),
+                                  .status = (enum member_status)source->status,
+                                  .tags = source->meta};
+    (void)slice_copy_text(source->name, out->member.name, sizeof(out->member.name)); /* It fits. */
+    member_describe(&out->member, source);
+    out->round_trip_us = source->round_trip_us;
+    out->coordinate = out->member.self ? gossip_coordinate(gossip) : source->coordinate;
     return true;
 }
 

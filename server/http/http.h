@@ -68,24 +68,24 @@ enum {
     /* A listing (a response that may have many entries, such as a recursive KV read) is encoded in
      * steps, so that it does not block the event loop. This is the approximate number of bytes per
      * step. */
-    HTTP_PIECE_BYTES = 256 * 1024,
+    HTTP_CHUNK_BYTES = 256 * 1024,
     /* Maximum size of a response that is built as a whole, such as a snapshot or a session list. */
-    HTTP_ANSWER_BYTES_MAX = 256 * 1024 * 1024,
+    HTTP_RESPONSE_BYTES_MAX = 256 * 1024 * 1024,
 };
 
 typedef void (*http_handler)(struct http_request *request);
 
 /* Selects which code checks the ACL permissions (caller_may) for an endpoint. */
-enum http_judge {
+enum http_authz {
     /* The HTTP server checks the permissions before it calls the handler. GET needs read access to
      * the route's resource, and other methods need write access. The resource name is
      * request->rest, or this agent's node name for RESOURCE_AGENT. */
-    HTTP_JUDGE_ROUTE,
+    HTTP_AUTHZ_ROUTE,
     /* The handler checks each name that it accesses; http_write_start does this for commands. The
      * server only rejects unknown tokens. */
-    HTTP_JUDGE_NAMES,
+    HTTP_AUTHZ_NAMES,
     /* The handler does all checks, and is also called for unknown tokens. */
-    HTTP_JUDGE_ALL,
+    HTTP_AUTHZ_ALL,
 };
 
 /* An endpoint. A `path` that ends in '/' matches every path with that prefix, and the decoded
@@ -95,7 +95,7 @@ struct http_route {
     unsigned methods;  /* Bit mask of the allowed methods. Other methods get a 405. */
     const char *allow; /* Value of the Allow header in Consul's order, for example "OPTIONS,GET". */
     enum caller_resource resource; /* The ACL resource that the endpoint reads or writes. */
-    enum http_judge judge;
+    enum http_authz authz;
     http_handler handler;
     /* Returns true if an object with this name exists. The HTTP server calls it for a path that
      * contains "//", "." or ".." segments. Consul always redirects such a path to its cleaned form,
@@ -237,7 +237,7 @@ struct http_adapter {
      * the end of the input. */
     bool (*hear)(void *context, void *state, struct slice bytes, struct buffer *request);
     /* Translates the next bytes of the HTTP response and appends the result to `reply`. */
-    bool (*say)(void *context, void *state, struct slice answer, struct buffer *reply);
+    bool (*say)(void *context, void *state, struct slice response, struct buffer *reply);
     /* Frees what `state` holds for the call whose response has just been sent. If `all` is true,
      * the connection is closing and everything else that `state` owns must be freed as well. */
     void (*forget)(void *context, void *state, bool all);
@@ -389,10 +389,10 @@ bool http_may(struct http_request *request, enum caller_resource resource, struc
  * Call it before applying ?filter, so that the header reveals nothing about the hidden elements. */
 bool http_shows(const struct http_request *request, bool may);
 /* Authorizes the request again: looks up the token's current permissions for request->caller, and
- * repeats the ACL check that route->judge selects. Call this function after a request has waited,
+ * repeats the ACL check that route->authz selects. Call this function after a request has waited,
  * because the permissions may have changed. If the check fails, sends an error response and returns
  * false. http_read_start calls this function each time before it reads the store. */
-bool http_judge_again(struct http_request *request);
+bool http_reauthorize(struct http_request *request);
 /* Authorizes and serves a request for which http_options.find_token has returned true. */
 void http_acl_resume(struct http_request *request);
 /* Adds the header of http_shows for any caller. The decision to call this function must not depend
@@ -480,9 +480,9 @@ struct http_read_result {
 };
 
 /* The progress of a listing, which is a response that may have many entries, such as a recursive KV
- * read. A listing is read in chunks ("pieces"), so that it does not block the event loop. All
- * members except `out` start zeroed. Free it with http_piece_deinit. */
-struct http_piece {
+ * read. A listing is read in chunks, so that it does not block the event loop. All
+ * members except `out` start zeroed. Free it with http_chunk_deinit. */
+struct http_chunk {
     struct buffer *out; /* Receives the output. NULL if the read only computes X-Consul-Index. */
     struct buffer last; /* The last store key that was read. The next chunk continues after it. */
     struct buffer name; /* The last name that was written to the output. */
@@ -502,13 +502,13 @@ struct http_piece {
     void (*on_free)(void *state);
 };
 /* Returns the status of a listing that is complete. */
-static inline int http_piece_status(const struct http_piece *piece)
+static inline int http_chunk_status(const struct http_chunk *chunk)
 {
-    return piece->status != 0 ? piece->status : piece->missing ? 404 : 200;
+    return chunk->status != 0 ? chunk->status : chunk->missing ? 404 : 200;
 }
-/* Frees everything that `piece` owns and zeroes the struct. `piece->out` is not owned and is not
+/* Frees everything that `chunk` owns and zeroes the struct. `chunk->out` is not owned and is not
  * freed. */
-void http_piece_deinit(struct http_piece *piece);
+void http_chunk_deinit(struct http_chunk *chunk);
 
 enum http_read_flags {
     /* Send X-Consul-Index, X-Consul-Knownleader and X-Consul-Lastcontact with 200 and 404. */
@@ -538,7 +538,7 @@ struct http_read_spec {
     /* Used instead of `run` if the response is a listing that may have many entries. Each call
      * reads a bounded chunk, starting where the previous call stopped. All chunks come from the
      * same read transaction. */
-    int (*piece)(struct http_request *request, struct store_txn *txn, struct http_piece *piece);
+    int (*chunk)(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
     /* Fills `result`. Returning a store error causes a 500, and returning CALLER_EDENIED a 403. */
     int (*run)(struct http_request *request, struct store_txn *txn,
                struct http_read_result *result);

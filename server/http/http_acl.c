@@ -27,10 +27,10 @@ enum {
 /* A resolved token. Its permissions never change, so they stay the same throughout a listing. */
 struct http_token {
     unsigned references;
-    bool kept;         /* The token is in the cache http->tokens. */
+    bool cached;       /* The token is in the cache http->tokens. */
     uint64_t since_ms; /* When the token was resolved (uv_now). */
     /* The token's permissions, owned by this struct. NULL if the secret is unknown. */
-    struct rights *rights;
+    struct permissions *permissions;
     size_t size;
     char secret[];
 };
@@ -74,22 +74,22 @@ static bool secret_equal(struct slice a, struct slice b)
 static void token_unref(struct http_token *token)
 {
     if (token != NULL && --token->references == 0) {
-        free(token->rights);
+        free(token->permissions);
         free(token);
     }
 }
 
-static void token_drop(struct http_token **place)
+static void token_drop(struct http_token **slot)
 {
-    if (*place != NULL) {
-        (*place)->kept = false;
-        token_unref(*place);
-        *place = NULL;
+    if (*slot != NULL) {
+        (*slot)->cached = false;
+        token_unref(*slot);
+        *slot = NULL;
     }
 }
 
 /* Returns the cache slot that holds the secret, or else the slot to store it in. */
-static struct http_token **token_place(struct http_server *http, struct slice secret, bool *found)
+static struct http_token **token_slot(struct http_server *http, struct slice secret, bool *found)
 {
     uint64_t hash = http->tokens_seed;
 
@@ -163,9 +163,9 @@ void http_acl_close(struct http_server *http)
 
 static bool token_is_good(const struct http_token *token)
 {
-    return token != NULL && token->rights != NULL &&
-           (token->rights->expires_ms == 0 ||
-            !acl_is_expired(token->rights->expires_ms, wall_now_ms()));
+    return token != NULL && token->permissions != NULL &&
+           (token->permissions->expires_ms == 0 ||
+            !acl_is_expired(token->permissions->expires_ms, wall_now_ms()));
 }
 
 static void request_use(struct http_request *request, struct http_token *token)
@@ -176,7 +176,7 @@ static void request_use(struct http_request *request, struct http_token *token)
     struct http_token *former = request->private->token;
 
     request->private->token = token;
-    request->caller.rights = token != NULL && token_is_good(token) ? token->rights : NULL;
+    request->caller.permissions = token != NULL && token_is_good(token) ? token->permissions : NULL;
     token_unref(former);
 }
 
@@ -190,52 +190,52 @@ void http_acl_release(struct http_request *request)
     request_use(request, NULL);
 }
 
-/* Gives the request a new token with the permissions `rights`, and takes ownership of `rights`.
- * NULL means that the secret is unknown. If `keep` is true, also updates the token cache. If memory
- * runs out, the request's token is treated as unknown. */
-static void request_grant(struct http_request *request, struct slice secret, struct rights *rights,
-                          bool keep)
+/* Gives the request a new token with the permissions `permissions`, and takes ownership of
+ * `permissions`. NULL means that the secret is unknown. If `keep` is true, also updates the token
+ * cache. If memory runs out, the request's token is treated as unknown. */
+static void request_grant(struct http_request *request, struct slice secret,
+                          struct permissions *permissions, bool keep)
 {
     struct http_server *http = request->conn->http;
     struct http_token *token = malloc(sizeof(*token) + secret.size);
     bool found;
 
     if (token == NULL) {
-        free(rights);
+        free(permissions);
         request_use(request, NULL);
         return;
     }
-    *token =
-        (struct http_token){.since_ms = uv_now(http->loop), .rights = rights, .size = secret.size};
+    *token = (struct http_token){
+        .since_ms = uv_now(http->loop), .permissions = permissions, .size = secret.size};
     memcpy(token->secret, secret.data, secret.size);
-    struct http_token **place = token_place(http, secret, &found);
+    struct http_token **slot = token_slot(http, secret, &found);
 
-    if (keep && (found || rights != NULL)) {
-        token_drop(place);
+    if (keep && (found || permissions != NULL)) {
+        token_drop(slot);
     }
-    if (keep && rights != NULL) {
-        token->kept = true;
+    if (keep && permissions != NULL) {
+        token->cached = true;
         token->references++;
-        *place = token;
+        *slot = token;
     }
     request_use(request, token);
 }
 
 /* Builds permissions that allow or deny everything. If `agent` is not NULL, adds the permissions of
  * that agent's recovery token. */
-static struct rights *rights_made_up(bool allow, const char *agent)
+static struct permissions *permissions_synthesize(bool allow, const char *agent)
 {
     struct buffer bytes = {0};
 
-    rights_put_head(&bytes, SLICE_EMPTY, 0, allow);
+    permissions_put_head(&bytes, SLICE_EMPTY, 0, allow);
     if (agent != NULL) {
-        rights_put_rule(&bytes, RESOURCE_AGENT, slice_from_text(agent), false, ACCESS_WRITE);
-        rights_put_rule(&bytes, RESOURCE_NODE, SLICE_EMPTY, true, ACCESS_READ);
+        permissions_put_rule(&bytes, RESOURCE_AGENT, slice_from_text(agent), false, ACCESS_WRITE);
+        permissions_put_rule(&bytes, RESOURCE_NODE, SLICE_EMPTY, true, ACCESS_READ);
     }
-    struct rights *rights = bytes.failed ? NULL : rights_new(buffer_slice(&bytes));
+    struct permissions *permissions = bytes.failed ? NULL : permissions_new(buffer_slice(&bytes));
 
     buffer_deinit(&bytes);
-    return rights;
+    return permissions;
 }
 
 static bool request_recovers(const struct http_request *request, struct slice secret)
@@ -250,26 +250,26 @@ static void request_resolve(struct http_request *request, struct slice secret)
 {
     struct http_server *http = request->conn->http;
     const struct http_options *options = &http->options;
-    struct rights *rights = NULL;
+    struct permissions *permissions = NULL;
     bool found;
-    struct http_token **place = token_place(http, secret, &found);
+    struct http_token **slot = token_slot(http, secret, &found);
 
     if (request_recovers(request, secret)) {
-        request_grant(request, secret, rights_made_up(false, options->node_name), false);
+        request_grant(request, secret, permissions_synthesize(false, options->node_name), false);
     } else if (found) {
-        request_use(request, *place);
+        request_use(request, *slot);
     } else if (!acl_secret_valid(secret)) {
         request_use(request, NULL);
     } else if (options->store != NULL && http_read_txn(http) == STORE_OK) {
         /* If the token cannot be read from the store, it is treated as unknown. */
         (void)acl_resolve(&http->txn, secret, options->datacenter, options->acl->allow,
-                          wall_now_ms(), &rights);
+                          wall_now_ms(), &permissions);
         store_read_reset(&http->txn);
         http->tokens_watch.on_wake = tokens_on_change;
         http->tokens_watched =
             http->tokens_watched || watch_add_prefix(options->watches, &http->tokens_watch,
                                                      STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
-        request_grant(request, secret, rights, http->tokens_watched);
+        request_grant(request, secret, permissions, http->tokens_watched);
     } else {
         request_grant(request, secret, NULL, false);
     }
@@ -337,11 +337,11 @@ void http_note_hidden(const struct http_request *request)
 
 bool http_shows(const struct http_request *request, bool may)
 {
-    const struct rights *rights = request->caller.rights;
+    const struct permissions *permissions = request->caller.permissions;
 
     /* As in Consul, a client without a token does not learn that anything is hidden. */
-    if (!may && rights != NULL && rights->accessor.size > 0 &&
-        !slice_equal(rights->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+    if (!may && permissions != NULL && permissions->accessor.size > 0 &&
+        !slice_equal(permissions->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
         http_note_hidden(request);
     }
     return may;
@@ -361,13 +361,14 @@ static bool route_is_granted(const struct http_request *request)
 
 static bool route_admits(const struct http_request *request)
 {
-    const enum http_judge judge = request->private->route->judge;
+    const enum http_authz authz = request->private->route->authz;
 
-    return judge == HTTP_JUDGE_ROUTE ? route_is_granted(request)
-                                     : judge == HTTP_JUDGE_ALL || request->caller.rights != NULL;
+    return authz == HTTP_AUTHZ_ROUTE
+               ? route_is_granted(request)
+               : authz == HTTP_AUTHZ_ALL || request->caller.permissions != NULL;
 }
 
-bool http_judge_again(struct http_request *request)
+bool http_reauthorize(struct http_request *request)
 {
     const struct acl_settings *acl = request->conn->http->options.acl;
     struct http_token *token = request->private->token;
@@ -384,8 +385,8 @@ bool http_judge_again(struct http_request *request)
     /* Resolve the token again unless it is still in the cache, which means that its permissions are
      * current. Permissions without an accessor ID are not resolved again either. They come from
      * acl.down_policy, and stay in effect for the whole request. */
-    if (token == NULL || token->kept ||
-        (token->rights != NULL && token->rights->accessor.size == 0)) {
+    if (token == NULL || token->cached ||
+        (token->permissions != NULL && token->permissions->accessor.size == 0)) {
         /* Keep the same token, but check again whether it has expired. */
         request_use(request, token);
     } else {
@@ -422,12 +423,12 @@ bool http_acl_check(struct http_request *request)
     }
     /* Authorize a snapshot upload now, before its body is read, so that an unauthorized client
      * cannot make this server write a large file. */
-    return !route->spooled || request->method == HTTP_METHOD_GET || http_judge_again(request);
+    return !route->spooled || request->method == HTTP_METHOD_GET || http_reauthorize(request);
 }
 
 static void dispatch_now(struct http_request *request)
 {
-    if (http_judge_again(request)) {
+    if (http_reauthorize(request)) {
         request->private->route->handler(request);
     }
 }
@@ -450,7 +451,7 @@ static bool leader_is_needed(const struct http_request *request)
     const bool of_key = request->private->route->resource == RESOURCE_KEY && request->rest.size > 0;
     struct replica_freshness freshness;
 
-    if (request->caller.rights != NULL &&
+    if (request->caller.permissions != NULL &&
         (writes ? of_key && route_is_granted(request) : route_admits(request))) {
         return false;
     }
@@ -478,7 +479,7 @@ static bool token_is_sought(struct http_request *request)
     if (options->find_token == NULL || request->private->token == NULL) {
         return false;
     }
-    if (request->caller.rights == NULL) {
+    if (request->caller.permissions == NULL) {
         request_resolve(request, http_token_secret(request));
     }
     /* The anonymous token resolves even if it is not stored, but then has only the default policy.
@@ -486,7 +487,7 @@ static bool token_is_sought(struct http_request *request)
     const bool anonymous =
         slice_equal(http_token_secret(request), SLICE_LITERAL(ACL_ANONYMOUS_SECRET));
 
-    return (anonymous ? !options->acl->allow : request->caller.rights == NULL) &&
+    return (anonymous ? !options->acl->allow : request->caller.permissions == NULL) &&
            options->find_token(request);
 }
 
@@ -499,8 +500,8 @@ static void leader_resume(struct http_conn *conn)
     http_conn_leave(conn);
 }
 
-static void leader_on_answer(void *context, enum replica_error error,
-                             const struct replica_freshness *freshness)
+static void leader_on_response(void *context, enum replica_error error,
+                               const struct replica_freshness *freshness)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
@@ -520,7 +521,7 @@ static void leader_on_answer(void *context, enum replica_error error,
 
 static bool server_is_optional(const struct http_request *request)
 {
-    return request->caller.rights != NULL &&
+    return request->caller.permissions != NULL &&
            request->conn->http->options.acl->down_policy == ACL_DOWN_EXTEND_CACHE;
 }
 
@@ -530,7 +531,7 @@ static bool server_is_needed(const struct http_request *request)
     const struct http_token *token = request->private->token;
 
     if (token == NULL || request_recovers(request, http_token_secret(request)) ||
-        (token->kept && uv_now(http->loop) - token->since_ms < http->options.acl->ttl_ms)) {
+        (token->cached && uv_now(http->loop) - token->since_ms < http->options.acl->ttl_ms)) {
         return false;
     }
     return !server_is_optional(request) || upstream_server_name(http->options.upstream) != NULL;
@@ -538,21 +539,22 @@ static bool server_is_needed(const struct http_request *request)
 
 /* Gives the request the permissions that a server returned. If the server did not respond, applies
  * acl.down_policy. */
-static void server_take_answer(struct http_request *request, const struct upstream_answer *answer)
+static void server_take_response(struct http_request *request,
+                                 const struct upstream_response *response)
 {
     const struct acl_settings *acl = request->conn->http->options.acl;
     const struct slice secret = http_token_secret(request);
 
-    if (answer->status == 200 || answer->status == 403) {
-        request_grant(request, secret, answer->status == 200 ? rights_new(answer->body) : NULL,
-                      true);
+    if (response->status == 200 || response->status == 403) {
+        request_grant(request, secret,
+                      response->status == 200 ? permissions_new(response->body) : NULL, true);
     } else if (!server_is_optional(request)) {
-        request_grant(request, secret, rights_made_up(acl->down_policy == ACL_DOWN_ALLOW, NULL),
-                      false);
+        request_grant(request, secret,
+                      permissions_synthesize(acl->down_policy == ACL_DOWN_ALLOW, NULL), false);
     }
 }
 
-static void server_on_answer(void *context, const struct upstream_answer *answer)
+static void server_on_response(void *context, const struct upstream_response *response)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
@@ -560,7 +562,7 @@ static void server_on_answer(void *context, const struct upstream_answer *answer
     http_conn_enter(conn);
     request->state = NULL;
     request->on_cancel = NULL;
-    server_take_answer(request, answer);
+    server_take_response(request, response);
     dispatch_now(request);
     http_conn_leave(conn);
 }
@@ -578,14 +580,14 @@ static struct upstream_call *server_call(const struct http_request *request, ups
         .method = "GET",
         .target = SLICE_LITERAL("/v1/internal/rights?stale"),
         .token = http_token_secret(request),
-        .answer_ms = server_is_optional(request) ? TOKEN_RENEWAL_MS : 0};
+        .timeout_ms = server_is_optional(request) ? TOKEN_RENEWAL_MS : 0};
 
     return upstream_call(request->conn->http->options.upstream, &question, done, context);
 }
 
-static void server_ask(struct http_request *request)
+static void server_request(struct http_request *request)
 {
-    request->state = server_call(request, server_on_answer, request);
+    request->state = server_call(request, server_on_response, request);
     if (request->state == NULL) {
         http_reply_error(request, 500, "out of memory");
     } else {
@@ -605,11 +607,11 @@ void http_acl_dispatch(struct http_request *request)
     if (!options->acl->enabled || route->relayed || route->resource == RESOURCE_PUBLIC) {
         route->handler(request);
     } else if (options->upstream != NULL && server_is_needed(request)) {
-        server_ask(request);
+        server_request(request);
     } else if (options->replica != NULL && leader_is_needed(request)) {
         request->private->phase = HTTP_PHASE_READ;
         replica_read(options->replica, &request->private->wait.read, REPLICA_DEFAULT,
-                     leader_on_answer, request);
+                     leader_on_response, request);
     } else {
         dispatch_now(request);
     }
@@ -617,12 +619,12 @@ void http_acl_dispatch(struct http_request *request)
 
 /* --- open-ended responses --- */
 
-static void follow_on_answer(void *context, const struct upstream_answer *answer)
+static void follow_on_response(void *context, const struct upstream_response *response)
 {
     struct http_follow *follow = context;
 
     follow->renewal = NULL;
-    server_take_answer(follow->request, answer);
+    server_take_response(follow->request, response);
     if (!route_admits(follow->request)) {
         http_follow_end(follow);
     }
@@ -640,12 +642,12 @@ static bool follow_may_continue(struct http_follow *follow)
     if (request->caller.unrestricted) {
         return false; /* The response began while ACLs were disabled, so its token is not known. */
     }
-    (void)token_place(http, secret, &cached);
+    (void)token_slot(http, secret, &cached);
     if (http->options.upstream == NULL || cached) {
         request_resolve(request, secret);
     }
     if (http->options.upstream != NULL && server_is_needed(request)) {
-        follow->renewal = server_call(request, follow_on_answer, follow);
+        follow->renewal = server_call(request, follow_on_response, follow);
         return true;
     }
     return route_admits(request);

@@ -146,16 +146,16 @@ struct http_body *http_call_say(struct http_conn *conn, struct slice head,
         (head.size == 0 || agent->adapter->say(agent->context, conn->call, head, &reply)) &&
         (body == NULL || body->bytes.size == 0 ||
          agent->adapter->say(agent->context, conn->call, buffer_slice(&body->bytes), &reply));
-    struct http_body *said = ok && !reply.failed ? http_body_new(&reply) : NULL;
+    struct http_body *encoded = ok && !reply.failed ? http_body_new(&reply) : NULL;
 
     buffer_deinit(&reply);
-    if (said == NULL) {
+    if (encoded == NULL) {
         http_conn_close(conn);
     } else if (!http_conn_charge(conn)) {
-        http_body_unref(said);
-        said = NULL;
+        http_body_unref(encoded);
+        encoded = NULL;
     }
-    return said;
+    return encoded;
 }
 
 size_t http_call_cost(const struct http_conn *conn)
@@ -163,7 +163,7 @@ size_t http_call_cost(const struct http_conn *conn)
     return conn->agent->adapter->state_bytes + conn->agent->adapter->cost(conn->call);
 }
 
-void http_call_answered(struct http_conn *conn)
+void http_call_responded(struct http_conn *conn)
 {
     conn->agent->adapter->forget(conn->agent->context, conn->call, false);
 }

@@ -126,7 +126,7 @@ bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn))
     }
     conn->resume = resume;
     TAILQ_INSERT_TAIL(&queue->conns, conn, deferred);
-    http_turn_start(http);
+    http_scheduler_start(http);
     return true;
 }
 
@@ -146,7 +146,7 @@ void http_defer_cancel(struct http_conn *conn)
     }
 }
 
-void http_defer_turn(struct http_server *http)
+void http_defer_run(struct http_server *http)
 {
     struct http_queue *queue;
 

@@ -46,14 +46,14 @@ void http_request_finish(struct http_request *request)
         conn->private.text = NULL;
         conn->private.text_bytes = 0;
     }
-    conn->private.phase = HTTP_PHASE_ANSWERED;
+    conn->private.phase = HTTP_PHASE_RESPONDED;
 }
 
 void http_conn_maybe_free(struct http_conn *conn)
 {
     struct http_server *http = conn->http;
 
-    if (!conn->stream_closed || conn->private.phase != HTTP_PHASE_ANSWERED ||
+    if (!conn->stream_closed || conn->private.phase != HTTP_PHASE_RESPONDED ||
         conn->private.holds > 0 || conn->entered > 0) {
         return;
     }
@@ -92,7 +92,7 @@ static void conn_cancel_request(struct http_conn *conn)
     struct http_request *request = &conn->request;
     const enum http_phase phase = conn->private.phase;
 
-    if (phase == HTTP_PHASE_ANSWERED) {
+    if (phase == HTTP_PHASE_RESPONDED) {
         return;
     }
     request->cancelled = true;
@@ -155,7 +155,7 @@ static struct http_conn *conn_init(struct http_server *http, struct http_conn *c
     conn->request.context = http->options.context;
     conn->request.conn = conn;
     conn->request.private = &conn->private;
-    conn->private.phase = HTTP_PHASE_ANSWERED;
+    conn->private.phase = HTTP_PHASE_RESPONDED;
     conn->next = http->conns;
     if (http->conns != NULL) {
         http->conns->previous = conn;
@@ -337,7 +337,7 @@ void http_conn_next(struct http_conn *conn)
     http_conn_resume(conn);
 }
 
-void http_conn_answered(struct http_conn *conn)
+void http_conn_responded(struct http_conn *conn)
 {
     if (conn->state == HTTP_CONN_CLOSED) {
         return;
@@ -345,7 +345,7 @@ void http_conn_answered(struct http_conn *conn)
     http_file_free(conn->file);
     conn->file = NULL;
     if (conn->call != NULL) {
-        http_call_answered(conn);
+        http_call_responded(conn);
     } else if (conn->agent != NULL) {
         /* A client agent's channel carries only one request, and EOF marks the end of the
          * response. */
@@ -386,7 +386,7 @@ static void conn_sent(struct http_conn *conn)
     } else if (conn->file != NULL) {
         http_file_sent(conn);
     } else {
-        http_conn_answered(conn);
+        http_conn_responded(conn);
     }
 }
 
@@ -605,7 +605,7 @@ static void conn_take_input(struct http_conn *conn, size_t count)
 }
 
 /* Returns empty input buffers to the pool, and charges the others to the peer. */
-static void conn_settle(struct http_conn *conn)
+static void conn_account_buffers(struct http_conn *conn)
 {
     if (conn->state == HTTP_CONN_CLOSED) {
         return;
@@ -634,7 +634,7 @@ static void conn_take_deferred_input(struct http_conn *conn)
     if (conn->unread_eof && conn->state != HTTP_CONN_CLOSED) {
         conn_take_input(conn, 0);
     }
-    conn_settle(conn);
+    conn_account_buffers(conn);
 }
 
 /* Returns true if new input can start work, and if nothing but input changes the connection's
@@ -672,7 +672,7 @@ static void conn_on_read(struct stream *stream, ssize_t count)
     } else if (count < 0) {
         http_conn_close(conn);
     }
-    conn_settle(conn);
+    conn_account_buffers(conn);
 }
 
 static void conn_on_secure(struct stream *stream, int status)

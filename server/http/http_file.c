@@ -7,7 +7,7 @@
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
 
-enum { FILE_PIECE_BYTES = 128 * 1024 };
+enum { FILE_CHUNK_BYTES = 128 * 1024 };
 
 struct http_file {
     struct http_server *http;
@@ -25,13 +25,13 @@ struct http_file {
 struct http_file *http_file_new(struct http_conn *conn, int fd, uint64_t bytes)
 {
     struct http_file *file = calloc(1, sizeof(*file));
-    struct buffer piece = {0};
+    struct buffer chunk = {0};
 
-    if (file != NULL && buffer_reserve(&piece, FILE_PIECE_BYTES) != NULL) {
-        file->body = http_body_new(&piece);
+    if (file != NULL && buffer_reserve(&chunk, FILE_CHUNK_BYTES) != NULL) {
+        file->body = http_body_new(&chunk);
     }
     if (file == NULL || file->body == NULL) {
-        buffer_deinit(&piece);
+        buffer_deinit(&chunk);
         free(file);
         return NULL;
     }
@@ -104,11 +104,11 @@ void http_file_sent(struct http_conn *conn)
     conn->state = HTTP_CONN_BUSY;
     conn->deadline_ms = UINT64_MAX;
     if (left == 0) {
-        http_conn_answered(conn);
+        http_conn_responded(conn);
         return;
     }
     const uv_buf_t buf = uv_buf_init(file->body->bytes.data,
-                                     left < FILE_PIECE_BYTES ? (unsigned)left : FILE_PIECE_BYTES);
+                                     left < FILE_CHUNK_BYTES ? (unsigned)left : FILE_CHUNK_BYTES);
 
     file->reading = true;
     file->read.data = file;

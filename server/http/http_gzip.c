@@ -13,7 +13,7 @@
 enum {
     GZIP_WINDOW_BITS = 15 + 16, /* Adding 16 selects the gzip format instead of the zlib format. */
     GZIP_MEMORY_LEVEL = 8,
-    GZIP_ROOM_BYTES = 16 * 1024, /* The output buffer grows in steps of this size. */
+    GZIP_GROWTH_BYTES = 16 * 1024, /* The output buffer grows in steps of this size. */
 };
 
 struct http_gzip {
@@ -132,19 +132,19 @@ bool http_gzip_put(struct http_gzip *gzip, struct slice in, bool end, struct buf
     stream->next_in = unconst.out;
     stream->avail_in = (unsigned)in.size;
     do {
-        char *at = buffer_reserve(out, GZIP_ROOM_BYTES);
+        char *at = buffer_reserve(out, GZIP_GROWTH_BYTES);
 
         if (at == NULL) {
             return false;
         }
         stream->next_out = (unsigned char *)at;
-        stream->avail_out = GZIP_ROOM_BYTES;
+        stream->avail_out = GZIP_GROWTH_BYTES;
         /* Z_BUF_ERROR only means that there was nothing to do. Z_STREAM_ERROR would be a bug. */
         const int rc = deflate(stream, end ? Z_FINISH : Z_NO_FLUSH);
 
         assert(rc != Z_STREAM_ERROR);
         (void)rc;
-        out->size += GZIP_ROOM_BYTES - stream->avail_out;
+        out->size += GZIP_GROWTH_BYTES - stream->avail_out;
     } while (stream->avail_out == 0);
     assert(stream->avail_in == 0);
     return true;

@@ -18,7 +18,7 @@ enum {
     HTTP_GZIP_MAX = 32,
     /* Number of bytes of a large response that are compressed in one step. A step takes about a
      * millisecond. */
-    HTTP_GZIP_PIECE_BYTES = 64 * 1024,
+    HTTP_GZIP_CHUNK_BYTES = 64 * 1024,
     /* Maximum size of a response that is compressed in a single call. Larger ones are compressed
      * incrementally. */
     HTTP_GZIP_WHOLE_BYTES_MAX = 128 * 1024,

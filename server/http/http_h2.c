@@ -39,9 +39,10 @@ struct exchange {
     bool chunked;         /* The request body has no Content-Length. */
     bool head_only;
 
-    struct answer *answer; /* Removes the framing from the response. NULL before its first byte. */
-    bool responded;        /* The response headers have been sent. */
-    bool complete;         /* The whole response has been queued. */
+    struct http_response
+        *response;  /* Removes the framing from the response. NULL before its first byte. */
+    bool responded; /* The response headers have been sent. */
+    bool complete;  /* The whole response has been queued. */
     struct stream_write *write; /* The write in progress, whose parts are borrowed, or NULL. */
 };
 
@@ -83,11 +84,12 @@ static bool header_is_hop_by_hop(struct slice name)
 /* Sends the headers of the response. Returns false if memory runs out. */
 static bool exchange_respond(struct exchange *exchange)
 {
-    struct slice lines = answer_head(exchange->answer);
+    struct slice lines = http_response_head(exchange->response);
     struct http_header line;
     struct buffer headers = {0};
     char status[16];
-    const int size = snprintf(status, sizeof(status), "%u", answer_status(exchange->answer));
+    const int size =
+        snprintf(status, sizeof(status), "%u", http_response_status(exchange->response));
     struct h2_header header = {SLICE_LITERAL(":status"), slice_from(status, (size_t)size)};
 
     buffer_append(&headers, &header, sizeof(header));
@@ -100,7 +102,7 @@ static bool exchange_respond(struct exchange *exchange)
     }
     if (!headers.failed) {
         exchange->responded = true;
-        exchange->complete = exchange->answer->complete && exchange->answer->body.size == 0;
+        exchange->complete = exchange->response->complete && exchange->response->body.size == 0;
         h2_respond(exchange->h2, (const void *)headers.data, headers.size / sizeof(header),
                    exchange->complete);
     }
@@ -113,25 +115,25 @@ static bool exchange_translate(struct exchange *exchange, struct slice bytes)
 {
     const char *problem = NULL;
 
-    if (exchange->answer == NULL) {
-        if ((exchange->answer = calloc(1, sizeof(struct answer))) == NULL) {
+    if (exchange->response == NULL) {
+        if ((exchange->response = calloc(1, sizeof(struct http_response))) == NULL) {
             return false;
         }
-        answer_begin(exchange->answer, exchange->head_only, SIZE_MAX / 2, UINT64_MAX);
+        http_response_begin(exchange->response, exchange->head_only, SIZE_MAX / 2, UINT64_MAX);
     }
-    struct answer *answer = exchange->answer;
-    const bool stopped = answer_feed(answer, bytes, &problem);
+    struct http_response *response = exchange->response;
+    const bool stopped = http_response_feed(response, bytes, &problem);
 
-    if ((stopped && !answer->complete) || answer->body.failed) {
+    if ((stopped && !response->complete) || response->body.failed) {
         return false;
     }
-    if (!exchange->responded && answer_has_status(answer) && !exchange_respond(exchange)) {
+    if (!exchange->responded && http_response_has_status(response) && !exchange_respond(exchange)) {
         return false;
     }
     if (exchange->responded && !exchange->complete) {
-        h2_send(exchange->h2, answer_body(answer));
-        buffer_deinit(&answer->body);
-        exchange->complete = answer->complete;
+        h2_send(exchange->h2, http_response_body(response));
+        buffer_deinit(&response->body);
+        exchange->complete = response->complete;
         if (exchange->complete) {
             h2_end(exchange->h2, NULL, 0);
         }
@@ -151,8 +153,8 @@ static void exchange_put(struct exchange *exchange, struct slice bytes)
 static size_t exchange_take(struct exchange *exchange, uv_buf_t part)
 {
     const size_t queued = exchange->h2 == NULL ? H2_QUEUE_BYTES : h2_queue_bytes(exchange->h2);
-    const size_t room = queued < H2_QUEUE_BYTES ? H2_QUEUE_BYTES - queued : 0;
-    const size_t size = part.len < room ? part.len : room;
+    const size_t space = queued < H2_QUEUE_BYTES ? H2_QUEUE_BYTES - queued : 0;
+    const size_t size = part.len < space ? part.len : space;
 
     exchange_put(exchange, slice_from(part.base, size));
     return size;
@@ -198,11 +200,12 @@ static void exchange_deliver(struct exchange *exchange)
         return;
     }
     while (at < exchange->in.size && stream->open && stream->reading) {
-        const uv_buf_t room = stream->handlers->on_alloc(stream);
-        const size_t size = room.len < exchange->in.size - at ? room.len : exchange->in.size - at;
+        const uv_buf_t target = stream->handlers->on_alloc(stream);
+        const size_t size =
+            target.len < exchange->in.size - at ? target.len : exchange->in.size - at;
 
         if (size > 0) {
-            memcpy(room.base, exchange->in.data + at, size);
+            memcpy(target.base, exchange->in.data + at, size);
         }
         at += size;
         stream->handlers->on_read(stream, size > 0 ? (ssize_t)size : UV_ENOBUFS);
@@ -312,9 +315,9 @@ static void exchange_on_closed(uv_handle_t *handle)
     if (exchange->write != NULL) {
         exchange_end_write(exchange, UV_ECANCELED);
     }
-    if (exchange->answer != NULL) {
-        answer_deinit(exchange->answer);
-        free(exchange->answer);
+    if (exchange->response != NULL) {
+        http_response_deinit(exchange->response);
+        free(exchange->response);
     }
     buffer_deinit(&exchange->in);
     free(exchange);
@@ -449,7 +452,7 @@ static void exchange_on_close(struct h2_stream *h2, uint32_t error)
 
     (void)error;
     exchange->h2 = NULL;
-    /* Close at once, because the client may already be using the stream's place for another one. */
+    /* Close at once, because the client may already be using the stream's slot for another one. */
     http_conn_close(exchange->stream->context);
 }
 

@@ -65,7 +65,7 @@ enum {
     HTTP_RATE_BYTES = 4 * 1024,
     /* Time budget per event loop iteration, in microseconds, for responding to blocking queries
      * that a change has woken and for encoding long listings. */
-    HTTP_TURN_US_MAX = 2000,
+    HTTP_ITERATION_US_MAX = 2000,
     /* Time budget per event loop iteration, in microseconds, for parsing and handling new requests.
      * Further requests wait for a later iteration. */
     HTTP_WORK_US_MAX = 5000,
@@ -121,7 +121,7 @@ enum http_phase {
     HTTP_PHASE_STREAM,   /* A long listing is being encoded and sent in chunks. */
     /* The request waits for a call that cannot be cancelled (http_request_hold). */
     HTTP_PHASE_HELD,
-    HTTP_PHASE_ANSWERED,
+    HTTP_PHASE_RESPONDED,
 };
 
 struct http_watch {
@@ -209,7 +209,7 @@ enum http_conn_state {
 /* The part of its client's allowance that a connection is counted in (http_share.c). */
 enum http_share {
     HTTP_SHARE_NONE,
-    HTTP_SHARE_QUEUED, /* The connection waits for a place in the general share. */
+    HTTP_SHARE_QUEUED, /* The connection waits for a slot in the general share. */
     HTTP_SHARE_GENERAL,
     HTTP_SHARE_WATCH, /* The connection has carried a blocking query, or is an HTTP/2 stream. */
     HTTP_SHARES,
@@ -336,9 +336,9 @@ struct http_stream {
     uint64_t sent_bytes; /* Bytes sent since the last stall check. */
     unsigned stalled_ms;
     uint64_t copied_bytes;
-    struct http_piece piece;
-    /* A second cursor that reads ahead of `piece` to compute X-Consul-Index. */
-    struct http_piece scout;
+    struct http_chunk chunk;
+    /* A second cursor that reads ahead of `chunk` to compute X-Consul-Index. */
+    struct http_chunk scout;
     struct buffer body;     /* Encoded output that has not been sent yet. */
     struct http_gzip *gzip; /* Owned. NULL if the response is not compressed. */
     /* If the stream only compresses a response that is already complete, a reference to that
@@ -356,13 +356,13 @@ TAILQ_HEAD(http_follow_list, http_follow);
  * query that was served last, so that the others can reuse it. The cache is usable only while more
  * woken requests are queued and the store has not changed. */
 struct http_shared {
-    bool kept;
+    bool cached;
     /* The result is a long listing. No body is cached, and each request is streamed. */
     bool is_long;
     uint64_t applied_index; /* The store's applied index when the result was read. */
     int (*run)(struct http_request *request, struct store_txn *txn,
                struct http_read_result *result);
-    int (*piece)(struct http_request *request, struct store_txn *txn, struct http_piece *piece);
+    int (*chunk)(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
     struct buffer identity;
     struct buffer headers;
     struct http_body *body;
@@ -399,9 +399,9 @@ struct http_server {
     bool txn_open;
     struct http_gzip_pool gzip;
     /* Identifies, by its uv_now, the last event loop iteration that compressed a response. */
-    uint64_t gzip_turn_ms;
-    /* Time spent compressing responses in the iteration that gzip_turn_ms identifies. */
-    uint64_t gzip_turn_ns;
+    uint64_t gzip_iteration_ms;
+    /* Time spent compressing responses in the iteration that gzip_iteration_ms identifies. */
+    uint64_t gzip_iteration_ns;
     /* When this event loop iteration's time for requests ends (uv_hrtime), or 0 before the first
      * request. */
     uint64_t work_until_ns;
@@ -430,7 +430,7 @@ struct http_server {
     uint64_t timer_due_ms;
 
     /* A libuv idle handle, which runs once per event loop iteration while woken blocking queries or
-     * long listings have work to do (http_turn.c). */
+     * long listings have work to do (http_scheduler.c). */
     uv_idle_t idle;
     struct http_conn_list woken;
     TAILQ_HEAD(, http_queue) queues; /* The peers that have deferred work, in order of service. */
@@ -478,7 +478,7 @@ struct http_server {
 
 /* --- http_conn.c --- */
 /* Moves on to the next request after a response has been sent or discarded. */
-void http_conn_answered(struct http_conn *conn);
+void http_conn_responded(struct http_conn *conn);
 /* Sends `head` and `body`, which may be NULL. If the socket does not accept everything, queues a
  * copy of the head and a reference to the body. Once both are sent, continues with the next chunk
  * of the response or with the next request. */
@@ -550,7 +550,7 @@ bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn));
 /* Removes the connection from its peer's queue, if it is in it. */
 void http_defer_cancel(struct http_conn *conn);
 /* Runs deferred work for up to HTTP_WORK_US_MAX. */
-void http_defer_turn(struct http_server *http);
+void http_defer_run(struct http_server *http);
 /* Continues a request in HTTP_PHASE_HANDLER by calling `run`, now or through http_defer. */
 void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn));
 
@@ -570,7 +570,7 @@ void http_share_refuse(struct http_conn *conn);
 bool http_share_check(struct http_conn *conn);
 /* Takes the connection out of its share, which may start a queued connection. */
 void http_share_leave(struct http_conn *conn);
-/* Frees a place in the client's general share that no http_conn holds any more. */
+/* Frees a slot in the client's general share that no http_conn holds any more. */
 void http_share_give_back(struct http_server *http, struct http_client *client);
 
 /* --- http_h2.c --- */
@@ -690,15 +690,15 @@ void http_read_park(struct http_request *request);
 void http_read_reply(struct http_request *request, struct http_read_result *result,
                      const struct replica_freshness *freshness);
 
-/* --- http_turn.c --- */
-void http_turn_init(struct http_server *http);
-void http_turn_close(struct http_server *http, uv_close_cb closed);
+/* --- http_scheduler.c --- */
+void http_scheduler_init(struct http_server *http);
+void http_scheduler_close(struct http_server *http, uv_close_cb closed);
 /* Schedules work for the next event loop iteration: responding to blocking queries that a change
  * has woken, and continuing long listings. */
-void http_turn_start(struct http_server *http);
+void http_scheduler_start(struct http_server *http);
 /* Starts the periodic check for clients that read a long listing too slowly, unless it is already
  * running. */
-void http_turn_tick(struct http_server *http);
+void http_scheduler_start_timer(struct http_server *http);
 /* Queues a blocking query that a change has woken, so that its read runs again in a later event
  * loop iteration. */
 void http_wake_add(struct http_request *request);
@@ -715,7 +715,7 @@ void http_shared_keep(struct http_request *request, const struct http_read_resul
 void http_shared_keep_long(struct http_request *request);
 
 /* --- http_stream.c --- */
-/* Responds with a long listing, which the endpoint's http_read_spec.piece callback reads in
+/* Responds with a long listing, which the endpoint's http_read_spec.chunk callback reads in
  * chunks. */
 void http_stream_start(struct http_request *request, const struct replica_freshness *freshness);
 void http_stream_cancel(struct http_request *request);
@@ -834,7 +834,7 @@ void http_agents_hang_up(struct http_server *http);
 /* Returns the memory that the adapter holds for the connection. */
 size_t http_call_cost(const struct http_conn *conn);
 /* Tells the adapter that the response has been sent. */
-void http_call_answered(struct http_conn *conn);
+void http_call_responded(struct http_conn *conn);
 
 /* --- http_browser.c --- */
 

@@ -91,7 +91,7 @@ static enum http_method method_from(const char *name)
 void http_conn_refuse(struct http_conn *conn, int status, const char *text)
 {
     conn->state = HTTP_CONN_BUSY;
-    conn->private.phase = HTTP_PHASE_ANSWERED;
+    conn->private.phase = HTTP_PHASE_RESPONDED;
     http_archive_release(conn);
     http_reply_refuse(conn, status, text);
 }

@@ -6,8 +6,8 @@
  * and frees its other memory.
  *
  * When a change wakes the request, the store has just applied that change, so it can be read
- * without asking the replica again (http_turn.c schedules the read). When the wait time expires
- * instead, the replica is asked again, because this server may have lost its quorum in the
+ * without asking the replica again (http_scheduler.c schedules the read). When the wait time
+ * expires instead, the replica is asked again, because this server may have lost its quorum in the
  * meantime. */
 
 #include <assert.h>
@@ -386,26 +386,26 @@ static int read_call(struct http_request *request, struct http_read_result *resu
 {
     const struct http_read_spec *spec = &request->private->spec;
     struct http_server *http = request->conn->http;
-    struct http_piece piece = {.out = &result->body};
+    struct http_chunk chunk = {.out = &result->body};
     int rc;
 
     *whole = true;
     /* Drop the headers that an earlier run added. */
     request->private->headers.size = request->private->headers_before;
-    if (spec->piece == NULL) {
+    if (spec->chunk == NULL) {
         rc = spec->run(request, &http->txn, result);
         return rc;
     }
     const uint64_t until_ns = woken ? uv_hrtime() + (uint64_t)HTTP_WOKEN_US_MAX * NS_PER_US : 0;
 
     do {
-        rc = spec->piece(request, &http->txn, &piece);
-    } while (woken && rc == 0 && !piece.done && result->body.size <= HTTP_WHOLE_BYTES_MAX &&
+        rc = spec->chunk(request, &http->txn, &chunk);
+    } while (woken && rc == 0 && !chunk.done && result->body.size <= HTTP_WHOLE_BYTES_MAX &&
              uv_hrtime() < until_ns);
-    *whole = piece.done;
-    result->status = http_piece_status(&piece);
-    result->index = piece.index;
-    http_piece_deinit(&piece);
+    *whole = chunk.done;
+    result->status = http_chunk_status(&chunk);
+    result->index = chunk.index;
+    http_chunk_deinit(&chunk);
     return rc;
 }
 
@@ -441,7 +441,7 @@ static void read_run(struct http_request *request, const struct replica_freshnes
 
     /* Check the ACL permissions again, since the request may have waited. If a change has woken the
      * request, http_read_woken has already done so. */
-    if (!woken && !http_judge_again(request)) {
+    if (!woken && !http_reauthorize(request)) {
         return;
     }
     int rc = http_read_txn(http);
@@ -543,7 +543,7 @@ void http_read_woken(struct http_request *request)
     http_conn_enter(conn);
     assert(request->private->phase == HTTP_PHASE_WOKEN);
     request->private->phase = HTTP_PHASE_HANDLER;
-    if (!http_judge_again(request)) {
+    if (!http_reauthorize(request)) {
         http_conn_leave(conn);
         return;
     }
@@ -625,7 +625,7 @@ void http_read_cancel(struct http_request *request)
     case HTTP_PHASE_HANDLER:
     case HTTP_PHASE_DEFERRED:
     case HTTP_PHASE_HELD:
-    case HTTP_PHASE_ANSWERED:
+    case HTTP_PHASE_RESPONDED:
         assert(false && "nothing of a read is under way");
         break;
     }

@@ -49,7 +49,7 @@ static void relay_on_cancel(struct http_request *request)
 static void relay_finish(struct http_conn *conn)
 {
     http_request_finish(&conn->request);
-    http_conn_answered(conn);
+    http_conn_responded(conn);
 }
 
 void http_relay_sent(struct http_conn *conn)
@@ -130,7 +130,7 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
     return SLICE_EMPTY;
 }
 
-static void relay_on_answer(void *context, struct slice bytes)
+static void relay_on_response(void *context, struct slice bytes)
 {
     struct http_relay *relay = context;
     struct http_conn *conn = relay->conn;
@@ -187,7 +187,7 @@ static void relay_on_end(void *context, const char *problem)
 
 /* --- the request --- */
 
-static void relay_on_room(void *context)
+static void relay_on_writable(void *context)
 {
     const struct http_relay *relay = context;
 
@@ -198,9 +198,9 @@ static void relay_on_room(void *context)
 }
 
 static const struct upstream_handlers relay_handlers = {
-    .on_answer = relay_on_answer,
+    .on_response = relay_on_response,
     .on_end = relay_on_end,
-    .on_room = relay_on_room,
+    .on_writable = relay_on_writable,
 };
 
 static bool relay_is_repeatable(const struct http_request *request)

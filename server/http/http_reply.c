@@ -171,12 +171,12 @@ static bool reply_pack(struct http_server *http, struct slice body)
      * budget. */
     const uint64_t now_ms = uv_now(http->loop);
 
-    if (http->gzip_turn_ms != now_ms) {
-        http->gzip_turn_ms = now_ms;
-        http->gzip_turn_ns = 0;
+    if (http->gzip_iteration_ms != now_ms) {
+        http->gzip_iteration_ms = now_ms;
+        http->gzip_iteration_ns = 0;
     }
     if (body.size > HTTP_GZIP_WHOLE_BYTES_MAX ||
-        http->gzip_turn_ns >= (uint64_t)HTTP_TURN_US_MAX * NS_PER_US) {
+        http->gzip_iteration_ns >= (uint64_t)HTTP_ITERATION_US_MAX * NS_PER_US) {
         return false;
     }
     const uint64_t began_ns = uv_hrtime();
@@ -184,7 +184,7 @@ static bool reply_pack(struct http_server *http, struct slice body)
     buffer_clear(&http->packed);
     const bool packed = http_gzip_whole(&http->gzip, body, &http->packed);
 
-    http->gzip_turn_ns += uv_hrtime() - began_ns;
+    http->gzip_iteration_ns += uv_hrtime() - began_ns;
     return packed;
 }
 
@@ -238,7 +238,7 @@ static void put_denial(struct buffer *out, const struct caller *caller)
 {
     const struct caller_denial *denial = caller->denial;
 
-    if (denial == NULL || denial->caller != caller || caller->rights == NULL) {
+    if (denial == NULL || denial->caller != caller || caller->permissions == NULL) {
         return;
     }
     buffer_printf(out, " permission=%s:%s", caller_resource_names[denial->resource],
@@ -283,7 +283,8 @@ static void reply_log_failure(const struct http_request *request, int status, st
                         slice_starts_with(request->path, SLICE_LITERAL("/v1/agent/token/")) ||
                         slice_equal(request->path, SLICE_LITERAL("/v1/operator/keyring")) ||
                         memmem(error.data, error.size, " decode ", 8) != NULL;
-    const struct slice accessor = caller->rights == NULL ? SLICE_EMPTY : caller->rights->accessor;
+    const struct slice accessor =
+        caller->permissions == NULL ? SLICE_EMPTY : caller->permissions->accessor;
     const char *agent = http_agent_node(request);
     size_t url_size = acl ? strlen("/v1/acl/") : request->path.size, error_size = 0;
 

@@ -13,7 +13,7 @@ enum { ROUTE_PATH_BYTES = 48 }; /* Maximum length of a route's path. */
 
 /* Returns the slot in http->routes that holds the route with this path, or the empty slot where it
  * belongs. */
-static size_t route_place(const struct http_server *http, struct slice path)
+static size_t route_slot(const struct http_server *http, struct slice path)
 {
     size_t at = 0;
 
@@ -37,7 +37,7 @@ void http_routes_set(struct http_server *http, const struct http_route *const *t
     memset(http->routes, 0, sizeof(http->routes));
     for (; *tables != NULL; tables++) {
         for (const struct http_route *route = *tables; route->path != NULL; route++, count++) {
-            const size_t at = route_place(http, slice_from_text(route->path));
+            const size_t at = route_slot(http, slice_from_text(route->path));
 
             assert(count < HTTP_ROUTE_SLOTS / 2);
             assert(strlen(route->path) <= ROUTE_PATH_BYTES);
@@ -61,7 +61,7 @@ const struct http_route *http_route_find(const struct http_server *http, struct 
     for (size_t size = path.size < ROUTE_PATH_BYTES ? path.size : ROUTE_PATH_BYTES;
          size > 0 && route == NULL; size--) {
         if (size == path.size || path.data[size - 1] == '/') {
-            route = http->routes[route_place(http, slice_from(path.data, size))];
+            route = http->routes[route_slot(http, slice_from(path.data, size))];
         }
     }
     return route;
@@ -115,12 +115,12 @@ static bool route_lacks_slash(const struct http_server *http, struct slice path)
     char slashed[ROUTE_PATH_BYTES];
 
     if (path.size == 0 || path.size >= sizeof(slashed) ||
-        http->routes[route_place(http, path)] != NULL) {
+        http->routes[route_slot(http, path)] != NULL) {
         return false;
     }
     memcpy(slashed, path.data, path.size);
     slashed[path.size] = '/';
-    return http->routes[route_place(http, slice_from(slashed, path.size + 1))] != NULL;
+    return http->routes[route_slot(http, slice_from(slashed, path.size + 1))] != NULL;
 }
 
 /* Returns true if the request path, taken literally with any "//" or dot segments, names an object

@@ -54,7 +54,7 @@ void http_spare_take(struct http_server *http, struct buffer *buffer)
  * connection keeps its old key and is reinserted only when that key expires. A typical request
  * therefore does not change the heap. */
 
-static void heap_place(struct http_server *http, size_t at, struct http_conn *conn)
+static void heap_store(struct http_server *http, size_t at, struct http_conn *conn)
 {
     http->deadlines[at] = conn;
     conn->heap_at = at;
@@ -65,10 +65,10 @@ static void heap_up(struct http_server *http, size_t at)
     struct http_conn *conn = http->deadlines[at];
 
     while (at > 0 && http->deadlines[(at - 1) / 2]->heap_key_ms > conn->heap_key_ms) {
-        heap_place(http, at, http->deadlines[(at - 1) / 2]);
+        heap_store(http, at, http->deadlines[(at - 1) / 2]);
         at = (at - 1) / 2;
     }
-    heap_place(http, at, conn);
+    heap_store(http, at, conn);
 }
 
 static void heap_down(struct http_server *http, size_t at)
@@ -88,10 +88,10 @@ static void heap_down(struct http_server *http, size_t at)
         if (http->deadlines[child]->heap_key_ms >= conn->heap_key_ms) {
             break;
         }
-        heap_place(http, at, http->deadlines[child]);
+        heap_store(http, at, http->deadlines[child]);
         at = child;
     }
-    heap_place(http, at, conn);
+    heap_store(http, at, conn);
 }
 
 void http_deadline_remove(struct http_server *http, struct http_conn *conn)
@@ -105,7 +105,7 @@ void http_deadline_remove(struct http_server *http, struct http_conn *conn)
     conn->heap_at = SIZE_MAX;
     http->deadline_count--;
     if (at < http->deadline_count) {
-        heap_place(http, at, http->deadlines[http->deadline_count]);
+        heap_store(http, at, http->deadlines[http->deadline_count]);
         heap_up(http, at);
         heap_down(http, http->deadlines[at]->heap_at);
     }
@@ -145,7 +145,7 @@ static bool heap_set(struct http_server *http, struct http_conn *conn)
             http->deadline_capacity = capacity;
         }
         conn->heap_key_ms = conn->deadline_ms;
-        heap_place(http, http->deadline_count++, conn);
+        heap_store(http, http->deadline_count++, conn);
         heap_up(http, conn->heap_at);
     } else if (conn->deadline_ms < conn->heap_key_ms) {
         conn->heap_key_ms = conn->deadline_ms;
@@ -530,7 +530,7 @@ int http_server_new(const struct http_options *options, struct http_server **out
     http->timer.data = http;
     http->drain_timer.data = http;
     http->handles = 2;
-    http_turn_init(http);
+    http_scheduler_init(http);
     int rc = server_listen_all(http, "http", options->addresses, options->port, err);
 
     http->plain_count = http->listener_count;
@@ -720,7 +720,7 @@ void http_server_free(struct http_server *http)
         store_read_end(&http->txn);
         http->txn_open = false;
     }
-    http_turn_close(http, server_on_handle_closed);
+    http_scheduler_close(http, server_on_handle_closed);
     uv_close((uv_handle_t *)&http->timer, server_on_handle_closed);
     uv_close((uv_handle_t *)&http->drain_timer, server_on_handle_closed);
 }

@@ -4,7 +4,7 @@
  * A new connection counts in the general share, whose size is limits.http_max_conns_per_client. Its
  * first blocking query moves it to the larger watch share. It stays there, because such a client
  * sends its next blocking query as soon as the previous one returns. Each HTTP/2 stream counts like
- * a connection, and starts in the watch share. Large request bodies always need a place in the
+ * a connection, and starts in the watch share. Large request bodies always need a slot in the
  * general share, which therefore still limits the memory for them.
  *
  * A request for another datacenter waits for seconds when the link fails, so it counts as a
@@ -19,7 +19,7 @@ enum {
     /* A client address may have this many times limits.http_max_conns_per_client connections for
      * blocking queries. */
     HTTP_WATCH_SHARE_FACTOR = 10,
-    /* A connection above the per-address limit waits this long for a place before it is refused.
+    /* A connection above the per-address limit waits this long for a slot before it is refused.
      * The connections ahead of it may turn out to carry blocking queries. */
     HTTP_QUEUED_MS = 500,
     /* A request with a larger body counts against limits.http_max_conns_per_client, even on a
@@ -60,7 +60,7 @@ static uint64_t share_limit(const struct http_server *http)
     return limit == 0 ? UINT32_MAX : limit;
 }
 
-static bool share_has_room(const struct http_conn *conn, enum http_share share)
+static bool share_has_capacity(const struct http_conn *conn, enum http_share share)
 {
     const struct http_server *http = conn->http;
     const unsigned used = conn->client->shares[share];
@@ -94,7 +94,7 @@ static void share_start_next(const struct http_server *http, struct http_client 
 {
     struct http_conn *next = TAILQ_FIRST(&client->waiting);
 
-    if (next != NULL && !http->draining && share_has_room(next, HTTP_SHARE_GENERAL)) {
+    if (next != NULL && !http->draining && share_has_capacity(next, HTTP_SHARE_GENERAL)) {
         share_set(next, HTTP_SHARE_GENERAL);
         http_conn_start(next);
     }
@@ -103,7 +103,7 @@ static void share_start_next(const struct http_server *http, struct http_client 
 /* Moves the connection to `share`, unless that is full. Returns true if it is there now. */
 static bool share_enter(struct http_conn *conn, enum http_share share)
 {
-    if (conn->share != share && share_has_room(conn, share)) {
+    if (conn->share != share && share_has_capacity(conn, share)) {
         share_set(conn, share);
         share_start_next(conn->http, conn->client);
     }
@@ -124,7 +124,7 @@ void http_share_give_back(struct http_server *http, struct http_client *client)
     share_start_next(http, client);
 }
 
-static void share_turn_away(struct http_conn *conn)
+static void share_reject(struct http_conn *conn)
 {
     http_share_leave(conn);
     http_conn_refuse(conn, 429,
@@ -138,7 +138,7 @@ void http_share_refuse(struct http_conn *conn)
     if (conn->https || stream_read_start(&conn->stream) != 0) {
         http_conn_close(conn);
     } else {
-        share_turn_away(conn);
+        share_reject(conn);
     }
 }
 
@@ -151,7 +151,7 @@ void http_share_admit(struct http_conn *conn)
         http_conn_close(conn);
     } else if (conn->client == NULL || share_enter(conn, HTTP_SHARE_GENERAL)) {
         http_conn_start(conn);
-    } else if (share_has_room(conn, HTTP_SHARE_QUEUED)) {
+    } else if (share_has_capacity(conn, HTTP_SHARE_QUEUED)) {
         share_set(conn, HTTP_SHARE_QUEUED);
         http_conn_set_deadline(conn, HTTP_QUEUED_MS);
     } else {
@@ -198,6 +198,6 @@ bool http_share_check(struct http_conn *conn)
     if (conn->client == NULL || conn->agent != NULL || share_fits_request(conn)) {
         return true;
     }
-    share_turn_away(conn);
+    share_reject(conn);
     return false;
 }

@@ -17,7 +17,7 @@
 enum {
     /* Size of one write to the file. Reading from the client pauses while this many bytes are
      * waiting for the next write. */
-    SPOOL_PIECE_BYTES = 128 * 1024,
+    SPOOL_CHUNK_BYTES = 128 * 1024,
     /* A spool may use a quarter of the free disk space, which leaves space for the Raft log. */
     SPOOL_DISK_DIVISOR = 4,
 };
@@ -27,7 +27,7 @@ struct http_spool {
     /* The connection that delivers the body. NULL after a handler has taken the spool or the
      * connection has closed. */
     struct http_conn *conn;
-    const char *folder;
+    const char *directory;
     uint64_t announced; /* The Content-Length, or 0 if none was given. */
     struct buffer coming;
     bool ended; /* The whole body has arrived. */
@@ -51,7 +51,7 @@ struct http_spool *http_spool_new(struct http_conn *conn)
     if (spool != NULL) {
         spool->http = conn->http;
         spool->conn = conn;
-        spool->folder = conn->http->options.spool_dir;
+        spool->directory = conn->http->options.spool_dir;
         spool->announced = conn->request.content_length;
         spool->fd = -1;
         conn->http->archives++;
@@ -131,7 +131,7 @@ bool http_spool_busy(const struct http_spool *spool)
 static int spool_open(struct http_spool *spool)
 {
     struct statvfs disk;
-    const int rc = archive_file_open(spool->folder, &spool->fd, &spool->err);
+    const int rc = archive_file_open(spool->directory, &spool->fd, &spool->err);
 
     if (rc != SNAPSHOT_OK) {
         return rc;
@@ -156,10 +156,10 @@ static int spool_write(struct http_spool *spool)
         rc = errmsg_set(&spool->err, SNAPSHOT_EFULL,
                         "no space left for the snapshot: free disk space in %s (an upload may use "
                         "at most a quarter of the free space, currently %" PRIu64 " bytes)",
-                        spool->folder, spool->bytes_max);
+                        spool->directory, spool->bytes_max);
     }
     if (rc == SNAPSHOT_OK) {
-        rc = archive_file_write(spool->folder, spool->fd, buffer_slice(&spool->writing),
+        rc = archive_file_write(spool->directory, spool->fd, buffer_slice(&spool->writing),
                                 spool->bytes, &spool->err);
     }
     spool->bytes = end;
@@ -245,7 +245,7 @@ void http_spool_add(struct http_spool *spool, const char *data, size_t size)
 void http_spool_step(struct http_conn *conn)
 {
     struct http_spool *spool = conn->spool;
-    const bool full = spool->coming.size >= SPOOL_PIECE_BYTES || spool->coming.failed;
+    const bool full = spool->coming.size >= SPOOL_CHUNK_BYTES || spool->coming.failed;
 
     if (full && spool->busy) {
         http_conn_pause(conn);

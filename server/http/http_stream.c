@@ -38,20 +38,20 @@ static struct http_client *listing_client(const struct http_stream *stream)
 
 /* Frees the state that is kept between chunks. It can be large, for example the sort order for
  * ?near. */
-static void http_piece_forget(struct http_piece *piece)
+static void http_chunk_forget(struct http_chunk *chunk)
 {
-    buffer_deinit(&piece->last);
-    buffer_deinit(&piece->name);
-    if (piece->state != NULL) {
-        piece->on_free(piece->state);
-        piece->state = NULL;
+    buffer_deinit(&chunk->last);
+    buffer_deinit(&chunk->name);
+    if (chunk->state != NULL) {
+        chunk->on_free(chunk->state);
+        chunk->state = NULL;
     }
 }
 
-void http_piece_deinit(struct http_piece *piece)
+void http_chunk_deinit(struct http_chunk *chunk)
 {
-    http_piece_forget(piece);
-    *piece = (struct http_piece){0};
+    http_chunk_forget(chunk);
+    *chunk = (struct http_chunk){0};
 }
 
 /* Releases the store snapshot and the read state once nothing more will be read. */
@@ -59,15 +59,15 @@ static void listing_close_snapshot(struct http_stream *stream)
 {
     struct http_server *http = listing_server(stream);
 
-    http_piece_forget(&stream->piece);
-    http_piece_forget(&stream->scout);
+    http_chunk_forget(&stream->chunk);
+    http_chunk_forget(&stream->scout);
     if (stream->txn_open) {
         store_read_end(&stream->txn);
         stream->txn_open = false;
         http->stream_snapshots--;
         listing_client(stream)->stream_snapshots--;
         if (!TAILQ_EMPTY(&http->streams_queued)) {
-            http_turn_start(http);
+            http_scheduler_start(http);
         }
     }
 }
@@ -83,8 +83,8 @@ static void listing_free(struct http_stream *stream)
     assert(http->stream_copied_bytes >= stream->copied_bytes);
     http->stream_copied_bytes -= stream->copied_bytes;
     listing_client(stream)->stream_copied_bytes -= stream->copied_bytes;
-    http_piece_deinit(&stream->piece);
-    http_piece_deinit(&stream->scout);
+    http_chunk_deinit(&stream->chunk);
+    http_chunk_deinit(&stream->scout);
     buffer_deinit(&stream->body);
     buffer_deinit(&stream->packed);
     http_gzip_free(&http->gzip, stream->gzip);
@@ -118,8 +118,8 @@ void http_stream_start(struct http_request *request, const struct replica_freshn
     stream->freshness = *freshness;
     listing_attach(stream);
     TAILQ_INSERT_TAIL(&http->streams_queued, stream, entry);
-    http_turn_start(http);
-    http_turn_tick(http);
+    http_scheduler_start(http);
+    http_scheduler_start_timer(http);
 }
 
 void http_stream_cancel(struct http_request *request)
@@ -169,7 +169,7 @@ static void listing_begin(struct http_stream *stream)
     TAILQ_REMOVE(&http->streams_queued, stream, entry);
     TAILQ_INSERT_TAIL(&http->streams, stream, entry);
     stream->state = HTTP_STREAM_COLLECT;
-    stream->piece.out = &stream->body;
+    stream->chunk.out = &stream->body;
     request->private->changed = false;
     if (http_read_blocks(request, 0) && !http_read_watch(request)) {
         /* There is no memory for the watch, so the query cannot wait. Treat it as timed out, so
@@ -203,15 +203,15 @@ static bool listing_parks(struct http_stream *stream, uint64_t index)
     return true;
 }
 
-static void listing_answer_whole(struct http_stream *stream)
+static void listing_respond_whole(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
     struct http_conn *conn = request->conn;
     const struct replica_freshness freshness = stream->freshness;
     struct http_read_result result = {
-        .status = http_piece_status(&stream->piece),
+        .status = http_chunk_status(&stream->chunk),
         .content_type = "application/json",
-        .index = stream->piece.index,
+        .index = stream->chunk.index,
         .body = stream->body,
     };
 
@@ -256,7 +256,7 @@ static void listing_send_chunk(struct http_stream *stream, struct buffer *bytes)
 /* Sends the output that has been encoded so far. */
 static void listing_send(struct http_stream *stream)
 {
-    stream->last = stream->piece.done;
+    stream->last = stream->chunk.done;
     stream->sent_bytes += stream->body.size;
     listing_send_chunk(stream, &stream->body);
 }
@@ -278,12 +278,12 @@ static struct slice listing_rest(const struct http_stream *stream)
 static void listing_pack(struct http_stream *stream)
 {
     struct slice next = listing_rest(stream);
-    const bool all = next.size <= HTTP_GZIP_PIECE_BYTES;
+    const bool all = next.size <= HTTP_GZIP_CHUNK_BYTES;
 
     if (!all) {
-        next.size = HTTP_GZIP_PIECE_BYTES;
+        next.size = HTTP_GZIP_CHUNK_BYTES;
     }
-    stream->last = all && stream->piece.done;
+    stream->last = all && stream->chunk.done;
     if (!http_gzip_put(stream->gzip, next, stream->last, &stream->packed)) {
         http_conn_close(stream->request->conn);
         return;
@@ -346,7 +346,7 @@ bool http_stream_pack(struct http_request *request, int status, const char *cont
     }
     stream->request = request;
     stream->state = HTTP_STREAM_SEND;
-    stream->piece.done = true;
+    stream->chunk.done = true;
     stream->whole = http_body_ref(body);
     stream->gzip = gzip;
     listing_attach(stream);
@@ -373,7 +373,7 @@ static void listing_open(struct http_stream *stream, uint64_t index)
 
     stream->state = HTTP_STREAM_SEND;
     /* X-Consul-Index is in the response head, so later chunks need not compute it. */
-    stream->piece.indexed = true;
+    stream->chunk.indexed = true;
     if (request->private->gzip) {
         stream->gzip = http_gzip_new(&listing_server(stream)->gzip);
     }
@@ -389,26 +389,26 @@ static void listing_collect(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
     const size_t whole_max = request->pretty ? HTTP_PRETTY_BYTES_MAX : HTTP_WHOLE_BYTES_MAX;
-    const int rc = request->private->spec.piece(request, &stream->txn, &stream->piece);
+    const int rc = request->private->spec.chunk(request, &stream->txn, &stream->chunk);
 
     if (rc != 0 || stream->body.failed) {
         listing_fail(stream, rc != 0 ? rc : STORE_ENOMEM);
-    } else if (stream->piece.done) {
-        listing_answer_whole(stream);
-    } else if (stream->body.size > whole_max && stream->piece.indexed) {
-        listing_open(stream, stream->piece.index);
+    } else if (stream->chunk.done) {
+        listing_respond_whole(stream);
+    } else if (stream->body.size > whole_max && stream->chunk.indexed) {
+        listing_open(stream, stream->chunk.index);
     } else if (stream->body.size > whole_max) {
         stream->state = HTTP_STREAM_INDEX;
-        stream->scout = (struct http_piece){
-            .begun = true, .listed = stream->piece.listed, .index = stream->piece.index};
-        buffer_append_slice(&stream->scout.last, buffer_slice(&stream->piece.last));
+        stream->scout = (struct http_chunk){
+            .begun = true, .listed = stream->chunk.listed, .index = stream->chunk.index};
+        buffer_append_slice(&stream->scout.last, buffer_slice(&stream->chunk.last));
     }
 }
 
 static void listing_index(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
-    const int rc = request->private->spec.piece(request, &stream->txn, &stream->scout);
+    const int rc = request->private->spec.chunk(request, &stream->txn, &stream->scout);
 
     if (rc != 0) {
         listing_fail(stream, rc);
@@ -453,7 +453,7 @@ static void listing_copy(struct http_stream *stream)
     struct http_server *http = listing_server(stream);
     const size_t before = stream->body.size;
     const int rc =
-        stream->request->private->spec.piece(stream->request, &stream->txn, &stream->piece);
+        stream->request->private->spec.chunk(stream->request, &stream->txn, &stream->chunk);
     const size_t grown = stream->body.size - before;
 
     if (rc != 0 || stream->body.failed) {
@@ -463,7 +463,7 @@ static void listing_copy(struct http_stream *stream)
     stream->copied_bytes += grown;
     http->stream_copied_bytes += grown;
     listing_client(stream)->stream_copied_bytes += grown;
-    if (stream->piece.done) {
+    if (stream->chunk.done) {
         listing_close_snapshot(stream);
     }
     if (stream->body.size > HTTP_STREAM_COPY_BYTES_MAX) {
@@ -482,22 +482,22 @@ static void listing_go_on(struct http_stream *stream)
 
         listing_free(stream);
         http_request_finish(request);
-        http_conn_answered(conn);
+        http_conn_responded(conn);
         return;
     }
-    if (stream->gzip != NULL && (stream->piece.done || listing_rest(stream).size > 0)) {
+    if (stream->gzip != NULL && (stream->chunk.done || listing_rest(stream).size > 0)) {
         listing_pack(stream);
         return;
     }
-    if (!stream->piece.done) {
-        const int rc = request->private->spec.piece(request, &stream->txn, &stream->piece);
+    if (!stream->chunk.done) {
+        const int rc = request->private->spec.chunk(request, &stream->txn, &stream->chunk);
 
         if (rc != 0 || stream->body.failed) {
             listing_fail(stream, rc != 0 ? rc : STORE_ENOMEM);
             return;
         }
     }
-    if (stream->piece.done) {
+    if (stream->chunk.done) {
         listing_close_snapshot(stream);
     }
     if (stream->body.size == 0) {
@@ -538,7 +538,7 @@ struct http_stream *http_stream_next(struct http_server *http)
 
 bool http_stream_can_step(const struct http_stream *stream)
 {
-    return !stream->waits || (stream->copies && !stream->piece.done);
+    return !stream->waits || (stream->copies && !stream->chunk.done);
 }
 
 void http_stream_step(struct http_stream *stream)
@@ -570,7 +570,7 @@ void http_stream_sent(struct http_conn *conn)
     conn->state = HTTP_CONN_BUSY;
     conn->deadline_ms = UINT64_MAX;
     stream->waits = false;
-    http_turn_start(conn->http);
+    http_scheduler_start(conn->http);
 }
 
 void http_stream_tick(struct http_stream *stream)
@@ -588,6 +588,6 @@ void http_stream_tick(struct http_stream *stream)
     if (stream->stalled_ms >= (wanted ? HTTP_STREAM_WANTED_MS : HTTP_STREAM_STALL_MS) &&
         !stream->copies) {
         stream->copies = true;
-        http_turn_start(listing_server(stream));
+        http_scheduler_start(listing_server(stream));
     }
 }

@@ -6,7 +6,7 @@
 #include "server/state/authorize.h"
 #include "server/state/validate.h"
 
-static void write_answer(struct http_request *request, const struct command_result *result)
+static void write_respond(struct http_request *request, const struct command_result *result)
 {
     http_reply_json(request, result->ok ? SLICE_LITERAL("true") : SLICE_LITERAL("false"));
 }
@@ -71,7 +71,8 @@ struct journal_entry http_evidence(const struct http_request *request)
         .text = {
             [JOURNAL_ADDRESS] = slice_from_text(http->sender_text),
             [JOURNAL_AGENT] = slice_from_text(agent != NULL ? agent : http->options.node_name),
-            [JOURNAL_ACCESSOR] = caller->rights != NULL ? caller->rights->accessor : SLICE_EMPTY,
+            [JOURNAL_ACCESSOR] =
+                caller->permissions != NULL ? caller->permissions->accessor : SLICE_EMPTY,
         }};
 }
 
@@ -124,9 +125,9 @@ void http_write_start(struct http_request *request, struct slice command,
     }
     metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST, 1);
     metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
-    request->private->write_done = done != NULL ? done : write_answer;
+    request->private->write_done = done != NULL ? done : write_respond;
     http_request_hold(request);
-    if (command_news(command) == COMMAND_NO_NEWS) {
+    if (command_importance(command) == COMMAND_IGNORED) {
         replica_propose(request->conn->http->options.replica, command, write_on_done, request);
     } else {
         const struct journal_entry evidence = http_evidence(request);

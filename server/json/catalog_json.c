@@ -171,13 +171,13 @@ static void catalog_json_extra(struct buffer *out, const struct catalog_service 
         {"Ports", NULL},
         {"Locality", NULL},
     };
-    json_t *kept = validate_parse_extra(service->extra);
+    json_t *stored = validate_parse_extra(service->extra);
 
-    if (kept == NULL && service->extra.size > 0) {
+    if (stored == NULL && service->extra.size > 0) {
         catalog_json_warn("Proxy", service->node, service->id);
     }
     for (size_t i = 0; i < ARRAY_COUNT(members); i++) {
-        const json_t *member = kept == NULL ? NULL : json_object_get(kept, members[i].name);
+        const json_t *member = stored == NULL ? NULL : json_object_get(stored, members[i].name);
         char *text = member == NULL ? NULL : json_dumps(member, JSON_COMPACT | JSON_ENCODE_ANY);
 
         if (text == NULL && members[i].fallback == NULL) {
@@ -190,7 +190,7 @@ static void catalog_json_extra(struct buffer *out, const struct catalog_service 
         buffer_append_text(out, text == NULL ? members[i].fallback : text);
         free(text);
     }
-    json_decref(kept);
+    json_decref(stored);
 }
 
 static void catalog_json_service_with(struct buffer *out, const struct catalog_service *service,

@@ -43,8 +43,8 @@ struct dns_feed {
     struct dns_feed_options options;
     struct store *store;
     struct mirror *mirror; /* NULL while the feed is paused */
-    uint64_t version;      /* the mirror's version at the last dns_feed_turn */
-    bool current;          /* The mirror was up to date at the last dns_feed_turn. */
+    uint64_t version;      /* the mirror's version at the last dns_feed_tick */
+    bool current;          /* The mirror was up to date at the last dns_feed_tick. */
     /* When the entries that this mirror has not fetched itself were last known to be up to date. */
     int64_t loaded_fresh_ms;
     uv_timer_t timer; /* fires when the mirror has work to do */
@@ -63,17 +63,17 @@ struct dns_feed {
 
 static void feed_on_timer(uv_timer_t *timer)
 {
-    dns_feed_turn(timer->data);
+    dns_feed_tick(timer->data);
 }
 
 static void feed_on_save_timer(uv_timer_t *timer);
 
-void dns_feed_turn(struct dns_feed *feed)
+void dns_feed_tick(struct dns_feed *feed)
 {
     const uint64_t now_ms = dns_feed_now_ms();
 
     if (feed->mirror != NULL) {
-        const uint64_t next_ms = mirror_turn(feed->mirror, now_ms);
+        const uint64_t next_ms = mirror_tick(feed->mirror, now_ms);
         const bool current =
             feed->options.datacenter != NULL && dns_feed_fresh_ms(feed) == DNS_FRESH_NOW;
 
@@ -120,7 +120,7 @@ void dns_feed_confirm(struct dns_feed *feed)
 {
     if (feed->mirror != NULL) {
         mirror_confirm(feed->mirror, dns_feed_now_ms());
-        dns_feed_turn(feed);
+        dns_feed_tick(feed);
     }
 }
 
@@ -128,36 +128,36 @@ void dns_feed_refresh(struct dns_feed *feed)
 {
     if (feed->mirror != NULL) {
         mirror_refresh(feed->mirror, dns_feed_now_ms());
-        dns_feed_turn(feed);
+        dns_feed_tick(feed);
     }
 }
 
 /* --- callbacks for the mirror --- */
 
-static void fetch_on_answer(void *context, const struct upstream_answer *answer)
+static void fetch_on_response(void *context, const struct upstream_response *response)
 {
     struct feed_fetch *fetch = context;
     struct dns_feed *feed = fetch->feed;
-    const bool good = answer->status == 200;
-    const unsigned place = (unsigned)(fetch - feed->fetches);
+    const bool good = response->status == 200;
+    const unsigned slot = (unsigned)(fetch - feed->fetches);
 
     fetch->call = NULL;
     fetch->query = NULL;
     /* A node's entry also lists its services, which a lookup of the node does not need. */
-    if (answer->status == 403 ||
-        (answer->hidden && (fetch->kind == DNS_MIRROR_SERVICE || answer->body.size == 0))) {
+    if (response->status == 403 ||
+        (response->hidden && (fetch->kind == DNS_MIRROR_SERVICE || response->body.size == 0))) {
         feed->options.agent.on_denied(feed->options.agent.context);
     }
-    if (answer->status == QUERY_FETCH_GONE) {
-        mirror_gone(feed->mirror, dns_feed_now_ms(), place);
+    if (response->status == QUERY_FETCH_GONE) {
+        mirror_gone(feed->mirror, dns_feed_now_ms(), slot);
     } else {
-        mirror_answered(feed->mirror, dns_feed_now_ms(), place, good ? answer->index : 0,
-                        good ? answer->body : SLICE_EMPTY);
+        mirror_on_response(feed->mirror, dns_feed_now_ms(), slot, good ? response->index : 0,
+                           good ? response->body : SLICE_EMPTY);
     }
-    if (feed->options.on_answer != NULL) {
-        feed->options.on_answer(feed->options.context, answer);
+    if (feed->options.on_response != NULL) {
+        feed->options.on_response(feed->options.context, response);
     }
-    dns_feed_turn(feed);
+    dns_feed_tick(feed);
 }
 
 static void fetch_put_name(struct buffer *out, struct slice name)
@@ -182,18 +182,18 @@ static struct upstream_call *fetch_send(struct feed_fetch *fetch, struct upstrea
     request->target = buffer_slice(target);
     request->token = acl_secret_for(&options->agent.config->acl, ACL_USE_DNS);
     if (options->agent.upstream != NULL) {
-        return upstream_call(options->agent.upstream, request, fetch_on_answer, fetch);
+        return upstream_call(options->agent.upstream, request, fetch_on_response, fetch);
     }
     if (!acl_may_travel(options->agent.store, request->token)) {
         request->token = SLICE_EMPTY;
     }
     return router_call(options->agent.router, slice_from_text(options->datacenter), request,
-                       fetch_on_answer, fetch);
+                       fetch_on_response, fetch);
 }
 
 /* Returns true if the entry is computed in this agent's own datacenter. That includes the instances
  * that a query of this datacenter finds in the mirrored one. */
-static bool feed_asks_at_home(const struct dns_feed *feed, const struct mirror_fetch *what)
+static bool feed_fetches_locally(const struct dns_feed *feed, const struct mirror_fetch *what)
 {
     struct query_failover_key key;
 
@@ -215,27 +215,27 @@ static bool fetch_failover(struct feed_fetch *fetch, const struct mirror_fetch *
                                                  acl_secret_for(&agent->config->acl, ACL_USE_DNS),
                                              .index = what->index,
                                              .wait_ms = WAIT_MS,
-                                             .answer_ms = what->answer_ms,
+                                             .timeout_ms = what->timeout_ms,
                                              .stale = what->stale};
 
-    fetch->query = query_fetch_start(&options, &want, fetch_on_answer, fetch);
+    fetch->query = query_fetch_start(&options, &want, fetch_on_response, fetch);
     return fetch->query != NULL;
 }
 
-static bool feed_send(void *context, unsigned place, const struct mirror_fetch *what)
+static bool feed_send(void *context, unsigned slot, const struct mirror_fetch *what)
 {
     static const char *const paths[DNS_MIRROR_KINDS] = {"service/", "node/", "addresses",
                                                         "query/name/", "query/failover/"};
     struct dns_feed *feed = context;
-    struct feed_fetch *fetch = &feed->fetches[place];
+    struct feed_fetch *fetch = &feed->fetches[slot];
     struct buffer target = {0};
     struct upstream_request request = {.method = "GET",
                                        .index = what->index,
                                        .wait_ms = WAIT_MS,
-                                       .answer_ms = what->answer_ms,
-                                       .answer_bytes_max = STORE_BYTES,
+                                       .timeout_ms = what->timeout_ms,
+                                       .response_bytes_max = STORE_BYTES,
                                        .repeatable = true};
-    const bool at_home = feed_asks_at_home(feed, what);
+    const bool at_home = feed_fetches_locally(feed, what);
 
     assert(fetch->call == NULL && fetch->query == NULL);
     fetch->feed = feed;
@@ -259,10 +259,10 @@ static bool feed_send(void *context, unsigned place, const struct mirror_fetch *
     return fetch->call != NULL;
 }
 
-static void feed_cancel(void *context, unsigned place)
+static void feed_cancel(void *context, unsigned slot)
 {
     struct dns_feed *feed = context;
-    struct feed_fetch *fetch = &feed->fetches[place];
+    struct feed_fetch *fetch = &feed->fetches[slot];
 
     if (fetch->call != NULL) {
         upstream_cancel(fetch->call);
@@ -272,14 +272,14 @@ static void feed_cancel(void *context, unsigned place)
     fetch->query = NULL;
 }
 
-static uint32_t feed_asked_s(void *context, enum dns_mirror_kind kind, struct slice name)
+static uint32_t feed_queried_s(void *context, enum dns_mirror_kind kind, struct slice name)
 {
     const struct dns_feed *feed = context;
 
-    return feed->options.asked_s(feed->options.context, kind, name);
+    return feed->options.queried_s(feed->options.context, kind, name);
 }
 
-static void feed_on_news(void *context)
+static void feed_on_update(void *context)
 {
     const struct dns_feed *feed = context;
 
@@ -354,7 +354,7 @@ static void save_on_done(uv_work_t *work, int status)
     if (feed->stopped) {
         feed_release(feed);
     } else {
-        dns_feed_turn(feed); /* Schedule another save if the DNS data changed during this one. */
+        dns_feed_tick(feed); /* Schedule another save if the DNS data changed during this one. */
     }
 }
 
@@ -408,8 +408,8 @@ static int feed_start_mirror(struct dns_feed *feed, struct errmsg *err)
         .context = feed,
         .fetch = feed_send,
         .cancel = feed_cancel,
-        .asked_s = feed_asked_s,
-        .on_news = feed_on_news,
+        .queried_s = feed_queried_s,
+        .on_update = feed_on_update,
         .on_confirmed = feed_on_confirmed};
 
     feed->version = 0;

@@ -37,11 +37,11 @@ struct dns_feed_options {
     const char *datacenter; /* NULL for this agent's own. It must pass dns_datacenter_valid. */
     void *context;
     /* These two are the callbacks of struct mirror_options. */
-    uint32_t (*asked_s)(void *context, enum dns_mirror_kind kind, struct slice name);
+    uint32_t (*queried_s)(void *context, enum dns_mirror_kind kind, struct slice name);
     void (*on_confirmed)(void *context, bool good);
     /* Called after the feed has handled a response or a failure. It may pause the feed. May be
      * NULL. */
-    void (*on_answer)(void *context, const struct upstream_answer *answer);
+    void (*on_response)(void *context, const struct upstream_response *response);
 };
 
 struct dns_feed;
@@ -56,7 +56,7 @@ static inline uint64_t dns_feed_now_ms(void)
  */
 bool dns_feed_is_saved(const struct config *config, const char *datacenter);
 /* Creates a feed with the entries that an earlier run has saved. Nothing is fetched before the
- * first dns_feed_turn. Returns NULL and sets `err` on failure. */
+ * first dns_feed_tick. Returns NULL and sets `err` on failure. */
 struct dns_feed *dns_feed_new(const struct dns_feed_options *options, struct errmsg *err);
 /* Cancels the requests, saves the mirror and frees the feed in a later loop iteration. The DNS
  * threads must have stopped. Accepts NULL. */
@@ -68,10 +68,10 @@ struct store *dns_feed_store(const struct dns_feed *feed);
 int64_t dns_feed_fresh_ms(const struct dns_feed *feed);
 /* Like mirror_withholds. */
 bool dns_feed_withholds(const struct dns_feed *feed);
-/* Like mirror_want. Call dns_feed_turn afterwards. */
+/* Like mirror_want. Call dns_feed_tick afterwards. */
 void dns_feed_want(struct dns_feed *feed, enum dns_mirror_kind kind, struct slice name);
 /* Sends the requests that are due. */
-void dns_feed_turn(struct dns_feed *feed);
+void dns_feed_tick(struct dns_feed *feed);
 /* Like mirror_confirm and mirror_refresh, but they also send the requests. */
 void dns_feed_confirm(struct dns_feed *feed);
 void dns_feed_refresh(struct dns_feed *feed);

@@ -22,7 +22,7 @@ enum {
     RETRY_UNUSABLE_MS = 8000,
     /* If no fetch of a mirror entry has ever succeeded, the entry is dropped this long after its
      * last query. */
-    UNANSWERED_MS = 8000,
+    NEVER_FETCHED_MS = 8000,
     /* Delay before an entry's next blocking query if the last one returned unchanged data. */
     QUIET_MS = 5,
     LATER_MS = 100, /* How long a fetch is postponed if it would exceed a rate limit. */
@@ -43,7 +43,7 @@ static const struct rate rate_changes = {.limited = true, .per_second = 10, .bur
 
 struct mirror_entry {
     bool used;
-    bool asking;     /* A fetch is in progress. */
+    bool fetching;   /* A fetch is in progress. */
     bool stale;      /* Any server, not only the leader, may respond to the fetch. */
     bool confirming; /* mirror_confirm is waiting for the fetch. */
     /* True if the entry's last response came from the leader, and arrived after startup and the
@@ -55,8 +55,9 @@ struct mirror_entry {
     uint64_t index;   /* Raft index of the last response, or 0 if there has never been one. */
     uint64_t due_ms;  /* When to fetch next, unless a fetch is in progress. */
     uint64_t good_ms; /* When the entry was last known to be up to date. */
-    /* When a DNS query last used the entry. Read it through entry_asked_ms, which refreshes it. */
-    uint64_t asked_ms;
+    /* When a DNS query last used the entry. Read it through entry_queried_ms, which refreshes it.
+     */
+    uint64_t queried_ms;
     unsigned failures; /* Failed fetches since the last response. */
     struct rate_bucket changes;
     /* Hashes of the records in the last response, so that mirror_store_put can skip unchanged
@@ -69,7 +70,7 @@ struct mirror_entry {
 struct mirror {
     struct mirror_options options;
     uint64_t housekeeping_ms;
-    struct rate_bucket news, absents;
+    struct rate_bucket changes, absents;
     uint64_t version;
     /* When DNS may start to use the entries loaded from disk, or 0 if it already may. */
     uint64_t release_ms;
@@ -94,15 +95,15 @@ static bool bucket_take(struct rate_bucket *bucket, const struct rate *rate, uin
 
 /* Returns when a DNS query last used the entry. The DNS threads record that time only in whole
  * seconds. */
-static uint64_t entry_asked_ms(const struct mirror *mirror, struct mirror_entry *entry)
+static uint64_t entry_queried_ms(const struct mirror *mirror, struct mirror_entry *entry)
 {
-    const uint64_t noted_ms = 1000 * (uint64_t)mirror->options.asked_s(
+    const uint64_t noted_ms = 1000 * (uint64_t)mirror->options.queried_s(
                                          mirror->options.context, entry->kind, entry_name(entry));
 
-    if (noted_ms > entry->asked_ms) {
-        entry->asked_ms = noted_ms;
+    if (noted_ms > entry->queried_ms) {
+        entry->queried_ms = noted_ms;
     }
-    return entry->asked_ms;
+    return entry->queried_ms;
 }
 
 /* Returns true if the name does not exist or has not been fetched yet. */
@@ -117,7 +118,7 @@ static bool entry_is_new(const struct mirror_entry *entry)
     return entry->index == 0 || entry->saved;
 }
 
-static unsigned entry_place(const struct mirror *mirror, const struct mirror_entry *entry)
+static unsigned entry_slot(const struct mirror *mirror, const struct mirror_entry *entry)
 {
     return (unsigned)(entry - mirror->entries);
 }
@@ -141,9 +142,9 @@ static void confirm_done(struct mirror *mirror, struct mirror_entry *entry, bool
 
 static void entry_stop(struct mirror *mirror, struct mirror_entry *entry)
 {
-    if (entry->asking) {
-        mirror->options.cancel(mirror->options.context, entry_place(mirror, entry));
-        entry->asking = false;
+    if (entry->fetching) {
+        mirror->options.cancel(mirror->options.context, entry_slot(mirror, entry));
+        entry->fetching = false;
     }
 }
 
@@ -164,7 +165,7 @@ static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint
     confirm_done(mirror, entry, false);
 }
 
-static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
+static void entry_fetch(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
     const bool first = entry_is_new(entry) && !entry->confirming;
     /* While DNS queries are waiting for a new entry, give the leader only a short timeout, so that
@@ -173,7 +174,7 @@ static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_
     const bool hurried = first && (!entry->saved || entry->failures == 0);
     const bool current = entry->vouched && entry->failures == 0;
 
-    assert(!entry->asking);
+    assert(!entry->fetching);
     /* Until a server has first supplied the entry, attempts alternate between requiring the leader
      * and accepting any server (a stale read). */
     entry->stale = first && entry->failures % 2 == 1;
@@ -182,19 +183,19 @@ static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_
         .name = entry_name(entry),
         .index = current && !entry->confirming ? entry->index : 0,
         .stale = entry->stale,
-        .answer_ms = hurried && !entry->stale ? MIRROR_FIRST_MS : 0,
+        .timeout_ms = hurried && !entry->stale ? MIRROR_FIRST_MS : 0,
     };
 
-    entry->asking =
-        mirror->options.fetch(mirror->options.context, entry_place(mirror, entry), &fetch);
-    if (!entry->asking) {
+    entry->fetching =
+        mirror->options.fetch(mirror->options.context, entry_slot(mirror, entry), &fetch);
+    if (!entry->fetching) {
         entry_failed(mirror, entry, now_ms);
     }
 }
 
-/* Returns when to fetch the entry again after a response. `news` is true if the response had
+/* Returns when to fetch the entry again after a response. `changed` is true if the response had
  * changes. */
-static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry, bool news,
+static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry, bool changed,
                               uint64_t now_ms)
 {
     /* The entry for reverse lookups holds every address in the catalog, so fetch it rarely. */
@@ -210,7 +211,7 @@ static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry,
      * common for a node entry, whose Raft index advances whenever any node changes: a delayed
      * blocking query then returns at once with the same data. If that response counted, it would
      * delay the next fetch too. */
-    if (!news) {
+    if (!changed) {
         return now_ms + QUIET_MS;
     }
     return bucket_take(&entry->changes, &rate_changes, now_ms) ? now_ms : now_ms + LATER_MS;
@@ -221,7 +222,7 @@ static bool entries_evict(struct mirror *mirror, const struct mirror_entry *spar
 /* Writes a response to the store. If the store is full, evicts other entries until the response
  * fits. */
 static int entry_put(struct mirror *mirror, struct mirror_entry *entry, uint64_t index,
-                     struct slice records, struct mirror_told *told, struct errmsg *err)
+                     struct slice records, struct mirror_update *update, struct errmsg *err)
 {
     int rc = mirror->indexes_void ? mirror_store_forget_indexes(mirror->options.store) : 0;
 
@@ -233,7 +234,7 @@ static int entry_put(struct mirror *mirror, struct mirror_entry *entry, uint64_t
      * double the number of evictions each time to keep retries few. */
     for (size_t count = 1;; count *= 2) {
         rc = mirror_store_put(mirror->options.store, entry->kind, entry_name(entry), index, records,
-                              &entry->known, told, err);
+                              &entry->known, update, err);
         if (rc != STORE_EFULL || !entries_evict(mirror, entry, count)) {
             return rc;
         }
@@ -242,11 +243,11 @@ static int entry_put(struct mirror *mirror, struct mirror_entry *entry, uint64_t
 
 /* Stores a response. Logs a warning and returns false on failure. */
 static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64_t index,
-                       struct slice records, bool *news)
+                       struct slice records, bool *changed)
 {
     struct errmsg err = {""};
-    struct mirror_told told = {.exists = entry->exists};
-    const int rc = entry_put(mirror, entry, index, records, &told, &err);
+    struct mirror_update update = {.exists = entry->exists};
+    const int rc = entry_put(mirror, entry, index, records, &update, &err);
 
     if (rc != 0) {
         log_write(
@@ -255,9 +256,9 @@ static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64
             (int)entry->name_size, entry->name,
             err.text[0] != '\0' ? err.text : store_strerror(rc));
     }
-    entry->exists = told.exists;
-    *news = told.news || !entry->vouched;
-    mirror->version += rc == 0 && *news;
+    entry->exists = update.exists;
+    *changed = update.changed || !entry->vouched;
+    mirror->version += rc == 0 && *changed;
     return rc == 0;
 }
 
@@ -280,16 +281,16 @@ static void entries_restart(struct mirror *mirror, uint64_t now_ms)
     }
 }
 
-void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uint64_t index,
-                     struct slice records)
+void mirror_on_response(struct mirror *mirror, uint64_t now_ms, unsigned slot, uint64_t index,
+                        struct slice records)
 {
-    struct mirror_entry *entry = &mirror->entries[place];
+    struct mirror_entry *entry = &mirror->entries[slot];
     const bool first = entry->index == 0;
-    bool news = true;
+    bool changed = true;
 
-    assert(place < MIRROR_ENTRIES_MAX);
-    assert(entry->used && entry->asking);
-    entry->asking = false;
+    assert(slot < MIRROR_ENTRIES_MAX);
+    assert(entry->used && entry->fetching);
+    entry->fetching = false;
     /* Index 0 means that the fetch failed. Also treat the response to a stale read as a failure if
      * it is empty or older than the saved entry, because it may come from a server that has only
      * just begun to replay its log. */
@@ -307,7 +308,7 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
      * happens when a blocking query times out without a change. The index of a prepared query's
      * result does not cover coordinates and datacenters, so such a response is always stored. */
     if ((!entry->vouched || index != entry->index || mirror_holds_result(entry->kind)) &&
-        !entry_take(mirror, entry, index, records, &news)) {
+        !entry_take(mirror, entry, index, records, &changed)) {
         entry_failed(mirror, entry, now_ms);
         entry->due_ms = now_ms + RETRY_UNUSABLE_MS;
         return;
@@ -317,9 +318,9 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
     entry->saved = false;
     entry->vouched = !entry->stale;
     entry->good_ms = entry->stale ? 0 : now_ms;
-    entry->due_ms = entry_next_ms(mirror, entry, news, now_ms);
+    entry->due_ms = entry_next_ms(mirror, entry, changed, now_ms);
     if (first || mirror->release_ms != 0) {
-        mirror->options.on_news(mirror->options.context);
+        mirror->options.on_update(mirror->options.context);
     }
     confirm_done(mirror, entry, true);
 }
@@ -342,13 +343,13 @@ static bool entry_drop(struct mirror *mirror, struct mirror_entry *entry)
     return true;
 }
 
-void mirror_gone(struct mirror *mirror, uint64_t now_ms, unsigned place)
+void mirror_gone(struct mirror *mirror, uint64_t now_ms, unsigned slot)
 {
-    struct mirror_entry *entry = &mirror->entries[place];
+    struct mirror_entry *entry = &mirror->entries[slot];
 
-    assert(place < MIRROR_ENTRIES_MAX);
-    assert(entry->used && entry->asking);
-    entry->asking = false;
+    assert(slot < MIRROR_ENTRIES_MAX);
+    assert(entry->used && entry->fetching);
+    entry->fetching = false;
     if (!entry_drop(mirror, entry)) {
         entry_failed(mirror, entry, now_ms);
     }
@@ -366,7 +367,7 @@ static bool entries_evict(struct mirror *mirror, const struct mirror_entry *spar
 
             if (entry->used && entry->index != 0 && entry != spared &&
                 (oldest == NULL ||
-                 entry_asked_ms(mirror, entry) < entry_asked_ms(mirror, oldest))) {
+                 entry_queried_ms(mirror, entry) < entry_queried_ms(mirror, oldest))) {
                 oldest = entry;
             }
         }
@@ -397,7 +398,7 @@ static struct mirror_entry *entry_find(struct mirror *mirror, enum dns_mirror_ki
  * or not yet fetched, a new entry can only replace a nonexistent one, so that names invented by
  * clients cannot displace real ones. An entry that is waiting for its first response is never
  * evicted. */
-static struct mirror_entry *entry_make_room(struct mirror *mirror)
+static struct mirror_entry *entry_evict(struct mirror *mirror)
 {
     struct mirror_entry *vacant = NULL;
     struct mirror_entry *oldest = NULL, *oldest_absent = NULL;
@@ -416,7 +417,7 @@ static struct mirror_entry *entry_make_room(struct mirror *mirror)
         }
         struct mirror_entry **older = entry->exists ? &oldest : &oldest_absent;
 
-        if (*older == NULL || entry_asked_ms(mirror, entry) < entry_asked_ms(mirror, *older)) {
+        if (*older == NULL || entry_queried_ms(mirror, entry) < entry_queried_ms(mirror, *older)) {
             *older = entry;
         }
     }
@@ -433,16 +434,16 @@ static struct mirror_entry *entry_make_room(struct mirror *mirror)
 static struct mirror_entry *entry_add(struct mirror *mirror, enum dns_mirror_kind kind,
                                       struct slice name, uint64_t now_ms)
 {
-    struct mirror_entry *entry = name.size > MIRROR_NAME_BYTES_MAX ? NULL : entry_make_room(mirror);
+    struct mirror_entry *entry = name.size > MIRROR_NAME_BYTES_MAX ? NULL : entry_evict(mirror);
 
     if (entry != NULL) {
         *entry = (struct mirror_entry){.used = true,
                                        .kind = kind,
                                        .due_ms = now_ms,
-                                       .asked_ms = now_ms,
+                                       .queried_ms = now_ms,
                                        .name_size = name.size};
         memcpy(entry->name, name.data, name.size);
-        if (entry_place(mirror, entry) == mirror->count) {
+        if (entry_slot(mirror, entry) == mirror->count) {
             mirror->count++;
         }
     }
@@ -457,11 +458,11 @@ void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind ki
     struct mirror_entry *entry = entry_find(mirror, kind, name);
 
     if (entry != NULL) {
-        entry->asked_ms = now_ms;
+        entry->queried_ms = now_ms;
         return;
     }
     entry = entry_add(mirror, kind, name, now_ms);
-    if (entry != NULL && !bucket_take(&mirror->news, &rate_new, now_ms)) {
+    if (entry != NULL && !bucket_take(&mirror->changes, &rate_new, now_ms)) {
         entry->due_ms = now_ms + LATER_MS;
     }
 }
@@ -471,11 +472,11 @@ void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind ki
  * fetched again. */
 static bool entry_is_idle(const struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
-    const uint64_t asked_ms = entry_asked_ms(mirror, entry);
-    const uint64_t idle_ms = entry->index == 0 ? UNANSWERED_MS : MIRROR_IDLE_MS;
+    const uint64_t queried_ms = entry_queried_ms(mirror, entry);
+    const uint64_t idle_ms = entry->index == 0 ? NEVER_FETCHED_MS : MIRROR_IDLE_MS;
 
-    return ((entry->vouched && entry->failures == 0) || entry->index == 0) && now_ms > asked_ms &&
-           now_ms - asked_ms > idle_ms;
+    return ((entry->vouched && entry->failures == 0) || entry->index == 0) && now_ms > queried_ms &&
+           now_ms - queried_ms > idle_ms;
 }
 
 /* After startup, the entries loaded from disk are hidden from DNS while newer data is requested
@@ -490,10 +491,10 @@ static void entries_release(struct mirror *mirror, uint64_t now_ms)
         return;
     }
     mirror->release_ms = 0;
-    mirror->options.on_news(mirror->options.context);
+    mirror->options.on_update(mirror->options.context);
 }
 
-uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms)
+uint64_t mirror_tick(struct mirror *mirror, uint64_t now_ms)
 {
     const bool housekeeping = now_ms >= mirror->housekeeping_ms;
 
@@ -508,16 +509,16 @@ uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms)
     }
     for (size_t i = 0; i < mirror->count; i++) {
         struct mirror_entry *entry = &mirror->entries[i];
-        const bool due = entry->used && !entry->asking && entry->due_ms <= now_ms;
+        const bool due = entry->used && !entry->fetching && entry->due_ms <= now_ms;
 
         if (!entry->used || ((housekeeping || (due && entry->index == 0)) &&
                              entry_is_idle(mirror, entry, now_ms) && entry_drop(mirror, entry))) {
             continue;
         }
         if (due) {
-            entry_ask(mirror, entry, now_ms);
+            entry_fetch(mirror, entry, now_ms);
         }
-        if (!entry->asking && entry->due_ms < next_ms) {
+        if (!entry->fetching && entry->due_ms < next_ms) {
             next_ms = entry->due_ms;
         }
     }
@@ -538,11 +539,11 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
         struct mirror_entry *entry = &mirror->entries[i];
 
         if (entry->used && entry->index != 0 &&
-            entry_asked_ms(mirror, entry) + CONFIRM_MS >= now_ms) {
+            entry_queried_ms(mirror, entry) + CONFIRM_MS >= now_ms) {
             entry_stop(mirror, entry);
             entry->confirming = true;
             mirror->confirming++;
-            entry_ask(mirror, entry, now_ms);
+            entry_fetch(mirror, entry, now_ms);
         }
     }
     if (--mirror->confirming == 0) {
@@ -554,8 +555,8 @@ void mirror_refresh(struct mirror *mirror, uint64_t now_ms)
 {
     entries_restart(mirror, now_ms);
     /* Start the fetches now. The returned wake-up time is not needed, because the caller also calls
-     * mirror_turn itself. */
-    (void)mirror_turn(mirror, now_ms);
+     * mirror_tick itself. */
+    (void)mirror_tick(mirror, now_ms);
 }
 
 bool mirror_withholds(const struct mirror *mirror)

@@ -55,9 +55,9 @@ enum mirror_error { MIRROR_EINVAL = -601 /* A server's response is invalid. */ }
 struct mirror_fetch {
     enum dns_mirror_kind kind;
     struct slice name;
-    uint64_t index;     /* The Raft index for a blocking query; 0 requests an immediate response. */
-    bool stale;         /* Any server may respond, even without a leader. */
-    uint64_t answer_ms; /* Timeout for the response; 0 means the default. */
+    uint64_t index; /* The Raft index for a blocking query; 0 requests an immediate response. */
+    bool stale;     /* Any server may respond, even without a leader. */
+    uint64_t timeout_ms; /* Timeout for the response; 0 means the default. */
 };
 
 struct mirror_options {
@@ -69,18 +69,18 @@ struct mirror_options {
      * after the link has failed. An entry was up to date until then. Otherwise 0. */
     uint64_t silence_ms;
     void *context;
-    /* Sends a request for one entry to the servers. `place` is the entry's slot number, which
+    /* Sends a request for one entry to the servers. `slot` is the entry's slot number, which
      * identifies the request. The implementation must report the outcome later with
-     * mirror_answered, never from within this call. Returns false if the request cannot be sent
+     * mirror_on_response, never from within this call. Returns false if the request cannot be sent
      * now. */
-    bool (*fetch)(void *context, unsigned place, const struct mirror_fetch *fetch);
-    void (*cancel)(void *context, unsigned place);
+    bool (*fetch)(void *context, unsigned slot, const struct mirror_fetch *fetch);
+    void (*cancel)(void *context, unsigned slot);
     /* Returns when a DNS query last used the entry, in seconds of CLOCK_MONOTONIC, or 0 if
      * never. */
-    uint32_t (*asked_s)(void *context, enum dns_mirror_kind kind, struct slice name);
+    uint32_t (*queried_s)(void *context, enum dns_mirror_kind kind, struct slice name);
     /* Called when an entry may have become available to mirror_find, so that the DNS queries that
      * wait for it can be woken. */
-    void (*on_news)(void *context);
+    void (*on_update)(void *context);
     /* Called when the update that mirror_confirm started has finished. `good` is true if all its
      * fetches succeeded. */
     void (*on_confirmed)(void *context, bool good);
@@ -100,23 +100,23 @@ void mirror_free(struct mirror *mirror);
  * which borrows from `txn`. May be called from any thread. */
 bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
-/* Asks the mirror to fetch a name for which a DNS query is waiting. The next mirror_turn starts the
+/* Asks the mirror to fetch a name for which a DNS query is waiting. The next mirror_tick starts the
  * fetch. `name` is copied. The request is silently dropped if the name is too long, or if
  * MIRROR_ABSENT_MAX entries are already awaiting their first response. The caller must therefore
  * repeat the call for as long as the query waits. */
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
                  struct slice name);
-/* Reports the outcome of the request that the `fetch` callback sent for slot `place`. `records` is
+/* Reports the outcome of the request that the `fetch` callback sent for slot `slot`. `records` is
  * the server's response, borrowed for the call, and `index` is its Raft index. An `index` of 0
  * means that the fetch failed; it is then retried later. */
-void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uint64_t index,
-                     struct slice records);
-/* Reports, instead of mirror_answered, that no server will supply the entry again. The entry is
+void mirror_on_response(struct mirror *mirror, uint64_t now_ms, unsigned slot, uint64_t index,
+                        struct slice records);
+/* Reports, instead of mirror_on_response, that no server will supply the entry again. The entry is
  * dropped, because its failures would otherwise make the whole mirror count as out of date. */
-void mirror_gone(struct mirror *mirror, uint64_t now_ms, unsigned place);
+void mirror_gone(struct mirror *mirror, uint64_t now_ms, unsigned slot);
 /* Starts the fetches that are due and drops idle entries. Returns the time at which to call this
- * function again. It must also be called after mirror_want and mirror_answered. */
-uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms);
+ * function again. It must also be called after mirror_want and mirror_on_response. */
+uint64_t mirror_tick(struct mirror *mirror, uint64_t now_ms);
 
 /* Brings the mirror up to date: fetches from the leader every entry that was queried in the last
  * few seconds. Then calls on_confirmed, possibly before this function returns. Do not call it again

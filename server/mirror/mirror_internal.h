@@ -17,9 +17,9 @@ static inline bool mirror_holds_result(enum dns_mirror_kind kind)
     return kind == DNS_MIRROR_QUERY || kind == DNS_MIRROR_FAILOVER;
 }
 
-struct mirror_told {
-    bool exists; /* The name exists in the catalog. */
-    bool news;   /* The response differs from the previous one. */
+struct mirror_update {
+    bool exists;  /* The name exists in the catalog. */
+    bool changed; /* The response differs from the previous one. */
 };
 
 /* Replaces a mirror entry's records with those in a server's response, in one transaction.
@@ -30,7 +30,7 @@ struct mirror_told {
  * MIRROR_EINVAL for an invalid response. On error, nothing changes. */
 int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slice name,
                      uint64_t index, struct slice records, struct buffer *known,
-                     struct mirror_told *out, struct errmsg *err);
+                     struct mirror_update *out, struct errmsg *err);
 /* Removes an entry, and any records that no other entry needs. */
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name);
 /* Resets the Raft indexes recorded for all stored entries, so that any later response counts as

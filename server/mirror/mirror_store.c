@@ -180,46 +180,47 @@ static int marks_visit(struct store_txn *txn, struct slice prefix,
 /* --- parsing a response --- */
 
 /* Identifies a service or check in the catalog. */
-struct place {
+struct record_id {
     struct slice node;
     struct slice id;
 };
 
-struct places {
-    struct place *list; /* Owned; sorted once it is complete. */
+struct record_ids {
+    struct record_id *list; /* Owned; sorted once it is complete. */
     size_t count;
 };
 
-static int place_compare(const void *left, const void *right)
+static int record_id_compare(const void *left, const void *right)
 {
-    const struct place *a = left;
-    const struct place *b = right;
+    const struct record_id *a = left;
+    const struct record_id *b = right;
     const int order = slice_compare_nocase(a->node, b->node);
 
     return order != 0 ? order : slice_compare_nocase(a->id, b->id);
 }
 
-static bool places_have(const struct places *places, struct slice node, struct slice id)
+static bool record_ids_contain(const struct record_ids *instances, struct slice node,
+                               struct slice id)
 {
-    const struct place wanted = {node, id};
+    const struct record_id wanted = {node, id};
 
-    return places->count > 0 && bsearch(&wanted, places->list, places->count,
-                                        sizeof(places->list[0]), place_compare) != NULL;
+    return instances->count > 0 && bsearch(&wanted, instances->list, instances->count,
+                                           sizeof(instances->list[0]), record_id_compare) != NULL;
 }
 
-struct answer {
+struct response {
     struct store_txn txn;
     uint64_t index;  /* The Raft index of the server's response. */
     uint64_t before; /* The Raft index of the previous response for the same entry. */
     /* A local counter that stands in for the Raft index when the records are written to the
      * mirror's catalog. */
     uint64_t applied;
-    struct slice service;  /* The service's name, or empty for other kinds of entry. */
-    struct slice records;  /* The response: a list of registration commands. */
-    struct places places;  /* The service instances in the response. */
-    struct places checks;  /* The checks in the response. */
+    struct slice service;        /* The service's name, or empty for other kinds of entry. */
+    struct slice records;        /* The response: a list of registration commands. */
+    struct record_ids instances; /* The service instances in the response. */
+    struct record_ids checks;    /* The checks in the response. */
     struct buffer known;   /* Sorted u64 hashes of the previous response's records; borrowed. */
-    struct buffer told;    /* Hashes of this response's records. */
+    struct buffer hashes;  /* Hashes of this response's records. */
     struct buffer changed; /* Names of the nodes that have new or changed records. */
     /* Holds the checks of one registration after registration_keep_checks has filtered them. */
     struct buffer scratch;
@@ -232,7 +233,7 @@ struct answer {
 
 /* Reads the next registration from a response. Returns false at the end. For anything other than a
  * registration, it also sets reader->failed. */
-static bool answer_next(struct reader *reader, struct catalog_registration *out)
+static bool response_next(struct reader *reader, struct catalog_registration *out)
 {
     if (reader->failed || reader->at == reader->end) {
         return false;
@@ -243,103 +244,105 @@ static bool answer_next(struct reader *reader, struct catalog_registration *out)
     return !reader->failed;
 }
 
-static void answer_list(struct answer *answer)
+static void response_list(struct response *response)
 {
-    struct reader it = reader_from(answer->records);
+    struct reader it = reader_from(response->records);
     struct catalog_registration registration;
     struct catalog_check check;
 
-    answer->places.count = answer->checks.count = 0;
-    while (answer_next(&it, &registration)) {
+    response->instances.count = response->checks.count = 0;
+    while (response_next(&it, &registration)) {
         struct reader checks = reader_from(registration.checks);
 
         if (registration.has_service) {
-            if (answer->places.list != NULL) {
-                answer->places.list[answer->places.count] =
-                    (struct place){registration.node.name, registration.service.id};
+            if (response->instances.list != NULL) {
+                response->instances.list[response->instances.count] =
+                    (struct record_id){registration.node.name, registration.service.id};
             }
-            answer->places.count++;
+            response->instances.count++;
         }
         for (uint32_t i = 0; i < registration.check_count; i++) {
             const bool decoded = catalog_check_decode(reader_string(&checks), &check);
 
-            assert(decoded); /* answer_next has already validated the checks. */
-            if (answer->checks.list != NULL) {
-                answer->checks.list[answer->checks.count] =
-                    (struct place){registration.node.name, check.id};
+            assert(decoded); /* response_next has already validated the checks. */
+            if (response->checks.list != NULL) {
+                response->checks.list[response->checks.count] =
+                    (struct record_id){registration.node.name, check.id};
             }
-            answer->checks.count++;
+            response->checks.count++;
         }
     }
 }
 
 /* Returns true if the response is well-formed and, for a service, contains only instances of that
  * service. */
-static bool answer_valid(const struct answer *answer)
+static bool response_valid(const struct response *response)
 {
-    struct reader it = reader_from(answer->records);
+    struct reader it = reader_from(response->records);
     struct catalog_registration registration;
 
-    while (answer_next(&it, &registration)) {
+    while (response_next(&it, &registration)) {
         if (!catalog_name_valid(registration.node.name)) {
             return false;
         }
-        if (answer->service.size > 0 &&
+        if (response->service.size > 0 &&
             (!registration.has_service ||
-             !slice_equal_nocase(registration.service.name, answer->service))) {
+             !slice_equal_nocase(registration.service.name, response->service))) {
             return false;
         }
     }
     return !it.failed;
 }
 
-static int answer_begin(struct answer *answer, struct store *store)
+static int response_begin(struct response *response, struct store *store)
 {
     uint64_t term, applied;
 
-    if (!answer_valid(answer)) {
-        return errmsg_set(answer->err, MIRROR_EINVAL,
+    if (!response_valid(response)) {
+        return errmsg_set(response->err, MIRROR_EINVAL,
                           "the response is not a valid list of registrations");
     }
     /* With the lists still NULL, this call only counts the instances and checks. */
-    answer_list(answer);
-    answer->places.list = calloc(answer->places.count + 1, sizeof(struct place));
-    answer->checks.list = calloc(answer->checks.count + 1, sizeof(struct place));
-    if (answer->places.list == NULL || answer->checks.list == NULL) {
+    response_list(response);
+    response->instances.list = calloc(response->instances.count + 1, sizeof(struct record_id));
+    response->checks.list = calloc(response->checks.count + 1, sizeof(struct record_id));
+    if (response->instances.list == NULL || response->checks.list == NULL) {
         return STORE_ENOMEM;
     }
-    answer_list(answer);
-    qsort(answer->places.list, answer->places.count, sizeof(struct place), place_compare);
-    qsort(answer->checks.list, answer->checks.count, sizeof(struct place), place_compare);
+    response_list(response);
+    qsort(response->instances.list, response->instances.count, sizeof(struct record_id),
+          record_id_compare);
+    qsort(response->checks.list, response->checks.count, sizeof(struct record_id),
+          record_id_compare);
 
-    int rc = store_write_begin(store, &answer->txn);
+    int rc = store_write_begin(store, &response->txn);
 
     if (rc != 0) {
         return rc;
     }
-    rc = store_applied_get(&answer->txn, &term, &applied);
-    answer->applied = applied + 1;
-    return rc == 0 ? store_applied_set(&answer->txn, 1, answer->applied) : rc;
+    rc = store_applied_get(&response->txn, &term, &applied);
+    response->applied = applied + 1;
+    return rc == 0 ? store_applied_set(&response->txn, 1, response->applied) : rc;
 }
 
 /* Commits the transaction if `rc` is 0 and aborts it otherwise, and frees the buffers. */
-static int answer_end(struct answer *answer, int rc)
+static int response_end(struct response *response, int rc)
 {
-    if (answer->txn.mdb_txn != NULL) {
+    if (response->txn.mdb_txn != NULL) {
         if (rc == 0) {
-            rc = store_write_commit(&answer->txn);
-            store_changes_free(&answer->txn);
+            rc = store_write_commit(&response->txn);
+            store_changes_free(&response->txn);
         } else {
-            store_write_abort(&answer->txn);
+            store_write_abort(&response->txn);
         }
     }
-    free(answer->places.list);
-    free(answer->checks.list);
-    buffer_deinit(&answer->told);
-    buffer_deinit(&answer->changed);
-    buffer_deinit(&answer->scratch);
-    buffer_deinit(&answer->gone);
-    buffer_deinit(&answer->ended);
+    free(response->instances.list);
+    free(response->checks.list);
+    buffer_deinit(&response->hashes);
+    buffer_deinit(&response->changed);
+    buffer_deinit(&response->scratch);
+    buffer_deinit(&response->gone);
+    buffer_deinit(&response->ended);
     return rc;
 }
 
@@ -362,7 +365,7 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
 {
     const size_t size = sizeof(NODE_PREFIX) - 1;
 
-    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* Guaranteed by answer_valid. */
+    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* Guaranteed by response_valid. */
     memcpy(out, NODE_PREFIX, size);
     for (size_t i = 0; i < node.size; i++) {
         out[size + i] = slice_lower(node.data[i]);
@@ -373,13 +376,13 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
 /* Sets `*newer` if a more recent response, for another mirror entry, has already described the
  * node. The Raft indexes of different responses can be compared for this, because a service's index
  * advances with every change to its nodes. */
-static int node_is_newer(struct answer *answer, struct slice node, bool *newer)
+static int node_is_newer(struct response *response, struct slice node, bool *newer)
 {
     char key[NODE_KEY_BYTES];
     uint64_t index;
-    const int rc = store_index_get(&answer->txn, node_key(key, node), &index);
+    const int rc = store_index_get(&response->txn, node_key(key, node), &index);
 
-    *newer = index > answer->index;
+    *newer = index > response->index;
     return rc;
 }
 
@@ -399,13 +402,13 @@ static void mark_holds_node(void *context, enum dns_mirror_kind kind, const stru
 }
 
 /* Removes a node, unless a mirrored service instance or node entry still needs it. */
-static int node_release(struct answer *answer, struct slice node)
+static int node_release(struct response *response, struct slice node)
 {
     struct holder holder = {.node = node};
     struct catalog_scan scan;
     struct catalog_service service;
     char key[NODE_KEY_BYTES];
-    int rc = catalog_services_begin(&scan, &answer->txn, node);
+    int rc = catalog_services_begin(&scan, &response->txn, node);
 
     if (rc != 0) {
         return rc;
@@ -415,15 +418,15 @@ static int node_release(struct answer *answer, struct slice node)
     if (rc != STORE_ENOTFOUND) {
         return rc;
     }
-    rc = marks_visit(&answer->txn, SLICE_LITERAL(MARK_PREFIX "n"), mark_holds_node, &holder);
+    rc = marks_visit(&response->txn, SLICE_LITERAL(MARK_PREFIX "n"), mark_holds_node, &holder);
     if (rc != 0 || holder.held) {
         return rc;
     }
-    rc = catalog_deregister(&answer->txn, answer->applied,
+    rc = catalog_deregister(&response->txn, response->applied,
                             (struct session_stamp){.term = 1, .now_ms = 1}, node, SLICE_EMPTY,
-                            SLICE_EMPTY, &answer->ended);
+                            SLICE_EMPTY, &response->ended);
     if (rc == 0) {
-        rc = store_delete(&answer->txn, STORE_INDEX, node_key(key, node));
+        rc = store_delete(&response->txn, STORE_INDEX, node_key(key, node));
     }
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
@@ -433,32 +436,32 @@ static int node_release(struct answer *answer, struct slice node)
 /* Sets `*lost` if the registration is outdated because the instance has moved to another service.
  * An instance ID can be registered again under a different service name. The mirror fetches the two
  * services separately, so the newer response for the new name may already be stored. */
-static int instance_is_lost(struct answer *answer, const struct catalog_registration *registration,
-                            bool *lost)
+static int instance_is_lost(struct response *response,
+                            const struct catalog_registration *registration, bool *lost)
 {
     char lower[MIRROR_NAME_BYTES_MAX];
     struct catalog_service service;
     struct mark mark;
-    int rc = catalog_service_get(&answer->txn, registration->node.name, registration->service.id,
+    int rc = catalog_service_get(&response->txn, registration->node.name, registration->service.id,
                                  &service);
 
     *lost = false;
-    if (rc != 0 || slice_equal_nocase(service.name, answer->service) ||
+    if (rc != 0 || slice_equal_nocase(service.name, response->service) ||
         service.name.size > sizeof(lower)) {
         return rc == STORE_ENOTFOUND ? 0 : rc;
     }
     for (size_t i = 0; i < service.name.size; i++) {
         lower[i] = slice_lower(service.name.data[i]);
     }
-    rc = mark_get(&answer->txn, DNS_MIRROR_SERVICE, slice_from(lower, service.name.size), &mark);
-    *lost = rc == 0 && mark.index > answer->index;
+    rc = mark_get(&response->txn, DNS_MIRROR_SERVICE, slice_from(lower, service.name.size), &mark);
+    *lost = rc == 0 && mark.index > response->index;
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
 /* Filters the registration's checks. Keeps the node-level checks if `of_node` is true, and the
  * service checks if `of_service` is true. Also removes the free text from the checks. DNS does not
  * need that text, which can be far larger than the rest of a check. */
-static void registration_keep_checks(struct answer *answer,
+static void registration_keep_checks(struct response *response,
                                      struct catalog_registration *registration, bool of_node,
                                      bool of_service)
 {
@@ -467,7 +470,7 @@ static void registration_keep_checks(struct answer *answer,
     const uint32_t count = registration->check_count;
     struct catalog_check check;
 
-    buffer_clear(&answer->scratch);
+    buffer_clear(&response->scratch);
     registration->check_count = 0;
     for (uint32_t i = 0; i < count; i++) {
         const struct slice bytes = reader_string(&it);
@@ -477,27 +480,27 @@ static void registration_keep_checks(struct answer *answer,
             check.output = check.notes = check.definition = SLICE_EMPTY;
             buffer_clear(&record);
             catalog_check_encode(&record, &check);
-            buffer_put_string(&answer->scratch, buffer_slice(&record));
-            answer->scratch.failed = answer->scratch.failed || record.failed;
+            buffer_put_string(&response->scratch, buffer_slice(&record));
+            response->scratch.failed = response->scratch.failed || record.failed;
             registration->check_count++;
         }
     }
     buffer_deinit(&record);
-    registration->checks = buffer_slice(&answer->scratch);
+    registration->checks = buffer_slice(&response->scratch);
 }
 
-static int answer_register(struct answer *answer, struct catalog_registration *registration)
+static int response_register(struct response *response, struct catalog_registration *registration)
 {
     char key[NODE_KEY_BYTES];
     struct errmsg err = {""};
     bool newer;
     bool lost = false;
-    int rc = node_is_newer(answer, registration->node.name, &newer);
+    int rc = node_is_newer(response, registration->node.name, &newer);
 
-    if (rc == 0 && answer->service.size > 0) {
-        rc = instance_is_lost(answer, registration, &lost);
+    if (rc == 0 && response->service.size > 0) {
+        rc = instance_is_lost(response, registration, &lost);
     }
-    if (rc != 0 || lost || (newer && answer->service.size == 0)) {
+    if (rc != 0 || lost || (newer && response->service.size == 0)) {
         return rc;
     }
     /* Clear the node ID. With an ID, catalog_register would detect a renamed or replaced node and
@@ -506,21 +509,22 @@ static int answer_register(struct answer *answer, struct catalog_registration *r
     registration->node.id = SLICE_EMPTY;
     registration->address_optional = true;
     registration->skip_node_update = newer;
-    registration->has_service = answer->service.size > 0;
-    registration_keep_checks(answer, registration, !newer, registration->has_service);
-    if (answer->scratch.failed) {
+    registration->has_service = response->service.size > 0;
+    registration_keep_checks(response, registration, !newer, registration->has_service);
+    if (response->scratch.failed) {
         return STORE_ENOMEM;
     }
-    rc = catalog_register(&answer->txn, answer->applied,
+    rc = catalog_register(&response->txn, response->applied,
                           (struct session_stamp){.term = 1, .now_ms = 1}, registration,
-                          &answer->ended, &err);
+                          &response->ended, &err);
     if (rc == CATALOG_EINVAL) {
-        return errmsg_set(answer->err, MIRROR_EINVAL, "the response contains an invalid record: %s",
-                          err.text);
+        return errmsg_set(response->err, MIRROR_EINVAL,
+                          "the response contains an invalid record: %s", err.text);
     }
-    return rc != 0 || newer ? rc
-                            : store_index_set(&answer->txn, node_key(key, registration->node.name),
-                                              answer->index);
+    return rc != 0 || newer
+               ? rc
+               : store_index_set(&response->txn, node_key(key, registration->node.name),
+                                 response->index);
 }
 
 static int hash_compare(const void *left, const void *right)
@@ -532,11 +536,12 @@ static int hash_compare(const void *left, const void *right)
     return (a > b) - (a < b);
 }
 
-/* Adds the record's hash to answer->told. Returns true if the previous response had the same
+/* Adds the record's hash to response->hashes. Returns true if the previous response had the same
  * record. */
-static bool answer_knows(struct answer *answer, const char *record, const char *end)
+static bool response_record_unchanged(struct response *response, const char *record,
+                                      const char *end)
 {
-    const size_t count = answer->known.size / sizeof(uint64_t);
+    const size_t count = response->known.size / sizeof(uint64_t);
     uint64_t hash = HASH_INITIAL; /* A variant of FNV-1a that hashes eight bytes at a time. */
 
     for (; record < end; record += sizeof(uint64_t)) {
@@ -547,115 +552,115 @@ static bool answer_knows(struct answer *answer, const char *record, const char *
         hash = hash_step(hash, word);
         hash ^= hash >> 29;
     }
-    buffer_append(&answer->told, &hash, sizeof(hash));
-    return count > 0 && bsearch(&hash, answer->known.data, count, sizeof(hash), hash_compare);
+    buffer_append(&response->hashes, &hash, sizeof(hash));
+    return count > 0 && bsearch(&hash, response->known.data, count, sizeof(hash), hash_compare);
 }
 
 /* Sets `*untouched` if no response newer than this entry's previous one has written the node. Only
  * then may an unchanged record be skipped. Otherwise the response for another entry may have
  * changed the stored node, for example by adding a check that has since been removed. */
-static int node_is_untouched(struct answer *answer, struct slice node, bool *untouched)
+static int node_is_untouched(struct response *response, struct slice node, bool *untouched)
 {
     char key[NODE_KEY_BYTES];
     uint64_t index;
-    const int rc = store_index_get(&answer->txn, node_key(key, node), &index);
+    const int rc = store_index_get(&response->txn, node_key(key, node), &index);
 
-    *untouched = index <= answer->before;
+    *untouched = index <= response->before;
     return rc;
 }
 
 /* Registers the records that are new or changed. Sets `*first` to the name of the first node in the
  * response. */
-static int answer_register_all(struct answer *answer, struct slice *first)
+static int response_register_all(struct response *response, struct slice *first)
 {
-    struct reader it = reader_from(answer->records);
+    struct reader it = reader_from(response->records);
     const char *record = it.at;
     struct catalog_registration registration;
     int rc = 0;
 
-    for (; rc == 0 && answer_next(&it, &registration); record = it.at) {
+    for (; rc == 0 && response_next(&it, &registration); record = it.at) {
         if (first->size == 0) {
             *first = registration.node.name;
         }
-        if (answer->service.size == 0 && registration.has_service) {
+        if (response->service.size == 0 && registration.has_service) {
             /* The response for a node entry also lists the node's services. Skip them, because each
              * service is stored by its own mirror entry. */
             continue;
         }
-        bool known = answer_knows(answer, record, it.at);
+        bool known = response_record_unchanged(response, record, it.at);
 
         if (known) {
-            rc = node_is_untouched(answer, registration.node.name, &known);
+            rc = node_is_untouched(response, registration.node.name, &known);
         }
         if (rc == 0 && !known) {
-            buffer_put_string(&answer->changed, registration.node.name);
-            rc = answer_register(answer, &registration);
+            buffer_put_string(&response->changed, registration.node.name);
+            rc = response_register(response, &registration);
         }
     }
-    if (answer->told.size > 0) {
-        qsort(answer->told.data, answer->told.size / sizeof(uint64_t), sizeof(uint64_t),
+    if (response->hashes.size > 0) {
+        qsort(response->hashes.data, response->hashes.size / sizeof(uint64_t), sizeof(uint64_t),
               hash_compare);
     }
-    return rc == 0 && (answer->told.failed || answer->changed.failed) ? STORE_ENOMEM : rc;
+    return rc == 0 && (response->hashes.failed || response->changed.failed) ? STORE_ENOMEM : rc;
 }
 
 /* --- removing records --- */
 
-/* Adds the stored instances that are missing from the response to answer->gone. */
-static int answer_find_gone(struct answer *answer)
+/* Adds the stored instances that are missing from the response to response->gone. */
+static int response_find_gone(struct response *response)
 {
     struct catalog_scan scan;
     struct catalog_service service;
-    int rc = catalog_instances_begin(&scan, &answer->txn, answer->service);
+    int rc = catalog_instances_begin(&scan, &response->txn, response->service);
 
     if (rc != 0) {
         return rc;
     }
     while ((rc = catalog_instances_next(&scan, &service, NULL)) == 0) {
-        if (!places_have(&answer->places, service.node, service.id)) {
-            buffer_put_string(&answer->gone, service.node);
-            buffer_put_string(&answer->gone, service.id);
+        if (!record_ids_contain(&response->instances, service.node, service.id)) {
+            buffer_put_string(&response->gone, service.node);
+            buffer_put_string(&response->gone, service.id);
         }
     }
     catalog_scan_end(&scan);
-    return rc != STORE_ENOTFOUND ? rc : answer->gone.failed ? STORE_ENOMEM : 0;
+    return rc != STORE_ENOTFOUND ? rc : response->gone.failed ? STORE_ENOMEM : 0;
 }
 
-static int answer_remove_instances(struct answer *answer)
+static int response_remove_instances(struct response *response)
 {
-    int rc = answer_find_gone(answer);
-    struct reader it = reader_from(buffer_slice(&answer->gone));
+    int rc = response_find_gone(response);
+    struct reader it = reader_from(buffer_slice(&response->gone));
 
     while (rc == 0 && !reader_done(&it)) {
         const struct slice node = reader_string(&it);
         const struct slice id = reader_string(&it);
 
-        assert(!it.failed); /* answer_find_gone encoded these bytes. */
-        rc = catalog_deregister(&answer->txn, answer->applied,
+        assert(!it.failed); /* response_find_gone encoded these bytes. */
+        rc = catalog_deregister(&response->txn, response->applied,
                                 (struct session_stamp){.term = 1, .now_ms = 1}, node, id,
-                                SLICE_EMPTY, &answer->ended);
+                                SLICE_EMPTY, &response->ended);
         if (rc == 0) {
-            rc = node_release(answer, node);
+            rc = node_release(response, node);
         }
     }
-    buffer_clear(&answer->gone);
+    buffer_clear(&response->gone);
     return rc;
 }
 
-/* Finds the node's stored checks that no longer exist, and adds them to answer->gone. A check
+/* Finds the node's stored checks that no longer exist, and adds them to response->gone. A check
  * counts as removed if the response lacks it although it would have listed it. That covers the
  * checks of the response's service, and the node-level checks unless a newer response has described
  * the node. */
-static int answer_find_checks(struct answer *answer, struct slice node)
+static int response_find_checks(struct response *response, struct slice node)
 {
     struct catalog_scan scan;
     struct catalog_service service;
     struct catalog_check check;
     bool newer;
-    int rc = node_is_newer(answer, node, &newer);
+    int rc = node_is_newer(response, node, &newer);
 
     if (rc == 0) {
-        rc = catalog_checks_begin(&scan, &answer->txn, node);
+        rc = catalog_checks_begin(&scan, &response->txn, node);
     }
     if (rc != 0) {
         return rc;
@@ -664,48 +669,48 @@ static int answer_find_checks(struct answer *answer, struct slice node)
         /* Decide whether this response is authoritative for the check. For a service check, use the
          * service name stored for its instance, because the instance may have moved to another
          * service after this response was made. */
-        const bool told =
+        const bool listed =
             check.service_id.size == 0
                 ? !newer
-                : catalog_service_get(&answer->txn, node, check.service_id, &service) == 0 &&
-                      slice_equal_nocase(service.name, answer->service);
+                : catalog_service_get(&response->txn, node, check.service_id, &service) == 0 &&
+                      slice_equal_nocase(service.name, response->service);
 
-        if (told && !places_have(&answer->checks, node, check.id)) {
-            buffer_put_string(&answer->gone, node);
-            buffer_put_string(&answer->gone, check.id);
+        if (listed && !record_ids_contain(&response->checks, node, check.id)) {
+            buffer_put_string(&response->gone, node);
+            buffer_put_string(&response->gone, check.id);
         }
     }
     catalog_scan_end(&scan);
-    return rc != STORE_ENOTFOUND ? rc : answer->gone.failed ? STORE_ENOMEM : 0;
+    return rc != STORE_ENOTFOUND ? rc : response->gone.failed ? STORE_ENOMEM : 0;
 }
 
-static int answer_remove_checks(struct answer *answer)
+static int response_remove_checks(struct response *response)
 {
-    struct reader it = reader_from(buffer_slice(&answer->changed));
+    struct reader it = reader_from(buffer_slice(&response->changed));
     struct slice node = SLICE_EMPTY;
     int rc = 0;
 
     while (rc == 0 && !reader_done(&it)) {
         const struct slice next = reader_string(&it);
 
-        assert(!it.failed); /* answer_register_all encoded these bytes. */
+        assert(!it.failed); /* response_register_all encoded these bytes. */
         /* Repeats of a node name are adjacent, so this visits each node once. */
         if (!slice_equal(next, node)) {
             node = next;
-            rc = answer_find_checks(answer, node);
+            rc = response_find_checks(response, node);
         }
     }
-    it = reader_from(buffer_slice(&answer->gone));
+    it = reader_from(buffer_slice(&response->gone));
     while (rc == 0 && !reader_done(&it)) {
         const struct slice of_node = reader_string(&it);
         const struct slice id = reader_string(&it);
 
         assert(!it.failed);
-        rc = catalog_deregister(&answer->txn, answer->applied,
+        rc = catalog_deregister(&response->txn, response->applied,
                                 (struct session_stamp){.term = 1, .now_ms = 1}, of_node,
-                                SLICE_EMPTY, id, &answer->ended);
+                                SLICE_EMPTY, id, &response->ended);
     }
-    buffer_clear(&answer->gone);
+    buffer_clear(&response->gone);
     return rc;
 }
 
@@ -735,15 +740,15 @@ static bool address_normalize(struct slice text, char out[INET6_ADDRSTRLEN])
 
 /* Stores the reverse lookups for the nodes or the services in the response. The first name stored
  * for an address wins. */
-static int answer_put_addresses(struct answer *answer, bool of_services)
+static int response_put_addresses(struct response *response, bool of_services)
 {
-    struct reader it = reader_from(answer->records);
+    struct reader it = reader_from(response->records);
     struct catalog_registration registration;
     char address[INET6_ADDRSTRLEN], key[MARK_KEY_BYTES];
     struct slice before;
     int rc = 0;
 
-    while (rc == 0 && answer_next(&it, &registration)) {
+    while (rc == 0 && response_next(&it, &registration)) {
         const bool has_service = registration.has_service;
         const struct mark mark = {.exists = true,
                                   .of_service = has_service,
@@ -755,32 +760,32 @@ static int answer_put_addresses(struct answer *answer, bool of_services)
                 has_service ? registration.service.address : registration.node.address, address)) {
             const struct slice at = address_key(key, slice_from_text(address));
 
-            rc = store_get(&answer->txn, STORE_SETTING, at, &before);
-            rc = rc == STORE_ENOTFOUND ? mark_put_at(&answer->txn, at, &mark) : rc;
+            rc = store_get(&response->txn, STORE_SETTING, at, &before);
+            rc = rc == STORE_ENOTFOUND ? mark_put_at(&response->txn, at, &mark) : rc;
         }
     }
     return rc;
 }
 
-static int answer_apply_addresses(struct answer *answer)
+static int response_apply_addresses(struct response *response)
 {
-    int rc = remove_all(&answer->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
+    int rc = remove_all(&response->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
 
     if (rc == 0) {
-        rc = answer_put_addresses(answer, false);
+        rc = response_put_addresses(response, false);
     }
-    return rc == 0 ? answer_put_addresses(answer, true) : rc;
+    return rc == 0 ? response_put_addresses(response, true) : rc;
 }
 
 /* Updates the store to match the response. Fills in `mark`, the record that says that the entry has
  * been fetched. */
-static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct slice name,
-                        struct mark *mark)
+static int response_apply(struct response *response, enum dns_mirror_kind kind, struct slice name,
+                          struct mark *mark)
 {
     struct mark before = {0};
     char old_node[CATALOG_NAME_BYTES_MAX];
     struct slice first = SLICE_EMPTY;
-    int rc = mark_get(&answer->txn, kind, name, &before);
+    int rc = mark_get(&response->txn, kind, name, &before);
 
     if (rc != 0 && rc != STORE_ENOTFOUND) {
         return rc;
@@ -791,32 +796,32 @@ static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct
     memcpy(old_node, old_size == 0 ? "" : before.name.data, old_size);
     if (kind == DNS_MIRROR_ADDRESS) {
         mark->exists = true;
-        return answer_apply_addresses(answer);
+        return response_apply_addresses(response);
     }
-    answer->before = before.index;
-    rc = answer_register_all(answer, &first);
+    response->before = before.index;
+    rc = response_register_all(response, &first);
     mark->exists = first.size > 0;
     if (rc == 0) {
-        rc = answer_remove_checks(answer);
+        rc = response_remove_checks(response);
     }
     if (rc == 0 && kind == DNS_MIRROR_SERVICE) {
-        return answer_remove_instances(answer);
+        return response_remove_instances(response);
     }
     mark->name = first;
     if (rc == 0 && old_size > 0 && !slice_equal_nocase(first, slice_from(old_node, old_size))) {
         /* This node entry, whose name may be an ID prefix, used to resolve to another node. Update
          * the entry first, and then remove that node unless something else needs it. */
-        rc = mark_put(&answer->txn, kind, name, mark);
-        rc = rc == 0 ? node_release(answer, slice_from(old_node, old_size)) : rc;
+        rc = mark_put(&response->txn, kind, name, mark);
+        rc = rc == 0 ? node_release(response, slice_from(old_node, old_size)) : rc;
     }
     return rc;
 }
 
 /* Stores the result of a prepared query in the entry's mark. */
 static int result_put(struct store *store, enum dns_mirror_kind kind, struct slice name,
-                      struct mark mark, struct mirror_told *out, struct errmsg *err)
+                      struct mark mark, struct mirror_update *out, struct errmsg *err)
 {
-    struct answer answer = {.records = SLICE_EMPTY};
+    struct response response = {.records = SLICE_EMPTY};
     struct query_result result;
     struct mark before;
 
@@ -826,52 +831,52 @@ static int result_put(struct store *store, enum dns_mirror_kind kind, struct sli
     /* A template matches names that clients invent, and those must not displace real entries. */
     mark.exists = query_result_decode(mark.name, &result) && !result.failed &&
                   (!result.templated || result.instances.size > 0);
-    int rc = answer_begin(&answer, store);
-    const bool same = rc == 0 && mark_get(&answer.txn, kind, name, &before) == 0 &&
+    int rc = response_begin(&response, store);
+    const bool same = rc == 0 && mark_get(&response.txn, kind, name, &before) == 0 &&
                       slice_equal(before.name, mark.name);
 
-    rc = answer_end(&answer, rc != 0 ? rc : mark_put(&answer.txn, kind, name, &mark));
+    rc = response_end(&response, rc != 0 ? rc : mark_put(&response.txn, kind, name, &mark));
     if (rc == 0) {
-        *out = (struct mirror_told){.exists = mark.exists, .news = !same};
+        *out = (struct mirror_update){.exists = mark.exists, .changed = !same};
     }
     return rc;
 }
 
 int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slice name,
                      uint64_t index, struct slice records, struct buffer *known,
-                     struct mirror_told *out, struct errmsg *err)
+                     struct mirror_update *out, struct errmsg *err)
 {
-    struct answer answer = {.index = index,
-                            .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
-                            .records = records,
-                            .known = *known,
-                            .err = err};
+    struct response response = {.index = index,
+                                .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
+                                .records = records,
+                                .known = *known,
+                                .err = err};
     struct mark mark = {.index = index, .name = SLICE_EMPTY};
 
     if (mirror_holds_result(kind)) {
         mark.name = records;
         return result_put(store, kind, name, mark, out, err);
     }
-    int rc = answer_begin(&answer, store);
+    int rc = response_begin(&response, store);
 
     if (rc == 0) {
-        rc = answer_apply(&answer, kind, name, &mark);
+        rc = response_apply(&response, kind, name, &mark);
     }
     if (rc == 0) {
-        rc = mark_put(&answer.txn, kind, name, &mark);
+        rc = mark_put(&response.txn, kind, name, &mark);
     }
-    struct buffer told = answer.told;
+    struct buffer update = response.hashes;
 
-    answer.told = (struct buffer){0};
-    rc = answer_end(&answer, rc);
+    response.hashes = (struct buffer){0};
+    rc = response_end(&response, rc);
     if (rc == 0) {
         out->exists = mark.exists;
-        out->news = kind == DNS_MIRROR_ADDRESS || told.size != known->size ||
-                    (told.size > 0 && memcmp(told.data, known->data, told.size) != 0);
+        out->changed = kind == DNS_MIRROR_ADDRESS || update.size != known->size ||
+                       (update.size > 0 && memcmp(update.data, known->data, update.size) != 0);
         buffer_deinit(known);
-        *known = told;
+        *known = update;
     } else {
-        buffer_deinit(&told);
+        buffer_deinit(&update);
     }
     return rc;
 }
@@ -879,20 +884,20 @@ int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slic
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name)
 {
     /* The entry is removed by applying an empty response that counts as newer than any real one. */
-    struct answer answer = {.index = UINT64_MAX,
-                            .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
-                            .records = SLICE_EMPTY};
+    struct response response = {.index = UINT64_MAX,
+                                .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
+                                .records = SLICE_EMPTY};
     char key[MARK_KEY_BYTES];
     struct mark mark = {.name = SLICE_EMPTY};
-    int rc = answer_begin(&answer, store);
+    int rc = response_begin(&response, store);
 
     if (rc == 0 && !mirror_holds_result(kind)) {
-        rc = answer_apply(&answer, kind, name, &mark);
+        rc = response_apply(&response, kind, name, &mark);
     }
     if (rc == 0) {
-        rc = store_delete(&answer.txn, STORE_SETTING, mark_key(key, kind, name));
+        rc = store_delete(&response.txn, STORE_SETTING, mark_key(key, kind, name));
     }
-    return answer_end(&answer, rc == STORE_ENOTFOUND ? 0 : rc);
+    return response_end(&response, rc == STORE_ENOTFOUND ? 0 : rc);
 }
 
 static int mark_forget_index(struct store_txn *txn, struct slice key, struct slice value,
@@ -910,43 +915,43 @@ static int mark_forget_index(struct store_txn *txn, struct slice key, struct sli
 
 int mirror_store_forget_indexes(struct store *store)
 {
-    struct answer answer = {.records = SLICE_EMPTY};
-    int rc = answer_begin(&answer, store);
+    struct response response = {.records = SLICE_EMPTY};
+    int rc = response_begin(&response, store);
 
     if (rc == 0) {
-        rc = remove_all(&answer.txn, STORE_INDEX, SLICE_LITERAL(NODE_PREFIX));
+        rc = remove_all(&response.txn, STORE_INDEX, SLICE_LITERAL(NODE_PREFIX));
     }
     if (rc == 0) {
-        rc = store_visit(&answer.txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX), mark_forget_index,
-                         NULL);
+        rc = store_visit(&response.txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX),
+                         mark_forget_index, NULL);
     }
-    return answer_end(&answer, rc);
+    return response_end(&response, rc);
 }
 
 int mirror_store_withhold(struct store *store, bool withhold)
 {
-    struct answer answer = {.records = SLICE_EMPTY};
-    int rc = answer_begin(&answer, store);
+    struct response response = {.records = SLICE_EMPTY};
+    int rc = response_begin(&response, store);
 
     if (rc == 0) {
-        rc = withhold ? store_put(&answer.txn, STORE_SETTING, WITHHOLD_KEY, SLICE_LITERAL("1"))
-                      : store_delete(&answer.txn, STORE_SETTING, WITHHOLD_KEY);
+        rc = withhold ? store_put(&response.txn, STORE_SETTING, WITHHOLD_KEY, SLICE_LITERAL("1"))
+                      : store_delete(&response.txn, STORE_SETTING, WITHHOLD_KEY);
     }
-    return answer_end(&answer, rc == STORE_ENOTFOUND ? 0 : rc);
+    return response_end(&response, rc == STORE_ENOTFOUND ? 0 : rc);
 }
 
 int mirror_stamp_put(struct store *store, uint64_t wall_ms)
 {
-    struct answer answer = {.records = SLICE_EMPTY};
-    int rc = answer_begin(&answer, store);
+    struct response response = {.records = SLICE_EMPTY};
+    int rc = response_begin(&response, store);
 
-    buffer_put_u64(&answer.scratch, wall_ms);
+    buffer_put_u64(&response.scratch, wall_ms);
     if (rc == 0) {
-        rc = answer.scratch.failed
-                 ? STORE_ENOMEM
-                 : store_put(&answer.txn, STORE_SETTING, STAMP_KEY, buffer_slice(&answer.scratch));
+        rc = response.scratch.failed ? STORE_ENOMEM
+                                     : store_put(&response.txn, STORE_SETTING, STAMP_KEY,
+                                                 buffer_slice(&response.scratch));
     }
-    return answer_end(&answer, rc);
+    return response_end(&response, rc);
 }
 
 uint64_t mirror_stamp_get(struct store *store)

@@ -121,25 +121,26 @@ static void remote_on_confirmed(void *context, bool good)
     remote->confirming_ms = 0;
 }
 
-static bool answer_says(const struct upstream_answer *answer, const char *text)
+static bool response_contains(const struct upstream_response *response, const char *text)
 {
-    return (answer->status == 0 || answer->status == 500) && answer->body.size > 0 &&
-           memmem(answer->body.data, answer->body.size, text, strlen(text)) != NULL;
+    return (response->status == 0 || response->status == 500) && response->body.size > 0 &&
+           memmem(response->body.data, response->body.size, text, strlen(text)) != NULL;
 }
 
-static void remote_on_answer(void *context, const struct upstream_answer *answer)
+static void remote_on_response(void *context, const struct upstream_response *response)
 {
     struct remote *remote = context;
     bool changed = remote_publish(remote);
 
-    if (answer_says(answer, UPSTREAM_NO_PATH)) {
+    if (response_contains(response, UPSTREAM_NO_PATH)) {
         remote_forget(remote);
         changed = true;
-    } else if (answer_says(answer, UPSTREAM_UNREACHABLE) && !dns_feed_withholds(remote->feed)) {
+    } else if (response_contains(response, UPSTREAM_UNREACHABLE) &&
+               !dns_feed_withholds(remote->feed)) {
         /* While saved entries are withheld, their queries must keep waiting for the release. */
         atomic_store(&remote->shared.unreachable_ms, dns_feed_now_ms());
         changed = true;
-    } else if (answer->status == 200) {
+    } else if (response->status == 200) {
         atomic_store(&remote->shared.unreachable_ms, 0);
         if (remote->confirm_again) {
             remote_confirm(remote);
@@ -150,11 +151,11 @@ static void remote_on_answer(void *context, const struct upstream_answer *answer
     }
 }
 
-static uint32_t remote_asked_s(void *context, enum dns_mirror_kind kind, struct slice name)
+static uint32_t remote_queried_s(void *context, enum dns_mirror_kind kind, struct slice name)
 {
     const struct remote *remote = context;
 
-    return dns_remote_asked_s(&remote->shared, kind, name);
+    return dns_remote_queried_s(&remote->shared, kind, name);
 }
 
 static bool remote_open(struct remote *remote)
@@ -163,9 +164,9 @@ static bool remote_open(struct remote *remote)
     const struct dns_feed_options options = {.agent = remotes->agent,
                                              .datacenter = remote->shared.datacenter,
                                              .context = remote,
-                                             .asked_s = remote_asked_s,
+                                             .queried_s = remote_queried_s,
                                              .on_confirmed = remote_on_confirmed,
-                                             .on_answer = remote_on_answer};
+                                             .on_response = remote_on_response};
     char label[sizeof("datacenter=") + sizeof(remote->shared.datacenter)];
     struct errmsg err;
 
@@ -204,7 +205,7 @@ static bool remotes_fetch(struct remote_dns *remotes, const struct mirror_reques
     return true;
 }
 
-static void remotes_turn(struct remote_dns *remotes)
+static void remotes_tick(struct remote_dns *remotes)
 {
     struct remote *remote;
 
@@ -212,7 +213,7 @@ static void remotes_turn(struct remote_dns *remotes)
         if (remote->feed == NULL || !atomic_load(&remote->shared.known)) {
             continue;
         }
-        dns_feed_turn(remote->feed);
+        dns_feed_tick(remote->feed);
         if (remote->confirm_again) {
             remote_confirm(remote);
         }
@@ -235,11 +236,12 @@ static void list_done(struct remote_dns *remotes)
     remotes_wake(remotes);
 }
 
-static void list_on_answer(void *context, const struct upstream_answer *answer)
+static void list_on_response(void *context, const struct upstream_response *response)
 {
     struct remote_dns *remotes = context;
-    json_t *names =
-        answer->status == 200 ? json_loadb(answer->body.data, answer->body.size, 0, NULL) : NULL;
+    json_t *names = response->status == 200
+                        ? json_loadb(response->body.data, response->body.size, 0, NULL)
+                        : NULL;
 
     remotes->listing = NULL;
     /* After a failure, the queries that still wait ask again. */
@@ -248,7 +250,7 @@ static void list_on_answer(void *context, const struct upstream_answer *answer)
             remote_learn(remotes, json_slice(json_array_get(names, i)));
         }
         list_done(remotes);
-        remotes_turn(remotes);
+        remotes_tick(remotes);
     }
     buffer_deinit(&remotes->unlisted);
     json_decref(names);
@@ -269,7 +271,7 @@ static void list_start(struct remote_dns *remotes)
         list_done(remotes);
     } else if (remotes->listing == NULL) {
         remotes->listing =
-            upstream_call(remotes->agent.upstream, &request, list_on_answer, remotes);
+            upstream_call(remotes->agent.upstream, &request, list_on_response, remotes);
     }
 }
 
@@ -296,7 +298,7 @@ static void remotes_on_requests(void *context, struct slice list)
     if (remotes->unlisted.size > 0) {
         list_start(remotes);
     }
-    remotes_turn(remotes);
+    remotes_tick(remotes);
 }
 
 /* Runs on a DNS thread. */

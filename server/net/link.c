@@ -421,9 +421,9 @@ static void link_parse(struct link *link)
 static uv_buf_t link_on_alloc(struct stream *stream)
 {
     struct link *link = link_from(stream->context);
-    char *room = buffer_reserve(&link->in, LINK_READ_BYTES);
+    char *space = buffer_reserve(&link->in, LINK_READ_BYTES);
 
-    return uv_buf_init(room, room == NULL ? 0 : LINK_READ_BYTES);
+    return uv_buf_init(space, space == NULL ? 0 : LINK_READ_BYTES);
 }
 
 /* Processes new input, and charges the link's buffers to the peer. */
@@ -684,7 +684,7 @@ bool link_is_up(const struct link *link)
 
 bool link_delivers(const struct link *link)
 {
-    return link_is_up(link) && !repair_is_unanswered(&link->repair);
+    return link_is_up(link) && !repair_awaits_response(&link->repair);
 }
 
 const struct link_identity *link_peer(const struct link *link)

@@ -20,9 +20,9 @@ static void channel_leave_list(struct stream *stream)
     struct stream_channel *channel = &stream->uv.channel;
 
     if (channel->due) {
-        TAILQ_REMOVE(&stream->mux_conn->turns, stream, uv.channel.turn);
+        TAILQ_REMOVE(&stream->mux_conn->runnable, stream, uv.channel.queue_link);
     } else if (channel->blocked) {
-        TAILQ_REMOVE(&stream->mux_conn->blocked, stream, uv.channel.turn);
+        TAILQ_REMOVE(&stream->mux_conn->blocked, stream, uv.channel.queue_link);
     }
     channel->due = false;
     channel->blocked = false;
@@ -34,7 +34,7 @@ static void channel_set_due(struct stream *stream)
     if (!stream->uv.channel.due) {
         channel_leave_list(stream);
         stream->uv.channel.due = true;
-        TAILQ_INSERT_TAIL(&stream->mux_conn->turns, stream, uv.channel.turn);
+        TAILQ_INSERT_TAIL(&stream->mux_conn->runnable, stream, uv.channel.queue_link);
         mux_conn_set_due(stream->mux_conn);
     }
 }
@@ -100,7 +100,7 @@ static void channel_break(struct stream *stream, int error)
 }
 
 /* Returns the free space in the connection's output buffer, in bytes. */
-static size_t mux_conn_room(const struct mux_conn *conn)
+static size_t mux_conn_space(const struct mux_conn *conn)
 {
     return conn->mux.out.size < MUX_CONN_QUEUE_BYTES_MAX
                ? MUX_CONN_QUEUE_BYTES_MAX - conn->mux.out.size
@@ -126,21 +126,21 @@ static void channel_pump(struct stream *stream)
 {
     struct stream_channel *channel = &stream->uv.channel;
     struct stream_write *write;
-    size_t room = mux_conn_room(stream->mux_conn);
+    size_t space = mux_conn_space(stream->mux_conn);
 
-    room = room < MUX_CONN_SHARE_BYTES ? room : MUX_CONN_SHARE_BYTES;
+    space = space < MUX_CONN_SHARE_BYTES ? space : MUX_CONN_SHARE_BYTES;
     while ((write = STAILQ_FIRST(&channel->writing)) != NULL) {
         for (unsigned i = 0; i < write->uv.channel.count; i++) {
             uv_buf_t *part = &write->uv.channel.parts[i];
-            const size_t size = channel_put(stream, part, room);
+            const size_t size = channel_put(stream, part, space);
 
             part->base += size;
             part->len -= size;
-            room -= size;
+            space -= size;
             if (part->len > 0) {
                 if (channel->mux.send_bytes > 0 && !channel->due && !channel->blocked) {
                     channel->blocked = true;
-                    TAILQ_INSERT_TAIL(&stream->mux_conn->blocked, stream, uv.channel.turn);
+                    TAILQ_INSERT_TAIL(&stream->mux_conn->blocked, stream, uv.channel.queue_link);
                     mux_conn_set_due(stream->mux_conn);
                 }
                 return;
@@ -163,15 +163,15 @@ static void channel_feed(struct stream *stream, struct slice *bytes)
     struct stream_channel *channel = &stream->uv.channel;
 
     while (bytes->size > 0 && stream->open && stream->reading) {
-        const uv_buf_t room = stream->handlers->on_alloc(stream);
-        const size_t size = room.len < bytes->size ? room.len : bytes->size;
+        const uv_buf_t target = stream->handlers->on_alloc(stream);
+        const size_t size = target.len < bytes->size ? target.len : bytes->size;
 
         if (size == 0) {
             stream->reading = false; /* Stop reading after an error. */
             stream->handlers->on_read(stream, UV_ENOBUFS);
             return;
         }
-        memcpy(room.base, bytes->data, size);
+        memcpy(target.base, bytes->data, size);
         bytes->data += size;
         bytes->size -= size;
         if (channel->mux.id != 0) {
@@ -235,15 +235,15 @@ static void channel_end_reading(struct stream *stream)
 {
     struct stream_channel *channel = &stream->uv.channel;
 
-    if (!channel->told && channel->held == NULL && (channel->ended || channel->error != 0)) {
-        channel->told = true;
+    if (!channel->reported && channel->held == NULL && (channel->ended || channel->error != 0)) {
+        channel->reported = true;
         stream->handlers->on_read(stream, channel->ended ? UV_EOF : channel->error);
     }
 }
 
 /* Runs the channel's pending callbacks. The stream must not be in any list. Its owner may free it
  * in on_close. */
-static void channel_take_turn(struct stream *stream)
+static void channel_run_deferred(struct stream *stream)
 {
     struct stream_channel *channel = &stream->uv.channel;
     struct mux_conn *conn = stream->mux_conn;
@@ -276,11 +276,11 @@ void mux_conn_run_channels(struct mux_conn *conn)
 {
     struct stream *stream;
 
-    while ((stream = TAILQ_FIRST(&conn->turns)) != NULL) {
+    while ((stream = TAILQ_FIRST(&conn->runnable)) != NULL) {
         channel_leave_list(stream);
-        channel_take_turn(stream);
+        channel_run_deferred(stream);
     }
-    while (mux_conn_room(conn) > 0 && (stream = TAILQ_FIRST(&conn->blocked)) != NULL) {
+    while (mux_conn_space(conn) > 0 && (stream = TAILQ_FIRST(&conn->blocked)) != NULL) {
         channel_leave_list(stream);
         channel_pump(stream);
     }
@@ -402,7 +402,7 @@ int mux_conn_channel_try_write(struct stream *stream, const uv_buf_t *parts, uns
     }
     for (unsigned i = 0; i < count && total == wanted; i++) {
         wanted += parts[i].len;
-        total += channel_put(stream, &parts[i], mux_conn_room(stream->mux_conn));
+        total += channel_put(stream, &parts[i], mux_conn_space(stream->mux_conn));
     }
     return total == 0 && wanted > 0 ? UV_EAGAIN : (int)total;
 }

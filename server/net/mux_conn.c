@@ -14,7 +14,7 @@ enum {
     MUX_CONN_READ_BYTES = 64 * 1024,
     /* An incoming connection is not read any further in an event loop iteration that has already
      * read this much from it. */
-    MUX_CONN_TURN_BYTES = 128 * 1024,
+    MUX_CONN_ITERATION_BYTES = 128 * 1024,
     MUX_CONN_KEEP_BYTES = 4096, /* An idle connection frees an output buffer larger than this. */
     /* The connection fails if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT).
      * Links between servers use the same value. */
@@ -32,7 +32,7 @@ void mux_conn_set_due(struct mux_conn *conn)
 {
     if (!conn->due) {
         conn->due = true;
-        TAILQ_INSERT_TAIL(&conn->owner->due, conn, turn);
+        TAILQ_INSERT_TAIL(&conn->owner->due, conn, queue_link);
         (void)uv_prepare_start(&conn->owner->prepare, mux_conns_on_prepare); /* Cannot fail. */
     }
 }
@@ -91,22 +91,22 @@ static void mux_conn_flush(struct mux_conn *conn)
 }
 
 /* Does the connection's deferred work: channel callbacks, blocked writes and the flush. */
-static void mux_conn_take_turn(struct mux_conn *conn)
+static void mux_conn_run_deferred(struct mux_conn *conn)
 {
     if (conn->failure != NULL) {
         mux_conn_fail(conn, conn->failure);
     }
-    if (conn->turn_bytes >= MUX_CONN_TURN_BYTES && conn->state == MUX_CONN_UP &&
+    if (conn->iteration_bytes >= MUX_CONN_ITERATION_BYTES && conn->state == MUX_CONN_UP &&
         stream_read_start(&conn->stream) != 0) {
         mux_conn_fail(conn, "cannot read from the connection");
     }
-    conn->turn_bytes = 0;
+    conn->iteration_bytes = 0;
     do {
         mux_conn_run_channels(conn);
         if (conn->ticked || conn->mux.out.size == 0 || !mux_out_can_wait(&conn->mux)) {
             mux_conn_flush(conn);
         }
-    } while (!TAILQ_EMPTY(&conn->turns) ||
+    } while (!TAILQ_EMPTY(&conn->runnable) ||
              (!repair_is_full(&conn->repair) && !TAILQ_EMPTY(&conn->blocked)));
     conn->ticked = false;
 }
@@ -215,7 +215,7 @@ static void mux_conn_on_input(struct repair *repair, struct slice bytes)
     struct mux_conn *conn = repair->context;
 
     conn->heard_ms = uv_now(conn->owner->loop);
-    conn->asked_ms = 0;
+    conn->pinged_ms = 0;
     const bool greeted = conn->state == MUX_CONN_HELLO && conn->mux.opens;
 
     if (greeted) {
@@ -235,8 +235,8 @@ static void mux_conn_on_input(struct repair *repair, struct slice bytes)
         conn->handlers->on_up(conn);
     }
     /* libuv would read up to 32 buffers from each connection before it runs any timer. */
-    conn->turn_bytes += conn->mux.opens ? 0 : bytes.size;
-    if (conn->turn_bytes >= MUX_CONN_TURN_BYTES && conn->state == MUX_CONN_UP) {
+    conn->iteration_bytes += conn->mux.opens ? 0 : bytes.size;
+    if (conn->iteration_bytes >= MUX_CONN_ITERATION_BYTES && conn->state == MUX_CONN_UP) {
         stream_read_stop(&conn->stream);
     }
     /* Processing the input may have queued frames, such as ping replies, so schedule a flush. */
@@ -326,7 +326,7 @@ static struct mux_conn *mux_conn_new(struct mux_conns *conns, bool opens,
     conn->context = context;
     /* The server port has already read the protocol byte of an incoming connection. */
     repair_start(&conn->repair, &conn->stream, opens ? 0 : 1, &mux_conn_repair_handlers, conn);
-    TAILQ_INIT(&conn->turns);
+    TAILQ_INIT(&conn->runnable);
     TAILQ_INIT(&conn->blocked);
     mux_init(&conn->mux, opens, seed, &mux_conn_mux_handlers, conn);
     mux_conn_set_state(conn, MUX_CONN_CONNECTING);
@@ -442,9 +442,9 @@ size_t mux_conn_channel_count(const struct mux_conn *conn)
     return conn->mux.channels.count;
 }
 
-uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn)
+uint64_t mux_conn_ping_age_ms(const struct mux_conn *conn)
 {
-    return conn->asked_ms == 0 ? 0 : duration_since_ms(conn->asked_ms, uv_now(conn->owner->loop));
+    return conn->pinged_ms == 0 ? 0 : duration_since_ms(conn->pinged_ms, uv_now(conn->owner->loop));
 }
 
 void mux_conn_set_status(struct mux_conn *conn, uint32_t status)
@@ -489,7 +489,7 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
         mux_conn_set_due(conn);
     }
     if (late) {
-        conn->asked_ms = conn->asked_ms == 0 ? 0 : now_ms;
+        conn->pinged_ms = conn->pinged_ms == 0 ? 0 : now_ms;
         return;
     }
     switch (conn->state) {
@@ -501,17 +501,17 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
         }
         break;
     case MUX_CONN_UP:
-        if (conn->asked_ms != 0) {
-            if (duration_since_ms(conn->asked_ms, now_ms) >= MUX_CONN_ANSWER_MS) {
+        if (conn->pinged_ms != 0) {
+            if (duration_since_ms(conn->pinged_ms, now_ms) >= MUX_CONN_PING_TIMEOUT_MS) {
                 mux_conn_fail(conn, "no response to ping");
-            } else if (duration_since_ms(conn->asked_ms, now_ms) >= MUX_CONN_TICK_MS / 2) {
+            } else if (duration_since_ms(conn->pinged_ms, now_ms) >= MUX_CONN_TICK_MS / 2) {
                 /* Stream repair notices a lost ping or reply only at the next write. */
                 mux_ping(&conn->mux, conn->status);
                 mux_conn_set_due(conn);
             }
         } else if (conn->mux.opens && duration_since_ms(conn->heard_ms, now_ms) >= silent_ms) {
             mux_ping(&conn->mux, conn->status);
-            conn->asked_ms = now_ms;
+            conn->pinged_ms = now_ms;
             mux_conn_set_due(conn);
         }
         break;
@@ -551,8 +551,8 @@ static void mux_conns_on_prepare(uv_prepare_t *prepare)
     while ((conn = TAILQ_FIRST(&conns->due)) != NULL) {
         /* The connection stays in the list during this call, which also completes any new work that
          * arises for it meanwhile. It can therefore be removed afterwards. */
-        mux_conn_take_turn(conn);
-        TAILQ_REMOVE(&conns->due, conn, turn);
+        mux_conn_run_deferred(conn);
+        TAILQ_REMOVE(&conns->due, conn, queue_link);
         assert(TAILQ_FIRST(&conns->due) != conn);
         conn->due = false;
         mux_conn_maybe_free(conn);

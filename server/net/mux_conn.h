@@ -38,7 +38,7 @@ enum {
     /* While no channel is open, the peer is pinged after it has been silent for this long. */
     MUX_CONN_IDLE_MS = 10000,
     /* The connection is closed if nothing arrives this long after a ping. */
-    MUX_CONN_ANSWER_MS = 4000,
+    MUX_CONN_PING_TIMEOUT_MS = 4000,
     MUX_CONN_CONNECT_MS = 5000, /* Timeout for connecting, and again for the hello. */
 };
 
@@ -125,7 +125,7 @@ const struct stream *mux_conn_socket(const struct mux_conn *conn);
 size_t mux_conn_channel_count(const struct mux_conn *conn);
 /* Returns the milliseconds since the peer was pinged. Returns 0 if no ping is outstanding, which is
  * the case once any data has arrived. */
-uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn);
+uint64_t mux_conn_ping_age_ms(const struct mux_conn *conn);
 
 /* Allocates a zeroed struct whose last member is a struct stream at `offset`. That stream may be
  * used only as a channel, because only its first STREAM_CHANNEL_BYTES are allocated. Release the

@@ -20,7 +20,7 @@ TAILQ_HEAD(stream_list, stream);
 struct mux_conn {
     struct mux_conns *owner;
     LIST_ENTRY(mux_conn) entry;
-    TAILQ_ENTRY(mux_conn) turn;
+    TAILQ_ENTRY(mux_conn) queue_link;
     bool due; /* The connection has deferred work and is queued for it in the list owner->due. */
     enum mux_conn_state state;
     /* The owner's callbacks, or NULL once none of them may be called any more. */
@@ -36,19 +36,19 @@ struct mux_conn {
     bool wrote;
     bool ticked; /* A timer tick has found unsent output, which must not wait any longer. */
     struct mux mux;
-    struct stream_list turns;   /* Channels with pending callbacks. */
-    struct stream_list blocked; /* Channels that wait for space in the output buffer. */
-    struct stream *accepted;    /* The channel that on_channel has just accepted. */
-    size_t stream_count;        /* Number of channels whose on_close is still to be called. */
+    struct stream_list runnable; /* Channels with pending callbacks. */
+    struct stream_list blocked;  /* Channels that wait for space in the output buffer. */
+    struct stream *accepted;     /* The channel that on_channel has just accepted. */
+    size_t stream_count;         /* Number of channels whose on_close is still to be called. */
     /* Total size of the input that is buffered for channels whose owners have stopped reading. */
     size_t held_bytes;
     uint32_t status; /* The value that every ping carries; see mux_conn_set_status. */
     struct budget_charge held_charge; /* The capacity of the buffers that held_bytes counts. */
     struct budget_charge out_charge;  /* The unsent output. */
-    size_t turn_bytes; /* Bytes read since the connection's deferred work last ran. */
-    uint64_t since_ms; /* When the current state was entered. */
-    uint64_t heard_ms; /* When data last arrived. */
-    uint64_t asked_ms; /* When the unanswered ping was sent, or 0 if there is none. */
+    size_t iteration_bytes; /* Bytes read since the connection's deferred work last ran. */
+    uint64_t since_ms;      /* When the current state was entered. */
+    uint64_t heard_ms;      /* When data last arrived. */
+    uint64_t pinged_ms;     /* When the unanswered ping was sent, or 0 if there is none. */
 };
 
 /* Schedules the connection for processing before the event loop next blocks. */

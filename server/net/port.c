@@ -46,10 +46,10 @@ struct port_guest {
      * awaited. */
     bool waits;
     bool keyed;  /* The peer has proved that it has the gossip key. */
-    size_t size; /* Number of bytes in `said`. */
+    size_t size; /* Number of bytes in `greeting`. */
     /* The connection's first byte. If that byte is PORT_BYTE_KEY, it is followed by proof that the
      * peer has the gossip key. */
-    char said[1 + TLS_PROOF_BYTES];
+    char greeting[1 + TLS_PROOF_BYTES];
 };
 
 struct port {
@@ -226,8 +226,8 @@ static uv_buf_t guest_on_alloc(struct stream *stream)
 
     /* Read only the protocol byte, or the rest of a proof of the gossip key. Any input after that
      * belongs to the protocol's handler and must stay unread. */
-    return uv_buf_init(guest->said + guest->size,
-                       guest->size == 0 ? 1 : (unsigned)(sizeof(guest->said) - guest->size));
+    return uv_buf_init(guest->greeting + guest->size,
+                       guest->size == 0 ? 1 : (unsigned)(sizeof(guest->greeting) - guest->size));
 }
 
 static void guest_refuse(struct port_guest *guest, const char *reason)
@@ -253,13 +253,13 @@ static void guest_on_secure(struct stream *stream, int status)
 {
     struct port_guest *guest = stream->context;
 
-    guest->keyed = guest->said[0] == PORT_BYTE_KEY;
+    guest->keyed = guest->greeting[0] == PORT_BYTE_KEY;
     if (status != 0) {
         guest_refuse(
             guest, guest->keyed
                        ? "the peer has none of this server's gossip keys; check its encrypt setting"
                        : stream_strerror(stream, status));
-    } else if (guest->said[0] == PORT_BYTE_SIGN) {
+    } else if (guest->greeting[0] == PORT_BYTE_SIGN) {
         guest_take(guest, PORT_BYTE_SIGN);
     } else if (stream_read_start(stream) != 0) {
         guest_end(guest);
@@ -276,10 +276,10 @@ static void guest_secure(struct port_guest *guest, bool by_key)
                             : "the peer uses TLS, but cert_file is not set on this server");
         return;
     }
-    const enum tls_callers callers = guest->said[0] == PORT_BYTE_SIGN ? TLS_CALLERS_ANY
-                                     : trust->redirects               ? TLS_CALLERS_UNCHECKED
-                                     : trust->verify_incoming         ? TLS_CALLERS_VERIFIED
-                                                                      : TLS_CALLERS_ASKED;
+    const enum tls_callers callers = guest->greeting[0] == PORT_BYTE_SIGN ? TLS_CALLERS_ANY
+                                     : trust->redirects                   ? TLS_CALLERS_UNCHECKED
+                                     : trust->verify_incoming             ? TLS_CALLERS_VERIFIED
+                                                                          : TLS_CALLERS_REQUESTED;
     struct tls *tls = by_key ? tls_keyed_new(trust->keyed, &trust->keys, false)
                              : tls_server_new(trust->certified, callers);
 
@@ -401,7 +401,7 @@ static void guest_on_read(struct stream *stream, ssize_t count)
 {
     struct port_guest *guest = stream->context;
     const struct trust *trust = guest->port->trust;
-    const uint8_t first = (uint8_t)guest->said[0];
+    const uint8_t first = (uint8_t)guest->greeting[0];
 
     if (count == 0) {
         return;
@@ -418,10 +418,10 @@ static void guest_on_read(struct stream *stream, ssize_t count)
         guest_secure(guest, first == PORT_BYTE_KEY);
     } else if (first != PORT_BYTE_KEY) {
         guest_hand_over(guest, first);
-    } else if ((guest->size += (size_t)count) == sizeof(guest->said)) {
+    } else if ((guest->size += (size_t)count) == sizeof(guest->greeting)) {
         guest->size = 0;
         guest->keyed =
-            trust->keyed != NULL && tls_proof_valid(stream->tls, &trust->keys, guest->said + 1);
+            trust->keyed != NULL && tls_proof_valid(stream->tls, &trust->keys, guest->greeting + 1);
     }
 }
 

@@ -181,7 +181,7 @@ bool repair_is_full(const struct repair *repair)
                : repair->out.end - repair->out.needed >= REPAIR_BYPASS_BYTES_MAX;
 }
 
-bool repair_is_unanswered(const struct repair *repair)
+bool repair_awaits_response(const struct repair *repair)
 {
     return repair->out.stalled && repair->out.tries >= REPAIR_QUICK_TRIES;
 }
@@ -331,10 +331,10 @@ static void repair_send_window(struct repair *repair)
  * only, so an outage or a blocked UDP port costs little. */
 static void repair_repeat(struct repair *repair)
 {
-    const bool answered = repair->out.stalled && repair->out.tries == 0;
+    const bool responded = repair->out.stalled && repair->out.tries == 0;
 
     repair->out.repeated = 0;
-    if (answered) {
+    if (responded) {
         repair_send_window(repair);
     }
     if (repair->out.repeated == 0) {
@@ -420,7 +420,7 @@ static void repairs_on_timer(uv_timer_t *timer)
 
 /* Cancels the scheduled check if TCP has delivered everything. A response usually shows that, and
  * asking TCP now is much cheaper than waking up for the check. */
-static void repair_settle(struct repair *repair)
+static void repair_cancel_if_delivered(struct repair *repair)
 {
     struct repairs *repairs = repair->repairs;
 
@@ -441,7 +441,7 @@ static void repair_settle(struct repair *repair)
 
 size_t repair_read(struct repair *repair, size_t count)
 {
-    repair_settle(repair);
+    repair_cancel_if_delivered(repair);
     const size_t known = min_u64(repair->in.received - repair->in.socket_at, count);
 
     repair->in.socket_at += count;

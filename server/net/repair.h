@@ -180,7 +180,7 @@ int repair_write(struct repair *repair, struct buffer *bytes, bool routine);
 bool repair_is_full(const struct repair *repair);
 /* Returns true if data is overdue, and REPAIR_QUICK_TRIES repetitions have brought neither a reply
  * nor progress. Always returns false if the peer has made no offer. */
-bool repair_is_unanswered(const struct repair *repair);
+bool repair_awaits_response(const struct repair *repair);
 /* Returns the size of the write that the socket has not completed yet, or 0. */
 size_t repair_queue_bytes(const struct repair *repair);
 /* Returns the memory that the output holds: the incomplete write, and the data that

@@ -465,9 +465,9 @@ static void stream_pump(struct stream *stream)
     ssize_t count = 1;
 
     while (count > 0 && stream->open && stream->reading) {
-        const uv_buf_t room = stream->handlers->on_alloc(stream);
+        const uv_buf_t target = stream->handlers->on_alloc(stream);
 
-        count = room.len == 0 ? UV_ENOBUFS : tls_read(stream->tls, room.base, room.len);
+        count = target.len == 0 ? UV_ENOBUFS : tls_read(stream->tls, target.base, target.len);
         if (count < 0 && count != UV_EAGAIN) {
             stream_read_stop(stream); /* Stop reading after EOF or an error, as libuv does. */
         }

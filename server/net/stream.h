@@ -65,22 +65,23 @@ struct stream_write {
  * to mux_channel.c. */
 struct stream_channel {
     struct mux_channel mux;
-    /* Entry in one of the multiplexed connection's lists of channels: `turns` if `due` is set, or
-     * `blocked` if `blocked` is set. */
-    TAILQ_ENTRY(stream) turn;
+    /* Entry in one of the multiplexed connection's lists of channels: `runnable` if `due` is set,
+     * or `blocked` if `blocked` is set. */
+    TAILQ_ENTRY(stream) queue_link;
     /* `written` holds the finished writes that await on_written. `writing` holds the writes in
      * progress. */
     STAILQ_HEAD(, stream_write) written, writing;
     struct buffer *held; /* Input that arrived while reading was stopped, or NULL. */
     short error;         /* The libuv error that broke the channel, or 0. */
-    /* The channel has callbacks to run, and is queued for that in its connection's `turns` list. */
+    /* The channel has callbacks to run, and is queued for that in its connection's `runnable` list.
+     */
     bool due;
     /* The channel waits for space in its connection's output buffer, in the connection's `blocked`
      * list. */
     bool blocked;
-    bool ended; /* The peer has finished sending. */
-    bool told;  /* UV_EOF or the error has been passed to on_read. */
-    bool shut;  /* stream_shutdown has been called. */
+    bool ended;    /* The peer has finished sending. */
+    bool reported; /* UV_EOF or the error has been passed to on_read. */
+    bool shut;     /* stream_shutdown has been called. */
 };
 
 /* A "lease" lets the server port (port.c) track a connection until it closes, even after

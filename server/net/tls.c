@@ -199,7 +199,7 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
     if (tls_context_limit(ssl, options, err) != 0) {
         return -1;
     }
-    if (options->ca_file == NULL && options->ca_folder == NULL && !options->own_authorities) {
+    if (options->ca_file == NULL && options->ca_directory == NULL && !options->own_authorities) {
         /* No CA is configured, so trust the system's CAs. A failure is ignored here, and shows up
          * later as a verification error in each handshake. */
         (void)SSL_CTX_set_default_verify_paths(ssl);
@@ -215,9 +215,9 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
                         SSL_CTX_check_private_key(ssl) != 1)) {
         return tls_context_fail(err, "Failed to load cert/key pair: key", key);
     }
-    return options->ca_folder == NULL
+    return options->ca_directory == NULL
                ? 0
-               : tls_trust_directory(SSL_CTX_get_cert_store(ssl), options->ca_folder, err);
+               : tls_trust_directory(SSL_CTX_get_cert_store(ssl), options->ca_directory, err);
 }
 
 int tls_context_new(const struct tls_options *options, struct tls_context **out, struct errmsg *err)

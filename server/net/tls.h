@@ -22,7 +22,7 @@ struct tls_options {
     const char *ca_file; /* File with the trusted CAs. */
     /* A directory in which every file, at any depth, is a trusted CA. If both this field and
      * ca_file are NULL, the system's CAs are used. */
-    const char *ca_folder;
+    const char *ca_directory;
     /* This side's certificate chain. A server needs one, and a client may be asked for one. */
     const char *certificate_file;
     const char *key_file;
@@ -75,7 +75,7 @@ struct tls *tls_client_new(struct tls_context *context, const char *server_name,
  * requests one, but completes the handshake even if it is invalid, which tls_peer_is then shows. */
 enum tls_callers {
     TLS_CALLERS_ANY,
-    TLS_CALLERS_ASKED,
+    TLS_CALLERS_REQUESTED,
     TLS_CALLERS_VERIFIED,
     TLS_CALLERS_UNCHECKED
 };

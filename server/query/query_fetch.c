@@ -12,7 +12,7 @@
 #include "server/state/command.h"
 
 /* Maximum size of a service's records that another datacenter returns for a prepared query. */
-enum { FETCH_ANSWER_BYTES_MAX = 64 * 1024 * 1024 };
+enum { FETCH_RESPONSE_BYTES_MAX = 64 * 1024 * 1024 };
 
 struct query_fetch {
     struct upstream_call *call;
@@ -68,18 +68,18 @@ static bool fetch_select(struct query_fetch *fetch, struct slice records)
     return !it.failed && !fetch->result.failed;
 }
 
-static void fetch_on_answer(void *context, const struct upstream_answer *answer)
+static void fetch_on_response(void *context, const struct upstream_response *response)
 {
     struct query_fetch *fetch = context;
-    struct upstream_answer result = *answer;
+    struct upstream_response result = *response;
 
     if (fetch->gone) {
-        result = (struct upstream_answer){.status = QUERY_FETCH_GONE,
-                                          .body = SLICE_LITERAL("the prepared query has changed")};
-    } else if (answer->status == 200 && fetch_select(fetch, answer->body)) {
+        result = (struct upstream_response){
+            .status = QUERY_FETCH_GONE, .body = SLICE_LITERAL("the prepared query has changed")};
+    } else if (response->status == 200 && fetch_select(fetch, response->body)) {
         result.body = buffer_slice(&fetch->result);
-    } else if (answer->status == 200) {
-        result = (struct upstream_answer){.body = SLICE_LITERAL("invalid response")};
+    } else if (response->status == 200) {
+        result = (struct upstream_response){.body = SLICE_LITERAL("invalid response")};
     }
     fetch->done(fetch->context, &result);
     fetch_free(fetch);
@@ -93,8 +93,8 @@ static void fetch_send(struct query_fetch *fetch, const struct query_fetch_optio
                                        .token = query_run_token(run, want->token),
                                        .index = want->index,
                                        .wait_ms = want->wait_ms,
-                                       .answer_ms = want->answer_ms,
-                                       .answer_bytes_max = FETCH_ANSWER_BYTES_MAX,
+                                       .timeout_ms = want->timeout_ms,
+                                       .response_bytes_max = FETCH_RESPONSE_BYTES_MAX,
                                        .repeatable = true};
     struct buffer target = {0};
 
@@ -105,7 +105,7 @@ static void fetch_send(struct query_fetch *fetch, const struct query_fetch_optio
     buffer_append_text(&target, want->stale ? "?stale" : "");
     request.target = buffer_slice(&target);
     if (!target.failed && !fetch->query.failed) {
-        fetch->call = router_call(options->router, datacenter, &request, fetch_on_answer, fetch);
+        fetch->call = router_call(options->router, datacenter, &request, fetch_on_response, fetch);
     }
     buffer_deinit(&target);
 }
@@ -142,7 +142,7 @@ static void fetch_start(struct query_fetch *fetch, const struct query_fetch_opti
         fetch->call =
             router_call(options->router, SLICE_EMPTY,
                         &(struct upstream_request){.method = "GET", .target = SLICE_LITERAL("/")},
-                        fetch_on_answer, fetch);
+                        fetch_on_response, fetch);
     }
     buffer_deinit(&failover);
 }

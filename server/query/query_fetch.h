@@ -19,7 +19,7 @@ struct query_fetch_request {
     struct slice token; /* Applies if the query has no token. */
     uint64_t index;     /* An index of the other datacenter to wait for, or 0. */
     uint64_t wait_ms;
-    uint64_t answer_ms; /* As in upstream_request. */
+    uint64_t timeout_ms; /* As in upstream_request. */
     bool stale;
 };
 /* The status with which such a request fails if the query has been changed or deleted. */

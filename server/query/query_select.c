@@ -60,9 +60,9 @@ void query_run_deinit(struct query_run *run)
 /* --- instances --- */
 
 /* Sets `*effective` to the caller whose permissions apply. The caller of this function frees
- * `*rights`, from which it may borrow. */
+ * `*permissions`, from which it may borrow. */
 static int run_caller(const struct query_run *run, const struct caller *caller,
-                      struct caller *effective, struct rights **rights)
+                      struct caller *effective, struct permissions **permissions)
 {
     *effective = *caller;
     if (caller->unrestricted) {
@@ -70,14 +70,14 @@ static int run_caller(const struct query_run *run, const struct caller *caller,
     }
     if (run->query.token.size > 0) {
         const int rc = acl_resolve(run->txn, run->query.token, run->site->datacenter,
-                                   run->site->allow, wall_now_ms(), rights);
+                                   run->site->allow, wall_now_ms(), permissions);
 
         if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
             return rc;
         }
-        *effective = (struct caller){.rights = *rights};
+        *effective = (struct caller){.permissions = *permissions};
     }
-    return effective->rights == NULL ? QUERY_ETOKEN : STORE_OK;
+    return effective->permissions == NULL ? QUERY_ETOKEN : STORE_OK;
 }
 
 /* Sets `*selected` if the query selects the instance, and then also the instance's weight. */
@@ -133,12 +133,12 @@ static int run_collect(struct query_run *run, const struct caller *caller, bool 
 
 int query_run_select(struct query_run *run, const struct caller *caller, bool locate)
 {
-    struct rights *rights = NULL;
+    struct permissions *permissions = NULL;
     struct caller effective;
-    int rc = run_caller(run, caller, &effective, &rights);
+    int rc = run_caller(run, caller, &effective, &permissions);
 
     rc = rc != STORE_OK ? rc : run_collect(run, &effective, locate);
-    free(rights);
+    free(permissions);
     return rc;
 }
 
@@ -265,9 +265,9 @@ int query_run_put_result(struct query_run *run, const struct query_client *clien
 {
     struct query_result result = run_head(run, client->agent);
     struct buffer failover = {0}, origins = {0};
-    struct rights *rights = NULL;
+    struct permissions *permissions = NULL;
     struct caller effective;
-    int rc = run_caller(run, client->caller, &effective, &rights);
+    int rc = run_caller(run, client->caller, &effective, &permissions);
 
     rc = rc != STORE_OK ? rc : run_collect(run, &effective, result.near.size > 0);
     if (rc == STORE_OK && result.near.size > 0 && run->count > 1) {
@@ -285,7 +285,7 @@ int query_run_put_result(struct query_run *run, const struct query_client *clien
     out->failed |= failover.failed || origins.failed;
     buffer_deinit(&failover);
     buffer_deinit(&origins);
-    free(rights);
+    free(permissions);
     return result.failed ? STORE_OK : rc;
 }
 

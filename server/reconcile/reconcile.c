@@ -220,21 +220,21 @@ static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, 
     /* Only followers try to join the unknown nodes here. The leader already does that when it
      * compares the members with the catalog. */
     const bool seeks = !replica_is_leader(reconcile->options.replica);
-    const struct reconcile_survey survey = {.now_ms = now_ms,
-                                            .orphans = &reconcile->surveyed,
-                                            .context = reconcile,
-                                            .knows = reconcile_knows,
-                                            .seek = seeks ? reconcile_seek : NULL};
+    const struct reconcile_scan input = {.now_ms = now_ms,
+                                         .orphans = &reconcile->scanned,
+                                         .context = reconcile,
+                                         .knows = reconcile_knows,
+                                         .seek = seeks ? reconcile_seek : NULL};
     struct store_txn txn;
 
     if (!reconcile_hears_leader(reconcile)) {
-        reconcile_orphans_deinit(&reconcile->surveyed);
+        reconcile_orphans_deinit(&reconcile->scanned);
         return;
     }
     if (store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
         return; /* The next periodic run tries again. */
     }
-    const uint64_t due_ms = reconcile_survey(&txn, &survey, ids);
+    const uint64_t due_ms = reconcile_scan(&txn, &input, ids);
 
     store_read_end(&txn);
     reconcile->wake_ms = due_ms < reconcile->wake_ms ? due_ms : reconcile->wake_ms;
@@ -288,8 +288,8 @@ static uint64_t reconcile_since_ms(const struct reconcile *reconcile, const stru
                                                            : reconcile->leader_since_ms;
 }
 
-static void reconcile_judge_member(struct reconcile *reconcile, const struct member *member,
-                                   uint64_t now_ms, struct reconcile_member *out)
+static void reconcile_evaluate_member(struct reconcile *reconcile, const struct member *member,
+                                      uint64_t now_ms, struct reconcile_member *out)
 {
     const struct reconcile_limits *limits = &reconcile->options.limits;
     struct reconcile_evidence evidence = {
@@ -302,12 +302,12 @@ static void reconcile_judge_member(struct reconcile *reconcile, const struct mem
 
     evidence.reporters =
         replica_failure_reporters(reconcile->options.replica, &member->id, &evidence.voters, NULL);
-    const struct reconcile_verdict verdict = reconcile_judge(&evidence);
+    const struct reconcile_decision decision = reconcile_evaluate(&evidence);
 
-    out->status = verdict.status;
-    out->unsynced = verdict.unsynced;
-    if (verdict.until_ms < UINT64_MAX && now_ms + verdict.until_ms < reconcile->wake_ms) {
-        reconcile->wake_ms = now_ms + verdict.until_ms;
+    out->status = decision.status;
+    out->unsynced = decision.unsynced;
+    if (decision.until_ms < UINT64_MAX && now_ms + decision.until_ms < reconcile->wake_ms) {
+        reconcile->wake_ms = now_ms + decision.until_ms;
     }
 }
 
@@ -332,7 +332,8 @@ static bool reconcile_compare_view(struct reconcile *reconcile, struct store_txn
 }
 
 /* Compares the gossip members with the catalog and proposes corrections. Returns false if it
- * stopped at the limit of RECONCILE_SAID_MAX corrections, so that another comparison is needed. */
+ * stopped at the limit of RECONCILE_PROPOSALS_MAX corrections, so that another comparison is
+ * needed. */
 static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, uint64_t now_ms)
 {
     const struct membership *membership = reconcile->options.membership;
@@ -362,7 +363,7 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
             .address = slice_from_text(member->address),
             .server_port = member->server_port,
         };
-        reconcile_judge_member(reconcile, member, now_ms, out);
+        reconcile_evaluate_member(reconcile, member, now_ms, out);
     }
     /* This server is always a member, so the count is 0 only if memory ran out. The next comparison
      * then tries again. */
@@ -475,6 +476,6 @@ void reconcile_stop(struct reconcile *reconcile)
     reconcile->proposals = NULL;
     reconcile->running = false;
     reconcile_orphans_deinit(&reconcile->orphans);
-    reconcile_orphans_deinit(&reconcile->surveyed);
+    reconcile_orphans_deinit(&reconcile->scanned);
     uv_close((uv_handle_t *)&reconcile->timer, NULL);
 }

@@ -64,7 +64,7 @@ struct reconcile {
     struct reconcile_orphans orphans;
     /* The catalog nodes that gossip does not know, as tracked by every server in order to report
      * them to the others as failed. */
-    struct reconcile_orphans surveyed;
+    struct reconcile_orphans scanned;
     /* Each comparison attempts a gossip join to only a few of the catalog nodes that gossip does
      * not know. This is the number of such nodes that earlier comparisons have tried, and that the
      * next one skips. */

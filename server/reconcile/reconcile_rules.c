@@ -16,35 +16,35 @@ static const char FAILED_OUTPUT[] = "Agent not live or unreachable";
 
 /* --- one member --- */
 
-static struct reconcile_verdict reconcile_judge_failed(const struct reconcile_evidence *evidence,
-                                                       uint64_t since_ms)
+static struct reconcile_decision
+reconcile_evaluate_failed(const struct reconcile_evidence *evidence, uint64_t since_ms)
 {
     const uint64_t grace_ms = evidence->session_check_grace_ms;
 
-    return since_ms < grace_ms ? (struct reconcile_verdict){.status = CATALOG_MEMBER_SILENT,
-                                                            .until_ms = grace_ms - since_ms}
-                               : (struct reconcile_verdict){.status = CATALOG_MEMBER_FAILED,
-                                                            .until_ms = UINT64_MAX};
+    return since_ms < grace_ms ? (struct reconcile_decision){.status = CATALOG_MEMBER_SILENT,
+                                                             .until_ms = grace_ms - since_ms}
+                               : (struct reconcile_decision){.status = CATALOG_MEMBER_FAILED,
+                                                             .until_ms = UINT64_MAX};
 }
 
-struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *evidence)
+struct reconcile_decision reconcile_evaluate(const struct reconcile_evidence *evidence)
 {
-    struct reconcile_verdict verdict = {.until_ms = UINT64_MAX};
+    struct reconcile_decision decision = {.until_ms = UINT64_MAX};
 
     if (evidence->gossip_status == RECONCILE_LEFT) {
-        verdict.status =
+        decision.status =
             evidence->leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
     } else if (evidence->reporters > evidence->voters / 2) {
         /* A majority of the voters reports the member as failed. session_check_grace runs from the
          * moment that this server's own gossip detects the failure. If that has not happened yet,
          * none of the grace period has elapsed. */
-        verdict = reconcile_judge_failed(
+        decision = reconcile_evaluate_failed(
             evidence, evidence->gossip_status == RECONCILE_FAILED ? evidence->since_ms : 0);
     } else if (evidence->gossip_status == RECONCILE_ALIVE) {
-        verdict.status = CATALOG_MEMBER_ALIVE;
-        verdict.unsynced = evidence->unsynced;
+        decision.status = CATALOG_MEMBER_ALIVE;
+        decision.unsynced = evidence->unsynced;
     }
-    return verdict;
+    return decision;
 }
 
 /* --- lookup of members by id or name --- */
@@ -81,13 +81,13 @@ struct reconcile_comparison {
     const struct reconcile_findings *findings;
     struct reconcile_index by_id;
     struct reconcile_index living; /* live members by name */
-    size_t said;
+    size_t proposals;
 };
 
 static struct slice reconcile_key(const struct reconcile_comparison *comparison,
-                                  const struct reconcile_index *index, uint32_t place)
+                                  const struct reconcile_index *index, uint32_t position)
 {
-    const struct reconcile_member *member = &comparison->view->members[place - 1];
+    const struct reconcile_member *member = &comparison->view->members[position - 1];
 
     return index == &comparison->living ? member->name : member->id;
 }
@@ -203,9 +203,9 @@ static void reconcile_member_is(struct reconcile_comparison *comparison,
         .check_count = 1,
         .checks = buffer_slice(&checks),
     };
-    if (!checks.failed && !meta.failed && comparison->said < RECONCILE_SAID_MAX &&
-        !catalog_member_is_settled(comparison->txn, status, &registration)) {
-        comparison->said++;
+    if (!checks.failed && !meta.failed && comparison->proposals < RECONCILE_PROPOSALS_MAX &&
+        !catalog_member_is_current(comparison->txn, status, &registration)) {
+        comparison->proposals++;
         command_encode_member(&command, status, &registration);
         comparison->findings->say(comparison->findings->context, status, member->name, &command);
     }
@@ -267,7 +267,7 @@ static uint64_t reconcile_missed_ms(struct reconcile_orphans *orphans, struct sl
 
 /* Ends a scan of the catalog. The nodes without a gossip member that this scan recorded in `next`
  * become the `known` list, so nodes that have regained a member are forgotten. */
-static void reconcile_orphans_turn(struct reconcile_orphans *orphans)
+static void reconcile_orphans_rotate(struct reconcile_orphans *orphans)
 {
     const struct buffer known = orphans->known;
 
@@ -372,8 +372,8 @@ static void reconcile_compare_members(struct reconcile_comparison *comparison)
 }
 
 /* Looks for orphans, which are catalog nodes without a gossip member. The scan continues even after
- * the limit on proposed changes (RECONCILE_SAID_MAX) is reached. Each scan rebuilds the list of
- * orphans, so stopping early would reset the timers of the remaining ones. */
+ * the limit on proposed changes (RECONCILE_PROPOSALS_MAX) is reached. Each scan rebuilds the list
+ * of orphans, so stopping early would reset the timers of the remaining ones. */
 static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
 {
     struct catalog_scan scan;
@@ -383,15 +383,15 @@ static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
         return;
     }
     while (catalog_nodes_next(&scan, &node) == STORE_OK) {
-        const uint32_t place = *reconcile_slot(comparison, &comparison->by_id, node.id);
+        const uint32_t position = *reconcile_slot(comparison, &comparison->by_id, node.id);
 
-        if (place == 0 ||
-            !slice_equal_nocase(comparison->view->members[place - 1].name, node.name)) {
+        if (position == 0 ||
+            !slice_equal_nocase(comparison->view->members[position - 1].name, node.name)) {
             reconcile_orphan(comparison, &node);
         }
     }
     catalog_scan_end(&scan);
-    reconcile_orphans_turn(comparison->view->orphans);
+    reconcile_orphans_rotate(comparison->view->orphans);
 }
 
 bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
@@ -405,13 +405,13 @@ bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
     }
     free(comparison.by_id.slots);
     free(comparison.living.slots);
-    return comparison.said < RECONCILE_SAID_MAX;
+    return comparison.proposals < RECONCILE_PROPOSALS_MAX;
 }
 
 /* --- failure reports about orphan nodes --- */
 
-uint64_t reconcile_survey(struct store_txn *txn, const struct reconcile_survey *survey,
-                          struct buffer *ids)
+uint64_t reconcile_scan(struct store_txn *txn, const struct reconcile_scan *input,
+                        struct buffer *ids)
 {
     struct catalog_scan scan;
     struct catalog_node node;
@@ -425,12 +425,12 @@ uint64_t reconcile_survey(struct store_txn *txn, const struct reconcile_survey *
         struct catalog_check check;
         struct uuid id;
 
-        if (!uuid_parse(node.id, &id) || survey->knows(survey->context, &id) ||
+        if (!uuid_parse(node.id, &id) || input->knows(input->context, &id) ||
             catalog_check_get(txn, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) !=
                 STORE_OK) {
             continue;
         }
-        const uint64_t missed_ms = reconcile_missed_ms(survey->orphans, node.id, survey->now_ms);
+        const uint64_t missed_ms = reconcile_missed_ms(input->orphans, node.id, input->now_ms);
 
         if (missed_ms >= RECONCILE_UNSEEN_MS) {
             if (reported++ < RECONCILE_REPORTED_MAX) {
@@ -440,14 +440,14 @@ uint64_t reconcile_survey(struct store_txn *txn, const struct reconcile_survey *
         }
         const bool seeks = missed_ms >= RECONCILE_SEEK_AFTER_MS;
         const uint64_t next_ms =
-            survey->now_ms - missed_ms + (seeks ? RECONCILE_UNSEEN_MS : RECONCILE_SEEK_AFTER_MS);
+            input->now_ms - missed_ms + (seeks ? RECONCILE_UNSEEN_MS : RECONCILE_SEEK_AFTER_MS);
 
         due_ms = next_ms < due_ms ? next_ms : due_ms;
-        if (seeks && survey->seek != NULL) {
-            survey->seek(survey->context, node.address);
+        if (seeks && input->seek != NULL) {
+            input->seek(input->context, node.address);
         }
     }
     catalog_scan_end(&scan);
-    reconcile_orphans_turn(survey->orphans);
+    reconcile_orphans_rotate(input->orphans);
     return due_ms;
 }

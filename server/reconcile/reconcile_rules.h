@@ -31,7 +31,7 @@ enum {
     RECONCILE_FORGET_MS = 3600 * 1000,
     /* Maximum number of catalog changes that the leader proposes in one comparison of the gossip
      * members with the catalog. */
-    RECONCILE_SAID_MAX = 512,
+    RECONCILE_PROPOSALS_MAX = 512,
 };
 
 /* --- one member --- */
@@ -53,7 +53,7 @@ struct reconcile_evidence {
     bool leave_ends_sessions;
 };
 
-struct reconcile_verdict {
+struct reconcile_decision {
     /* The status that the catalog should show, or 0 to leave the catalog unchanged. */
     enum catalog_member_status status;
     /* True if the member is alive but its agent has not yet synced its services to the catalog. A
@@ -67,7 +67,7 @@ struct reconcile_verdict {
 /* Decides a member's status. A member has failed when a majority of the voters report it
  * unreachable. It is alive when there is no such majority and this server's gossip sees it as
  * alive. A member that left gracefully is gone, whatever the reports say. Cannot fail. */
-struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *evidence);
+struct reconcile_decision reconcile_evaluate(const struct reconcile_evidence *evidence);
 
 /* --- all members --- */
 
@@ -77,7 +77,7 @@ struct reconcile_member {
     struct slice name;
     struct slice address;
     uint16_t server_port; /* The member's server port, or 0 for a client agent. */
-    /* `status` and `unsynced` are copied from the result of reconcile_judge. */
+    /* `status` and `unsynced` are copied from the result of reconcile_evaluate. */
     enum catalog_member_status status;
     bool unsynced;
 };
@@ -117,15 +117,15 @@ struct reconcile_findings {
 
 /* Compares the catalog in `txn` with `view`, reports the differences to `findings`, and updates
  * view->orphans. Read errors and lack of memory are not reported; the next comparison tries again.
- * Returns false if the comparison stopped after RECONCILE_SAID_MAX differences. The caller should
- * then apply the corrections and compare again. */
+ * Returns false if the comparison stopped after RECONCILE_PROPOSALS_MAX differences. The caller
+ * should then apply the corrections and compare again. */
 bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
                        const struct reconcile_findings *findings);
 
 /* --- failure reports about orphan nodes --- */
 
-/* The input of reconcile_survey(). The arguments of the callbacks are borrowed for the call. */
-struct reconcile_survey {
+/* The input of reconcile_scan(). The arguments of the callbacks are borrowed for the call. */
+struct reconcile_scan {
     uint64_t now_ms;
     /* State that is kept between calls. It must not be shared with a reconcile_view. */
     struct reconcile_orphans *orphans;
@@ -145,7 +145,7 @@ struct reconcile_survey {
  *
  * Returns the time at which the next unknown node is due for a join attempt or a report, or
  * UINT64_MAX. Read errors shorten the list, and lack of memory sets ids->failed. */
-uint64_t reconcile_survey(struct store_txn *txn, const struct reconcile_survey *survey,
-                          struct buffer *ids);
+uint64_t reconcile_scan(struct store_txn *txn, const struct reconcile_scan *input,
+                        struct buffer *ids);
 
 #endif

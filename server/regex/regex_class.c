@@ -67,7 +67,7 @@ bool regex_class_add_named(struct regex_class *class, struct slice name, bool ne
                             (unsigned char)sets[i].ranges[2 * j + 1]);
         }
         if (negated) {
-            regex_class_settle(class, from, true);
+            regex_class_normalize(class, from, true);
         }
         return true;
     }
@@ -89,7 +89,7 @@ static void class_sort(struct regex_range *ranges, size_t count)
     }
 }
 
-void regex_class_settle(struct regex_class *class, size_t from, bool negated)
+void regex_class_normalize(struct regex_class *class, size_t from, bool negated)
 {
     struct regex_range *ranges = class->ranges + from;
     const size_t count = class->count - from;

@@ -30,7 +30,7 @@ struct compiler {
     unsigned flags;
     struct regex_group groups[REGEX_DEPTH_MAX + 1]; /* groups[0] is the whole pattern */
     size_t depth;
-    size_t piece;      /* first step of the item to which a repetition would apply, or NOWHERE */
+    size_t item;       /* first step of the item to which a repetition would apply, or NOWHERE */
     size_t repetition; /* pattern offset of the repetition operator just read, or NOWHERE */
     uint32_t captures; /* number of capturing groups so far */
     bool lazy;         /* The repetition being compiled prefers fewer matches. */
@@ -124,7 +124,7 @@ static void compile_put(struct compiler *compiler, enum regex_kind kind, uint32_
     if (compile_insert(compiler, at, 1)) {
         compiler->program->steps[at] =
             (struct regex_step){.kind = (uint8_t)kind, .count = (uint16_t)count, .rune = rune};
-        compiler->piece = at;
+        compiler->item = at;
     }
 }
 
@@ -239,7 +239,7 @@ static void compile_class_end(struct compiler *compiler, bool negated)
     struct regex_program *program = compiler->program;
     struct regex_class *class = &compiler->class;
 
-    regex_class_settle(class, 0, negated);
+    regex_class_normalize(class, 0, negated);
     if (class->full || class->count > REGEX_RANGES_MAX - program->range_count) {
         compile_fail_size(compiler);
         return;
@@ -455,11 +455,11 @@ static bool compile_repetition(struct compiler *compiler, size_t before)
                      ((compiler->flags & FLAG_LAZY) != 0);
     if (before != NOWHERE) {
         compile_fail(compiler, "invalid nested repetition operator", before);
-    } else if (compiler->piece == NOWHERE) {
+    } else if (compiler->item == NOWHERE) {
         compile_fail(compiler, "missing argument to repetition operator", from);
     }
     if (compiler->fault == NULL) {
-        compile_repeat(compiler, compiler->piece, low, high);
+        compile_repeat(compiler, compiler->item, low, high);
     }
     compiler->repetition = from;
     return true;
@@ -476,7 +476,7 @@ static void compile_open(struct compiler *compiler, unsigned flags)
     compiler->groups[++compiler->depth] = (struct regex_group){
         .from = compiler->program->count, .jump = NOWHERE, .flags = compiler->flags};
     compiler->flags = flags;
-    compiler->piece = NOWHERE;
+    compiler->item = NOWHERE;
 }
 
 /* Opens a group that captures, if the program records groups. */
@@ -572,7 +572,7 @@ static void compile_alternative(struct compiler *compiler)
         compile_branch(compiler, jump, STEP_JUMP, jump)) {
         group->jump = jump;
     }
-    compiler->piece = NOWHERE;
+    compiler->item = NOWHERE;
 }
 
 static void compile_close(struct compiler *compiler)
@@ -588,7 +588,7 @@ static void compile_close(struct compiler *compiler)
         compile_put(compiler, STEP_SAVE, 2 * group->number + 1, 0);
     }
     compiler->depth--;
-    compiler->piece = group->from - (group->number > 0); /* Include the opening STEP_SAVE. */
+    compiler->item = group->from - (group->number > 0); /* Include the opening STEP_SAVE. */
     compiler->flags = group->flags;
 }
 
@@ -634,7 +634,7 @@ static void compile_escape(struct compiler *compiler)
 }
 
 /* Compiles the next element, which starts with the byte `c` and is not a repetition operator. */
-static void compile_piece(struct compiler *compiler, int c)
+static void compile_element(struct compiler *compiler, int c)
 {
     const size_t from = compiler->at;
     const bool lines = (compiler->flags & FLAG_LINES) != 0;
@@ -694,7 +694,7 @@ static void compile_all(struct compiler *compiler)
 
         compiler->repetition = NOWHERE;
         if (!compile_repetition(compiler, before)) {
-            compile_piece(compiler, compile_peek(compiler, 0));
+            compile_element(compiler, compile_peek(compiler, 0));
         }
     }
     if (compiler->fault == NULL && compiler->depth > 0) {
@@ -717,7 +717,7 @@ int regex_compile(struct regex_program *program, struct slice pattern, struct er
     compiler->program = program;
     compiler->pattern = pattern;
     compiler->groups[0].jump = NOWHERE;
-    compiler->piece = NOWHERE;
+    compiler->item = NOWHERE;
     compiler->repetition = NOWHERE;
     compile_all(compiler);
     const char *fault = compiler->fault;

@@ -73,7 +73,7 @@ void regex_class_add(struct regex_class *class, uint32_t low, uint32_t high);
 bool regex_class_add_named(struct regex_class *class, struct slice name, bool negated);
 /* Sorts and merges the ranges from index `from` onwards. If `negated` is set, replaces them with
  * their complement. */
-void regex_class_settle(struct regex_class *class, size_t from, bool negated);
+void regex_class_normalize(struct regex_class *class, size_t from, bool negated);
 
 /* --- regex_compile.c: compiling a pattern --- */
 

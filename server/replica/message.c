@@ -111,32 +111,32 @@ bool message_get_propose(struct slice payload, uint64_t *request, uint32_t *coun
     return reader_done(&check);
 }
 
-void message_put_answer(struct buffer *out, const struct message_answer *answer)
+void message_put_response(struct buffer *out, const struct message_response *response)
 {
-    buffer_put_u64(out, answer->request);
-    buffer_put_u8(out, (uint8_t)answer->status);
-    buffer_put_string(out, answer->error);
-    buffer_put_u64(out, answer->term);
-    buffer_put_u64(out, answer->index);
-    buffer_put_u8(out, answer->found ? 1 : 0);
+    buffer_put_u64(out, response->request);
+    buffer_put_u8(out, (uint8_t)response->status);
+    buffer_put_string(out, response->error);
+    buffer_put_u64(out, response->term);
+    buffer_put_u64(out, response->index);
+    buffer_put_u8(out, response->found ? 1 : 0);
 }
 
-bool message_get_answer(struct slice payload, struct message_answer *answer)
+bool message_get_response(struct slice payload, struct message_response *response)
 {
     struct reader reader = reader_from(payload);
     uint8_t status;
 
-    memset(answer, 0, sizeof(*answer));
-    answer->request = reader_u64(&reader);
+    memset(response, 0, sizeof(*response));
+    response->request = reader_u64(&reader);
     status = reader_u8(&reader);
-    answer->error = reader_string(&reader);
-    answer->term = reader_u64(&reader);
-    answer->index = reader_u64(&reader);
-    answer->found = reader_u8(&reader) != 0;
+    response->error = reader_string(&reader);
+    response->term = reader_u64(&reader);
+    response->index = reader_u64(&reader);
+    response->found = reader_u8(&reader) != 0;
     if (status > MESSAGE_FAILED) {
         return false;
     }
-    answer->status = (enum message_status)status;
+    response->status = (enum message_status)status;
     return reader_done(&reader);
 }
 

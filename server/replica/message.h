@@ -89,7 +89,7 @@ enum message_status {
 
 /* The leader's response to a forwarded write (MESSAGE_PROPOSED), read (MESSAGE_READ_AT) or session
  * renewal (MESSAGE_RENEWED). */
-struct message_answer {
+struct message_response {
     uint64_t request;
     enum message_status status;
     struct slice error;
@@ -102,10 +102,10 @@ struct message_answer {
 };
 
 /* Appends the response to a proposal, read or renewal. */
-void message_put_answer(struct buffer *out, const struct message_answer *answer);
-/* Decodes the response to a proposal, read or renewal. answer->error points into `payload`. Returns
- * false if the message is malformed. */
-bool message_get_answer(struct slice payload, struct message_answer *answer);
+void message_put_response(struct buffer *out, const struct message_response *response);
+/* Decodes the response to a proposal, read or renewal. response->error points into `payload`.
+ * Returns false if the message is malformed. */
+bool message_get_response(struct slice payload, struct message_response *response);
 
 /* A request for a snapshot chunk, or the response. The first four fields identify the snapshot. A
  * request sets them to 0 to get the newest snapshot. `offset` is the chunk's position in the

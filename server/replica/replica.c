@@ -39,7 +39,7 @@
 #include "server/replica/replica_space.h"
 #include "server/replica/replica_write.h"
 
-static void replica_turn(struct replica *replica);
+static void replica_end_iteration(struct replica *replica);
 
 void replica_fatal(const char *format, ...)
 {
@@ -127,7 +127,7 @@ static void replica_on_idle(uv_idle_t *idle)
     (void)idle;
 }
 
-/* Makes replica_turn run in this event loop iteration or the next. */
+/* Makes replica_end_iteration run in this event loop iteration or the next. */
 void replica_wake(struct replica *replica)
 {
     if (!replica->stopping && !uv_is_active((uv_handle_t *)replica->loop.idle)) {
@@ -137,7 +137,7 @@ void replica_wake(struct replica *replica)
 
 static void replica_on_check(uv_check_t *check)
 {
-    replica_turn(check->data);
+    replica_end_iteration(check->data);
 }
 
 static void replica_on_timer(uv_timer_t *timer)
@@ -275,7 +275,8 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
 }
 
 /* Records a change of leader. The waiting writes, reads and renewals are notified later, in
- * replica_turn, because this function may be called in the middle of processing one of them. */
+ * replica_end_iteration, because this function may be called in the middle of processing one of
+ * them. */
 static void replica_note_leader_changed(struct replica *replica)
 {
     replica->leader_changed = true;
@@ -284,7 +285,7 @@ static void replica_note_leader_changed(struct replica *replica)
 
 static void replica_act_on_leader_changed(struct replica *replica)
 {
-    assert(replica->loop.in_turn);
+    assert(replica->loop.in_iteration);
     if (!replica->leader_changed) {
         return;
     }
@@ -292,8 +293,8 @@ static void replica_act_on_leader_changed(struct replica *replica)
     replica_write_leader_changed(replica);
     replica_read_leader_changed(replica);
     replica_session_leader_changed(replica);
-    replica_acl_turn(replica, replica_now_ms(replica));
-    replica_journal_turn(replica);
+    replica_acl_tick(replica, replica_now_ms(replica));
+    replica_journal_tick(replica);
     if (replica->options.on_leader_changed != NULL) {
         replica->options.on_leader_changed(replica->options.context);
     }
@@ -353,7 +354,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
                                         .truncate_from = update->truncate_from,
                                         .entries = update->entries,
                                         .entry_count = update->entry_count,
-                                        .corked = true /* do not wake the log writer thread yet; replica_turn does, once per batch */};
+                                        .corked = true /* do not wake the log writer thread yet; replica_end_iteration does, once per batch */};
         const int rc = wal_write(replica->wal, &write);
 
         if (rc != WAL_OK) {
@@ -377,7 +378,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
     assert(replica->term == update->term);
     assert((replica->role == RAFT_LEADER) == (replica->leader == replica->id));
     for (size_t i = 0; i < update->read_count; i++) {
-        replica_read_answered(replica, &update->reads[i]);
+        replica_read_on_result(replica, &update->reads[i]);
     }
     if (update->configuration_changed) {
         replica_feature_level_servers_changed(replica);
@@ -389,7 +390,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
     if (update->snapshot_from != 0) {
         replica_snapshot_want(replica, update->snapshot_from, update->snapshot_index);
     }
-    if (!replica->loop.in_turn) {
+    if (!replica->loop.in_iteration) {
         replica_wake(replica);
     }
 }
@@ -452,35 +453,35 @@ static void replica_schedule(struct replica *replica)
 
 /* Handles all pending work as a batch. Runs once per event loop iteration, after the I/O
  * callbacks. */
-static void replica_turn(struct replica *replica)
+static void replica_end_iteration(struct replica *replica)
 {
     uint64_t now_ms;
 
     if (!uv_is_active((uv_handle_t *)replica->loop.idle) || replica->stopping) {
         return; /* There is no pending work. */
     }
-    assert(!replica->loop.in_turn);
+    assert(!replica->loop.in_iteration);
     assert(replica->apply.index <= replica->apply_index);
     assert(replica->apply_index <= raft_commit_index(replica->raft));
     assert(replica->apply_index <= raft_durable_index(replica->raft));
     /* The idle handle is active while there is work. Stop it now; replica_wake starts it again if
      * more work arrives. */
     (void)uv_idle_stop(replica->loop.idle);
-    replica->loop.in_turn = true;
+    replica->loop.in_iteration = true;
     now_ms = replica_clock_ms(replica);
     replica_tick(replica, now_ms);
     replica_act_on_leader_changed(replica);
-    replica_write_turn(replica);
-    replica_read_turn(replica);
-    replica_session_turn(replica);
+    replica_write_tick(replica);
+    replica_read_tick(replica);
+    replica_session_tick(replica);
     const bool sweeps = duration_since_ms(replica->loop.last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS;
 
     if (sweeps) {
         /* These announcements share a packet with the heartbeat or its response. */
-        replica_disk_turn(replica, now_ms);
-        replica_space_turn(replica, now_ms);
-        replica_failure_report_turn(replica, now_ms);
-        replica_peer_status_turn(replica, now_ms);
+        replica_disk_tick(replica, now_ms);
+        replica_space_tick(replica, now_ms);
+        replica_failure_report_tick(replica, now_ms);
+        replica_peer_status_tick(replica, now_ms);
     }
     /* Send the queued messages and start the log write before applying entries, so that replication
      * does not wait for the local apply. */
@@ -493,21 +494,21 @@ static void replica_turn(struct replica *replica)
         replica_read_sweep(replica, now_ms);
         replica_session_sweep(replica, now_ms);
         replica_bootstrap_consider(replica);
-        replica_cluster_turn(replica);
+        replica_cluster_tick(replica);
         replica_feature_level_sweep(replica);
-        replica_acl_turn(replica, now_ms);
+        replica_acl_tick(replica, now_ms);
         replica_journal_sweep(replica, now_ms);
-        replica_primary_turn(replica, now_ms);
-        replica_autopilot_turn(replica, now_ms);
-        replica_membership_turn(replica, now_ms);
+        replica_primary_tick(replica, now_ms);
+        replica_autopilot_tick(replica, now_ms);
+        replica_membership_tick(replica, now_ms);
         if (replica->options.on_sweep != NULL) {
             replica->options.on_sweep(replica->options.context);
         }
     }
-    replica_operator_turn(replica, now_ms);
+    replica_operator_tick(replica, now_ms);
     replica_session_expire(replica, now_ms);
     replica_session_reap(replica);
-    replica_snapshot_turn(replica, now_ms);
+    replica_snapshot_tick(replica, now_ms);
     replica_pace_flush(replica);
     wal_uncork(replica->wal);
     if (now_ms >= replica->apply.batch.due_ms) {
@@ -515,7 +516,7 @@ static void replica_turn(struct replica *replica)
     }
     replica_hand_over_check(replica, now_ms);
     replica_schedule(replica);
-    replica->loop.in_turn = false;
+    replica->loop.in_iteration = false;
     if (replica_apply_pending(replica)) {
         replica_wake(replica);
     }
@@ -540,7 +541,7 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
     if (message.type == RAFT_TIMEOUT_NOW) {
         replica_journal_handed_over(replica);
     } else if (message.type == RAFT_APPEND_RESPONSE) {
-        replica_pace_answered(replica, &message);
+        replica_pace_on_response(replica, &message);
     }
     event.message = &message;
     event.entries = replica->entries;

@@ -276,8 +276,8 @@ enum replica_operation {
 };
 /* Reports the outcome of an operation. It is called exactly once, and never from inside
  * replica_operate. `failure` is NULL on success, and otherwise the text for an HTTP 500 response.
- * `failure` and `answer` are valid only during the call. */
-typedef void (*replica_operate_done)(void *context, const char *failure, struct slice answer);
+ * `failure` and `response` are valid only during the call. */
+typedef void (*replica_operate_done)(void *context, const char *failure, struct slice response);
 /* Runs an operation on the leader, forwarding it if necessary. The operation fails if it has not
  * finished within rpc_hold_timeout. `argument` is copied. */
 void replica_operate(struct replica *replica, enum replica_operation operation,

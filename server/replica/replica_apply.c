@@ -56,9 +56,9 @@ void replica_apply_unknown(raft_index index, const struct command_result *result
 
 /* Applies entries up to `last` in `txn`, stopping early at an entry that would take too long. Sets
  * `*reached` to the last entry applied. The results of local clients' transactions are appended to
- * `answers`. Returns a store error code. */
+ * `responses`. Returns a store error code. */
 static int replica_apply_batch(struct replica *replica, struct store_txn *txn, raft_index last,
-                               struct buffer *answers, raft_index *reached)
+                               struct buffer *responses, raft_index *reached)
 {
     struct command_observer observer = replica_observer_template;
     struct replica_run run = {0};
@@ -86,13 +86,13 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
             struct command_result *result =
                 proposal != NULL && proposal->term == entry.term ? &proposal->result : &ignored;
 
-            records += command_records(txn, command, REPLICA_TURN_RECORDS_MAX - records);
-            if (records == REPLICA_TURN_RECORDS_MAX) {
+            records += command_records(txn, command, REPLICA_ITERATION_RECORDS_MAX - records);
+            if (records == REPLICA_ITERATION_RECORDS_MAX) {
                 /* This command would make the batch change too many records. If it is the first
                  * command of the batch, a worker thread applies it. */
                 break;
             }
-            observer.answers = result == &ignored ? NULL : answers;
+            observer.responses = result == &ignored ? NULL : responses;
             replica_metrics_applying(replica, &run, command);
             assert(index == *reached + 1);
             rc = command_apply(txn, entry.term, index, command, &observer, result);
@@ -106,7 +106,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         replica->apply.term = entry.term;
         *reached = index;
         bytes += entry.size;
-        if (bytes + answers->size > REPLICA_TURN_APPLY_BYTES_MAX) {
+        if (bytes + responses->size > REPLICA_ITERATION_APPLY_BYTES_MAX) {
             break;
         }
     }
@@ -153,7 +153,7 @@ void replica_apply_succeeded(struct replica *replica)
 
 /* Completes the proposals at indexes `first` to `last`. A proposal fails if its term differs from
  * the term of the applied entry, because another leader has then overwritten it. */
-static void replica_apply_answer(struct replica *replica, raft_index first, raft_index last)
+static void replica_apply_respond(struct replica *replica, raft_index first, raft_index last)
 {
     assert(first <= last);
     assert(last <= replica->apply_index);
@@ -226,10 +226,10 @@ void replica_apply(struct replica *replica)
     const raft_index before = replica->apply.index;
     raft_index last = replica->apply_index;
     raft_index reached = before;
-    struct buffer answers = {0};
+    struct buffer responses = {0};
     int rc;
 
-    assert(replica->loop.in_turn);
+    assert(replica->loop.in_iteration);
     if (replica->apply.stalled && now_ms >= replica->apply.retry_ms) {
         replica->apply.stalled = false;
     }
@@ -237,14 +237,14 @@ void replica_apply(struct replica *replica)
         replica_session_applied(replica);
         return;
     }
-    if (last - before > REPLICA_TURN_APPLY_MAX) {
-        last = before + REPLICA_TURN_APPLY_MAX;
+    if (last - before > REPLICA_ITERATION_APPLY_MAX) {
+        last = before + REPLICA_ITERATION_APPLY_MAX;
     }
     const uint64_t start_ns = uv_hrtime();
 
     rc = replica_apply_begin(replica, now_ms);
     if (rc == STORE_OK) {
-        rc = replica_apply_batch(replica, &replica->apply.batch.txn, last, &answers, &reached);
+        rc = replica_apply_batch(replica, &replica->apply.batch.txn, last, &responses, &reached);
     }
     struct store_txn noted = store_changes_take(&replica->apply.batch.txn);
 
@@ -254,7 +254,7 @@ void replica_apply(struct replica *replica)
     replica->apply.batch.open =
         rc == STORE_OK && reached > before && replica_apply_may_stay_open(replica);
     if (!replica->apply.batch.open && replica_apply_end(replica, rc) != STORE_OK) {
-        buffer_deinit(&answers);
+        buffer_deinit(&responses);
         store_changes_free(&noted);
         return;
     }
@@ -279,17 +279,17 @@ void replica_apply(struct replica *replica)
     /* Wake the watches before responding to the writers. A watch may refresh cached ACL
      * permissions, and a client's next request must not be authorized with outdated ones. */
     watch_table_wake(replica->options.watches, &noted);
-    replica_apply_answer(replica, before + 1, reached);
-    buffer_deinit(&answers);
+    replica_apply_respond(replica, before + 1, reached);
+    buffer_deinit(&responses);
     store_changes_free(&noted);
     replica_read_recheck(replica);
     replica_session_applied(replica);
-    replica_read_turn(replica);
-    if (replica->options.data_dir == NULL && reached > REPLICA_TURN_APPLY_MAX) {
+    replica_read_tick(replica);
+    if (replica->options.data_dir == NULL && reached > REPLICA_ITERATION_APPLY_MAX) {
         char message[WAL_ERROR_BYTES_MAX];
 
         /* With -dev there are no followers and no restarts, so applied entries can be dropped. */
-        (void)wal_trim(replica->wal, reached - REPLICA_TURN_APPLY_MAX, message);
+        (void)wal_trim(replica->wal, reached - REPLICA_ITERATION_APPLY_MAX, message);
     }
 }
 

@@ -7,12 +7,12 @@
 #include "server/replica/replica.h"
 
 enum {
-    REPLICA_TURN_APPLY_MAX = 2048, /* most entries applied in one event loop iteration */
+    REPLICA_ITERATION_APPLY_MAX = 2048, /* most entries applied in one event loop iteration */
     /* One event loop iteration stops applying entries after this many bytes of entries and
      * results. */
-    REPLICA_TURN_APPLY_BYTES_MAX = 8 * 1024 * 1024,
+    REPLICA_ITERATION_APPLY_BYTES_MAX = 8 * 1024 * 1024,
     /* Most records changed in one event loop iteration. A worker thread applies larger commands. */
-    REPLICA_TURN_RECORDS_MAX = 4096,
+    REPLICA_ITERATION_RECORDS_MAX = 4096,
 };
 
 /* The store transaction in which committed log entries are applied. Committing it is expensive, so

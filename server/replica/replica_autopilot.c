@@ -102,10 +102,10 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
     } else if (watched->dead_ms == 0) {
         watched->dead_ms = now_ms;
     }
-    if (peer_status == NULL || !peer_status->said.catching_up) {
-        /* The server is not known to be catching up from an empty log. It counts as `settled` only
-         * if it has reported so itself, not if it has sent no status yet. */
-        watched->settled = watched->settled || peer_status != NULL;
+    if (peer_status == NULL || !peer_status->status.catching_up) {
+        /* The server is not known to be catching up from an empty log. It counts as `caught_up`
+         * only if it has reported so itself, not if it has sent no status yet. */
+        watched->caught_up = watched->caught_up || peer_status != NULL;
         watched->catching_up_ms = 0;
     } else if (watched->catching_up_ms == 0) {
         watched->catching_up_ms = now_ms;
@@ -130,7 +130,7 @@ static void autopilot_watch_all(struct replica *replica, uint64_t now_ms)
     memcpy(replica->autopilot.servers, servers, configuration->count * sizeof(servers[0]));
 }
 
-void replica_autopilot_turn(struct replica *replica, uint64_t now_ms)
+void replica_autopilot_tick(struct replica *replica, uint64_t now_ms)
 {
     if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
         replica->autopilot.term = 0;
@@ -198,7 +198,7 @@ static bool autopilot_is_wiped(const struct replica *replica, const struct repli
     size_t others = 0;
     size_t healthy = 0;
 
-    if ((!voter && !watched->settled) || watched->catching_up_ms == 0 ||
+    if ((!voter && !watched->caught_up) || watched->catching_up_ms == 0 ||
         duration_since_ms(watched->catching_up_ms, now_ms) < REPLICA_WIPED_MS ||
         watched->id == replica->id) {
         return false;

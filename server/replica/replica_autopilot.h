@@ -22,7 +22,7 @@ struct replica_watched {
     raft_id id;
     bool healthy;
     /* the server has reported at least once that it is not catching up from an empty log */
-    bool settled;
+    bool caught_up;
     uint64_t stable_ms; /* when `healthy` last changed; stable_s is the same in Unix time */
     int64_t stable_s;
     uint64_t dead_ms; /* when the server was first found dead; 0 if it is alive */
@@ -44,7 +44,7 @@ struct replica_autopilot {
 /* Appends to `out` the command that stores the first autopilot settings, if the cluster has none.
  */
 void replica_autopilot_start(struct replica *replica, struct buffer *out);
-void replica_autopilot_turn(struct replica *replica, uint64_t now_ms);
+void replica_autopilot_tick(struct replica *replica, uint64_t now_ms);
 /* The first function returns the next server to promote to voter, and the second returns the next
  * server to remove. Both return 0 if there is none. */
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms);

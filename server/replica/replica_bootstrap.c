@@ -169,7 +169,7 @@ static bool bootstrap_is_chosen_by(const struct replica *replica, const struct m
 
     return member->self ? replica->peer_statuses.choice == replica->id
                         : replica_peer_status_is_recent(replica, peer_status) &&
-                              peer_status->said.choice == replica->id;
+                              peer_status->status.choice == replica->id;
 }
 
 static void bootstrap_expected(struct replica *replica, uint32_t expect)

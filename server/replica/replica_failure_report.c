@@ -54,10 +54,10 @@ void replica_report_failures(struct replica *replica, struct slice ids)
     }
     replica->failure_reports.sent_ms = replica_now_ms(replica);
     peers_send_all(replica->peers, MESSAGE_FAILURE_REPORT, ids);
-    replica_wake(replica); /* replica_turn flushes the queued frames. */
+    replica_wake(replica); /* replica_end_iteration flushes the queued frames. */
 }
 
-void replica_failure_report_turn(struct replica *replica, uint64_t now_ms)
+void replica_failure_report_tick(struct replica *replica, uint64_t now_ms)
 {
     if (duration_since_ms(replica->failure_reports.sent_ms, now_ms) >= REPLICA_FAILURE_REPORT_MS) {
         replica->failure_reports.sent_ms = now_ms;

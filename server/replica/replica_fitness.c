@@ -20,7 +20,7 @@ enum {
     /* Interval at which an unfit server asks the others whether they are fit. The first request
      * waits as long, so that servers that become unfit together do not send agents to each other.
      */
-    FITNESS_ASK_MS = 250,
+    FITNESS_REQUEST_MS = 250,
     FITNESS_REPLY_MS = 1000, /* How long another server counts as fit after it has said so. */
 };
 
@@ -135,7 +135,7 @@ enum replica_fitness replica_fitness(struct replica *replica)
                   "reason=\"%s\"",
                   problem);
         state->warned = true;
-        state->asked_ms = now_ms;
+        state->requested_ms = now_ms;
         state->replied_ms = 0;
     } else if (problem == NULL && !state->fit && state->warned) {
         log_write(LOG_INFO, REPLICA_LOG, "this server can serve requests again");
@@ -144,8 +144,8 @@ enum replica_fitness replica_fitness(struct replica *replica)
     if (state->fit) {
         return REPLICA_FIT;
     }
-    if (duration_since_ms(state->asked_ms, now_ms) >= FITNESS_ASK_MS) {
-        state->asked_ms = now_ms;
+    if (duration_since_ms(state->requested_ms, now_ms) >= FITNESS_REQUEST_MS) {
+        state->requested_ms = now_ms;
         peers_send_all(replica->peers, MESSAGE_FITNESS, FITNESS_REQUEST);
     }
     if (state->replied_ms != 0 && duration_since_ms(state->replied_ms, now_ms) < FITNESS_REPLY_MS) {

@@ -11,9 +11,9 @@ struct replica_fitness_state {
     raft_index leader_index; /* the commit index that the leader last sent */
     raft_index goal_index;   /* the leader's commit index at goal_ms */
     uint64_t goal_ms;
-    uint64_t current_ms; /* everything committed by this time has been applied; 0 if unknown */
-    uint64_t asked_ms;   /* when the other servers were last asked whether they are fit */
-    uint64_t replied_ms; /* when one of them last replied that it is, or 0 */
+    uint64_t current_ms;   /* everything committed by this time has been applied; 0 if unknown */
+    uint64_t requested_ms; /* when the other servers were last asked whether they are fit */
+    uint64_t replied_ms;   /* when one of them last replied that it is, or 0 */
     bool fit;
     bool warned; /* a loss of fitness has been logged */
 };

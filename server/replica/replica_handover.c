@@ -34,7 +34,7 @@ int replica_transfer(struct replica *replica, bool short_too)
         const struct replica_peer_status *peer_status =
             replica_peer_status_of(replica, configuration->servers[i].id);
 
-        if (peer_status != NULL && peer_status->said.catching_up) {
+        if (peer_status != NULL && peer_status->status.catching_up) {
             avoid[catching_up_count++] = configuration->servers[i].id;
         }
     }
@@ -61,8 +61,8 @@ void replica_hand_over(struct replica *replica, void (*done)(void *context), voi
     if (replica->role == RAFT_LEADER && replica_transfer(replica, true) == RAFT_OK) {
         replica->hand_over.started = true;
         replica->hand_over.deadline_ms += REPLICA_HAND_OVER_MS;
-        /* If no transfer was started, the deadline has already passed, and the next replica_turn
-         * calls `done`. */
+        /* If no transfer was started, the deadline has already passed, and the next
+         * replica_end_iteration calls `done`. */
     }
     replica_wake(replica);
 }

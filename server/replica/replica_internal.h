@@ -5,10 +5,10 @@
  * private header of its own. This header includes only those whose state struct replica embeds.
  *
  * During an event loop iteration, the replica records incoming messages, proposals, reads and
- * completed disk writes, or passes them to the Raft core. At the end of the iteration, replica_turn
- * handles them as a batch: it proposes commands, applies entries, responds to clients and writes to
- * the peers. The "sweep" is the part of replica_turn that runs only every REPLICA_SWEEP_MS, for
- * timeouts and periodic work.
+ * completed disk writes, or passes them to the Raft core. At the end of the iteration,
+ * replica_end_iteration handles them as a batch: it proposes commands, applies entries, responds to
+ * clients and writes to the peers. The "sweep" is the part of replica_end_iteration that runs only
+ * every REPLICA_SWEEP_MS, for timeouts and periodic work.
  *
  * Three things limit what the replica's code may assume, and therefore what it may assert:
  * - Any event that is passed to the Raft core can end this server's leadership.
@@ -84,9 +84,10 @@ static_assert(REPLICA_LEASE_MS < REPLICA_ELECTION_MS,
  * replica.c changes these fields. */
 struct replica_loop {
     uv_check_t *check;
-    uv_idle_t *idle; /* active while replica_turn has work, so that the loop does not sleep */
+    uv_idle_t
+        *idle; /* active while replica_end_iteration has work, so that the loop does not sleep */
     uv_timer_t *timer;
-    bool in_turn; /* replica_turn is running */
+    bool in_iteration; /* replica_end_iteration is running */
     uint64_t last_sweep_ms;
     uint64_t seen_ms;          /* when the clock was last read; 0 if never */
     int64_t boottime_ahead_ns; /* CLOCK_BOOTTIME minus CLOCK_MONOTONIC at startup */

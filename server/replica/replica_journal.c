@@ -82,7 +82,7 @@ void replica_attest(struct replica *replica, struct slice command,
     struct buffer attested = {0};
 
     if (command.size > 0 && replica->options.journal &&
-        (command_news(command) != COMMAND_ROUTINE || evidence->cause != JOURNAL_NO_CAUSE ||
+        (command_importance(command) != COMMAND_ROUTINE || evidence->cause != JOURNAL_NO_CAUSE ||
          !journal_mutes(replica, evidence) || journal_takes_locks(replica, command))) {
         const struct journal_entry entry = journal_signed(replica, evidence);
 
@@ -145,11 +145,11 @@ static void journal_on_noted(void *context, enum replica_error error,
         assert(!it.failed);
         notes->size = (size_t)(it.end - it.at);
         memmove(notes->data, it.at, notes->size);
-        replica_journal_turn(replica);
+        replica_journal_tick(replica);
     }
 }
 
-void replica_journal_turn(struct replica *replica)
+void replica_journal_tick(struct replica *replica)
 {
     struct replica_journal *journal = &replica->journal;
     struct reader it = reader_from(buffer_slice(&journal->notes));
@@ -220,7 +220,7 @@ void replica_journal_sweep(struct replica *replica, uint64_t now_ms)
         duration_since_ms(journal->lost_ms, now_ms) >= REPLICA_OUTAGE_MS) {
         journal_count_heard(replica, &journal->heard);
     }
-    replica_journal_turn(replica);
+    replica_journal_tick(replica);
 }
 
 void replica_journal_leader(struct replica *replica, raft_id leader)

@@ -293,8 +293,8 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
          * cluster. */
         return true;
     }
-    if (!peer_status->said.led) {
-        return !peer_status->said.catching_up &&
+    if (!peer_status->status.led) {
+        return !peer_status->status.catching_up &&
                (duration_since_ms(member->changed_ms, now_ms) < elections_ms ||
                 duration_since_ms(peer_status->led_changed_ms, now_ms) < elections_ms);
     }
@@ -428,7 +428,7 @@ static bool membership_is_ready(const struct replica *replica)
            raft_configuration(replica->raft)->index <= raft_commit_index(replica->raft);
 }
 
-void replica_membership_turn(struct replica *replica, uint64_t now_ms)
+void replica_membership_tick(struct replica *replica, uint64_t now_ms)
 {
     replica_bootstrap_forget(replica);
     if (!membership_is_ready(replica)) {

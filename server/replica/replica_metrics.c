@@ -151,7 +151,7 @@ static struct replica_follower *follower_of(struct replica *replica, raft_id id)
             replica_server_info(&configuration->servers[i], &info)) {
             *slot = (struct replica_follower){
                 .id = id,
-                .answers =
+                .responses =
                     follower_metric(metrics, METRIC_SAMPLE, "appendEntries.rpc", &info.node_id,
                                     "Milliseconds until this follower acknowledges log entries"),
                 .heartbeats =
@@ -188,14 +188,14 @@ void replica_metrics_sent(struct replica *replica, const struct raft_message *me
     }
 }
 
-static void follower_answered(struct replica *replica, const struct raft_message *message)
+static void follower_responded(struct replica *replica, const struct raft_message *message)
 {
     struct replica_follower *follower = follower_of(replica, message->from);
 
     if (follower != NULL && follower->round != 0 && message->round >= follower->round) {
         if (message->round == follower->round) {
             metrics_time_ns(replica->options.metrics,
-                            follower->entries ? follower->answers : follower->heartbeats,
+                            follower->entries ? follower->responses : follower->heartbeats,
                             uv_hrtime() - follower->sent_ns);
         }
         follower->round = 0;
@@ -216,7 +216,7 @@ void replica_metrics_message(struct replica *replica, const struct raft_message 
     } else if (message->type == RAFT_VOTE_REQUEST || message->type == RAFT_PRE_VOTE_REQUEST) {
         metrics_time_ns(metrics, METRIC_RAFT_RPC_REQUEST_VOTE, ns);
     } else if (message->type == RAFT_APPEND_RESPONSE) {
-        follower_answered(replica, message);
+        follower_responded(replica, message);
     }
 }
 

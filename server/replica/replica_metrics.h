@@ -15,7 +15,7 @@ struct replica_follower {
     uint64_t round;   /* Raft round number of the request being timed; 0 if there is none */
     uint64_t sent_ns; /* when that request was sent (uv_hrtime) */
     bool entries;     /* that request carries entries */
-    int answers, heartbeats, logged; /* IDs of the follower's metrics */
+    int responses, heartbeats, logged; /* IDs of the follower's metrics */
 };
 
 /* Timing state for applying a run of consecutive commands of the same kind. The whole run is timed

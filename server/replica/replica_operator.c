@@ -56,8 +56,8 @@ void replica_operate(struct replica *replica, enum replica_operation operation,
     request->context = context;
 }
 
-static void operator_answer_remote(struct replica *replica, raft_id from, uint64_t request,
-                                   enum message_status status, struct slice text)
+static void operator_respond_remote(struct replica *replica, raft_id from, uint64_t request,
+                                    enum message_status status, struct slice text)
 {
     buffer_clear(&replica->scratch);
     message_put_operated(&replica->scratch, request, status, text);
@@ -78,7 +78,7 @@ static struct slice operator_argument(const struct replica_request *request)
 
 /* Reports the outcome of a request and frees it. `failure` is NULL on success. */
 static void operator_finish(struct replica *replica, struct replica_request *request,
-                            const char *failure, struct slice answer)
+                            const char *failure, struct slice response)
 {
     assert(REPLICA_IS_LISTED(request));
     assert(request->from == 0 || request->state != REQUEST_SENT); /* It is forwarded only once. */
@@ -89,11 +89,11 @@ static void operator_finish(struct replica *replica, struct replica_request *req
     }
     TAILQ_REMOVE(&replica->operators.requests, request, entry);
     if (request->from == 0) {
-        request->done(request->context, failure, answer);
+        request->done(request->context, failure, response);
     } else {
-        operator_answer_remote(replica, request->from, request->request,
-                               failure == NULL ? MESSAGE_OK : MESSAGE_FAILED,
-                               failure == NULL ? answer : slice_from_text(failure));
+        operator_respond_remote(replica, request->from, request->request,
+                                failure == NULL ? MESSAGE_OK : MESSAGE_FAILED,
+                                failure == NULL ? response : slice_from_text(failure));
     }
     free(request);
 }
@@ -196,17 +196,17 @@ static void operator_transfer(struct replica *replica, struct replica_request *r
 
 static void operator_health(struct replica *replica, struct replica_request *request)
 {
-    struct buffer answer = {0};
+    struct buffer response = {0};
 
     if (replica->autopilot.term != replica->term) {
         /* Autopilot has no health data for this term yet. The request stays queued and is
          * retried. */
         return;
     }
-    replica_health_encode(replica, &answer);
-    operator_finish(replica, request, answer.failed ? "out of memory" : NULL,
-                    buffer_slice(&answer));
-    buffer_deinit(&answer);
+    replica_health_encode(replica, &response);
+    operator_finish(replica, request, response.failed ? "out of memory" : NULL,
+                    buffer_slice(&response));
+    buffer_deinit(&response);
 }
 
 static void operator_lead(struct replica *replica, struct replica_request *request, uint64_t now_ms)
@@ -246,9 +246,10 @@ void replica_on_operate(struct replica *replica, raft_id from, struct slice payl
         count++;
     }
     if (replica->role != RAFT_LEADER) {
-        operator_answer_remote(replica, from, number, MESSAGE_NOT_LEADER, SLICE_EMPTY);
+        operator_respond_remote(replica, from, number, MESSAGE_NOT_LEADER, SLICE_EMPTY);
     } else if (count >= REPLICA_REQUESTS_MAX) {
-        operator_answer_remote(replica, from, number, MESSAGE_FAILED, SLICE_LITERAL(OPERATOR_MANY));
+        operator_respond_remote(replica, from, number, MESSAGE_FAILED,
+                                SLICE_LITERAL(OPERATOR_MANY));
     } else {
         request = operator_new(replica, (enum replica_operation)operation, argument);
         request->from = from;
@@ -361,7 +362,7 @@ static void operator_transferring(struct replica *replica, struct replica_reques
     }
 }
 
-static void operator_turn(struct replica *replica, struct replica_request *request, uint64_t now_ms)
+static void operator_tick(struct replica *replica, struct replica_request *request, uint64_t now_ms)
 {
     switch (request->state) {
     case REQUEST_QUEUED:
@@ -371,8 +372,8 @@ static void operator_turn(struct replica *replica, struct replica_request *reque
         } else if (replica->role == RAFT_LEADER) {
             operator_lead(replica, request, now_ms);
         } else if (request->from != 0) {
-            operator_answer_remote(replica, request->from, request->request, MESSAGE_NOT_LEADER,
-                                   SLICE_EMPTY);
+            operator_respond_remote(replica, request->from, request->request, MESSAGE_NOT_LEADER,
+                                    SLICE_EMPTY);
             TAILQ_REMOVE(&replica->operators.requests, request, entry);
             free(request);
         } else {
@@ -390,7 +391,7 @@ static void operator_turn(struct replica *replica, struct replica_request *reque
     }
 }
 
-void replica_operator_turn(struct replica *replica, uint64_t now_ms)
+void replica_operator_tick(struct replica *replica, uint64_t now_ms)
 {
     const uint64_t hold_ms = replica->options.rpc_hold_timeout_ms;
     struct replica_request *next;
@@ -404,7 +405,7 @@ void replica_operator_turn(struct replica *replica, uint64_t now_ms)
                                                              : replica_strerror(REPLICA_ELOST),
                             SLICE_EMPTY);
         } else {
-            operator_turn(replica, request, now_ms);
+            operator_tick(replica, request, now_ms);
         }
     }
 }
@@ -450,11 +451,11 @@ static void operator_on_left(void *context)
     }
 }
 
-static void operator_on_taken_out(void *context, const char *failure, struct slice answer)
+static void operator_on_taken_out(void *context, const char *failure, struct slice response)
 {
     struct replica *replica = context;
 
-    (void)answer;
+    (void)response;
     if (failure != NULL) {
         log_write(LOG_WARN, OPERATOR_LOG,
                   "failed to remove this server from the Raft configuration, leaving anyway: %s",

@@ -48,7 +48,7 @@ struct replica_operators {
 };
 
 void replica_operator_init(struct replica *replica);
-void replica_operator_turn(struct replica *replica, uint64_t now_ms);
+void replica_operator_tick(struct replica *replica, uint64_t now_ms);
 void replica_operator_peer_lost(struct replica *replica, raft_id id);
 /* Fails the requests that have not been sent to a leader with REPLICA_ENOLEADER. */
 void replica_operator_drop_queued(struct replica *replica);

@@ -30,8 +30,8 @@ enum {
     /* A consistent read makes the leader send heartbeats to confirm its leadership. A follower that
      * is not needed for a quorum gets such heartbeats no more often than once in this time. */
     PACE_ROUNDS_US = 5000,
-    PACE_BUSY_US = 400,  /* the leader is busy if a write follows the last batch within this time */
-    PACE_ANSWER_US = 12, /* estimated time to apply a write and respond to its client */
+    PACE_BUSY_US = 400, /* the leader is busy if a write follows the last batch within this time */
+    PACE_RESPONSE_US = 12, /* estimated time to apply a write and respond to its client */
     /* A server counts as busy with reads if one request for the leader's commit index covers at
      * least this many reads. It then holds back new reads until the response arrives, so that they
      * share the next request. */
@@ -139,7 +139,7 @@ void replica_pace_send(struct replica *replica)
     const raft_index writes =
         replica_apply_pending(replica) ? replica->apply_index - replica->apply.index : 0;
 
-    (void)peers_flush(replica->peers, pace_after(uv_hrtime(), writes * PACE_ANSWER_US));
+    (void)peers_flush(replica->peers, pace_after(uv_hrtime(), writes * PACE_RESPONSE_US));
 }
 
 void replica_pace_flush(struct replica *replica)
@@ -148,7 +148,7 @@ void replica_pace_flush(struct replica *replica)
     const uint64_t now_ns = uv_hrtime();
     uint64_t due_ns = peers_flush(replica->peers, now_ns);
 
-    assert(replica->loop.in_turn);
+    assert(replica->loop.in_iteration);
     if (replica->role != RAFT_LEADER) {
         pace->flying = pace->waiting = 0;
     } else if (pace->flying > 0 && replica->apply.index == raft_last_index(replica->raft)) {
@@ -192,14 +192,14 @@ static struct replica_paced *pace_of(struct replica *replica, raft_id id)
     return NULL;
 }
 
-void replica_pace_answered(struct replica *replica, const struct raft_message *answer)
+void replica_pace_on_response(struct replica *replica, const struct raft_message *response)
 {
-    struct replica_paced *server = pace_of(replica, answer->from);
+    struct replica_paced *server = pace_of(replica, response->from);
 
     if (server != NULL) {
-        server->match_index = answer->granted ? answer->match_index : 0;
-        server->round = answer->round;
-        server->order = ++replica->pace.answers;
+        server->match_index = response->granted ? response->match_index : 0;
+        server->round = response->round;
+        server->order = ++replica->pace.responses;
     }
 }
 
@@ -215,7 +215,7 @@ void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index la
 
 static bool pace_is_awaiting(const struct replica_paced *follower)
 {
-    return follower->told_index < follower->awaited_index;
+    return follower->sent_commit_index < follower->awaited_index;
 }
 
 static bool pace_is_ahead(const struct replica_paced *a, const struct replica_paced *b)
@@ -257,11 +257,11 @@ uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message 
         return PEERS_AT_ONCE;
     }
     const struct replica_paced before = *follower;
-    const bool commits = before.told_index < message->commit_index;
+    const bool commits = before.sent_commit_index < message->commit_index;
     const bool catches_up = message->entry_count > 0 &&
                             message->prev_index + message->entry_count < message->commit_index;
 
-    follower->told_index = message->commit_index;
+    follower->sent_commit_index = message->commit_index;
     follower->sent_ns = uv_hrtime();
     if (pace_is_awaiting(&before) || catches_up ||
         (message->round != 0 && pace_is_needed(replica, follower))) {

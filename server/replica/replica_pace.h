@@ -14,7 +14,7 @@ struct replica_paced {
     raft_index match_index; /* match index in the follower's last response */
     uint64_t round;
     uint64_t order; /* arrival order of the follower's last response among those of all followers */
-    raft_index told_index; /* the last commit index sent to the follower */
+    raft_index sent_commit_index; /* the last commit index sent to the follower */
     /* index of the last write that the follower forwarded for its own clients */
     raft_index awaited_index;
     uint64_t sent_ns; /* when the last append request for the follower was queued */
@@ -32,7 +32,7 @@ struct replica_pace {
     uint64_t stirred_ns;      /* when a write last arrived or a batch last completed */
     uint64_t proposed_ns;     /* when the latest batch was proposed */
     uint64_t steady_until_ns; /* Until then, another batch is expected soon; see PACE_STEADY_US. */
-    uint64_t answers;
+    uint64_t responses;
     /* one element per server, in the order of the Raft configuration */
     struct replica_paced servers[RAFT_SERVERS_MAX];
 };
@@ -40,7 +40,7 @@ struct replica_pace {
 void replica_pace_close(struct replica *replica);
 int replica_pace_open(struct replica *replica, struct errmsg *err);
 /* Writes the frames that are due to the peers, and arms the timer for the next deadline. Called at
- * the end of replica_turn. */
+ * the end of replica_end_iteration. */
 void replica_pace_flush(struct replica *replica);
 /* Writes queued frames to the other servers just before committed entries are applied. Applying
  * keeps the event loop busy, so this also writes the delayed frames that would become due in the
@@ -52,9 +52,9 @@ void replica_pace_send(struct replica *replica);
 uint64_t replica_pace_gather_reads_ns(size_t reads);
 /* Returns true if the leader should hold back its queued writes to build a larger batch. `waiting`
  * is the number of those writes. If the result is false, the caller proposes the writes. A leader
- * calls this function in every replica_turn. */
+ * calls this function in every replica_end_iteration. */
 bool replica_pace_gathers(struct replica *replica, size_t waiting);
-void replica_pace_answered(struct replica *replica, const struct raft_message *answer);
+void replica_pace_on_response(struct replica *replica, const struct raft_message *response);
 /* Records that follower `from` forwarded writes whose entries end at index `last`. Its clients are
  * waiting, so messages to it are not delayed until it knows that these entries are committed. */
 void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index last);

@@ -53,12 +53,12 @@ static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_
 /* Sends this server's status and health data to server `to`, or to all connected servers if `to` is
  * 0. */
 static void peer_status_send(struct replica *replica, raft_id to,
-                             const struct message_peer_status *said)
+                             const struct message_peer_status *status)
 {
     const struct replica_condition condition = peer_status_condition(replica);
 
     buffer_clear(&replica->scratch);
-    message_put_peer_status(&replica->scratch, said);
+    message_put_peer_status(&replica->scratch, status);
     peer_status_send_scratch(replica, to, MESSAGE_PEER_STATUS);
     buffer_clear(&replica->scratch);
     message_put_vitals(&replica->scratch, &condition);
@@ -82,7 +82,7 @@ void replica_peer_status_announce_to(struct replica *replica, raft_id id)
     peer_status_send(replica, id, &now);
 }
 
-void replica_peer_status_turn(struct replica *replica, uint64_t now_ms)
+void replica_peer_status_tick(struct replica *replica, uint64_t now_ms)
 {
     const struct message_peer_status now = peer_status_now(replica);
     const struct message_peer_status *last = &replica->peer_statuses.announced;
@@ -112,7 +112,7 @@ void replica_choose(struct replica *replica, raft_id id)
         replica->peer_statuses.choice = 0;
         replica->peer_statuses.choose_from_ms = now_ms + REPLICA_CHOICE_MS;
     }
-    replica_peer_status_turn(replica, now_ms);
+    replica_peer_status_tick(replica, now_ms);
 }
 
 /* --- other servers --- */
@@ -172,12 +172,12 @@ void replica_on_peer_status(struct replica *replica, raft_id from, struct slice 
     }
     peer_status = peer_status_slot(replica, from);
     peer_status->heard_ms = replica_now_ms(replica);
-    if (peer_status->said.led != message.led) {
+    if (peer_status->status.led != message.led) {
         peer_status->led_changed_ms = peer_status->heard_ms;
     }
-    const bool chose = peer_status->said.choice != message.choice;
+    const bool chose = peer_status->status.choice != message.choice;
 
-    peer_status->said = message;
+    peer_status->status = message;
     if (chose) {
         replica_bootstrap_consider(replica);
     }

@@ -25,7 +25,7 @@ enum {
 struct replica_peer_status {
     raft_id id;
     uint64_t heard_ms; /* when its last report arrived */
-    struct message_peer_status said;
+    struct message_peer_status status;
     uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
     bool has_vitals; /* `condition` is current: the server has sent it since it last connected */
     struct replica_condition condition;
@@ -80,6 +80,6 @@ void replica_on_feature_level(struct replica *replica, raft_id from, struct slic
 void replica_on_acl(struct replica *replica, raft_id from, struct slice payload);
 /* Sends this server's status to a server that has just connected. */
 void replica_peer_status_announce_to(struct replica *replica, raft_id id);
-void replica_peer_status_turn(struct replica *replica, uint64_t now_ms);
+void replica_peer_status_tick(struct replica *replica, uint64_t now_ms);
 
 #endif

@@ -19,7 +19,7 @@
 
 /* How often the leader checks whether lock holders whose nodes have failed still renew their
  * sessions, and whether primary_follows_lock must be turned on or off. */
-enum { PRIMARY_TURN_MS = 200 };
+enum { PRIMARY_TICK_MS = 200 };
 
 /* --- agreeing on the rule --- */
 
@@ -122,14 +122,14 @@ static void primary_on_proposed(void *context, enum replica_error error,
 {
     struct replica *replica = context;
 
-    /* Errors are ignored, because the next replica_primary_turn proposes the command again. */
+    /* Errors are ignored, because the next replica_primary_tick proposes the command again. */
     (void)error;
     (void)result;
     assert(replica->primary.proposals > 0);
     replica->primary.proposals--;
 }
 
-void replica_primary_turn(struct replica *replica, uint64_t now_ms)
+void replica_primary_tick(struct replica *replica, uint64_t now_ms)
 {
     struct buffer commands = {0};
     struct store_txn txn;
@@ -140,7 +140,7 @@ void replica_primary_turn(struct replica *replica, uint64_t now_ms)
         store_read_begin(replica->store, &txn) != STORE_OK) {
         return;
     }
-    replica->primary.next_ms = now_ms + PRIMARY_TURN_MS;
+    replica->primary.next_ms = now_ms + PRIMARY_TICK_MS;
     if (primary_is_on(&txn, &on) == STORE_OK && primary_is_wanted(replica, on) != on) {
         log_write(LOG_INFO, PRIMARY_LOG, "%s",
                   on ? "turning primary_follows_lock off, because a server has it set to false"

@@ -87,8 +87,8 @@ static void read_finish(struct replica *replica, struct replica_read *read,
 }
 
 /* Requests a read index from the Raft core, and returns false if the request was refused. The
- * result arrives through replica_read_answered, possibly before this function returns. */
-static bool read_ask_core(struct replica *replica, raft_id from, uint64_t request, bool quorum)
+ * result arrives through replica_read_on_result, possibly before this function returns. */
+static bool read_submit_core(struct replica *replica, raft_id from, uint64_t request, bool quorum)
 {
     const struct raft_event event = {.type = RAFT_EVENT_READ,
                                      .now_ms = replica_clock_ms(replica),
@@ -170,7 +170,8 @@ void replica_read_cancel(struct replica *replica, struct replica_read *read)
 
 /* Updates the reads that were sent with the request number `request`. If `ok` is true, the reads
  * now wait until the entry at `index` is applied. Otherwise they are queued again. */
-static void read_answer_local(struct replica *replica, uint64_t request, bool ok, raft_index index)
+static void read_complete_local(struct replica *replica, uint64_t request, bool ok,
+                                raft_index index)
 {
     for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
          read = TAILQ_NEXT(read, entry)) {
@@ -182,18 +183,18 @@ static void read_answer_local(struct replica *replica, uint64_t request, bool ok
         read->index = ok ? index : 0;
     }
     replica->reads.dirty = true;
-    if (!replica->loop.in_turn) {
+    if (!replica->loop.in_iteration) {
         replica_wake(replica);
     }
 }
 
 /* Sends one request that covers all queued reads of one mode: the consistent reads if `quorum` is
  * true, and otherwise the default reads. */
-static void read_ask(struct replica *replica, bool quorum)
+static void read_submit(struct replica *replica, bool quorum)
 {
     uint64_t request = 0;
     size_t count = 0;
-    bool asked;
+    bool submitted;
 
     for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
          read = TAILQ_NEXT(read, entry)) {
@@ -214,16 +215,16 @@ static void read_ask(struct replica *replica, bool quorum)
         return;
     }
     if (replica->role == RAFT_LEADER) {
-        asked = read_ask_core(replica, 0, 0, quorum);
+        submitted = read_submit_core(replica, 0, 0, quorum);
     } else {
         buffer_clear(&replica->scratch);
         message_put_read(&replica->scratch, replica_next_request(replica), quorum);
-        asked = peers_send(replica->peers, replica->leader, MESSAGE_READ,
-                           buffer_slice(&replica->scratch));
+        submitted = peers_send(replica->peers, replica->leader, MESSAGE_READ,
+                               buffer_slice(&replica->scratch));
     }
     assert(replica->last_request == request); /* The reads carry the number that was sent. */
-    if (!asked) {
-        read_answer_local(replica, request, false, 0);
+    if (!submitted) {
+        read_complete_local(replica, request, false, 0);
         /* Sending failed. Do not retry at once; replica_read_sweep triggers the retry. */
         replica->reads.dirty = false;
     } else if (replica->role != RAFT_LEADER || (quorum && replica->reads.token_count > 0)) {
@@ -257,9 +258,9 @@ static bool read_serve(struct replica *replica)
     return any;
 }
 
-void replica_read_turn(struct replica *replica)
+void replica_read_tick(struct replica *replica)
 {
-    assert(replica->loop.in_turn);
+    assert(replica->loop.in_iteration);
     if (!replica->reads.dirty) {
         return;
     }
@@ -283,37 +284,38 @@ void replica_read_turn(struct replica *replica)
     replica->reads.gather_until_ns = 0;
     if (replica->role == RAFT_LEADER ||
         (replica->leader != 0 && peers_is_up(replica->peers, replica->leader))) {
-        read_ask(replica, false);
-        read_ask(replica, true);
+        read_submit(replica, false);
+        read_submit(replica, true);
     }
     (void)read_serve(replica);
 }
 
 /* --- responses --- */
 
-/* Handles the Raft core's response to read_ask_core. */
-void replica_read_answered(struct replica *replica, const struct raft_read *answer)
+/* Handles the Raft core's response to read_submit_core. */
+void replica_read_on_result(struct replica *replica, const struct raft_read *response)
 {
-    assert(answer->status == RAFT_OK || answer->status == RAFT_ENOTLEADER);
-    assert(answer->index <= raft_commit_index(replica->raft));
+    assert(response->status == RAFT_OK || response->status == RAFT_ENOTLEADER);
+    assert(response->index <= raft_commit_index(replica->raft));
     for (size_t i = 0; i < replica->reads.token_count; i++) {
         const struct replica_token token = replica->reads.tokens[i];
-        struct message_answer reply = {.request = token.request,
-                                       .status = answer->status == RAFT_OK ? MESSAGE_OK
-                                                                           : MESSAGE_NOT_LEADER,
-                                       .error = SLICE_EMPTY,
-                                       .index = answer->index};
+        struct message_response reply = {.request = token.request,
+                                         .status = response->status == RAFT_OK ? MESSAGE_OK
+                                                                               : MESSAGE_NOT_LEADER,
+                                         .error = SLICE_EMPTY,
+                                         .index = response->index};
 
-        if (token.token != answer->token) {
+        if (token.token != response->token) {
             continue;
         }
         replica->reads.tokens[i] = replica->reads.tokens[--replica->reads.token_count];
         if (token.from == 0) {
-            read_answer_local(replica, token.request, answer->status == RAFT_OK, answer->index);
+            read_complete_local(replica, token.request, response->status == RAFT_OK,
+                                response->index);
             return;
         }
         buffer_clear(&replica->scratch);
-        message_put_answer(&replica->scratch, &reply);
+        message_put_response(&replica->scratch, &reply);
         (void)peers_send(replica->peers, token.from, MESSAGE_READ_AT,
                          /* If the response is lost, the follower repeats its request. */
                          buffer_slice(&replica->scratch));
@@ -324,8 +326,8 @@ void replica_read_answered(struct replica *replica, const struct raft_read *answ
 
 void replica_on_read(struct replica *replica, raft_id from, struct slice payload)
 {
-    const struct message_answer refused = {.status = MESSAGE_NOT_LEADER, .error = SLICE_EMPTY};
-    struct message_answer reply = refused;
+    const struct message_response refused = {.status = MESSAGE_NOT_LEADER, .error = SLICE_EMPTY};
+    struct message_response reply = refused;
     uint64_t request;
     bool quorum;
 
@@ -333,25 +335,25 @@ void replica_on_read(struct replica *replica, raft_id from, struct slice payload
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed read request");
         return;
     }
-    if (replica->role == RAFT_LEADER && read_ask_core(replica, from, request, quorum)) {
+    if (replica->role == RAFT_LEADER && read_submit_core(replica, from, request, quorum)) {
         return;
     }
     reply.request = request;
     buffer_clear(&replica->scratch);
-    message_put_answer(&replica->scratch, &reply);
+    message_put_response(&replica->scratch, &reply);
     (void)peers_send(replica->peers, from, MESSAGE_READ_AT, buffer_slice(&replica->scratch));
 }
 
 void replica_on_read_at(struct replica *replica, struct slice payload)
 {
-    struct message_answer answer;
+    struct message_response response;
 
-    if (!message_get_answer(payload, &answer)) {
+    if (!message_get_response(payload, &response)) {
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed response to a read request");
         return;
     }
-    read_answer_local(replica, answer.request, answer.status == MESSAGE_OK, answer.index);
-    if (answer.status != MESSAGE_OK) {
+    read_complete_local(replica, response.request, response.status == MESSAGE_OK, response.index);
+    if (response.status != MESSAGE_OK) {
         /* The server refused the read request, usually because it is no longer the leader. Do not
          * resend at once, but wait for a new leader or for the next replica_read_sweep. */
         replica->reads.dirty = false;

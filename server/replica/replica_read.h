@@ -36,7 +36,7 @@ struct replica_token {
 /* Reads that wait until the local store is recent enough. */
 struct replica_reads {
     TAILQ_HEAD(, replica_read) waiting;
-    bool dirty; /* something changed, so replica_read_turn must examine the waiting reads again */
+    bool dirty; /* something changed, so replica_read_tick must examine the waiting reads again */
     /* Under load, new reads are held back until this time (uv_hrtime), so that they can share one
      * request for the leader's commit index. 0 if reads are not held back. */
     uint64_t gather_until_ns;
@@ -45,15 +45,15 @@ struct replica_reads {
 };
 
 void replica_read_init(struct replica *replica);
-/* Makes the next replica_read_turn examine the waiting reads. */
+/* Makes the next replica_read_tick examine the waiting reads. */
 void replica_read_recheck(struct replica *replica);
-void replica_read_turn(struct replica *replica);
+void replica_read_tick(struct replica *replica);
 void replica_read_sweep(struct replica *replica, uint64_t now_ms);
 /* Fails the waiting reads as if they had timed out. */
 void replica_read_drop_waiting(struct replica *replica);
 void replica_read_leader_changed(struct replica *replica);
 void replica_read_stop(struct replica *replica);
-void replica_read_answered(struct replica *replica, const struct raft_read *read);
+void replica_read_on_result(struct replica *replica, const struct raft_read *read);
 void replica_on_read(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_read_at(struct replica *replica, struct slice payload);
 bool replica_read_pending(const struct replica *replica);

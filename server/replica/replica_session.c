@@ -168,14 +168,14 @@ static struct journal_entry session_evidence(const struct replica *replica,
 }
 
 /* Proposes the destruction of the sessions that have expired. `now_ms` is the time at the start of
- * replica_turn, and the clock is deliberately not read again. If the process was paused since then,
- * a new reading would expire sessions whose renewals are still waiting in the sockets. The next
- * replica_turn detects the pause and extends the timers first. */
+ * replica_end_iteration, and the clock is deliberately not read again. If the process was paused
+ * since then, a new reading would expire sessions whose renewals are still waiting in the sockets.
+ * The next replica_end_iteration detects the pause and extends the timers first. */
 void replica_session_expire(struct replica *replica, uint64_t now_ms)
 {
     struct uuid id;
 
-    assert(replica->loop.in_turn);
+    assert(replica->loop.in_iteration);
     assert(replica->sessions.expiries <= REPLICA_EXPIRIES_MAX);
     if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
         replica->sessions.held_ms = 0;
@@ -329,21 +329,21 @@ static int session_touch(struct replica *replica, const struct uuid *id, struct 
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-static void session_answer_remote(struct replica *replica,
-                                  const struct replica_remote_renewal *remote,
-                                  enum message_status status, bool found)
+static void session_respond_remote(struct replica *replica,
+                                   const struct replica_remote_renewal *remote,
+                                   enum message_status status, bool found)
 {
-    const struct message_answer answer = {.request = remote->request,
-                                          .status = status,
-                                          .error = SLICE_EMPTY,
-                                          .index = replica->apply.index,
-                                          .found = found};
+    const struct message_response response = {.request = remote->request,
+                                              .status = status,
+                                              .error = SLICE_EMPTY,
+                                              .index = replica->apply.index,
+                                              .found = found};
 
     assert(remote->from != 0);
     assert(status == MESSAGE_OK || !found);
     assert(status != MESSAGE_OK || replica->role == RAFT_LEADER);
     buffer_clear(&replica->scratch);
-    message_put_answer(&replica->scratch, &answer);
+    message_put_response(&replica->scratch, &response);
     (void)peers_send(replica->peers, remote->from, MESSAGE_RENEWED,
                      /* If the response is lost, the follower repeats its request. */
                      buffer_slice(&replica->scratch));
@@ -365,9 +365,9 @@ static void session_on_remote_read(void *context, enum replica_error error,
                       &found) != STORE_OK) {
         /* Respond with MESSAGE_NOT_LEADER whatever the failure was, because that status makes the
          * follower resend the renewal. */
-        session_answer_remote(replica, remote, MESSAGE_NOT_LEADER, false);
+        session_respond_remote(replica, remote, MESSAGE_NOT_LEADER, false);
     } else {
-        session_answer_remote(replica, remote, MESSAGE_OK, found);
+        session_respond_remote(replica, remote, MESSAGE_OK, found);
     }
     free(remote);
 }
@@ -391,7 +391,7 @@ void replica_on_renew(struct replica *replica, raft_id from, struct slice payloa
         .replica = replica, .from = from, .request = request, .id = id, .sender_size = sender.size};
     memcpy(remote->sender, sender.data, sender.size);
     if (replica->role != RAFT_LEADER) {
-        session_answer_remote(replica, remote, MESSAGE_NOT_LEADER, false);
+        session_respond_remote(replica, remote, MESSAGE_NOT_LEADER, false);
         free(remote);
         return;
     }
@@ -460,24 +460,24 @@ static bool session_is_here(struct replica *replica, const struct uuid *id)
 
 void replica_on_renewed(struct replica *replica, struct slice payload)
 {
-    struct message_answer answer;
+    struct message_response response;
 
-    if (!message_get_answer(payload, &answer)) {
+    if (!message_get_response(payload, &response)) {
         log_write(LOG_WARN, SESSION_LOG, "dropped a malformed response to a session renewal");
         return;
     }
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
          renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
-        if (renewal->state == READ_SENT && renewal->request == answer.request) {
-            if (answer.status == MESSAGE_OK) {
+        if (renewal->state == READ_SENT && renewal->request == response.request) {
+            if (response.status == MESSAGE_OK) {
                 renewal->state = READ_WAITING;
-                renewal->found = answer.found;
+                renewal->found = response.found;
                 /* A follower normally waits until it has applied the index that the leader
                  * returned. But the response to the client needs only the session's record, which
                  * never changes. If the local store already has the record, skip the wait by using
                  * index 0. A server with a full disk might not reach the leader's index for
                  * hours. */
-                renewal->index = session_is_here(replica, &renewal->id) ? 0 : answer.index;
+                renewal->index = session_is_here(replica, &renewal->id) ? 0 : response.index;
             } else {
                 /* The leader did not renew the session. replica_session_sweep resends the renewal
                  * after REPLICA_RESEND_MS. */
@@ -521,7 +521,7 @@ static void session_on_local_read(void *context, enum replica_error error,
 
 /* Starts a local client's renewal on the leader. Like a read, the renewal first waits until the
  * leadership is confirmed and the store is up to date. */
-static void session_ask_here(struct replica *replica, struct replica_renewal *renewal)
+static void session_renew_locally(struct replica *replica, struct replica_renewal *renewal)
 {
     struct replica_remote_renewal *local = calloc(1, sizeof(*local));
 
@@ -538,7 +538,7 @@ static void session_ask_here(struct replica *replica, struct replica_renewal *re
     replica_read(replica, &local->read, REPLICA_DEFAULT, session_on_local_read, local);
 }
 
-static void session_ask_leader(struct replica *replica, struct replica_renewal *renewal)
+static void session_renew_on_leader(struct replica *replica, struct replica_renewal *renewal)
 {
     assert(replica->leader != replica->id);
     assert(renewal->state == READ_QUEUED);
@@ -556,7 +556,7 @@ static void session_ask_leader(struct replica *replica, struct replica_renewal *
     }
 }
 
-void replica_session_turn(struct replica *replica)
+void replica_session_tick(struct replica *replica)
 {
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
          renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
@@ -564,9 +564,9 @@ void replica_session_turn(struct replica *replica)
             continue;
         }
         if (replica->role == RAFT_LEADER) {
-            session_ask_here(replica, renewal);
+            session_renew_locally(replica, renewal);
         } else {
-            session_ask_leader(replica, renewal);
+            session_renew_on_leader(replica, renewal);
         }
     }
 }

@@ -75,7 +75,7 @@ void replica_session_paused(struct replica *replica, uint64_t pause_ms);
 void replica_session_deinit(struct replica *replica);
 /* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
 bool replica_session_init(struct replica *replica);
-void replica_session_turn(struct replica *replica);
+void replica_session_tick(struct replica *replica);
 void replica_session_sweep(struct replica *replica, uint64_t now_ms);
 void replica_session_leader_changed(struct replica *replica);
 void replica_session_stop(struct replica *replica);

@@ -279,13 +279,13 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
 void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
-    struct message_snapshot asked;
+    struct message_snapshot wanted;
     struct snapshot_file file;
     struct errmsg err;
     size_t got = 0;
     char *chunk;
 
-    if (!message_get_snapshot(payload, &asked)) {
+    if (!message_get_snapshot(payload, &wanted)) {
         log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed snapshot request");
         return;
     }
@@ -296,21 +296,21 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
         log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot send the snapshot: %s", err.text);
         return;
     }
-    struct message_snapshot answer = {.index = newest->index,
-                                      .term = newest->term,
-                                      .bytes = newest->bytes,
-                                      .checksum = newest->checksum};
-    const bool same = asked.index == newest->index && asked.term == newest->term &&
-                      asked.bytes == newest->bytes && asked.checksum == newest->checksum;
+    struct message_snapshot response = {.index = newest->index,
+                                        .term = newest->term,
+                                        .bytes = newest->bytes,
+                                        .checksum = newest->checksum};
+    const bool same = wanted.index == newest->index && wanted.term == newest->term &&
+                      wanted.bytes == newest->bytes && wanted.checksum == newest->checksum;
 
-    answer.offset = same ? asked.offset : 0;
+    response.offset = same ? wanted.offset : 0;
     chunk = malloc(REPLICA_SNAPSHOT_CHUNK_BYTES);
     if (chunk != NULL &&
-        snapshot_file_read(&file, answer.offset, chunk, REPLICA_SNAPSHOT_CHUNK_BYTES, &got, &err) ==
-            SNAPSHOT_OK) {
-        answer.data = slice_from(chunk, got);
+        snapshot_file_read(&file, response.offset, chunk, REPLICA_SNAPSHOT_CHUNK_BYTES, &got,
+                           &err) == SNAPSHOT_OK) {
+        response.data = slice_from(chunk, got);
         buffer_clear(&replica->scratch);
-        message_put_snapshot(&replica->scratch, &answer);
+        message_put_snapshot(&replica->scratch, &response);
         (void)peers_send(replica->peers, from, MESSAGE_SNAPSHOT_CHUNK,
                          /* If the chunk is lost, the peer requests it again. */
                          buffer_slice(&replica->scratch));
@@ -321,7 +321,7 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
 
 /* --- fetching --- */
 
-static void snapshot_ask(struct replica *replica, uint64_t now_ms)
+static void snapshot_request(struct replica *replica, uint64_t now_ms)
 {
     struct message_snapshot question = {.index = replica->snapshots.fetch.meta.index,
                                         .term = replica->snapshots.fetch.meta.term,
@@ -333,7 +333,7 @@ static void snapshot_ask(struct replica *replica, uint64_t now_ms)
     if (replica->snapshots.fetch.receive != NULL) {
         question.offset = snapshot_receive_offset(replica->snapshots.fetch.receive);
     }
-    replica->snapshots.fetch.asked_ms = now_ms;
+    replica->snapshots.fetch.requested_ms = now_ms;
     buffer_clear(&replica->scratch);
     message_put_snapshot(&replica->scratch, &question);
     (void)peers_send(replica->peers, replica->snapshots.fetch.from, MESSAGE_SNAPSHOT_GET,
@@ -378,7 +378,7 @@ void replica_snapshot_want(struct replica *replica, raft_id from, raft_index ind
     assert(replica->snapshots.fetch.receive == NULL);
     replica->snapshots.fetch.from = from;
     replica->snapshots.fetch.index = index;
-    snapshot_ask(replica, now_ms);
+    snapshot_request(replica, now_ms);
 }
 
 /* Prepares to receive `chunk`. If the chunk belongs to a different snapshot than the one in
@@ -432,7 +432,7 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
         return;
     }
     if (!snapshot_receive_complete(replica->snapshots.fetch.receive)) {
-        snapshot_ask(replica, replica_now_ms(replica));
+        snapshot_request(replica, replica_now_ms(replica));
         return;
     }
     if (replica->snapshots.work != NULL) {
@@ -549,7 +549,7 @@ static void snapshot_loaded(struct replica *replica, struct replica_snapshot_wor
 
 /* --- work in each event loop iteration --- */
 
-void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
+void replica_snapshot_tick(struct replica *replica, uint64_t now_ms)
 {
     if (replica->snapshots.dir == NULL) {
         return;
@@ -557,13 +557,14 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
     assert(replica->snapshots.load_waits.index == 0 || replica->apply.held);
     assert(replica->worker_job == NULL || replica->apply.held);
     if (replica->snapshots.fetch.from != 0 &&
-        duration_since_ms(replica->snapshots.fetch.asked_ms, now_ms) >= REPLICA_SNAPSHOT_ASK_MS) {
+        duration_since_ms(replica->snapshots.fetch.requested_ms, now_ms) >=
+            REPLICA_SNAPSHOT_REQUEST_MS) {
         if (replica->role == RAFT_LEADER || replica->snapshots.fetch.from != replica->leader) {
             /* The server that we were fetching from is no longer the leader. The chunks received so
              * far stay on disk. */
             snapshot_fetch_end(replica);
         } else {
-            snapshot_ask(replica, now_ms);
+            snapshot_request(replica, now_ms);
         }
     }
     if (replica->snapshots.load_waits.index > 0 && !replica->apply.stalled &&

@@ -10,7 +10,8 @@
 enum {
     /* A snapshot is transferred in chunks of this size, one at a time. */
     REPLICA_SNAPSHOT_CHUNK_BYTES = 256 * 1024,
-    REPLICA_SNAPSHOT_ASK_MS = 2000,   /* how long to wait for a chunk before requesting it again */
+    REPLICA_SNAPSHOT_REQUEST_MS =
+        2000,                         /* how long to wait for a chunk before requesting it again */
     REPLICA_SNAPSHOT_RETRY_MS = 5000, /* delay before retrying a failed snapshot fetch */
     REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* shortest interval between logged fetch failures */
     /* A new snapshot is postponed while the previous snapshot is more than this many times as large
@@ -42,7 +43,7 @@ struct replica_snapshots {
         /* the snapshot being fetched; its index is 0 until the first chunk arrives */
         struct snapshot_meta meta;
         struct snapshot_receive *receive;
-        uint64_t asked_ms;
+        uint64_t requested_ms;
     } fetch;
     uint64_t fetch_retry_ms; /* earliest time to fetch a snapshot again after a failure */
     uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
@@ -51,7 +52,7 @@ struct replica_snapshots {
 void replica_snapshot_deinit(struct replica *replica);
 /* Opens the snapshot directory and finds the newest snapshot. Returns 0 or a snapshot error. */
 int replica_snapshot_open(struct replica *replica, struct errmsg *err);
-void replica_snapshot_turn(struct replica *replica, uint64_t now_ms);
+void replica_snapshot_tick(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
 /* Handles a snapshot that could not be loaded into the store for lack of space. `start_ms` is when
  * snapshot_load began, and `rc` and `why` are its error code and message. The old state stays in

@@ -173,7 +173,7 @@ static void space_hand_over(struct replica *replica, uint64_t now_ms)
     }
 }
 
-void replica_space_turn(struct replica *replica, uint64_t now_ms)
+void replica_space_tick(struct replica *replica, uint64_t now_ms)
 {
     struct replica_space *space = &replica->space;
     bool runs_short;

@@ -46,6 +46,6 @@ void replica_space_forget(struct replica *replica, raft_id id);
 void replica_space_announce(struct replica *replica);
 void replica_space_peer_up(struct replica *replica, raft_id id);
 void replica_on_space(struct replica *replica, raft_id from, struct slice payload);
-void replica_space_turn(struct replica *replica, uint64_t now_ms);
+void replica_space_tick(struct replica *replica, uint64_t now_ms);
 
 #endif

@@ -29,8 +29,8 @@ struct replica_worker_job {
     bool replaces;
     struct buffer command;
     struct command_result result;
-    struct buffer answers; /* memory that `result` points into */
-    struct buffer ended;   /* the sessions that ended, in the format of catalog_ended_next */
+    struct buffer responses; /* memory that `result` points into */
+    struct buffer ended;     /* the sessions that ended, in the format of catalog_ended_next */
     /* after the commit, still holds the list of changes, for waking the watches */
     struct store_txn txn;
     uint64_t start_ms;
@@ -57,7 +57,7 @@ static void worker_on_work(uv_work_t *request)
                                               .session_ended = worker_on_ended,
                                               .session_end_recorded =
                                                   replica_observer_template.session_end_recorded,
-                                              .answers = &job->answers};
+                                              .responses = &job->responses};
 
     job->rc = store_write_begin(job->replica->store, &job->txn);
     if (job->rc != STORE_OK) {
@@ -147,7 +147,7 @@ static void worker_free(struct replica_worker_job *job)
 {
     store_changes_free(&job->txn);
     buffer_deinit(&job->command);
-    buffer_deinit(&job->answers);
+    buffer_deinit(&job->responses);
     buffer_deinit(&job->ended);
     free(job);
 }

@@ -167,11 +167,11 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
 /* --- the leader --- */
 
 /* Sends one response for all commands in a forwarded batch. */
-static void write_answer_remote(struct replica *replica, const struct replica_remote_batch *batch,
-                                enum message_status status, enum replica_error error, uint64_t term,
-                                uint64_t index)
+static void write_respond_remote(struct replica *replica, const struct replica_remote_batch *batch,
+                                 enum message_status status, enum replica_error error,
+                                 uint64_t term, uint64_t index)
 {
-    const struct message_answer answer = {
+    const struct message_response response = {
         .request = batch->request,
         .status = status,
         .error = error == REPLICA_OK ? SLICE_EMPTY : slice_from_text(replica_strerror(error)),
@@ -181,7 +181,7 @@ static void write_answer_remote(struct replica *replica, const struct replica_re
     assert((status == MESSAGE_FAILED) == (error != REPLICA_OK));
     assert((status == MESSAGE_OK) == (index != 0));
     buffer_clear(&replica->scratch);
-    message_put_answer(&replica->scratch, &answer);
+    message_put_response(&replica->scratch, &response);
     (void)peers_send(replica->peers, batch->from, MESSAGE_PROPOSED,
                      /* If the response is lost, the follower times out. */
                      buffer_slice(&replica->scratch));
@@ -198,7 +198,7 @@ void replica_on_propose(struct replica *replica, raft_id from, struct slice payl
         return;
     }
     if (replica->role != RAFT_LEADER) {
-        write_answer_remote(replica, &batch, MESSAGE_NOT_LEADER, REPLICA_OK, 0, 0);
+        write_respond_remote(replica, &batch, MESSAGE_NOT_LEADER, REPLICA_OK, 0, 0);
         return;
     }
     const struct reader commands = reader;
@@ -215,7 +215,7 @@ void replica_on_propose(struct replica *replica, raft_id from, struct slice payl
         refusal = REPLICA_EBUSY;
     }
     if (refusal != REPLICA_OK) {
-        write_answer_remote(replica, &batch, MESSAGE_FAILED, refusal, 0, 0);
+        write_respond_remote(replica, &batch, MESSAGE_FAILED, refusal, 0, 0);
         return;
     }
     if (replica->writes.remote_count == replica->writes.remote_capacity) {
@@ -257,7 +257,7 @@ static void write_batch_add(struct replica *replica, size_t *count, char *comman
 }
 
 /* The commands that the leader proposes in one event loop iteration. */
-struct write_turn {
+struct write_round {
     size_t count;
     size_t bytes;
     size_t remote_at; /* position of the first forwarded command in writes.batch */
@@ -271,12 +271,12 @@ struct write_turn {
  * the commands that set the autopilot settings, the cluster ID and the feature level. The settings
  * must precede all client requests. Otherwise a client could read them as missing and base a
  * check-and-set on that result. */
-static void write_collect_start(struct replica *replica, struct write_turn *turn)
+static void write_collect_start(struct replica *replica, struct write_round *round)
 {
     size_t ends[4];
     size_t at = 0;
 
-    assert(turn->count == 0); /* The commands that start the term come first. */
+    assert(round->count == 0); /* The commands that start the term come first. */
     buffer_clear(&replica->command);
     command_encode_leader_start(&replica->command);
     ends[0] = replica->command.size;
@@ -291,7 +291,7 @@ static void write_collect_start(struct replica *replica, struct write_turn *turn
     }
     for (size_t i = 0; i < ARRAY_COUNT(ends); i++) {
         if (ends[i] > at) {
-            write_batch_add(replica, &turn->count, replica->command.data + at, ends[i] - at);
+            write_batch_add(replica, &round->count, replica->command.data + at, ends[i] - at);
         }
         at = ends[i];
     }
@@ -300,64 +300,65 @@ static void write_collect_start(struct replica *replica, struct write_turn *turn
 /* Adds batches that other servers forwarded, as long as they fit. A batch gets a single response,
  * so it is never split. The first batch is added regardless of its size, unless local commands
  * precede it. */
-static void write_collect_remote(struct replica *replica, struct write_turn *turn)
+static void write_collect_remote(struct replica *replica, struct write_round *round)
 {
-    turn->remote_at = turn->count;
-    while (turn->remote_taken < replica->writes.remote_count) {
-        const struct replica_remote_batch *batch = &replica->writes.remote[turn->remote_taken];
+    round->remote_at = round->count;
+    while (round->remote_taken < replica->writes.remote_count) {
+        const struct replica_remote_batch *batch = &replica->writes.remote[round->remote_taken];
         struct reader reader;
 
-        if (turn->bytes > 0 && (turn->count + batch->count > REPLICA_TURN_COMMANDS_MAX ||
-                                turn->bytes + batch->size > REPLICA_TURN_COMMAND_BYTES_MAX)) {
+        if (round->bytes > 0 &&
+            (round->count + batch->count > REPLICA_ITERATION_COMMANDS_MAX ||
+             round->bytes + batch->size > REPLICA_ITERATION_COMMAND_BYTES_MAX)) {
             return;
         }
         assert(batch->offset + batch->size <= replica->writes.remote_bytes.size);
-        assert(turn->count + batch->count <= REPLICA_BATCH_MAX);
+        assert(round->count + batch->count <= REPLICA_BATCH_MAX);
         reader =
             reader_from(slice_from(replica->writes.remote_bytes.data + batch->offset, batch->size));
         for (uint32_t i = 0; i < batch->count; i++) {
             const struct slice command = reader_string(&reader);
             const size_t offset = (size_t)(command.data - replica->writes.remote_bytes.data);
 
-            write_batch_add(replica, &turn->count, replica->writes.remote_bytes.data + offset,
+            write_batch_add(replica, &round->count, replica->writes.remote_bytes.data + offset,
                             command.size);
         }
         assert(reader_done(&reader));
-        turn->bytes += batch->size;
-        turn->remote_taken++;
+        round->bytes += batch->size;
+        round->remote_taken++;
     }
 }
 
-static void write_collect_local(struct replica *replica, struct write_turn *turn)
+static void write_collect_local(struct replica *replica, struct write_round *round)
 {
-    turn->local_at = turn->count;
+    round->local_at = round->count;
     for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
-         proposal != NULL && turn->count < REPLICA_TURN_COMMANDS_MAX &&
-         turn->bytes < REPLICA_TURN_COMMAND_BYTES_MAX;
+         proposal != NULL && round->count < REPLICA_ITERATION_COMMANDS_MAX &&
+         round->bytes < REPLICA_ITERATION_COMMAND_BYTES_MAX;
          proposal = TAILQ_NEXT(proposal, entry)) {
         assert(!proposal->malformed);
         assert(proposal->command_size <= REPLICA_COMMAND_BYTES_MAX);
-        write_batch_add(replica, &turn->count, proposal->command, proposal->command_size);
-        turn->bytes += proposal->command_size;
-        turn->local_taken++;
+        write_batch_add(replica, &round->count, proposal->command, proposal->command_size);
+        round->bytes += proposal->command_size;
+        round->local_taken++;
     }
 }
 
 /* Collects the commands to propose. The commands that start the term come first. The order of
  * forwarded and local commands alternates from one call to the next, so that neither kind
  * starves. */
-static void write_collect(struct replica *replica, struct write_turn *turn)
+static void write_collect(struct replica *replica, struct write_round *round)
 {
-    memset(turn, 0, sizeof(*turn));
+    memset(round, 0, sizeof(*round));
     if (replica->writes.start_pending) {
-        write_collect_start(replica, turn);
+        write_collect_start(replica, round);
     }
     if (replica->writes.local_first) {
-        write_collect_local(replica, turn);
-        write_collect_remote(replica, turn);
+        write_collect_local(replica, round);
+        write_collect_remote(replica, round);
     } else {
-        write_collect_remote(replica, turn);
-        write_collect_local(replica, turn);
+        write_collect_remote(replica, round);
+        write_collect_local(replica, round);
     }
     replica->writes.local_first = !replica->writes.local_first;
 }
@@ -390,27 +391,27 @@ static void write_remote_drop(struct replica *replica, size_t taken)
 /* Tells each proposer the term and index of its commands. The entries start at index `first`, in
  * the order that write_collect used. The responses travel on the same links as the entries, so a
  * follower receives its response before it learns that the entries are committed. */
-static void write_accepted(struct replica *replica, const struct write_turn *turn, uint64_t term,
+static void write_accepted(struct replica *replica, const struct write_round *round, uint64_t term,
                            raft_index first)
 {
-    raft_index index = first + turn->remote_at;
+    raft_index index = first + round->remote_at;
 
-    assert(turn->remote_taken <= replica->writes.remote_count);
-    assert(turn->local_taken <= replica->writes.queued_count);
+    assert(round->remote_taken <= replica->writes.remote_count);
+    assert(round->local_taken <= replica->writes.queued_count);
     replica->writes.start_pending = false;
-    for (size_t i = 0; i < turn->remote_taken; i++) {
-        write_answer_remote(replica, &replica->writes.remote[i], MESSAGE_OK, REPLICA_OK, term,
-                            index);
+    for (size_t i = 0; i < round->remote_taken; i++) {
+        write_respond_remote(replica, &replica->writes.remote[i], MESSAGE_OK, REPLICA_OK, term,
+                             index);
         index += replica->writes.remote[i].count;
         replica_pace_forwarded(replica, replica->writes.remote[i].from, index - 1);
     }
-    assert(index <= first + turn->count);
-    index = first + turn->local_at;
-    for (size_t i = 0; i < turn->local_taken; i++) {
+    assert(index <= first + round->count);
+    index = first + round->local_at;
+    for (size_t i = 0; i < round->local_taken; i++) {
         struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
 
         /* A wrong index would give this client the result of another command. */
-        assert(replica->writes.batch[turn->local_at + i].data == proposal->command);
+        assert(replica->writes.batch[round->local_at + i].data == proposal->command);
         write_unqueue(replica, proposal);
         write_logged(replica, proposal, term, index++);
     }
@@ -418,9 +419,9 @@ static void write_accepted(struct replica *replica, const struct write_turn *tur
 
 /* Proposes the waiting commands to the Raft core as one batch. While the local disk or the
  * followers lag far behind, the commands stay in their queues, whose size is limited. */
-static void write_turn_leader(struct replica *replica)
+static void write_tick_leader(struct replica *replica)
 {
-    struct write_turn turn;
+    struct write_round round;
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE, .now_ms = replica_now_ms(replica)};
     const raft_index first = raft_last_index(replica->raft) + 1;
     const uint64_t term = raft_term_now(replica->raft);
@@ -436,23 +437,23 @@ static void write_turn_leader(struct replica *replica)
         wal_pending_bytes(replica->wal) > REPLICA_PENDING_BYTES_MAX) {
         return;
     }
-    write_collect(replica, &turn);
-    assert(turn.count > 0);
+    write_collect(replica, &round);
+    assert(round.count > 0);
     event.entries = replica->writes.batch;
-    event.entry_count = turn.count;
+    event.entry_count = round.count;
     replica_step(replica, &event, &rc); /* The core borrows the commands during this call. */
     if (rc != RAFT_OK) {
         /* The Raft core refused the batch, because too many entries are uncommitted or a leadership
          * transfer is in progress. The commands stay queued. */
         return;
     }
-    assert(raft_last_index(replica->raft) == first + turn.count - 1);
+    assert(raft_last_index(replica->raft) == first + round.count - 1);
     assert(raft_term_at(replica->raft, first) == term);
-    metrics_count(replica->options.metrics, METRIC_RAFT_APPLY, turn.count);
+    metrics_count(replica->options.metrics, METRIC_RAFT_APPLY, round.count);
     metrics_gauge(replica->options.metrics, METRIC_RAFT_LEADER_DISPATCH_NUM_LOGS,
-                  (double)turn.count);
-    write_accepted(replica, &turn, term, first);
-    write_remote_drop(replica, turn.remote_taken);
+                  (double)round.count);
+    write_accepted(replica, &round, term, first);
+    write_remote_drop(replica, round.remote_taken);
     if (replica->writes.remote_count > 0 || !TAILQ_EMPTY(&replica->writes.queued)) {
         replica_wake(replica); /* Propose the rest in the next iteration. */
     }
@@ -502,22 +503,23 @@ static bool write_forward(struct replica *replica, uint32_t count)
 
 /* Forwards as many queued commands as one event loop iteration allows. The commands share one
  * message, except that each command marked `alone` gets its own message. */
-static void write_turn_follower(struct replica *replica)
+static void write_tick_follower(struct replica *replica)
 {
     uint32_t taken = 0;
     size_t bytes = 0;
-    bool room = true;
+    bool has_space = true;
 
-    while (room && !TAILQ_EMPTY(&replica->writes.queued)) {
+    while (has_space && !TAILQ_EMPTY(&replica->writes.queued)) {
         uint32_t count = 0;
 
         for (const struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
-             proposal != NULL && room && !(proposal->alone && count > 0);
+             proposal != NULL && has_space && !(proposal->alone && count > 0);
              proposal = TAILQ_NEXT(proposal, entry)) {
             bytes += proposal->command_size;
             taken++;
             count++;
-            room = taken < REPLICA_TURN_COMMANDS_MAX && bytes < REPLICA_TURN_COMMAND_BYTES_MAX;
+            has_space = taken < REPLICA_ITERATION_COMMANDS_MAX &&
+                        bytes < REPLICA_ITERATION_COMMAND_BYTES_MAX;
             if (proposal->alone) {
                 break;
             }
@@ -545,35 +547,35 @@ static void write_refused(struct replica *replica, struct replica_proposal *prop
 
 void replica_on_proposed(struct replica *replica, struct slice payload)
 {
-    struct message_answer answer;
+    struct message_response response;
     struct replica_proposal *next;
 
-    if (!message_get_answer(payload, &answer)) {
+    if (!message_get_response(payload, &response)) {
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed response to a forwarded write");
         return;
     }
     for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.sent); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
-        if (proposal->request != answer.request) {
+        if (proposal->request != response.request) {
             continue;
         }
         write_remove_sent(replica, proposal);
-        switch (answer.status) {
+        switch (response.status) {
         case MESSAGE_OK:
-            if (answer.index + proposal->position <= replica->apply.index) {
+            if (response.index + proposal->position <= replica->apply.index) {
                 /* The entry was applied before we learned that it holds our command, so its result
                  * is lost. */
                 write_fail(proposal, REPLICA_ELOST);
             } else {
-                write_logged(replica, proposal, answer.term, answer.index + proposal->position);
+                write_logged(replica, proposal, response.term, response.index + proposal->position);
             }
             break;
         case MESSAGE_NOT_LEADER:
             write_enqueue(replica, proposal);
             break;
         case MESSAGE_FAILED:
-            write_refused(replica, proposal, replica_error_from(answer.error));
+            write_refused(replica, proposal, replica_error_from(response.error));
             break;
         }
     }
@@ -610,19 +612,19 @@ static void write_take_refused(struct replica *replica, struct replica_proposals
     }
 }
 
-void replica_write_turn(struct replica *replica)
+void replica_write_tick(struct replica *replica)
 {
     struct replica_proposals refused = TAILQ_HEAD_INITIALIZER(refused);
     struct replica_proposal *next;
 
-    assert(replica->loop.in_turn);
+    assert(replica->loop.in_iteration);
     assert(TAILQ_EMPTY(&replica->writes.completed));
     write_take_refused(replica, &refused);
     if (replica->role == RAFT_LEADER) {
-        write_turn_leader(replica);
+        write_tick_leader(replica);
     } else if (!TAILQ_EMPTY(&replica->writes.queued) && replica->leader != 0 &&
                peers_is_up(replica->peers, replica->leader)) {
-        write_turn_follower(replica);
+        write_tick_follower(replica);
     }
     /* Report the refusals last. A callback may queue another write, such as a client's next
      * pipelined request, and that write must not be proposed before it has been checked. */
@@ -729,8 +731,8 @@ void replica_write_leader_changed(struct replica *replica)
      * them. */
     if (replica->role != RAFT_LEADER) {
         for (size_t i = 0; i < replica->writes.remote_count; i++) {
-            write_answer_remote(replica, &replica->writes.remote[i], MESSAGE_NOT_LEADER, REPLICA_OK,
-                                0, 0);
+            write_respond_remote(replica, &replica->writes.remote[i], MESSAGE_NOT_LEADER,
+                                 REPLICA_OK, 0, 0);
         }
         replica->writes.remote_count = 0;
         buffer_clear(&replica->writes.remote_bytes);

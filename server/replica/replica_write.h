@@ -14,9 +14,9 @@
 enum {
     /* Largest encoded write command. */
     REPLICA_COMMAND_BYTES_MAX = 32 * 1024 * 1024,
-    REPLICA_TURN_COMMANDS_MAX = 2048, /* most commands proposed in one event loop iteration */
+    REPLICA_ITERATION_COMMANDS_MAX = 2048, /* most commands proposed in one event loop iteration */
     /* One event loop iteration stops proposing commands after this many bytes. */
-    REPLICA_TURN_COMMAND_BYTES_MAX = 4 * 1024 * 1024,
+    REPLICA_ITERATION_COMMAND_BYTES_MAX = 4 * 1024 * 1024,
     /* Total size of the writes that may wait to be proposed or forwarded to the leader. */
     REPLICA_QUEUE_BYTES_MAX = 64 * 1024 * 1024,
     /* Total size of the forwarded commands that may wait on the leader. */
@@ -31,11 +31,12 @@ enum {
     REPLICA_BUCKETS = 1024,
 };
 
-static_assert((int)REPLICA_TURN_COMMANDS_MAX <= (int)MESSAGE_COMMANDS_MAX,
+static_assert((int)REPLICA_ITERATION_COMMANDS_MAX <= (int)MESSAGE_COMMANDS_MAX,
               "a follower's turn is one message");
 static_assert(REPLICA_REMOTE_BYTES_MAX + 64 * REPLICA_BATCH_MAX < (int)WAL_WRITE_BYTES_MAX,
               "whatever is forwarded fits one write of the log");
-static_assert(REPLICA_TURN_COMMAND_BYTES_MAX + REPLICA_COMMAND_BYTES_MAX + 64 * REPLICA_BATCH_MAX <
+static_assert(REPLICA_ITERATION_COMMAND_BYTES_MAX + REPLICA_COMMAND_BYTES_MAX +
+                      64 * REPLICA_BATCH_MAX <
                   REPLICA_REMOTE_BYTES_MAX,
               "a follower's turn is never too large for the leader");
 
@@ -114,7 +115,7 @@ void replica_write_elected(struct replica *replica);
 void replica_write_deinit(struct replica *replica);
 /* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
 bool replica_write_init(struct replica *replica);
-void replica_write_turn(struct replica *replica);
+void replica_write_tick(struct replica *replica);
 void replica_write_sweep(struct replica *replica, uint64_t now_ms);
 /* Fails the writes that have not been sent to a leader with REPLICA_ENOLEADER. */
 void replica_write_drop_queued(struct replica *replica);

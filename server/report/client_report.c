@@ -12,30 +12,30 @@
 /* A gap this long between the one-second ticks means that the process was paused. */
 enum { CLIENT_PAUSE_MS = 3000 };
 
-static void report_on_event(void *context, const struct upstream_answer *answer)
+static void report_on_event(void *context, const struct upstream_response *response)
 {
     struct client_report *report = context;
 
     report->call = NULL;
-    if (answer->status != 0) {
+    if (response->status != 0) {
         report->paused_ms = 0;
     }
 }
 
-static void report_on_restart(void *context, const struct upstream_answer *answer)
+static void report_on_restart(void *context, const struct upstream_response *response)
 {
     struct client_report *report = context;
 
     report->call = NULL;
     /* A refusal counts as done, because repeating the request would not help. */
-    report->restarted = answer->status == 0;
+    report->restarted = response->status == 0;
 }
 
 /* Sends a PUT to the path `target`, which makes a server record an event of this agent in the
  * journal (the cluster's event history). Does nothing if no server is connected, or if another such
  * request or a coordinate update is in progress. */
 static void report_event(struct client_report *report, const char *target,
-                         void (*done)(void *context, const struct upstream_answer *answer))
+                         void (*done)(void *context, const struct upstream_response *response))
 {
     const struct upstream_request request = {.method = "PUT",
                                              .target = slice_from_text(target),
@@ -47,11 +47,11 @@ static void report_event(struct client_report *report, const char *target,
     }
 }
 
-static void report_on_coordinate(void *context, const struct upstream_answer *answer)
+static void report_on_coordinate(void *context, const struct upstream_response *response)
 {
     struct client_report *report = context;
 
-    (void)answer; /* Ignore failures: a later update replaces a lost coordinate. */
+    (void)response; /* Ignore failures: a later update replaces a lost coordinate. */
     report->call = NULL;
 }
 

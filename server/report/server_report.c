@@ -11,7 +11,7 @@
 #include "session/session.h"
 
 /* pause between two scans of the store for the patroni.* metrics */
-enum { SERVER_SURVEY_MS = 2000 };
+enum { SERVER_PATRONI_SCAN_MS = 2000 };
 enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
 static void server_log_leaderless(const struct server_report *report)
@@ -42,28 +42,28 @@ static void server_log_leaderless(const struct server_report *report)
     buffer_deinit(&missing);
 }
 
-/* Does one step of the "survey", an incremental scan that counts the Patroni clusters in the store
+/* Does one step of an incremental scan that counts the Patroni clusters in the store
  * by their health. When the scan is complete, publishes the counts as the patroni.* gauges. Only
  * the leader does this, because a server that is cut off would raise alerts from old data. */
-static void server_survey(struct server_report *report, uint64_t elapsed_ms)
+static void server_scan_patroni(struct server_report *report, uint64_t elapsed_ms)
 {
     static const struct caller anyone = {.unrestricted = true};
     struct metrics *metrics = report->metrics;
-    struct patroni_survey *survey = &report->survey;
+    struct patroni_scan *scan = &report->scan;
     struct store_txn txn;
     bool done = false;
     int rc = STORE_ENOTFOUND;
 
-    report->survey_age_ms += elapsed_ms;
+    report->scan_age_ms += elapsed_ms;
     if (replica_is_leader(report->replica)) {
-        if (report->survey_age_ms < SERVER_SURVEY_MS) {
+        if (report->scan_age_ms < SERVER_PATRONI_SCAN_MS) {
             return;
         }
-        survey->caller = &anyone;
-        survey->key_access = ACCESS_READ;
-        survey->only_passing = report->config->dns.only_passing;
+        scan->caller = &anyone;
+        scan->key_access = ACCESS_READ;
+        scan->only_passing = report->config->dns.only_passing;
         if ((rc = store_read_begin(report->store, &txn)) == STORE_OK) {
-            rc = patroni_survey_step(survey, &txn, NULL, &done);
+            rc = patroni_scan_step(scan, &txn, NULL, &done);
             store_read_end(&txn);
         }
     }
@@ -71,9 +71,9 @@ static void server_survey(struct server_report *report, uint64_t elapsed_ms)
         metrics_gauge_end(metrics, METRIC_PATRONI_CLUSTERS);
         metrics_gauge_end(metrics, METRIC_PATRONI_NO_PRIMARY);
         metrics_gauge_end(metrics, METRIC_PATRONI_NAME_MISMATCH);
-        patroni_survey_deinit(survey);
+        patroni_scan_deinit(scan);
     } else if (done) {
-        const unsigned *counts = survey->counts;
+        const unsigned *counts = scan->counts;
         const unsigned mismatches =
             counts[PATRONI_WRONG_NAME] + counts[PATRONI_NOT_IN_DNS] + counts[PATRONI_STALE_CLAIM];
 
@@ -81,8 +81,8 @@ static void server_survey(struct server_report *report, uint64_t elapsed_ms)
                       counts[PATRONI_OK] + counts[PATRONI_NO_PRIMARY] + mismatches);
         metrics_gauge(metrics, METRIC_PATRONI_NO_PRIMARY, counts[PATRONI_NO_PRIMARY]);
         metrics_gauge(metrics, METRIC_PATRONI_NAME_MISMATCH, mismatches);
-        patroni_survey_deinit(survey);
-        report->survey_age_ms = 0;
+        patroni_scan_deinit(scan);
+        report->scan_age_ms = 0;
     }
 }
 
@@ -90,7 +90,7 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
 {
     struct replica_freshness freshness;
 
-    server_survey(report, elapsed_ms);
+    server_scan_patroni(report, elapsed_ms);
     replica_freshness(report->replica, &freshness);
     if (freshness.known_leader) {
         report->leaderless_ms = report->leaderless_log_ms = 0;
@@ -148,5 +148,5 @@ bool server_report_loss(struct server_report *report, const char *ip, double rat
 
 void server_report_deinit(struct server_report *report)
 {
-    patroni_survey_deinit(&report->survey);
+    patroni_scan_deinit(&report->scan);
 }

@@ -4,7 +4,7 @@
 /* What a server reports to the log, the metrics and the journal without being asked. */
 
 #include "server/config/config.h"
-#include "server/explain/survey.h"
+#include "server/explain/patroni_scan.h"
 #include "server/gossip/membership.h"
 #include "server/replica/replica.h"
 
@@ -20,8 +20,8 @@ struct server_report {
      * leaderless_ms exceeds this value by SERVER_LEADERLESS_LOG_FIRST_MS. */
     uint64_t leaderless_log_ms;
     /* the scan of the Patroni clusters in the store, for the patroni.* metrics */
-    struct patroni_survey survey;
-    uint64_t survey_age_ms; /* time since the last such scan ended */
+    struct patroni_scan scan;
+    uint64_t scan_age_ms; /* time since the last such scan ended */
 };
 
 /* Updates the patroni.* gauges, and reports the lack of a leader. Call it at least once a second.

@@ -42,7 +42,7 @@ static void client_on_member(void *context, const struct member *changed)
     }
     if (client->daemon.config->auto_encrypt.tls && !client->certificate.issued) {
         /* The servers would refuse a connection without a certificate. */
-        client_certificate_turn(&client->certificate, false);
+        client_certificate_tick(&client->certificate, false);
         return;
     }
     for (size_t i = 0; i < membership_count(membership) && count < UPSTREAM_SERVERS_MAX; i++) {
@@ -214,7 +214,7 @@ static void client_read_metrics(void *context)
     (void)context;
 }
 
-static void client_tell_coordinate(void *context)
+static void client_publish_coordinate(void *context)
 {
     struct client *client = context;
     const struct coordinate own = coordinate_of_self(client->daemon.membership);
@@ -231,7 +231,7 @@ static void client_tick(void *context, uint64_t elapsed_ms)
     client_catalog_tick(&client->catalog);
     client_ties_tick(&client->ties);
     client_dns_tick(client->dns);
-    client_certificate_turn(&client->certificate, upstream_server_name(client->upstream) != NULL);
+    client_certificate_tick(&client->certificate, upstream_server_name(client->upstream) != NULL);
     client_report_tick(&client->report, elapsed_ms);
 }
 
@@ -247,7 +247,7 @@ int client_run(struct config *config)
                                             .on_credentials = client_on_credentials,
                                             .read_metrics = client_read_metrics,
                                             .tick = client_tick,
-                                            .tell_coordinate = client_tell_coordinate};
+                                            .publish_coordinate = client_publish_coordinate};
     struct client *client = calloc(1, sizeof(*client));
 
     if (client == NULL) {

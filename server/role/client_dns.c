@@ -23,12 +23,12 @@ struct client_dns {
 
 /* --- callbacks for the mirror --- */
 
-static uint32_t dns_asked_s(void *context, enum dns_mirror_kind kind, struct slice name)
+static uint32_t dns_queried_s(void *context, enum dns_mirror_kind kind, struct slice name)
 {
     const struct client_dns *dns = context;
     const struct dns_server *responder = daemon_dns_server(dns->dns);
 
-    return responder == NULL ? 0 : dns_server_asked_s(responder, kind, name);
+    return responder == NULL ? 0 : dns_server_queried_s(responder, kind, name);
 }
 
 static void dns_on_confirmed(void *context, bool good)
@@ -58,7 +58,7 @@ static void dns_on_requests(void *context, struct slice list)
     while (mirror_requests_next(&it, &request)) {
         dns_feed_want(dns->feed, request.kind, request.name);
     }
-    dns_feed_turn(dns->feed);
+    dns_feed_tick(dns->feed);
 }
 
 static void dns_tick(void *context, struct dns_server *responder)
@@ -96,8 +96,10 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     struct dns_feed_agent agent = daemon_dns_feed_agent(daemon, &dns->dns);
 
     agent.upstream = upstream;
-    const struct dns_feed_options options = {
-        .agent = agent, .context = dns, .asked_s = dns_asked_s, .on_confirmed = dns_on_confirmed};
+    const struct dns_feed_options options = {.agent = agent,
+                                             .context = dns,
+                                             .queried_s = dns_queried_s,
+                                             .on_confirmed = dns_on_confirmed};
 
     *out = dns;
     dns->queue = mirror_queue_new(daemon->loop, dns_on_requests, dns);
@@ -123,7 +125,7 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     if (daemon_dns_start(daemon, &source, &dns->dns, err) != 0) {
         return -1;
     }
-    dns_feed_turn(dns->feed);
+    dns_feed_tick(dns->feed);
     return 0;
 }
 

@@ -25,7 +25,7 @@ static void server_on_member(void *context, const struct member *member)
     server_takeover_members_changed(&server->takeover);
     /* The server port must know of a Consul server before that server's agents connect. */
     if (member_is_consul_server(member)) {
-        server_takeover_turn(&server->takeover);
+        server_takeover_tick(&server->takeover);
     }
 }
 
@@ -71,8 +71,8 @@ static void server_on_leader_changed(void *context)
         daemon_announce_leader(&server->daemon);
     }
     server->leads = leads;
-    server_takeover_turn(&server->takeover);
-    server_acl_turn(&server->acl);
+    server_takeover_tick(&server->takeover);
+    server_acl_tick(&server->acl);
 }
 
 static void server_watch_nodes(struct server *server)
@@ -427,11 +427,11 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     struct server *server = context;
     struct replica_freshness freshness;
 
-    server_acl_turn(&server->acl);
-    server_ca_turn(&server->ca);
-    server_ties_turn(&server->ties);
+    server_acl_tick(&server->acl);
+    server_ca_tick(&server->ca);
+    server_ties_tick(&server->ties);
     wan_routes_tick(&server->wan_routes, elapsed_ms);
-    server_takeover_turn(&server->takeover);
+    server_takeover_tick(&server->takeover);
     server_report_tick(&server->report, elapsed_ms);
     replica_freshness(server->replica, &freshness);
     server->rpc.was_led |= freshness.known_leader;
@@ -444,7 +444,7 @@ static bool server_on_loss(void *context, const char *ip, double ratio, uint64_t
     return server_report_loss(&server->report, ip, ratio, period_ms);
 }
 
-static void server_tell_coordinate(void *context)
+static void server_publish_coordinate(void *context)
 {
     struct server *server = context;
     const struct coordinate own = coordinate_of_self(server->daemon.membership);
@@ -466,7 +466,7 @@ int server_run(struct config *config)
                                             .read_metrics = server_read_metrics,
                                             .tick = server_tick,
                                             .on_loss = server_on_loss,
-                                            .tell_coordinate = server_tell_coordinate};
+                                            .publish_coordinate = server_publish_coordinate};
     struct server *server = calloc(1, sizeof(*server));
 
     if (server == NULL) {

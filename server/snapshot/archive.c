@@ -37,8 +37,8 @@ struct archive {
     char *mapped; /* state.bin mapped into memory; NULL if it is in Proconsul's format */
     /* the part of `mapped` that has not yet been translated from Consul's format */
     struct reader rest;
-    struct buffer piece;   /* the records most recently translated from Consul's format */
-    struct reader records; /* the unread part of `piece` */
+    struct buffer chunk;   /* the records most recently translated from Consul's format */
+    struct reader records; /* the unread part of `chunk` */
     /* The remaining fields are used while the archive is being unpacked. */
     int fd;
     uint64_t state_bytes_max;
@@ -214,7 +214,7 @@ struct archive_input {
     int fd;
     uint64_t offset;
     bool ended;
-    uint8_t bytes[ARCHIVE_PIECE_BYTES];
+    uint8_t bytes[ARCHIVE_CHUNK_BYTES];
 };
 
 static int input_fill(struct archive *archive, struct archive_input *input, z_stream *stream)
@@ -232,7 +232,7 @@ static int input_fill(struct archive *archive, struct archive_input *input, z_st
 }
 
 static int archive_inflate(struct archive *archive, struct archive_input *input, z_stream *stream,
-                           uint8_t *piece)
+                           uint8_t *chunk)
 {
     int status = Z_OK;
 
@@ -241,8 +241,8 @@ static int archive_inflate(struct archive *archive, struct archive_input *input,
             input_fill(archive, input, stream) != SNAPSHOT_OK) {
             return SNAPSHOT_EIO;
         }
-        stream->next_out = piece;
-        stream->avail_out = ARCHIVE_PIECE_BYTES;
+        stream->next_out = chunk;
+        stream->avail_out = ARCHIVE_CHUNK_BYTES;
         status = inflate(stream, Z_NO_FLUSH);
         if (status != Z_OK && status != Z_STREAM_END && status != Z_BUF_ERROR) {
             return errmsg_set(archive->err, SNAPSHOT_ECORRUPT, "failed to decompress snapshot: %s",
@@ -250,8 +250,8 @@ static int archive_inflate(struct archive *archive, struct archive_input *input,
                               : stream->msg != NULL  ? stream->msg
                                                      : "flate: corrupt input");
         }
-        const size_t made = ARCHIVE_PIECE_BYTES - stream->avail_out;
-        const int rc = archive_take(archive, piece, made);
+        const size_t made = ARCHIVE_CHUNK_BYTES - stream->avail_out;
+        const int rc = archive_take(archive, chunk, made);
 
         if (rc != SNAPSHOT_OK) {
             return rc;
@@ -272,11 +272,11 @@ static int archive_inflate(struct archive *archive, struct archive_input *input,
 static int archive_unpack(struct archive *archive, int from)
 {
     struct archive_input *input = malloc(sizeof(*input));
-    uint8_t *piece = malloc(ARCHIVE_PIECE_BYTES);
+    uint8_t *chunk = malloc(ARCHIVE_CHUNK_BYTES);
     z_stream stream = {0};
     int rc = SNAPSHOT_ENOMEM;
 
-    if (input == NULL || piece == NULL || inflateInit2(&stream, GZIP_WINDOW_BITS) != Z_OK) {
+    if (input == NULL || chunk == NULL || inflateInit2(&stream, GZIP_WINDOW_BITS) != Z_OK) {
         (void)errmsg_set(archive->err, rc, "out of memory");
         goto free_memory;
     }
@@ -287,12 +287,12 @@ static int archive_unpack(struct archive *archive, int from)
         rc = errmsg_set(archive->err, SNAPSHOT_ECORRUPT, "failed to decompress snapshot: EOF");
     }
     if (rc == SNAPSHOT_OK) {
-        rc = archive_inflate(archive, input, &stream, piece);
+        rc = archive_inflate(archive, input, &stream, chunk);
     }
     (void)inflateEnd(&stream); /* This fails only for an uninitialized stream. */
 free_memory:
     free(input);
-    free(piece);
+    free(chunk);
     return rc;
 }
 
@@ -457,7 +457,7 @@ static int archive_fill(struct archive *archive, int from)
     return rc == SNAPSHOT_OK ? archive_check_state(archive) : rc;
 }
 
-int archive_open(int from, const char *folder, uint64_t state_bytes_max,
+int archive_open(int from, const char *directory, uint64_t state_bytes_max,
                  struct archive_import *import, struct archive **out, struct errmsg *err)
 {
     struct archive *archive = calloc(1, sizeof(*archive));
@@ -471,7 +471,7 @@ int archive_open(int from, const char *folder, uint64_t state_bytes_max,
     archive->import = import;
     archive->state_bytes_max = state_bytes_max;
     sha256_begin(&archive->state_sha256);
-    rc = archive_scratch_open(&archive->scratch, folder, err);
+    rc = archive_scratch_open(&archive->scratch, directory, err);
     if (rc == SNAPSHOT_OK) {
         assert(archive->scratch.dir != NULL);
         archive->fd = openat(archive->scratch.dir->fd, "state.bin",
@@ -486,7 +486,7 @@ int archive_open(int from, const char *folder, uint64_t state_bytes_max,
     archive->reader.err = NULL;
     if (rc != SNAPSHOT_OK) {
         archive_free(archive);
-        return archive_say_full(rc, folder, err);
+        return archive_say_full(rc, directory, err);
     }
     *out = archive;
     return SNAPSHOT_OK;
@@ -558,13 +558,13 @@ static int archive_translate(struct archive *archive, enum store_table *table, s
         if (reader_done(&archive->rest)) {
             return SNAPSHOT_ENOTFOUND;
         }
-        buffer_clear(&archive->piece);
+        buffer_clear(&archive->chunk);
         if (!archive->import->next(archive->import, &archive->rest,
-                                   archive->rest.at == archive->mapped, &archive->piece, &cause) ||
-            archive->piece.failed) {
+                                   archive->rest.at == archive->mapped, &archive->chunk, &cause) ||
+            archive->chunk.failed) {
             return archive_bad(err, cause.text);
         }
-        archive->records = reader_from(buffer_slice(&archive->piece));
+        archive->records = reader_from(buffer_slice(&archive->chunk));
     }
     const struct slice staged = reader_string(&archive->records);
 
@@ -601,7 +601,7 @@ void archive_free(struct archive *archive)
     if (archive->mapped != NULL) {
         (void)munmap(archive->mapped, archive->state_bytes); /* This cannot fail. */
     }
-    buffer_deinit(&archive->piece);
+    buffer_deinit(&archive->chunk);
     buffer_deinit(&archive->repaired);
     buffer_deinit(&archive->report);
     buffer_deinit(&archive->agent_cas);

@@ -29,29 +29,29 @@ enum {
     ARCHIVE_REPORT_LINES_MAX = 100, /* Maximum number of invalid records that a restore names. */
 };
 
-/* Creates an unlinked temporary file in the directory `folder`. The file disappears when it is
+/* Creates an unlinked temporary file in the directory `directory`. The file disappears when it is
  * closed or the process exits. The caller owns `*fd`. Fails with SNAPSHOT_EFULL or SNAPSHOT_EIO. */
-int archive_file_open(const char *folder, int *fd, struct errmsg *err);
+int archive_file_open(const char *directory, int *fd, struct errmsg *err);
 /* Writes all of `bytes` to `fd` at `offset`. Fails with SNAPSHOT_EIO, or with SNAPSHOT_EFULL and a
- * message that asks the operator to free space in `folder`. */
-int archive_file_write(const char *folder, int fd, struct slice bytes, uint64_t offset,
+ * message that asks the operator to free space in `directory`. */
+int archive_file_write(const char *directory, int fd, struct slice bytes, uint64_t offset,
                        struct errmsg *err);
 
-/* A callback that writes state.bin in Consul's format to `fd`, a file in the directory `folder`.
+/* A callback that writes state.bin in Consul's format to `fd`, a file in the directory `directory`.
  * The callback sets `index`, `term` and `bytes` in `meta`, and reports errors like
  * archive_file_write. */
-typedef int (*archive_export)(struct store *store, const char *folder, int fd,
+typedef int (*archive_export)(struct store *store, const char *directory, int fd,
                               struct snapshot_meta *meta, struct errmsg *err);
 
 /* A translator for a state.bin in Consul's format. The caller embeds this struct in a larger one,
  * which must outlive the archive. */
 struct archive_import {
     /* Reads the next item of Consul's state.bin from `state`, translates it to Proconsul's records,
-     * and appends those to `piece` with restore_record_put. An item may yield any number of
+     * and appends those to `chunk` with restore_record_put. An item may yield any number of
      * records. The file is read twice, to verify it and then to restore it, and `first` is true at
      * the start of each pass. On failure, returns false and sets `err`. */
     bool (*next)(struct archive_import *import, struct reader *state, bool first,
-                 struct buffer *piece, struct errmsg *err);
+                 struct buffer *chunk, struct errmsg *err);
     /* Consul's last index and autopilot configuration. Initialize it to zero; its index stays 0 if
      * the archive is in Proconsul's format. */
     struct restore_origin origin;
@@ -66,25 +66,25 @@ struct archive_cluster {
 /* Saves the state as an archive in an unlinked temporary file and fills `*meta`. The caller owns
  * `*fd`, whose file position is unspecified. `*bytes` receives the file size.
  * All temporary files are created in the
- * directory `folder`. If the disk is full, fails with SNAPSHOT_EFULL and a message that says where
- * to free space. */
+ * directory `directory`. If the disk is full, fails with SNAPSHOT_EFULL and a message that says
+ * where to free space. */
 int archive_save(struct store *store, const struct raft_configuration *configuration,
                  const struct archive_cluster *cluster,
-                 archive_export exporter /* NULL: Proconsul's format */, const char *folder,
+                 archive_export exporter /* NULL: Proconsul's format */, const char *directory,
                  struct snapshot_meta *meta, int *fd, uint64_t *bytes, struct errmsg *err);
 
-/* Removes the temporary archive files that a crash left in the directory `folder`. Errors are
+/* Removes the temporary archive files that a crash left in the directory `directory`. Errors are
  * ignored. No archive operation may be running in that directory. */
-void archive_clean(const char *folder);
+void archive_clean(const char *directory);
 
 struct archive;
-/* Unpacks the untrusted archive file `from` into the directory `folder`, and verifies its checksums
- * and every record. The descriptor is borrowed for the call. It is read from offset 0, regardless
- * of its file position. The caller frees `*out` with archive_free.
+/* Unpacks the untrusted archive file `from` into the directory `directory`, and verifies its
+ * checksums and every record. The descriptor is borrowed for the call. It is read from offset 0,
+ * regardless of its file position. The caller frees `*out` with archive_free.
  *
  * Fails with SNAPSHOT_ECORRUPT or SNAPSHOT_EFORMAT if the archive cannot be restored. The message
  * is Consul's if Consul has the same error. Fails with SNAPSHOT_EFULL like archive_save. */
-int archive_open(int from, const char *folder, uint64_t state_bytes_max,
+int archive_open(int from, const char *directory, uint64_t state_bytes_max,
                  struct archive_import *import /* NULL: reject Consul's format */,
                  struct archive **out, struct errmsg *err);
 /* Returns the number of records to restore and their combined checksum. The result is valid until

@@ -15,34 +15,34 @@ int archive_code(int error)
     return error == ENOSPC || error == EDQUOT || error == EFBIG ? SNAPSHOT_EFULL : SNAPSHOT_EIO;
 }
 
-int archive_say_full(int rc, const char *folder, struct errmsg *err)
+int archive_say_full(int rc, const char *directory, struct errmsg *err)
 {
     const struct errmsg cause = *err;
 
     return rc != SNAPSHOT_EFULL
                ? rc
                : errmsg_set(err, rc, "no space left for the snapshot: free disk space in %s (%s)",
-                            folder, cause.text);
+                            directory, cause.text);
 }
 
-int archive_file_open(const char *folder, int *fd, struct errmsg *err)
+int archive_file_open(const char *directory, int *fd, struct errmsg *err)
 {
     char path[ARCHIVE_PATH_BYTES_MAX];
-    const int size = snprintf(path, sizeof(path), "%s/archive-XXXXXX", folder);
+    const int size = snprintf(path, sizeof(path), "%s/archive-XXXXXX", directory);
 
     errno = ENAMETOOLONG;
     *fd = size < 0 || (size_t)size >= sizeof(path) ? -1 : mkostemp(path, O_CLOEXEC);
     if (*fd < 0) {
         const int rc =
-            errmsg_set_errno(err, archive_code(errno), "cannot create a file in %s", folder);
+            errmsg_set_errno(err, archive_code(errno), "cannot create a file in %s", directory);
 
-        return archive_say_full(rc, folder, err);
+        return archive_say_full(rc, directory, err);
     }
     (void)unlink(path); /* If this fails, archive_clean removes the file at the next start. */
     return SNAPSHOT_OK;
 }
 
-int archive_file_write(const char *folder, int fd, struct slice bytes, uint64_t offset,
+int archive_file_write(const char *directory, int fd, struct slice bytes, uint64_t offset,
                        struct errmsg *err)
 {
     const int error = snapshot_write_all(&snapshot_ops_default, fd, bytes.data, bytes.size, offset);
@@ -52,20 +52,20 @@ int archive_file_write(const char *folder, int fd, struct slice bytes, uint64_t 
     }
     errno = -error;
     const int rc =
-        errmsg_set_errno(err, archive_code(-error), "cannot write a snapshot in %s", folder);
+        errmsg_set_errno(err, archive_code(-error), "cannot write a snapshot in %s", directory);
 
-    return archive_say_full(rc, folder, err);
+    return archive_say_full(rc, directory, err);
 }
 
-int archive_scratch_open(struct archive_scratch *scratch, const char *folder, struct errmsg *err)
+int archive_scratch_open(struct archive_scratch *scratch, const char *directory, struct errmsg *err)
 {
-    const int size = snprintf(scratch->path, sizeof(scratch->path), "%s/archive-XXXXXX", folder);
+    const int size = snprintf(scratch->path, sizeof(scratch->path), "%s/archive-XXXXXX", directory);
 
     scratch->dir = NULL;
     if (size < 0 || (size_t)size >= sizeof(scratch->path) || mkdtemp(scratch->path) == NULL) {
         scratch->path[0] = '\0';
         return errmsg_set_errno(err, archive_code(errno), "cannot create a directory in %s",
-                                folder);
+                                directory);
     }
     return snapshot_dir_open(scratch->path, &scratch->dir, err);
 }
@@ -99,17 +99,17 @@ void archive_scratch_close(struct archive_scratch *scratch)
     scratch->dir = NULL;
 }
 
-void archive_clean(const char *folder)
+void archive_clean(const char *directory)
 {
     static const char prefix[] = "archive-";
     struct archive_scratch scratch;
     struct errmsg ignored;
     struct dirent *entry;
-    DIR *dir = opendir(folder);
+    DIR *dir = opendir(directory);
 
     while (dir != NULL && (entry = readdir(dir)) != NULL) {
         const int size =
-            snprintf(scratch.path, sizeof(scratch.path), "%s/%s", folder, entry->d_name);
+            snprintf(scratch.path, sizeof(scratch.path), "%s/%s", directory, entry->d_name);
 
         /* A temporary name is the prefix plus six random characters. */
         if (strlen(entry->d_name) != sizeof(prefix) - 1 + 6 ||

@@ -23,7 +23,7 @@ struct archive_writer {
     unsigned version;
     z_stream stream;
     struct errmsg *err;
-    uint8_t out[ARCHIVE_PIECE_BYTES];
+    uint8_t out[ARCHIVE_CHUNK_BYTES];
 };
 
 static int writer_deflate(struct archive_writer *writer, const void *data, size_t size, int flush)
@@ -111,7 +111,7 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
                         char sum[SHA256_TEXT_BYTES + 1])
 {
     uint8_t header[TAR_BLOCK_BYTES];
-    char piece[ARCHIVE_PIECE_BYTES];
+    char chunk[ARCHIVE_CHUNK_BYTES];
     const struct snapshot_file file = writer->state;
     struct sha256 sha256;
     uint64_t offset = 0;
@@ -122,13 +122,13 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
     tar_header(header, "state.bin", file.bytes, now_ms);
     rc = writer_deflate(writer, header, sizeof(header), Z_NO_FLUSH);
     while (rc == SNAPSHOT_OK && offset < file.bytes) {
-        rc = snapshot_file_read(&file, offset, piece, sizeof(piece), &got, writer->err);
+        rc = snapshot_file_read(&file, offset, chunk, sizeof(chunk), &got, writer->err);
         if (rc == SNAPSHOT_OK && got == 0) {
             rc = errmsg_set(writer->err, SNAPSHOT_EIO, "the snapshot file is truncated");
         }
         if (rc == SNAPSHOT_OK) {
-            sha256_add(&sha256, piece, got);
-            rc = writer_deflate(writer, piece, got, Z_NO_FLUSH);
+            sha256_add(&sha256, chunk, got);
+            rc = writer_deflate(writer, chunk, got, Z_NO_FLUSH);
             offset += got;
         }
     }
@@ -237,21 +237,22 @@ static int archive_write(struct snapshot_file state, unsigned version,
 }
 
 int archive_save(struct store *store, const struct raft_configuration *configuration,
-                 const struct archive_cluster *cluster, archive_export exporter, const char *folder,
-                 struct snapshot_meta *meta, int *fd, uint64_t *bytes, struct errmsg *err)
+                 const struct archive_cluster *cluster, archive_export exporter,
+                 const char *directory, struct snapshot_meta *meta, int *fd, uint64_t *bytes,
+                 struct errmsg *err)
 {
     struct archive_scratch scratch;
     int opened = -1;
-    int rc = archive_scratch_open(&scratch, folder, err);
+    int rc = archive_scratch_open(&scratch, directory, err);
     struct snapshot_file state = {.dir = scratch.dir, .fd = -1};
 
     if (rc == SNAPSHOT_OK && exporter == NULL) {
         rc = snapshot_write(scratch.dir, store, configuration, NULL, meta, err);
         rc = rc != SNAPSHOT_OK ? rc : snapshot_file_open(scratch.dir, meta, &state, err);
     } else if (rc == SNAPSHOT_OK &&
-               (rc = archive_file_open(folder, &state.fd, err)) == SNAPSHOT_OK) {
+               (rc = archive_file_open(directory, &state.fd, err)) == SNAPSHOT_OK) {
         *meta = (struct snapshot_meta){.configuration = *configuration};
-        rc = exporter(store, folder, state.fd, meta, err);
+        rc = exporter(store, directory, state.fd, meta, err);
         state.bytes = meta->bytes;
     }
     if (rc == SNAPSHOT_OK) {
@@ -275,5 +276,5 @@ int archive_save(struct store *store, const struct raft_configuration *configura
         opened = -1;
     }
     *fd = opened;
-    return archive_say_full(rc, folder, err);
+    return archive_say_full(rc, directory, err);
 }

@@ -122,7 +122,7 @@ static int inspect_file(struct snapshot_dir *dir, const char *name, bool records
     return rc;
 }
 
-static int inspect_folder(struct snapshot_dir *dir, bool records, FILE *out, struct errmsg *err)
+static int inspect_directory(struct snapshot_dir *dir, bool records, FILE *out, struct errmsg *err)
 {
     struct snapshot_inspect_files *files = calloc(1, sizeof(*files));
     char name[SNAPSHOT_NAME_BYTES_MAX];
@@ -156,7 +156,7 @@ int snapshot_inspect(const struct snapshot_inspect_options *options, FILE *out, 
         return rc;
     }
     if (options->name == NULL) {
-        rc = inspect_folder(dir, options->records, out, err);
+        rc = inspect_directory(dir, options->records, out, err);
     } else if (strlen(options->name) >= SNAPSHOT_NAME_BYTES_MAX ||
                strchr(options->name, '/') != NULL) {
         rc = errmsg_set(err, SNAPSHOT_EINVAL, "%s: not the name of a snapshot in %s", options->name,

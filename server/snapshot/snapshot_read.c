@@ -386,25 +386,25 @@ static int snapshot_load_error(const struct snapshot_reader *reader, int store_r
  * until the disk is full. That file never shrinks, so the Raft log would have no space left even
  * after the load had failed. The store needs at least the snapshot's size, plus a margin for partly
  * filled pages. */
-static int snapshot_load_check_room(const struct snapshot_reader *reader, struct store *store)
+static int snapshot_load_check_space(const struct snapshot_reader *reader, struct store *store)
 {
     const uint64_t needed_bytes =
         reader->meta.bytes + reader->meta.bytes / SNAPSHOT_LOAD_MARGIN_FRACTION;
     struct store_usage usage;
-    uint64_t room_bytes;
+    uint64_t read_buffer_bytes;
 
     store_usage(store, &usage);
-    room_bytes = usage.disk_free_bytes;
+    read_buffer_bytes = usage.disk_free_bytes;
     if (usage.file_bytes > usage.used_bytes) {
-        room_bytes += usage.file_bytes - usage.used_bytes;
+        read_buffer_bytes += usage.file_bytes - usage.used_bytes;
     }
-    if (room_bytes >= needed_bytes) {
+    if (read_buffer_bytes >= needed_bytes) {
         return SNAPSHOT_OK;
     }
     return errmsg_set(reader->err, SNAPSHOT_EFULL,
                       "cannot load %s/%s into the state: it needs %" PRIu64
                       " bytes of disk space, but the free space is %" PRIu64,
-                      reader->dir->path, reader->name, needed_bytes, room_bytes);
+                      reader->dir->path, reader->name, needed_bytes, read_buffer_bytes);
 }
 
 static int snapshot_load_records(struct snapshot_reader *reader, struct store *store)
@@ -444,7 +444,7 @@ int snapshot_load(struct snapshot_dir *dir, const struct snapshot_meta *meta, st
      * verifies everything again and commits the transaction only after a valid trailer. */
     rc = snapshot_reader_drain(&reader);
     if (rc == SNAPSHOT_OK) {
-        rc = snapshot_load_check_room(&reader, store);
+        rc = snapshot_load_check_space(&reader, store);
     }
     if (rc == SNAPSHOT_OK) {
         snapshot_reader_rewind(&reader);

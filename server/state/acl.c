@@ -137,16 +137,16 @@ void acl_summary_add(struct acl_summary *summary, struct slice key, struct slice
     }
 }
 
-void acl_put_entries(struct buffer *piece, const struct acl_record *record)
+void acl_put_entries(struct buffer *chunk, const struct acl_record *record)
 {
     struct buffer bytes = {0};
     struct acl_key key;
 
     acl_encode(&bytes, record);
-    restore_record_put(piece, STORE_ACL, key_of(&key, record->kind, record->id),
+    restore_record_put(chunk, STORE_ACL, key_of(&key, record->kind, record->id),
                        buffer_slice(&bytes));
-    restore_record_put(piece, STORE_ACL, key_of_name(&key, record->kind, record->name), record->id);
-    piece->failed |= bytes.failed;
+    restore_record_put(chunk, STORE_ACL, key_of_name(&key, record->kind, record->name), record->id);
+    chunk->failed |= bytes.failed;
     buffer_deinit(&bytes);
 }
 
@@ -268,7 +268,7 @@ static int resolve_holder(struct store_txn *txn, const struct acl_record *holder
     struct slice id, name;
 
     out->failed |= !acl_visit_templates(holder, resolve_template, &resolution);
-    while (out->size <= ACL_RIGHTS_BYTES_MAX && strings_next(&it, &id) &&
+    while (out->size <= ACL_PERMISSIONS_BYTES_MAX && strings_next(&it, &id) &&
            strings_next(&it, &name)) {
         const int rc = acl_get(txn, ACL_POLICY, id, &policy);
 
@@ -279,7 +279,7 @@ static int resolve_holder(struct store_txn *txn, const struct acl_record *holder
             buffer_append_slice(out, policy.compiled);
         }
     }
-    return out->failed || out->size > ACL_RIGHTS_BYTES_MAX ? STORE_ENOMEM : STORE_OK;
+    return out->failed || out->size > ACL_PERMISSIONS_BYTES_MAX ? STORE_ENOMEM : STORE_OK;
 }
 
 static struct acl_record acl_anonymous(void)
@@ -305,7 +305,7 @@ bool acl_may_travel(struct store *store, struct slice secret)
 }
 
 int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter, bool allow,
-                uint64_t now_ms, struct rights **out)
+                uint64_t now_ms, struct permissions **out)
 {
     struct acl_record token = acl_anonymous();
     struct acl_record role;
@@ -323,7 +323,7 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
     }
     struct reader it = strings_begin(token.roles);
 
-    rights_put_head(&bytes, token.id, token.expires_ms, allow);
+    permissions_put_head(&bytes, token.id, token.expires_ms, allow);
     rc = resolve_holder(txn, &token, datacenter, &bytes);
     while (rc == STORE_OK && strings_next(&it, &id) && strings_next(&it, &name)) {
         rc = acl_get(txn, ACL_ROLE, id, &role);
@@ -332,7 +332,7 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
                                      : rc;
     }
     if (rc == STORE_OK) {
-        *out = rights_new(buffer_slice(&bytes));
+        *out = permissions_new(buffer_slice(&bytes));
         rc = *out == NULL ? STORE_ENOMEM : STORE_OK;
     }
     buffer_deinit(&bytes);
@@ -344,8 +344,8 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
 /* Resolves `*links`, a record's links to policies or to roles. Looks up the ID of each link that is
  * given by name, and removes duplicates. Afterwards `*links` borrows from `out`. A link to a
  * missing record is an error, unless `err` is NULL, in which case the link is dropped. */
-static int links_settle(struct store_txn *txn, enum acl_kind kind, struct strings *links,
-                        struct buffer *out, struct errmsg *err)
+static int links_resolve(struct store_txn *txn, enum acl_kind kind, struct strings *links,
+                         struct buffer *out, struct errmsg *err)
 {
     struct reader it = strings_begin(*links);
     struct acl_record target;
@@ -387,10 +387,10 @@ static int record_put(struct store_txn *txn, uint64_t index, struct acl_record r
     struct buffer policies = {0}, roles = {0}, bytes = {0};
     struct acl_key key, name_key;
     const struct slice name = key_of_name(&name_key, record.kind, record.name);
-    int rc = links_settle(txn, ACL_POLICY, &record.policies, &policies, err);
+    int rc = links_resolve(txn, ACL_POLICY, &record.policies, &policies, err);
 
     if (rc == STORE_OK) {
-        rc = links_settle(txn, ACL_ROLE, &record.roles, &roles, err);
+        rc = links_resolve(txn, ACL_ROLE, &record.roles, &roles, err);
     }
     /* Encode now, because the first write invalidates slices read from the store. */
     if (rc == STORE_OK) {
@@ -531,7 +531,7 @@ struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *r
     const char *level = write ? "write" : "read";
 
     for (enum caller_resource resource = 0; resource < RESOURCE_PUBLIC; resource++) {
-        rights_put_rule(compiled, resource, SLICE_EMPTY, true, access);
+        permissions_put_rule(compiled, resource, SLICE_EMPTY, true, access);
         if (!caller_resource_is_named(resource)) {
             buffer_printf(rules, "\n%s = \"%s\"", caller_resource_names[resource], level);
             continue;

@@ -26,7 +26,7 @@ enum {
      * token's roles. */
     ACL_LINKS_MAX = 256,
     /* Maximum total size of one token's encoded rules. A token with more is rejected. */
-    ACL_RIGHTS_BYTES_MAX = 8 * 1024 * 1024,
+    ACL_PERMISSIONS_BYTES_MAX = 8 * 1024 * 1024,
 };
 
 /* The kinds of ACL record. Each value is also the first byte of the record's key. */
@@ -40,7 +40,7 @@ struct acl_record {
     struct slice name; /* The name; for a token, the secret. */
     struct slice description;
     struct slice rules;         /* A policy's rules as the user wrote them. */
-    struct slice compiled;      /* The same rules, encoded by rights_put_rule. */
+    struct slice compiled;      /* The same rules, encoded by permissions_put_rule. */
     struct strings datacenters; /* The datacenters in which a policy applies; empty means all. */
     /* The linked policies and roles, as pairs of ID and name. Stored records link by ID. A command
      * that writes the record may instead give the name and leave the ID empty. */
@@ -100,9 +100,9 @@ static inline bool acl_is_expired(uint64_t expires_ms, uint64_t now_ms)
 
 /* Computes the permissions that a token has in `datacenter`. `allow` is the default policy, and
  * `now_ms` is Unix time. The caller frees `*out` with free(). Returns STORE_ENOTFOUND if the token
- * does not exist or has expired, and STORE_ENOMEM if its rules exceed ACL_RIGHTS_BYTES_MAX. */
+ * does not exist or has expired, and STORE_ENOMEM if its rules exceed ACL_PERMISSIONS_BYTES_MAX. */
 int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter, bool allow,
-                uint64_t now_ms, struct rights **out);
+                uint64_t now_ms, struct permissions **out);
 
 /* Returns true if the secret may be sent to another datacenter. That of a local token may not. Nor
  * may any while the store cannot be read. */
@@ -155,10 +155,10 @@ struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *r
                                      struct buffer *compiled);
 /* Returns true if a STORE_ACL entry from a backup is well-formed. */
 bool acl_entry_valid(struct slice key, struct slice value);
-/* Appends the record's two STORE_ACL entries, by ID and by name, to `piece`, a chunk of the data
- * that a snapshot restore sends to the servers (restore_record_put). Sets piece->failed if memory
+/* Appends the record's two STORE_ACL entries, by ID and by name, to `chunk`, a chunk of the data
+ * that a snapshot restore sends to the servers (restore_record_put). Sets chunk->failed if memory
  * runs out. */
-void acl_put_entries(struct buffer *piece, const struct acl_record *record);
+void acl_put_entries(struct buffer *chunk, const struct acl_record *record);
 /* What a set of STORE_ACL entries contains. Initialize it to zero. */
 struct acl_summary {
     bool has_tokens;   /* There is a token other than the anonymous one. */

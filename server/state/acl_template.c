@@ -53,8 +53,8 @@ void acl_template_compile(struct buffer *out, const struct acl_template *templat
         const struct acl_template_rule *rule = &template->rules[i];
 
         rule_name(&name, rule, variable);
-        rights_put_rule(out, rule->resource, buffer_slice(&name), rule->suffix == NULL,
-                        rule->access);
+        permissions_put_rule(out, rule->resource, buffer_slice(&name), rule->suffix == NULL,
+                             rule->access);
         out->failed |= name.failed;
     }
     buffer_deinit(&name);

@@ -29,7 +29,7 @@ extern const struct acl_template acl_templates[];
 
 /* Returns the template with this name, or NULL if there is none. */
 const struct acl_template *acl_template_find(struct slice name);
-/* Appends the template's rules for the name `variable`, encoded by rights_put_rule. Sets
+/* Appends the template's rules for the name `variable`, encoded by permissions_put_rule. Sets
  * out->failed if memory runs out. */
 void acl_template_compile(struct buffer *out, const struct acl_template *template,
                           struct slice variable);

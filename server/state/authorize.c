@@ -226,7 +226,7 @@ static bool may_run_op(const struct caller *caller, struct store_txn *txn, const
 }
 
 bool caller_authorize_txn(const struct caller *caller, struct store_txn *txn, struct slice ops,
-                          struct buffer *answer)
+                          struct buffer *response)
 {
     struct reader it = reader_from(ops);
     struct txn_op op;
@@ -237,10 +237,10 @@ bool caller_authorize_txn(const struct caller *caller, struct store_txn *txn, st
             continue;
         }
         if (may) {
-            buffer_put_u8(answer, false);
+            buffer_put_u8(response, false);
         }
         may = false;
-        txn_error_put(answer, i, slice_from_text(caller_refusal(caller)));
+        txn_error_put(response, i, slice_from_text(caller_refusal(caller)));
     }
     return may;
 }

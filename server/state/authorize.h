@@ -24,10 +24,10 @@ int caller_authorize_deregister(const struct caller *caller, struct store_txn *t
                                 struct slice node, struct slice service_id, struct slice check_id,
                                 struct errmsg *err);
 /* Returns true if the caller may run all operations of a transaction. Otherwise it appends a
- * response in txn_run's format to `answer`, with one error per denied operation. Get operations are
- * always allowed, because caller_sees_result filters their results. */
+ * response in txn_run's format to `response`, with one error per denied operation. Get operations
+ * are always allowed, because caller_sees_result filters their results. */
 bool caller_authorize_txn(const struct caller *caller, struct store_txn *txn, struct slice ops,
-                          struct buffer *answer);
+                          struct buffer *response);
 /* Returns true if the caller may read one result of a transaction. */
 bool caller_sees_result(const struct caller *caller, const struct txn_result *result);
 

@@ -62,9 +62,9 @@ int catalog_write_check(struct catalog_change *change, struct catalog_check *che
 /* Writes a node record, replacing any node of the same name. */
 int catalog_write_node(struct catalog_change *change, const struct catalog_node *record);
 
-/* Removes all services and checks of a node, except the check with the ID `kept` (which may be
+/* Removes all services and checks of a node, except the check with the ID `except_id` (which may be
  * empty). */
-int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice kept);
+int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice except_id);
 
 /* Retires a node whose gossip member has left permanently. Removes the node's services and checks,
  * because no agent updates them any more. Invalidates the node's sessions, except those that depend

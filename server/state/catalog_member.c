@@ -93,19 +93,19 @@ bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *n
 
 /* Says who has a gossip member's name in the catalog: no node (FREE), the node with the member's
  * own ID (OWN), or a node with another ID (TAKEN). */
-enum member_place { MEMBER_PLACE_FREE, MEMBER_PLACE_OWN, MEMBER_PLACE_TAKEN };
+enum member_name_owner { MEMBER_NAME_FREE, MEMBER_NAME_OWN, MEMBER_NAME_TAKEN };
 
-static int member_place(struct store_txn *txn, const struct catalog_node *member,
-                        enum member_place *place)
+static int member_name_owner(struct store_txn *txn, const struct catalog_node *member,
+                             enum member_name_owner *owner)
 {
     struct catalog_node holder;
     const int rc = catalog_node_get(txn, member->name, &holder);
 
     if (rc != 0) {
-        *place = MEMBER_PLACE_FREE;
+        *owner = MEMBER_NAME_FREE;
         return rc == STORE_ENOTFOUND ? 0 : rc;
     }
-    *place = slice_equal_nocase(holder.id, member->id) ? MEMBER_PLACE_OWN : MEMBER_PLACE_TAKEN;
+    *owner = slice_equal_nocase(holder.id, member->id) ? MEMBER_NAME_OWN : MEMBER_NAME_TAKEN;
     return 0;
 }
 
@@ -130,13 +130,13 @@ int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_sta
                        struct errmsg *err)
 {
     struct catalog_registration own = *registration;
-    enum member_place place;
-    int rc = member_place(txn, &own.node, &place);
+    enum member_name_owner owner;
+    int rc = member_name_owner(txn, &own.node, &owner);
 
     own.of_member = true;
     /* If the member already has its node, leave the node record alone, because the member's own
      * agent keeps it up to date. */
-    own.skip_node_update = place == MEMBER_PLACE_OWN;
+    own.skip_node_update = owner == MEMBER_NAME_OWN;
     own.spare_sessions = status == CATALOG_MEMBER_SILENT;
     if (rc != 0) {
         return rc;
@@ -146,15 +146,14 @@ int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_sta
         return catalog_register(txn, index, stamp, &own, ended, err);
     case CATALOG_MEMBER_FAILED:
     case CATALOG_MEMBER_SILENT:
-        return place == MEMBER_PLACE_OWN ? catalog_register(txn, index, stamp, &own, ended, err)
-                                         : 0;
+        return owner == MEMBER_NAME_OWN ? catalog_register(txn, index, stamp, &own, ended, err) : 0;
     case CATALOG_MEMBER_GONE:
-        return place == MEMBER_PLACE_OWN ? member_retire(txn, index, stamp, own.node.name, ended)
-                                         : 0;
+        return owner == MEMBER_NAME_OWN ? member_retire(txn, index, stamp, own.node.name, ended)
+                                        : 0;
     case CATALOG_MEMBER_REMOVED:
-        return place == MEMBER_PLACE_OWN ? catalog_deregister(txn, index, stamp, own.node.name,
-                                                              SLICE_EMPTY, SLICE_EMPTY, ended)
-                                         : 0;
+        return owner == MEMBER_NAME_OWN ? catalog_deregister(txn, index, stamp, own.node.name,
+                                                             SLICE_EMPTY, SLICE_EMPTY, ended)
+                                        : 0;
     }
     assert(false); /* Decoding rejects any other status. */
     return STORE_ECORRUPT;
@@ -165,11 +164,11 @@ static bool member_check_is_written(struct store_txn *txn,
                                     const struct catalog_registration *registration)
 {
     struct reader it = reader_from(registration->checks);
-    struct catalog_check told, stored;
+    struct catalog_check proposed, stored;
 
-    return catalog_check_decode(reader_string(&it), &told) &&
-           catalog_check_get(txn, registration->node.name, told.id, &stored) == 0 &&
-           slice_equal(stored.status, told.status);
+    return catalog_check_decode(reader_string(&it), &proposed) &&
+           catalog_check_get(txn, registration->node.name, proposed.id, &stored) == 0 &&
+           slice_equal(stored.status, proposed.status);
 }
 
 /* Returns true if the node has already been retired (its gossip member has left, and its services
@@ -183,24 +182,24 @@ static bool member_is_bare(struct store_txn *txn, struct slice name)
            member_has_sessions(txn, name, SLICE_EMPTY, &has_sessions) == 0 && has_sessions;
 }
 
-bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status status,
+bool catalog_member_is_current(struct store_txn *txn, enum catalog_member_status status,
                                const struct catalog_registration *registration)
 {
     struct catalog_service service;
-    enum member_place place;
+    enum member_name_owner owner;
     bool has_sessions = false;
 
-    if (member_place(txn, &registration->node, &place) != 0) {
+    if (member_name_owner(txn, &registration->node, &owner) != 0) {
         /* After a read error, report that there is nothing to do. The leader examines the member
          * again when it next reconciles gossip with the catalog. */
         return true;
     }
-    if (status != CATALOG_MEMBER_ALIVE && place != MEMBER_PLACE_OWN) {
+    if (status != CATALOG_MEMBER_ALIVE && owner != MEMBER_NAME_OWN) {
         return true;
     }
     switch (status) {
     case CATALOG_MEMBER_ALIVE:
-        return place == MEMBER_PLACE_OWN && member_check_is_written(txn, registration) &&
+        return owner == MEMBER_NAME_OWN && member_check_is_written(txn, registration) &&
                (!registration->has_service ||
                 (catalog_service_get(txn, registration->node.name, registration->service.id,
                                      &service) == 0 &&

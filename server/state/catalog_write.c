@@ -164,10 +164,10 @@ static int change_end_by_losses(struct catalog_change *change, struct slice node
 
     while (rc == 0 && !reader_done(&it)) {
         const struct slice id = reader_bytes(&it, UUID_BYTES);
-        const uint32_t place = reader_u32(&it);
+        const uint32_t position = reader_u32(&it);
 
-        assert(!it.failed && place < change->lost_count);
-        change_put_ended(change, id, "check", losses[place].check_id, losses[place].reason);
+        assert(!it.failed && position < change->lost_count);
+        change_put_ended(change, id, "check", losses[position].check_id, losses[position].reason);
     }
     return rc;
 }
@@ -420,9 +420,10 @@ int catalog_remove_service(struct catalog_change *change, struct slice node,
     return catalog_change_touch_service(change, catalog_name_slice(&name));
 }
 
-/* Collects the IDs of all the node's services, and of all its checks except `kept`. */
-static int strip_node_collect(struct catalog_change *change, struct slice node, struct slice kept,
-                              struct buffer *checks, struct buffer *services)
+/* Collects the IDs of all the node's services, and of all its checks except `except_id`. */
+static int strip_node_collect(struct catalog_change *change, struct slice node,
+                              struct slice except_id, struct buffer *checks,
+                              struct buffer *services)
 {
     struct catalog_scan scan;
     struct catalog_check check;
@@ -433,7 +434,7 @@ static int strip_node_collect(struct catalog_change *change, struct slice node, 
         return rc;
     }
     while ((rc = catalog_checks_next(&scan, &check)) == 0) {
-        if (!slice_equal_nocase(check.id, kept)) {
+        if (!slice_equal_nocase(check.id, except_id)) {
             buffer_put_string(checks, check.id);
         }
     }
@@ -452,11 +453,11 @@ static int strip_node_collect(struct catalog_change *change, struct slice node, 
     return checks->failed || services->failed ? STORE_ENOMEM : 0;
 }
 
-int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice kept)
+int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice except_id)
 {
     struct buffer checks = {0};
     struct buffer services = {0};
-    int rc = strip_node_collect(change, node, kept, &checks, &services);
+    int rc = strip_node_collect(change, node, except_id, &checks, &services);
     struct reader it = reader_from(buffer_slice(&checks));
 
     /* Remove the checks first. Otherwise the removal of each service would have to scan all

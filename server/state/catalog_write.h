@@ -74,7 +74,7 @@ int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_sta
 /* Returns true if the catalog already reflects the member's status, so that catalog_member_set
  * would change nothing. The leader then need not append a command to the Raft log. Only reads
  * `txn`. */
-bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status status,
+bool catalog_member_is_current(struct store_txn *txn, enum catalog_member_status status,
                                const struct catalog_registration *registration);
 /* Returns true if the node's gossip member has left, and the node remains in the catalog only
  * because it still has sessions. */

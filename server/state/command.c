@@ -91,8 +91,8 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
         (command.type == COMMAND_ACL && command.acl.verb == ACL_BOOTSTRAP)) {
         return 0;
     }
-    const int rc =
-        caller->rights == NULL ? CALLER_EDENIED : authorize_command(txn, caller, &command, err);
+    const int rc = caller->permissions == NULL ? CALLER_EDENIED
+                                               : authorize_command(txn, caller, &command, err);
 
     return rc == CALLER_EDENIED ? errmsg_set(err, rc, "%s", caller_refusal(caller)) : rc;
 }
@@ -357,15 +357,15 @@ static int apply_restore(struct apply *apply, const struct command *command)
     return rc == RESTORE_EINVAL ? apply_refused(apply) : rc;
 }
 
-static void txn_answered(struct apply *apply, const struct buffer *answer)
+static void txn_record_response(struct apply *apply, const struct buffer *response)
 {
-    struct buffer *answers = apply->observer == NULL ? NULL : apply->observer->answers;
+    struct buffer *responses = apply->observer == NULL ? NULL : apply->observer->responses;
 
-    if (answers != NULL) {
-        apply->result->answers = answers;
-        apply->result->answer_offset = answers->size;
-        apply->result->answer_bytes = answer->size;
-        buffer_append_slice(answers, buffer_slice(answer));
+    if (responses != NULL) {
+        apply->result->responses = responses;
+        apply->result->response_offset = responses->size;
+        apply->result->response_bytes = response->size;
+        buffer_append_slice(responses, buffer_slice(response));
     }
 }
 
@@ -375,15 +375,15 @@ static int apply_txn(struct apply *apply, const struct command *command)
 {
     struct store_savepoint savepoint;
     struct buffer ended = {0};
-    struct buffer answer = {0};
+    struct buffer response = {0};
     bool ok = false;
     int rc = store_savepoint_begin(apply->txn, &savepoint);
 
     if (rc != 0) {
         return rc;
     }
-    rc = txn_run(apply->txn, apply->index, apply->stamp, command->txn_ops, &ended, &answer, &ok);
-    if (rc == 0 && answer.failed) {
+    rc = txn_run(apply->txn, apply->index, apply->stamp, command->txn_ops, &ended, &response, &ok);
+    if (rc == 0 && response.failed) {
         rc = STORE_ENOMEM;
     }
     if (rc == 0 && ok) {
@@ -394,13 +394,13 @@ static int apply_txn(struct apply *apply, const struct command *command)
     }
     if (rc == 0) {
         apply->result->ok = ok;
-        txn_answered(apply, &answer);
+        txn_record_response(apply, &response);
         if (ok) {
             observe_ended_all(apply, &ended);
         }
     }
     buffer_deinit(&ended);
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     return rc;
 }
 
@@ -533,16 +533,16 @@ static int apply_attested(struct apply *apply, const struct command *command)
     return rc != 0 ? rc : written;
 }
 
-struct slice command_answer(const struct command_result *result)
+struct slice command_response(const struct command_result *result)
 {
-    if (result->answers == NULL || result->answers->failed) {
+    if (result->responses == NULL || result->responses->failed) {
         return SLICE_EMPTY;
     }
-    const struct slice all = buffer_slice(result->answers);
+    const struct slice all = buffer_slice(result->responses);
 
-    assert(result->answer_offset <= all.size);
-    assert(result->answer_bytes <= all.size - result->answer_offset);
-    return slice_from(all.data + result->answer_offset, result->answer_bytes);
+    assert(result->response_offset <= all.size);
+    assert(result->response_bytes <= all.size - result->response_offset);
+    return slice_from(all.data + result->response_offset, result->response_bytes);
 }
 
 static int apply_unknown(struct slice bytes, struct errmsg *err)
@@ -683,8 +683,8 @@ size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
     struct count count = {.txn = txn, .max = max};
     struct command command;
 
-    if (command_news(bytes) == COMMAND_NO_NEWS || !command_decode(bytes, &command)) {
-        /* A plain KV write (COMMAND_NO_NEWS) affects no other records. Return early for it, so that
+    if (command_importance(bytes) == COMMAND_IGNORED || !command_decode(bytes, &command)) {
+        /* A plain KV write (COMMAND_IGNORED) affects no other records. Return early for it, so that
          * it is not decoded here as well as in command_apply. */
         return 0;
     }

@@ -181,13 +181,13 @@ void command_encode_attested(struct buffer *out, const struct journal_entry *evi
  * command, borrowed from `command`. Returns any other input unchanged. */
 struct slice command_unwrap(struct slice command);
 /* Classifies commands by how important they are for the event journal (state/journal.h). */
-enum command_news {
-    COMMAND_NO_NEWS, /* A plain KV write, which the journal ignores. */
+enum command_importance {
+    COMMAND_IGNORED, /* A plain KV write, which the journal ignores. */
     COMMAND_ROUTINE, /* Creates or destroys a session, or acquires or releases a lock. */
     COMMAND_NOTABLE,
 };
 /* Classifies an encoded command by its type and verb, without validating it. */
-enum command_news command_news(struct slice command);
+enum command_importance command_importance(struct slice command);
 /* Writes the leader's wall clock, as Unix time, into a valid encoded COMMAND_ATTESTED. The journal
  * uses it as the time of the command's entries. */
 void command_stamp_wall(void *command, uint64_t wall_ms);
@@ -242,14 +242,14 @@ struct command_result {
     bool ok; /* The outcome of a conditional write, such as CAS or lock. True for other writes. */
     struct errmsg error;
     uint64_t index; /* The log index at which the command was applied. */
-    /* The location of a transaction's response (state/txn.h) in observer->answers. */
-    const struct buffer *answers;
-    size_t answer_offset;
-    size_t answer_bytes;
+    /* The location of a transaction's response (state/txn.h) in observer->responses. */
+    const struct buffer *responses;
+    size_t response_offset;
+    size_t response_bytes;
 };
 /* Returns a transaction's response, or an empty slice if there is none. It borrows from
- * observer->answers, so use it only inside the callback that receives the result. */
-struct slice command_answer(const struct command_result *result);
+ * observer->responses, so use it only inside the callback that receives the result. */
+struct slice command_response(const struct command_result *result);
 
 /* Describes an ended session for a log message: its name, its node, the keys that it held, and why
  * it ended. All slices are borrowed. */
@@ -267,7 +267,7 @@ struct command_observer {
                                  const struct command_session_end *end_record); /* May be NULL. */
     primary_report primary_changed;                                             /* May be NULL. */
     /* Receives the responses of transactions; NULL if no client is waiting for them. */
-    struct buffer *answers;
+    struct buffer *responses;
 };
 
 /* Applies one command. Returns 0 and fills in *result, even if the command is rejected. A rejected

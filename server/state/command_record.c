@@ -229,14 +229,14 @@ enum feature_level command_feature_level(struct slice command)
     return version > FEATURE_LEVEL_0_4 ? (enum feature_level)version : FEATURE_LEVEL_0_4;
 }
 
-enum command_news command_news(struct slice command)
+enum command_importance command_importance(struct slice command)
 {
     const enum command_type type = command_type_of(command);
 
     if (type == COMMAND_KV) {
         const enum command_kv_verb verb = command_kv_verb_of(command);
 
-        return verb <= COMMAND_KV_CAS      ? COMMAND_NO_NEWS
+        return verb <= COMMAND_KV_CAS      ? COMMAND_IGNORED
                : verb <= COMMAND_KV_UNLOCK ? COMMAND_ROUTINE
                                            : COMMAND_NOTABLE;
     }

@@ -565,7 +565,7 @@ static int cluster_read_holder(struct cluster *cluster, struct slice leader_key)
 }
 
 /* Recomputes the tie's flags that depend on its Patroni member key: PRIMARY_LIVE and
- * PRIMARY_LEADING. cluster_judge later clears PRIMARY_LEADING unless the member holds the leader
+ * PRIMARY_LEADING. cluster_evaluate later clears PRIMARY_LEADING unless the member holds the leader
  * key. */
 static int cluster_read_member(const struct cluster *cluster, struct primary_tie *tie)
 {
@@ -642,7 +642,7 @@ static int node_failed_index(struct store_txn *txn, struct slice node, uint64_t 
     return unless_missing(rc);
 }
 
-static int cluster_judge(const struct cluster *cluster, struct primary_tie *tie)
+static int cluster_evaluate(const struct cluster *cluster, struct primary_tie *tie)
 {
     const bool declared = (tie->flags & PRIMARY_DECLARED) != 0;
     const bool proven = cluster_has_proven(cluster, tie);
@@ -698,7 +698,7 @@ static int cluster_update(const struct update *update, struct slice leader_key)
         }
     }
     for (size_t i = 0; rc == STORE_OK && i < cluster.count; i++) {
-        rc = cluster_judge(&cluster, &cluster.ties[i]);
+        rc = cluster_evaluate(&cluster, &cluster.ties[i]);
     }
     for (size_t i = 0; rc == STORE_OK && i < cluster.count; i++) {
         rc = tie_put(update, cluster.ties[i]);

@@ -11,7 +11,7 @@
 /* Maximum session TTL: 24 hours, as in Consul. */
 #define SESSION_TTL_NS_MAX (86400 * NS_PER_S)
 
-void session_request_settle_checks(struct session *session)
+void session_request_resolve_checks(struct session *session)
 {
     struct reader it = strings_begin(session->checks);
     struct slice first = SLICE_EMPTY;

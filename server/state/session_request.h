@@ -19,7 +19,7 @@ enum session_request_error {
 /* A session has two lists of checks: the legacy `checks`, and `node_checks`. This function decides
  * which list applies and updates both in place. Source: fixupEmptySessionChecks in Consul's HTTP
  * API. */
-void session_request_settle_checks(struct session *session);
+void session_request_resolve_checks(struct session *session);
 
 /* Validates `session` and sets its behavior and ttl_ms. Then appends the command that creates the
  * session to `command`. The caller must have generated the session's ID. `behavior` is the client's

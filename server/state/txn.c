@@ -52,7 +52,7 @@ static int txn_run_pass(struct txn_run_state *run, struct slice ops,
     return 0;
 }
 
-static int txn_run_both(struct txn_run_state *run, struct slice ops, struct buffer *answer,
+static int txn_run_both(struct txn_run_state *run, struct slice ops, struct buffer *response,
                         bool *ok)
 {
     int rc = txn_run_pass(run, ops, txn_op_verify);
@@ -65,8 +65,8 @@ static int txn_run_both(struct txn_run_state *run, struct slice ops, struct buff
     }
     if (rc == 0) {
         *ok = !run->failed;
-        buffer_put_u8(answer, run->failed ? 0 : 1);
-        buffer_append_slice(answer, buffer_slice(run->failed ? &run->errors : &run->results));
+        buffer_put_u8(response, run->failed ? 0 : 1);
+        buffer_append_slice(response, buffer_slice(run->failed ? &run->errors : &run->results));
     }
     buffer_deinit(&run->results);
     buffer_deinit(&run->errors);
@@ -74,16 +74,16 @@ static int txn_run_both(struct txn_run_state *run, struct slice ops, struct buff
 }
 
 int txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
-            struct buffer *ended, struct buffer *answer, bool *ok)
+            struct buffer *ended, struct buffer *response, bool *ok)
 {
     struct txn_run_state run = {.txn = txn, .index = index, .stamp = stamp, .ended = ended};
 
-    return txn_run_both(&run, ops, answer, ok);
+    return txn_run_both(&run, ops, response, ok);
 }
 
-int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *answer, bool *ok)
+int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *response, bool *ok)
 {
     struct txn_run_state run = {.txn = txn, .dry = true};
 
-    return txn_run_both(&run, ops, answer, ok);
+    return txn_run_both(&run, ops, response, ok);
 }

@@ -24,7 +24,7 @@ enum {
      * them in one step when it applies the transaction. */
     TXN_WRITE_TREES_BYTES_MAX = 8 * 1024 * 1024,
     /* Maximum size of the results that get-tree may collect while a transaction is applied. */
-    TXN_ANSWER_BYTES_MAX = 64 * 1024 * 1024,
+    TXN_RESPONSE_BYTES_MAX = 64 * 1024 * 1024,
 };
 
 enum txn_kind { TXN_KV = 1, TXN_NODE, TXN_SERVICE, TXN_CHECK };
@@ -99,7 +99,7 @@ struct txn_result {
  * Returns false at the end or on malformed input. */
 bool txn_result_next(struct reader *it, struct txn_result *out);
 /* Appends an error of the operation at position `op` to a response. */
-void txn_error_put(struct buffer *answer, uint32_t op, struct slice text);
+void txn_error_put(struct buffer *response, uint32_t op, struct slice text);
 /* Reads the header of the next error in a response: the position of the operation (u32) and the
  * number of message parts (u8). Returns false at the end or on malformed input. */
 bool txn_error_next(struct reader *it, uint32_t *op, uint8_t *part_count);
@@ -107,7 +107,7 @@ bool txn_error_next(struct reader *it, uint32_t *op, uint8_t *part_count);
  * response. Returns false on malformed input. */
 bool txn_error_part(struct reader *it, enum txn_part *part, struct slice *text);
 
-/* Runs the operations in order and appends the response to `answer`. Each operation sees the
+/* Runs the operations in order and appends the response to `response`. Each operation sees the
  * effects of the earlier ones. As in Consul, a first pass checks each operation on its own (key
  * present, no lock-delay, well-formed IDs), and nothing runs unless all pass.
  *
@@ -118,13 +118,13 @@ bool txn_error_part(struct reader *it, enum txn_part *part, struct slice *text);
  * If any operation writes, `txn` must be a write transaction and `index` must be positive. Returns
  * 0 or a store error, after which the caller must abort the transaction. */
 int txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
-            struct buffer *ended, struct buffer *answer, bool *ok);
+            struct buffer *ended, struct buffer *response, bool *ok);
 /* Like txn_run for operations that only read, but skips get-tree and leaves out all values. It
  * finds every error in a time that does not depend on the size of the results. */
-int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *answer, bool *ok);
+int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *response, bool *ok);
 /* Sets `*fit` to whether the get-tree operations would read at most TXN_WRITE_TREES_BYTES_MAX. If
- * not, appends a response with the error to `answer`. Call it before proposing a transaction, and
+ * not, appends a response with the error to `response`. Call it before proposing a transaction, and
  * never while applying one. Returns 0 or a store error. */
-int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *answer, bool *fit);
+int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *response, bool *fit);
 
 #endif

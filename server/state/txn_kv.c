@@ -118,7 +118,7 @@ static int txn_kv_get_tree(struct txn_run_state *run, const struct txn_op *op)
     }
     while ((rc = kv_scan_next(&scan, &entry)) == 0) {
         (void)txn_result_put_entry(run, &entry, true);
-        if (run->results.size > TXN_ANSWER_BYTES_MAX) {
+        if (run->results.size > TXN_RESPONSE_BYTES_MAX) {
             break;
         }
     }
@@ -218,7 +218,7 @@ static int txn_kv_delete(struct txn_run_state *run, const struct txn_op *op)
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *answer, bool *fit)
+int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *response, bool *fit)
 {
     struct reader it = reader_from(ops);
     struct txn_op op;
@@ -243,8 +243,8 @@ int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *answer
         kv_scan_end(&scan);
         if (rc == 0) {
             *fit = false;
-            buffer_put_u8(answer, false);
-            txn_error_put(answer, i, slice_from_text(TXN_TOO_LARGE));
+            buffer_put_u8(response, false);
+            txn_error_put(response, i, slice_from_text(TXN_TOO_LARGE));
         }
         if (rc != STORE_ENOTFOUND) {
             return rc;

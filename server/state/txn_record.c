@@ -235,12 +235,12 @@ int txn_refuse_text(struct txn_run_state *run, const char *text)
     return txn_refuse_slice(run, slice_from_text(text));
 }
 
-void txn_error_put(struct buffer *answer, uint32_t op, struct slice text)
+void txn_error_put(struct buffer *response, uint32_t op, struct slice text)
 {
-    buffer_put_u32(answer, op);
-    buffer_put_u8(answer, 1);
-    buffer_put_u8(answer, TXN_PART_PLAIN);
-    buffer_put_string(answer, text);
+    buffer_put_u32(response, op);
+    buffer_put_u8(response, 1);
+    buffer_put_u8(response, TXN_PART_PLAIN);
+    buffer_put_string(response, text);
 }
 
 bool txn_error_next(struct reader *it, uint32_t *op, uint8_t *part_count)

@@ -50,8 +50,8 @@ struct client_read {
 
 /* Passes part of one registration to the reader. If `checks` is true, passes the registration's
  * checks. Otherwise passes its service or node. Returns false if a check is malformed. */
-static bool client_tell(const struct agent_catalog_reader *reader,
-                        const struct catalog_registration *registration, bool checks)
+static bool client_pass_registration(const struct agent_catalog_reader *reader,
+                                     const struct catalog_registration *registration, bool checks)
 {
     struct reader it = reader_from(registration->checks);
 
@@ -74,8 +74,8 @@ static bool client_tell(const struct agent_catalog_reader *reader,
 /* Passes a server's response to the reader, first the node and services and then the checks.
  * Sets `*cursor` if another page follows (server/v1/client_node.c). Returns NULL, or an error text.
  */
-static const char *client_tell_all(const struct client_read *read, struct slice body,
-                                   struct slice *cursor)
+static const char *client_pass_registrations(const struct client_read *read, struct slice body,
+                                             struct slice *cursor)
 {
     for (int checks = 0; checks < 2; checks++) {
         struct reader it = reader_from(body);
@@ -95,7 +95,7 @@ static const char *client_tell_all(const struct client_read *read, struct slice 
                  * not in the catalog. */
                 return NULL;
             }
-            if (!client_tell(&read->reader, &registration, checks == 1)) {
+            if (!client_pass_registration(&read->reader, &registration, checks == 1)) {
                 return "the server's response is malformed";
             }
         }
@@ -122,7 +122,7 @@ static void client_put_target(struct buffer *out, struct slice node, struct slic
     http_query_escape(out, cursor);
 }
 
-static void client_on_read(void *context, const struct upstream_answer *answer);
+static void client_on_read(void *context, const struct upstream_response *response);
 
 /* Requests the page at `cursor`. Ends the read if that is not possible. */
 static void client_read_page(struct client_read *read, struct slice cursor)
@@ -144,18 +144,18 @@ static void client_read_page(struct client_read *read, struct slice cursor)
     }
 }
 
-static void client_on_read(void *context, const struct upstream_answer *answer)
+static void client_on_read(void *context, const struct upstream_response *response)
 {
     struct client_read *read = context;
     struct slice cursor = SLICE_EMPTY;
     char text[256];
 
-    if (answer->status != 200) {
-        (void)snprintf(text, sizeof(text), "%.*s", (int)answer->body.size, answer->body.data);
+    if (response->status != 200) {
+        (void)snprintf(text, sizeof(text), "%.*s", (int)response->body.size, response->body.data);
         client_read_end(read, text);
         return;
     }
-    const char *failure = client_tell_all(read, answer->body, &cursor);
+    const char *failure = client_pass_registrations(read, response->body, &cursor);
 
     if (failure == NULL && cursor.size > 0) {
         client_read_page(read, cursor);
@@ -227,21 +227,21 @@ static void client_watch_lost(void *context)
     agent_catalog_changed(catalog->watcher);
 }
 
-static void client_on_watched(void *context, const struct upstream_answer *answer)
+static void client_on_watched(void *context, const struct upstream_response *response)
 {
     struct client_catalog *catalog = context;
     const uint64_t sent_index = catalog->watch.sent_index;
 
-    if (answer->status != 200) {
+    if (response->status != 200) {
         client_watch_lost(catalog);
         return;
     }
     /* The response's index advances when any node changes, so compare a hash of the body to see
      * whether this node's records changed. If ACLs denied our last write, treat a new index as a
      * change too, because the ACLs may now allow the write. */
-    const uint64_t hash = hash_slice(HASH_INITIAL, answer->body);
+    const uint64_t hash = hash_slice(HASH_INITIAL, response->body);
     const bool changed = hash != catalog->watched_hash ||
-                         (catalog->denied && sent_index != 0 && answer->index != sent_index);
+                         (catalog->denied && sent_index != 0 && response->index != sent_index);
 
     catalog->rechecks = changed && hash == catalog->last_hash ? catalog->rechecks + 1 : 0;
     catalog->last_hash = hash;
@@ -295,14 +295,14 @@ static void client_write_end(struct client_write *write, int error,
     done(write->context, error, result);
 }
 
-static void client_on_written(void *context, const struct upstream_answer *answer)
+static void client_on_written(void *context, const struct upstream_response *response)
 {
     struct client_write *write = context;
     struct client_catalog *catalog = write->catalog;
     struct command_result result = {.status = COMMAND_DONE, .ok = true};
 
-    catalog->denied = answer->status == 403;
-    if (answer->status == 200) {
+    catalog->denied = response->status == 403;
+    if (response->status == 200) {
         /* The write succeeded. If someone undoes it before our blocking query sees it, the query's
          * response looks unchanged. So reset watched_hash, which makes the next response trigger a
          * comparison with the catalog anyway. Do this only a few times in a row: if the agent's
@@ -311,12 +311,12 @@ static void client_on_written(void *context, const struct upstream_answer *answe
             catalog->watched_hash = 0;
         }
         client_write_end(write, 0, &result);
-    } else if (answer->status == CLIENT_HTTP_REFUSED || answer->status == 413 ||
-               answer->status == 403) {
-        result.status = answer->status == 403 ? COMMAND_DENIED : COMMAND_REFUSED;
-        (void)errmsg_set(&result.error, 0, "%.*s", (int)answer->body.size, answer->body.data);
+    } else if (response->status == CLIENT_HTTP_REFUSED || response->status == 413 ||
+               response->status == 403) {
+        result.status = response->status == 403 ? COMMAND_DENIED : COMMAND_REFUSED;
+        (void)errmsg_set(&result.error, 0, "%.*s", (int)response->body.size, response->body.data);
         client_write_end(write, 0, &result);
-    } else if (answer->status == 400 && write->level > FEATURE_LEVEL_MIN) {
+    } else if (response->status == 400 && write->level > FEATURE_LEVEL_MIN) {
         /* An older server cannot decode this record. The agent must still send the other ones. */
         result.status = COMMAND_REFUSED;
         (void)errmsg_set(&result.error, 0,
@@ -324,8 +324,8 @@ static void client_on_written(void *context, const struct upstream_answer *answe
                          "servers or remove the field");
         client_write_end(write, 0, &result);
     } else {
-        (void)snprintf(catalog->failure, sizeof(catalog->failure), "%.*s", (int)answer->body.size,
-                       answer->body.data);
+        (void)snprintf(catalog->failure, sizeof(catalog->failure), "%.*s", (int)response->body.size,
+                       response->body.data);
         client_write_end(write, CLIENT_EFAILED, NULL);
     }
 }

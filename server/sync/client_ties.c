@@ -19,11 +19,11 @@ static struct slice ties_prepare(void *context, struct buffer *target)
     return acl_secret_for(&ties->config->acl, ACL_USE_AGENT);
 }
 
-static void ties_on_response(void *context, const struct upstream_answer *answer)
+static void ties_on_response(void *context, const struct upstream_response *response)
 {
     struct client_ties *ties = context;
 
-    if (answer->status == 200 && !agent_set_ties(ties->agent, answer->body)) {
+    if (response->status == 200 && !agent_set_ties(ties->agent, response->body)) {
         blocking_query_restart(&ties->query, BLOCKING_QUERY_RETRY_MS);
     }
 }

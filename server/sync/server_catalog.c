@@ -70,8 +70,8 @@ static int server_catalog_report(struct server_catalog_fetch *fetch)
     if (rc != STORE_OK) {
         return rc;
     }
-    struct rights *rights = acl_lookups_resolve(fetch->catalog->lookups, &txn,
-                                                slice_from_text(fetch->token), &fetch->caller);
+    struct permissions *permissions = acl_lookups_resolve(
+        fetch->catalog->lookups, &txn, slice_from_text(fetch->token), &fetch->caller);
 
     rc = catalog_node_get(&txn, buffer_slice(&fetch->node), &node);
     if (rc == STORE_OK && !caller_sees(&fetch->caller, node.name, SLICE_EMPTY)) {
@@ -84,7 +84,7 @@ static int server_catalog_report(struct server_catalog_fetch *fetch)
     if (rc == STORE_OK) {
         rc = server_catalog_report_checks(fetch, &txn);
     }
-    free(rights);
+    free(permissions);
     store_read_end(&txn);
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
@@ -159,10 +159,11 @@ static void server_catalog_send(const struct server_catalog *catalog, struct sli
     int rc = store_read_begin(replica_store(catalog->replica), &txn);
 
     if (rc == STORE_OK) {
-        struct rights *rights = acl_lookups_resolve(catalog->lookups, &txn, token, &caller);
+        struct permissions *permissions =
+            acl_lookups_resolve(catalog->lookups, &txn, token, &caller);
 
         rc = command_authorize(&txn, &caller, command, &result.error);
-        free(rights);
+        free(permissions);
         store_read_end(&txn);
     }
     if (rc == 0) {

@@ -26,7 +26,7 @@ static int ties_read(struct store_txn *txn, struct slice node, struct buffer *ou
     return rc != STORE_ENOTFOUND ? rc : out->failed ? STORE_ENOMEM : STORE_OK;
 }
 
-void server_ties_turn(struct server_ties *ties)
+void server_ties_tick(struct server_ties *ties)
 {
     struct buffer node = {0}, encoded = {0};
     struct store_txn txn;
@@ -55,7 +55,7 @@ static void ties_on_wake(struct watch *watch)
 
     static_assert(offsetof(struct server_ties, watch) == 0, "the cast above");
     ties->current = false;
-    server_ties_turn(ties);
+    server_ties_tick(ties);
 }
 
 void server_ties_start(struct server_ties *ties, struct agent *agent, struct store *store,
@@ -66,7 +66,7 @@ void server_ties_start(struct server_ties *ties, struct agent *agent, struct sto
                                  .store = store,
                                  .watches = watches,
                                  .node = node};
-    server_ties_turn(ties);
+    server_ties_tick(ties);
 }
 
 void server_ties_stop(struct server_ties *ties)

@@ -25,7 +25,7 @@ struct server_ties {
 void server_ties_start(struct server_ties *ties, struct agent *agent, struct store *store,
                        struct watch_table *watches, const char *node);
 /* Passes the node's ties to the agent if the last attempt to do so failed. Call it periodically. */
-void server_ties_turn(struct server_ties *ties);
+void server_ties_tick(struct server_ties *ties);
 /* Removes the watch. Call it before the agent is freed. */
 void server_ties_stop(struct server_ties *ties);
 

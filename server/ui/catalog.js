@@ -40,23 +40,23 @@ export function services(view) {
 export function service(view) {
   const name = escapePath(view.name);
   view.search();
-  view.live([`health/service/${name}`, `operator/explain/service/${name}`, CLUSTERS], (found, answer, clusters) => {
+  view.live([`health/service/${name}`, `operator/explain/service/${name}`, CLUSTERS], (found, response, clusters) => {
     const ties = new Map((clusters ?? []).flatMap(cluster => cluster.Instances.map(one => [`${one.Node}\0${one.ID}`, { ...one, note: ruling(cluster, one) }])));
     const instances = found?.map(one => ({ ...one, tie: ties.get(`${one.Node.Node}\0${one.Service.ID}`) }));
     const tags = [...new Set((instances ?? []).flatMap(one => one.Service.Tags ?? []))].filter(Boolean).sort();
-    const answers = tag => {
+    const records = tag => {
       const named = (instances ?? []).filter(one => inDNS(one) && (!tag || hasTag(one, tag)));
       return named.length ? [named.slice(0, 8).map(one => h('div', addressOf(one))), named.length > 8 && `and ${named.length - 8} more`] : state('critical', 'no healthy instances');
     };
     return [
       card('Current DNS answers', table(['Name', 'Answer'], ['', ...tags.slice(0, 20)].map(tag => [
-        h('code', [tag, view.name, 'service', settings.Domain].filter(Boolean).join('.')), answers(tag)]))),
+        h('code', [tag, view.name, 'service', settings.Domain].filter(Boolean).join('.')), records(tag)]))),
       card('Instances', view.found(instances?.sort((a, b) => inDNS(a) - inDNS(b)), one => `${one.Node.Node} ${addressOf(one)} ${one.Service.Tags}`,
         shown => table(['Node', 'Address', 'Tags', 'In DNS', 'Checks'], shown.map(one => [
           link('nodes', one.Node.Node), addressOf(one), one.Service.Tags?.join(', '),
           [!inDNS(one) ? state('critical', 'no') : one.tie?.Omitted ? state('warning', 'not as primary') : state('passing', 'yes'), one.tie?.note && h('div', one.tie.note)],
           one.Checks.map(check => h('details', { open: check.Status !== 'passing' }, h('summary', state(check.Status, ''), check.CheckID), h('code', reason(check))))])))),
-      story(view, answer),
+      story(view, response),
     ];
   });
 }
@@ -73,11 +73,11 @@ export function nodes(view) {
 
 export function node(view) {
   const name = escapePath(view.name);
-  view.live([`catalog/node/${name}`, `health/node/${name}`, `operator/explain/node/${name}`], (found, checks, answer) => [
+  view.live([`catalog/node/${name}`, `health/node/${name}`, `operator/explain/node/${name}`], (found, checks, response) => [
     found?.Node ? card(`Services at ${found.Node.Address}`, table(['Service', 'Port', 'Tags'],
       Object.values(found.Services ?? {}).map(one => [link('services', one.Service), one.Port, one.Tags?.join(', ')])))
       : card(null, 'This node is not in the catalog.'),
     card('Checks', checkTable(checks ?? [])),
-    story(view, answer),
+    story(view, response),
   ]);
 }

@@ -1,7 +1,7 @@
 // The Keys and Sessions pages, including the value editor.
 
 import { HELD } from './locks.js';
-import { ask, card, clock, escapePath, groupBy, h, holderOf, link, table, textOf } from './parts.js';
+import { callApi, card, clock, escapePath, groupBy, h, holderOf, link, table, textOf } from './parts.js';
 
 function holderLink(id, all) {
   const found = id && all?.find(one => one.ID === id);
@@ -38,7 +38,7 @@ export function key(view) {
 
   /** Shows the outcome of a write. Every write uses check-and-set with the index of `base`, so it cannot overwrite a concurrent change. */
   async function write(done, request) {
-    outcome.textContent = await request.then(answer => answer.data, error => error.status === 409 ? false : error).then(result => {
+    outcome.textContent = await request.then(response => response.data, error => error.status === 409 ? false : error).then(result => {
       if (result instanceof Error) return `The request failed: ${result.message}`;
       if (result === false) return 'Nothing was written because another client has modified the key. Click “Discard changes” to load the current value.';
       loaded = editor.value;
@@ -50,14 +50,14 @@ export function key(view) {
   function save() {
     if (editor.readOnly) outcome.textContent = 'This value is not plain text and cannot be edited here. Use proconsul kv put instead.';
     else if (!latest.Session || confirm('A session holds this key. Save anyway?')) {
-      write('Saved.', ask(`kv/${path}?cas=${base.ModifyIndex}&flags=${base.Flags}`, { method: 'PUT', body: editor.value }));
+      write('Saved.', callApi(`kv/${path}?cas=${base.ModifyIndex}&flags=${base.Flags}`, { method: 'PUT', body: editor.value }));
     }
   }
 
   // Use a transaction, because the journal would interpret DELETE with ?cas as the lock holder stepping down.
   function remove() {
     if (confirm(latest.Session ? `${view.name} is a lock. Deleting it may demote a primary. Delete it?` : `Delete ${view.name}?`)) {
-      write('Deleted.', ask('txn', { method: 'PUT', body: JSON.stringify([{ KV: { Verb: 'delete-cas', Key: view.name, Index: base.ModifyIndex } }]) }));
+      write('Deleted.', callApi('txn', { method: 'PUT', body: JSON.stringify([{ KV: { Verb: 'delete-cas', Key: view.name, Index: base.ModifyIndex } }]) }));
     }
   }
 

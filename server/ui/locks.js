@@ -108,7 +108,7 @@ export function locks(view) {
 }
 
 /** Draws the events of an explanation, newest first. */
-export function story(view, answer) {
+export function story(view, response) {
   const address = id => `${location.hash.split('?')[0]}?${new URLSearchParams({ ...Object.fromEntries(view.query), at: id })}`;
   const draw = event => h(event.Entry.Kind === 'lock-lost' ? 'article.event.lost' : 'article.event',
     { 'aria-current': String(event.Entry.ID) === view.query.get('at') },
@@ -116,23 +116,23 @@ export function story(view, answer) {
     h('div', h('p', event.Advice ? h('strong', event.Summary) : event.Summary),
       event.Evidence.length > 0 && h('ul', event.Evidence.map(line => h('li', line))),
       event.Advice && h('p', h('em', 'To do: '), event.Advice)));
-  const events = answer?.Events ?? [];
+  const events = response?.Events ?? [];
   const chosen = events.find(event => String(event.Entry.ID) === view.query.get('at'));
   return [chosen && card('Selected event', draw(chosen)),
-    card('History', events.length ? events.map(draw).reverse() : table([], []), answer?.Truncated && h('p', 'See /v1/operator/journal for earlier events.'))];
+    card('History', events.length ? events.map(draw).reverse() : table([], []), response?.Truncated && h('p', 'See /v1/operator/journal for earlier events.'))];
 }
 
 export function lock(view) {
   const key = view.name;
   const range = rangeOf(view, '720h');
   view.root.append(h('div.tools', rangeChoice(view, range)));
-  view.live([`operator/explain/key/${escapePath(key)}?since=${range}`, HELD[0]], (answer, held) => {
-    const { Spans = [], Events = [] } = answer ?? {};
+  view.live([`operator/explain/key/${escapePath(key)}?since=${range}`, HELD[0]], (response, held) => {
+    const { Spans = [], Events = [] } = response ?? {};
     const marks = Events.filter(event => !/^(lock-acquired|lock-refused|primary-)/.test(event.Entry.Kind)).map(event => ({ ...event.Entry, Summary: event.Summary }));
     const seconds = span => span.Current && span.From ? Math.max(0, now() - Date.parse(span.From)) / 1000 : span.Seconds;
-    return answer && [
+    return response && [
       h('section.lock', h('div', heldBy(Spans.at(-1)), band(key, Spans, marks, startOf(range, Events.map(event => event.Time)), range)), members(key, held ?? [])),
-      story(view, answer),
+      story(view, response),
       card('Holders', table(['From', 'To', 'Seconds', 'Holder'], Spans.map(span => [
         span.From ? clock(span.From) : '?', span.Current ? 'now' : span.To ? clock(span.To) : '?', seconds(span)?.toFixed(2) ?? '?',
         span.Holder ?? state('critical', 'no holder')]).reverse())),

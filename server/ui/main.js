@@ -4,7 +4,7 @@ import { checkTable, node, nodes, service, services } from './catalog.js';
 import { key, keys, session, sessions } from './keys.js';
 import { lock, locks } from './locks.js';
 import { CLUSTERS, clusterCards, problemOf } from './patroni.js';
-import { View, ask, card, clock, count, datacenter, h, href, link, settings, state, table } from './parts.js';
+import { View, callApi, card, clock, count, datacenter, h, href, link, settings, state, table } from './parts.js';
 
 const CLUSTER_PROBLEMS = 10; // Patroni clusters that the summary names
 const SLOW_SYNC_US = 50000;
@@ -66,8 +66,8 @@ const main = document.querySelector('main');
 let view;
 
 function route(event) {
-  const [, asked, path = '', query] = location.hash.match(/^#\/(\w+)\/?([^?]*)\??(.*)/) ?? [];
-  const tab = TABS.has(asked) ? asked : 'overview';
+  const [, requested, path = '', query] = location.hash.match(/^#\/(\w+)\/?([^?]*)\??(.*)/) ?? [];
+  const tab = TABS.has(requested) ? requested : 'overview';
   const name = new URLSearchParams('name=' + path.replace(/[+&]/g, encodeURIComponent)).get('name'); // Unlike decodeURIComponent, this never throws.
   const title = name || tab[0].toUpperCase() + tab.slice(1);
   for (const a of document.querySelectorAll('nav a')) a.ariaCurrent = a.hash === '#/' + tab ? 'page' : null;
@@ -84,7 +84,7 @@ function route(event) {
 
 /** Replaces the datacenter's name with a selector if there is a choice. The list comes from the agent's own datacenter, because the one on display may be unreachable. */
 async function offerDatacenters() {
-  const known = await ask('catalog/datacenters', {}, settings.Datacenter).then(answer => answer.data, () => []);
+  const known = await callApi('catalog/datacenters', {}, settings.Datacenter).then(response => response.data, () => []);
   const names = [...new Set([settings.Datacenter, ...known, datacenter])].sort();
   const select = document.getElementById('datacenters');
   select.replaceChildren(...names.map(name => h('option', { selected: name === datacenter }, name)));

@@ -26,9 +26,9 @@ export function h(selector, ...children) {
   return element;
 }
 
-/** Updates the children of `old` to match those of `fresh`. Unchanged nodes are kept, which preserves focus and selection. */
-function patch(old, fresh) {
-  const wanted = [...fresh.childNodes];
+/** Updates the children of `old` to match those of `updated`. Unchanged nodes are kept, which preserves focus and selection. */
+function patch(old, updated) {
+  const wanted = [...updated.childNodes];
   while (old.childNodes.length > wanted.length) old.lastChild.remove();
   wanted.forEach((node, at) => {
     const there = old.childNodes[at];
@@ -89,19 +89,19 @@ let skewMs = 0;
 export const now = () => Date.now() + skewMs;
 
 /** Requests /v1/`path` in the datacenter `where`. A 404 response yields an empty array as `data`. Any other failure throws. */
-export async function ask(path, options, where = datacenter) {
+export async function callApi(path, options, where = datacenter) {
   if (where !== settings.Datacenter) path += `${path.includes('?') ? '&' : '?'}dc=${encodeURIComponent(where)}`;
   const token = sessionStorage.getItem('token');
-  const answer = await fetch('/v1/' + path, { cache: 'no-store', headers: token ? { 'X-Consul-Token': token } : {}, ...options });
-  const text = await answer.text();
-  const skew = Date.parse(answer.headers.get('Date')) + 500 - Date.now();
+  const response = await fetch('/v1/' + path, { cache: 'no-store', headers: token ? { 'X-Consul-Token': token } : {}, ...options });
+  const text = await response.text();
+  const skew = Date.parse(response.headers.get('Date')) + 500 - Date.now();
   skewMs = Math.abs(skew) > 2000 ? skew : 0;
-  if (!answer.ok && answer.status !== 404) throw Object.assign(new Error(text), { status: answer.status });
+  if (!response.ok && response.status !== 404) throw Object.assign(new Error(text), { status: response.status });
   return {
     // Parse Flags as a string, because a JavaScript number cannot hold 64 bits.
-    data: answer.ok ? JSON.parse(text.replace(/"Flags":(\d+)/g, '"Flags":"$1"')) : [],
-    index: answer.headers.get('X-Consul-Index'),
-    leaderless: answer.headers.get('X-Consul-KnownLeader') === 'false',
+    data: response.ok ? JSON.parse(text.replace(/"Flags":(\d+)/g, '"Flags":"$1"')) : [],
+    index: response.headers.get('X-Consul-Index'),
+    leaderless: response.headers.get('X-Consul-KnownLeader') === 'false',
   };
 }
 
@@ -144,10 +144,10 @@ export class View {
       const signal = AbortSignal.any([this.#requests.signal, AbortSignal.timeout(index ? 45000 : 15000)]);
       try {
         // Use stale reads, because the web UI is needed most when there is no leader.
-        const answer = await ask(`${path}${path.includes('?') ? '&' : '?'}stale&wait=30s&index=${index}`, { signal });
-        index = answer.leaderless ? 0 : answer.index ?? 0;
-        this.#report(source, answer.leaderless && 'The cluster has no leader. This page shows the last state known to one server.');
-        take(answer.data);
+        const response = await callApi(`${path}${path.includes('?') ? '&' : '?'}stale&wait=30s&index=${index}`, { signal });
+        index = response.leaderless ? 0 : response.index ?? 0;
+        this.#report(source, response.leaderless && 'The cluster has no leader. This page shows the last state known to one server.');
+        take(response.data);
       } catch (error) {
         index = 0;
         if (error.name === 'AbortError') continue;
@@ -162,11 +162,11 @@ export class View {
 
   /** Calls `draw` with the latest response of each source, and displays the result. A response that ACLs deny is passed as null. */
   live(sources, draw) {
-    const place = this.root.appendChild(h('div', h('p', 'Loading…')));
-    const answers = sources.map(() => undefined);
-    this.#paint = () => answers.includes(undefined) || patch(place, h('div', draw(...answers)));
+    const container = this.root.appendChild(h('div', h('p', 'Loading…')));
+    const responses = sources.map(() => undefined);
+    this.#paint = () => responses.includes(undefined) || patch(container, h('div', draw(...responses)));
     sources.forEach((source, at) => this.follow(source.path ?? source, data => {
-      answers[at] = source.take ? source.take(data) : data;
+      responses[at] = source.take ? source.take(data) : data;
       this.#paint();
     }));
   }

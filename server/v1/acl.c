@@ -365,7 +365,7 @@ static int run_own(struct http_request *request, struct store_txn *txn,
             STORE_OK) {
             continue;
         }
-        if (!token_has(txn, &token, &record) || result->body.size > 2 * ACL_RIGHTS_BYTES_MAX) {
+        if (!token_has(txn, &token, &record) || result->body.size > 2 * ACL_PERMISSIONS_BYTES_MAX) {
             return CALLER_EDENIED;
         }
         acl_put_record(&result->body, txn, &record, ACL_VIEW_WHOLE);
@@ -579,7 +579,8 @@ static void acl_one(struct http_request *request)
         return;
     } else if (request->method == HTTP_METHOD_GET) {
         read_start(request, run_by_id);
-    } else if (kind == ACL_TOKEN && slice_equal_nocase(rest, request->caller.rights->accessor)) {
+    } else if (kind == ACL_TOKEN &&
+               slice_equal_nocase(rest, request->caller.permissions->accessor)) {
         http_reply_failure(request, 0,
                            "Deletion of the request's authorization token is not permitted");
     } else {
@@ -853,18 +854,18 @@ const struct http_route v1_routes_acl[] = {
     {"/v1/acl/role/name/", GET, RESOURCE_ACL, BY(acl_by_name)},
     {"/v1/acl/templated-policies", GET, RESOURCE_ACL, BY(acl_template_list)},
     {"/v1/acl/templated-policy/name/", GET, RESOURCE_ACL, BY(acl_template_read)},
-    {"/v1/acl/templated-policy/preview/", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES,
+    {"/v1/acl/templated-policy/preview/", POST, RESOURCE_ACL, HTTP_AUTHZ_NAMES,
      BY(acl_template_preview)},
-    {"/v1/acl/token/self", GET, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_self)},
-    {"/v1/acl/bootstrap", PUT, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_bootstrap), .ignores_dc = true},
-    {"/v1/internal/acl/authorize", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_authorize)},
-    {"/v1/internal/acl/policies/", GET, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_own),
+    {"/v1/acl/token/self", GET, RESOURCE_ACL, HTTP_AUTHZ_ALL, BY(acl_self)},
+    {"/v1/acl/bootstrap", PUT, RESOURCE_ACL, HTTP_AUTHZ_ALL, BY(acl_bootstrap), .ignores_dc = true},
+    {"/v1/internal/acl/authorize", POST, RESOURCE_ACL, HTTP_AUTHZ_NAMES, BY(acl_authorize)},
+    {"/v1/internal/acl/policies/", GET, RESOURCE_ACL, HTTP_AUTHZ_NAMES, BY(acl_own),
      .agents_only = true},
-    {"/v1/internal/acl/roles/", GET, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_own),
+    {"/v1/internal/acl/roles/", GET, RESOURCE_ACL, HTTP_AUTHZ_NAMES, BY(acl_own),
      .agents_only = true},
-    {"/v1/internal/acl/policy-batch", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_batch),
+    {"/v1/internal/acl/policy-batch", POST, RESOURCE_ACL, HTTP_AUTHZ_NAMES, BY(acl_batch),
      .agents_only = true},
-    {"/v1/internal/acl/token-batch", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_batch),
+    {"/v1/internal/acl/token-batch", POST, RESOURCE_ACL, HTTP_AUTHZ_NAMES, BY(acl_batch),
      .agents_only = true},
     {"/v1/acl/auth-methods", GET, RESOURCE_ACL, BY(login_list)},
     {"/v1/acl/binding-rules", GET, RESOURCE_ACL, BY(login_list)},
@@ -872,10 +873,10 @@ const struct http_route v1_routes_acl[] = {
     {"/v1/acl/binding-rule", PUT, RESOURCE_ACL, BY(login_put)},
     {"/v1/acl/auth-method/", ONE, RESOURCE_ACL, BY(login_one)},
     {"/v1/acl/binding-rule/", ONE, RESOURCE_ACL, BY(login_one)},
-    {"/v1/acl/login", POST, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_login)},
-    {"/v1/acl/logout", POST, RESOURCE_ACL, HTTP_JUDGE_NAMES, BY(acl_logout)},
+    {"/v1/acl/login", POST, RESOURCE_ACL, HTTP_AUTHZ_ALL, BY(acl_login)},
+    {"/v1/acl/logout", POST, RESOURCE_ACL, HTTP_AUTHZ_NAMES, BY(acl_logout)},
     {"/v1/acl/replication", GET, RESOURCE_PUBLIC, BY(acl_replication_read)},
-    {"/v1/acl/replication/resume", PUT, RESOURCE_ACL, HTTP_JUDGE_ALL, BY(acl_replication_resume)},
+    {"/v1/acl/replication/resume", PUT, RESOURCE_ACL, HTTP_AUTHZ_ALL, BY(acl_replication_resume)},
     {"/v1/acl/create", PUT, RESOURCE_ACL, BY(acl_legacy)},
     {"/v1/acl/update", PUT, RESOURCE_ACL, BY(acl_legacy)},
     {"/v1/acl/destroy/", PUT, RESOURCE_ACL, BY(acl_legacy)},

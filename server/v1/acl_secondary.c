@@ -116,7 +116,7 @@ static void write_on_copied(void *context, const struct acl_fetch_result *result
 }
 
 /* Responds only when the change is also stored here, so that the client can rely on it at once. */
-static void write_on_answer(void *context, const struct upstream_answer *answer)
+static void write_on_response(void *context, const struct upstream_response *response)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
@@ -127,16 +127,17 @@ static void write_on_answer(void *context, const struct upstream_answer *answer)
     pending->call = NULL;
     http_conn_enter(conn);
     /* As in acl_delete, a Consul agent is not told that the record was missing. */
-    if (answer->status == 200 || (answer->status == 404 && deletes && http_is_call(request))) {
-        buffer_append_slice(&pending->response, deletes ? SLICE_LITERAL("true") : answer->body);
+    if (response->status == 200 || (response->status == 404 && deletes && http_is_call(request))) {
+        buffer_append_slice(&pending->response, deletes ? SLICE_LITERAL("true") : response->body);
         pending->fetch =
             acl_fetch_written(&options, pending->table, request->rest,
-                              deletes ? SLICE_EMPTY : answer->body, write_on_copied, request);
+                              deletes ? SLICE_EMPTY : response->body, write_on_copied, request);
         if (pending->fetch == NULL) {
             write_on_copied(request, NULL);
         }
     } else {
-        http_reply_text(request, answer->status >= 400 ? (int)answer->status : 500, answer->body);
+        http_reply_text(request, response->status >= 400 ? (int)response->status : 500,
+                        response->body);
     }
     http_conn_leave(conn);
 }
@@ -158,7 +159,7 @@ static void write_forward(struct http_request *request, enum acl_table table)
 
         pending->table = table;
         pending->call = router_call(v1->router, slice_from_text(v1->config->primary_datacenter),
-                                    &write, write_on_answer, request);
+                                    &write, write_on_response, request);
     }
     buffer_deinit(&target);
     if (pending == NULL || pending->call == NULL) {

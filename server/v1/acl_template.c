@@ -72,7 +72,7 @@ static void expand_holder(struct expansion *expansion, const struct acl_record *
             expansion->seen_count++;
             acl_put_record(expansion->out, expansion->txn, &policy, ACL_VIEW_WHOLE);
             expansion->out->failed |=
-                expansion->seen.failed || expansion->out->size > HTTP_ANSWER_BYTES_MAX;
+                expansion->seen.failed || expansion->out->size > HTTP_RESPONSE_BYTES_MAX;
         }
     }
     expansion->out->failed |= !acl_visit_templates(holder, expand_template, expansion);

@@ -187,7 +187,7 @@ static void agent_service_reply(struct agent_request *wait)
                          request->rest.data);
         return;
     }
-    if (!http_judge_again(request) ||
+    if (!http_reauthorize(request) ||
         !http_may(request, RESOURCE_SERVICE, agent_service_record(service)->name, ACCESS_READ)) {
         return;
     }

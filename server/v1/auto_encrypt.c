@@ -203,9 +203,9 @@ static void auto_encrypt_sign(struct http_request *request)
 }
 
 const struct http_route v1_routes_auto_encrypt[] = {
-    {"/v1/internal/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_ALL,
+    {"/v1/internal/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = auto_encrypt_roots, .agents_only = true},
-    {"/v1/internal/ca/sign/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/internal/ca/sign/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = auto_encrypt_sign, .agents_only = true, .ignores_dc = true},
     {.path = NULL},
 };

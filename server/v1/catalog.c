@@ -48,18 +48,18 @@ static int catalog_put_node(struct listing *listing)
     return STORE_OK;
 }
 
-static int catalog_piece_nodes(struct http_request *request, struct store_txn *txn,
-                               struct http_piece *piece)
+static int catalog_chunk_nodes(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
 {
     static const struct listing_source source = {
         .index = catalog_nodes_index, .begin = catalog_nodes_scan, .put = catalog_put_node};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
 static void catalog_nodes(struct http_request *request)
 {
-    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .piece = catalog_piece_nodes};
+    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .chunk = catalog_chunk_nodes};
 
     if (!http_check_common(request, CATALOG_FLAGS) ||
         !listing_filter_begin(request, FILTER_NODE, true)) {
@@ -129,46 +129,46 @@ static int catalog_put_service_by_id(struct listing *listing)
 
 /* Writes the next chunk of the response for one node and its services. `source` lists the services.
  * If the node does not exist or is hidden by ACLs, writes the text `nothing` instead. */
-static int catalog_piece_of_node(struct http_request *request, struct store_txn *txn,
-                                 struct http_piece *piece, const struct listing_source *source,
+static int catalog_chunk_of_node(struct http_request *request, struct store_txn *txn,
+                                 struct http_chunk *chunk, const struct listing_source *source,
                                  const char *nothing)
 {
     struct catalog_node node;
     int rc;
 
-    if (!piece->indexed) {
+    if (!chunk->indexed) {
         rc = catalog_node_find(txn, request->rest, &node);
         if (rc == STORE_ENOTFOUND) {
-            /* piece->index stays 0 for an unknown node. As in Consul, the response then has an
+            /* chunk->index stays 0 for an unknown node. As in Consul, the response then has an
              * X-Consul-Index of 1. */
-            piece->indexed = true;
-            piece->done = true;
-            buffer_append_text(piece->out, nothing);
+            chunk->indexed = true;
+            chunk->done = true;
+            buffer_append_text(chunk->out, nothing);
             return STORE_OK;
         }
         if (rc != STORE_OK) {
             return rc;
         }
         if (!http_shows(request, caller_sees(&request->caller, node.name, SLICE_EMPTY))) {
-            piece->indexed = piece->done = true;
-            buffer_append_text(piece->out, nothing);
-            return source->index(request, txn, &piece->index);
+            chunk->indexed = chunk->done = true;
+            buffer_append_text(chunk->out, nothing);
+            return source->index(request, txn, &chunk->index);
         }
-        buffer_append_char(piece->out, '{');
-        json_member(piece->out, "Node");
+        buffer_append_char(chunk->out, '{');
+        json_member(chunk->out, "Node");
         node = listing_node_shown(request, &node);
-        catalog_json_node(piece->out, &node, catalog_datacenter(request));
-        json_member(piece->out, "Services");
+        catalog_json_node(chunk->out, &node, catalog_datacenter(request));
+        json_member(chunk->out, "Services");
     }
-    rc = listing_piece(request, txn, piece, source);
-    if (rc == STORE_OK && piece->done) {
-        buffer_append_char(piece->out, '}');
+    rc = listing_chunk(request, txn, chunk, source);
+    if (rc == STORE_OK && chunk->done) {
+        buffer_append_char(chunk->out, '}');
     }
     return rc;
 }
 
-static int catalog_piece_node(struct http_request *request, struct store_txn *txn,
-                              struct http_piece *piece)
+static int catalog_chunk_node(struct http_request *request, struct store_txn *txn,
+                              struct http_chunk *chunk)
 {
     static const struct listing_source source = {.index = catalog_node_index,
                                                  .begin = catalog_node_scan,
@@ -176,11 +176,11 @@ static int catalog_piece_node(struct http_request *request, struct store_txn *tx
                                                  .by_name = true,
                                                  .fixed = true};
 
-    return catalog_piece_of_node(request, txn, piece, &source, "null");
+    return catalog_chunk_of_node(request, txn, chunk, &source, "null");
 }
 
-static int catalog_piece_node_services(struct http_request *request, struct store_txn *txn,
-                                       struct http_piece *piece)
+static int catalog_chunk_node_services(struct http_request *request, struct store_txn *txn,
+                                       struct http_chunk *chunk)
 {
     static const struct listing_source source = {.index = catalog_node_index,
                                                  .begin = catalog_node_scan,
@@ -188,7 +188,7 @@ static int catalog_piece_node_services(struct http_request *request, struct stor
                                                  .null = true,
                                                  .fixed = true};
 
-    return catalog_piece_of_node(request, txn, piece, &source, "{\"Node\":null,\"Services\":null}");
+    return catalog_chunk_of_node(request, txn, chunk, &source, "{\"Node\":null,\"Services\":null}");
 }
 
 /* Returns whether `name` could be a prefix of a node ID instead of a node name. Watches are keyed
@@ -204,10 +204,10 @@ static bool catalog_may_be_id(struct slice name)
 }
 
 static void catalog_start_node(struct http_request *request,
-                               int (*piece)(struct http_request *request, struct store_txn *txn,
-                                            struct http_piece *piece))
+                               int (*chunk)(struct http_request *request, struct store_txn *txn,
+                                            struct http_chunk *chunk))
 {
-    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .piece = piece};
+    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .chunk = chunk};
 
     if (!http_check_named(request, CATALOG_FLAGS, "Missing node name")) {
         return;
@@ -227,12 +227,12 @@ static void catalog_start_node(struct http_request *request,
 
 static void catalog_node(struct http_request *request)
 {
-    catalog_start_node(request, catalog_piece_node);
+    catalog_start_node(request, catalog_chunk_node);
 }
 
 static void catalog_node_services(struct http_request *request)
 {
-    catalog_start_node(request, catalog_piece_node_services);
+    catalog_start_node(request, catalog_chunk_node_services);
 }
 
 /* --- Services --- */
@@ -259,10 +259,10 @@ static void catalog_names_free(void *state)
 }
 
 /* Returns the service names that this request has collected so far. The first call creates the
- * empty collection in piece->state. Returns NULL when out of memory. */
-static struct catalog_names *catalog_names_of(struct http_piece *piece)
+ * empty collection in chunk->state. Returns NULL when out of memory. */
+static struct catalog_names *catalog_names_of(struct http_chunk *chunk)
 {
-    if (piece->state == NULL) {
+    if (chunk->state == NULL) {
         struct catalog_names *names = calloc(1, sizeof(*names));
 
         if (names == NULL) {
@@ -270,10 +270,10 @@ static struct catalog_names *catalog_names_of(struct http_piece *piece)
         }
         names->tags = json_object();
         names->order = listing_order_new();
-        piece->state = names;
-        piece->on_free = catalog_names_free;
+        chunk->state = names;
+        chunk->on_free = catalog_names_free;
     }
-    struct catalog_names *names = piece->state;
+    struct catalog_names *names = chunk->state;
 
     return names->tags == NULL || names->order == NULL ? NULL : names;
 }
@@ -365,7 +365,7 @@ static int catalog_collect_names(struct listing *listing, struct catalog_names *
     const bool by_meta = http_has_param(request, "node-meta");
     struct catalog_service service;
     struct catalog_node node;
-    int rc = listing_resume(listing->piece, &listing->scan);
+    int rc = listing_resume(listing->chunk, &listing->scan);
 
     while (rc == STORE_OK && (rc = catalog_services_next(&listing->scan, &service)) == STORE_OK) {
         const bool meta_matches =
@@ -379,7 +379,7 @@ static int catalog_collect_names(struct listing *listing, struct catalog_names *
             rc = catalog_collect_service(names, &service);
         }
         if (rc == STORE_OK && listing_full(listing)) {
-            return listing_pause(listing->piece, listing->scan.key);
+            return listing_pause(listing->chunk, listing->scan.key);
         }
     }
     names->complete = rc == STORE_ENOTFOUND;
@@ -388,19 +388,19 @@ static int catalog_collect_names(struct listing *listing, struct catalog_names *
 
 static void catalog_list_names(struct listing *listing, struct catalog_names *names)
 {
-    struct http_piece *piece = listing->piece;
+    struct http_chunk *chunk = listing->chunk;
     struct slice name;
 
     while (listing_order_next(names->order, &name)) {
-        buffer_append_char(piece->out, piece->begun ? ',' : '{');
-        piece->begun = true;
-        catalog_put_name(piece->out, name, json_object_getn(names->tags, name.data, name.size));
+        buffer_append_char(chunk->out, chunk->begun ? ',' : '{');
+        chunk->begun = true;
+        catalog_put_name(chunk->out, name, json_object_getn(names->tags, name.data, name.size));
         if (listing_full(listing)) {
             return;
         }
     }
-    buffer_append_text(piece->out, piece->begun ? "}" : "{}");
-    piece->done = true;
+    buffer_append_text(chunk->out, chunk->begun ? "}" : "{}");
+    chunk->done = true;
 }
 
 static int catalog_services_index(struct http_request *request, struct store_txn *txn,
@@ -410,21 +410,21 @@ static int catalog_services_index(struct http_request *request, struct store_txn
                                                 : catalog_index_services(txn, index);
 }
 
-static int catalog_piece_services(struct http_request *request, struct store_txn *txn,
-                                  struct http_piece *piece)
+static int catalog_chunk_services(struct http_request *request, struct store_txn *txn,
+                                  struct http_chunk *chunk)
 {
-    struct listing listing = {.request = request, .txn = txn, .piece = piece, .out = piece->out};
+    struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
     struct catalog_names *names;
     int rc;
 
-    if (listing_is_waited_for(request, txn, piece, catalog_services_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, catalog_services_index, &rc)) {
         return rc;
     }
-    names = catalog_names_of(piece);
+    names = catalog_names_of(chunk);
     if (names == NULL) {
         return STORE_ENOMEM;
     }
-    listing.began_bytes = piece->out->size;
+    listing.began_bytes = chunk->out->size;
     if (names->complete) {
         catalog_list_names(&listing, names);
         return STORE_OK;
@@ -444,7 +444,7 @@ static int catalog_piece_services(struct http_request *request, struct store_txn
 static void catalog_services(struct http_request *request)
 {
     struct http_read_spec spec = {.flags = CATALOG_FLAGS | HTTP_READ_CACHEABLE,
-                                  .piece = catalog_piece_services};
+                                  .chunk = catalog_chunk_services};
 
     /* Consul 1.8 ignores ?filter here. Proconsul applies it, as later releases do. */
     if (!http_check_common(request, CATALOG_FLAGS) ||
@@ -478,21 +478,21 @@ static int catalog_put_instance(struct listing *listing)
     return rc;
 }
 
-static int catalog_piece_service(struct http_request *request, struct store_txn *txn,
-                                 struct http_piece *piece)
+static int catalog_chunk_service(struct http_request *request, struct store_txn *txn,
+                                 struct http_chunk *chunk)
 {
     static const struct listing_source source = {.index = listing_instances_index,
                                                  .begin = listing_instances_begin,
                                                  .put = catalog_put_instance};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
 static void catalog_service(struct http_request *request)
 {
     if (http_check_named(request, CATALOG_FLAGS, "Missing service name") &&
         listing_filter_begin(request, FILTER_INSTANCE, true)) {
-        listing_start_service(request, CATALOG_FLAGS, STORE_TOPIC_INSTANCE, catalog_piece_service);
+        listing_start_service(request, CATALOG_FLAGS, STORE_TOPIC_INSTANCE, catalog_chunk_service);
     }
 }
 
@@ -507,21 +507,21 @@ static void catalog_connect(struct http_request *request)
 const struct http_route v1_routes_catalog[] = {
     {"/v1/catalog/datacenters", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
      .handler = v1_catalog_datacenters, .ignores_dc = true},
-    {"/v1/catalog/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/catalog/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = catalog_nodes},
-    {"/v1/catalog/services", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,
+    {"/v1/catalog/services", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
      .handler = catalog_services},
-    {"/v1/catalog/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,
+    {"/v1/catalog/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
      .exists = v1_is_stored, .handler = catalog_service},
-    {"/v1/catalog/connect/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,
+    {"/v1/catalog/connect/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
      .handler = catalog_connect},
-    {"/v1/catalog/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/catalog/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .exists = v1_is_stored, .handler = catalog_node},
-    {"/v1/catalog/node-services/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/catalog/node-services/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .exists = v1_is_stored, .handler = catalog_node_services},
-    {"/v1/catalog/register", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/catalog/register", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = v1_catalog_register, .ignores_dc = true},
-    {"/v1/catalog/deregister", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/catalog/deregister", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = v1_catalog_deregister, .ignores_dc = true},
     {.path = NULL},
 };

@@ -150,8 +150,8 @@ static int internal_put_node_service(struct listing *listing)
     struct catalog_registration registration = {.has_service = true, .skip_node_update = true};
     int rc;
 
-    if (!listing->piece->begun) {
-        listing->piece->begun = true;
+    if (!listing->chunk->begun) {
+        listing->chunk->begun = true;
         rc = internal_put_node(listing);
         if (rc != STORE_OK) {
             return rc;
@@ -173,8 +173,8 @@ static int internal_put_node_service(struct listing *listing)
     return rc;
 }
 
-static int internal_piece_node(struct http_request *request, struct store_txn *txn,
-                               struct http_piece *piece)
+static int internal_chunk_node(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
 {
     static const struct listing_source source = {.index = internal_node_index,
                                                  .begin = internal_node_begin,
@@ -182,7 +182,7 @@ static int internal_piece_node(struct http_request *request, struct store_txn *t
                                                  .fixed = true,
                                                  .bare = true};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
 static int internal_run_node_page(struct http_request *request, struct store_txn *txn,
@@ -199,7 +199,7 @@ static void internal_node(struct http_request *request)
     const bool paged = http_param(request, "page") != NULL;
     struct http_read_spec spec = {.flags = INTERNAL_FLAGS,
                                   .run = paged ? internal_run_node_page : NULL,
-                                  .piece = paged ? NULL : internal_piece_node};
+                                  .chunk = paged ? NULL : internal_chunk_node};
 
     if (http_check_named(request, INTERNAL_FLAGS, "Missing node name") &&
         listing_watch_named(request, &spec, STORE_TOPIC_NODE) &&
@@ -214,11 +214,12 @@ static void internal_node(struct http_request *request)
 static int internal_service_index(struct http_request *request, struct store_txn *txn,
                                   uint64_t *index)
 {
-    uint64_t of_rights = 0;
+    uint64_t permissions_index = 0;
     int rc = listing_instances_index(request, txn, index);
 
-    if (rc == STORE_OK && (rc = acl_index(txn, &of_rights)) == STORE_OK && of_rights > *index) {
-        *index = of_rights;
+    if (rc == STORE_OK && (rc = acl_index(txn, &permissions_index)) == STORE_OK &&
+        permissions_index > *index) {
+        *index = permissions_index;
     }
     return rc;
 }
@@ -243,8 +244,8 @@ static int internal_put_instance(struct listing *listing)
     return rc;
 }
 
-static int internal_piece_service(struct http_request *request, struct store_txn *txn,
-                                  struct http_piece *piece)
+static int internal_chunk_service(struct http_request *request, struct store_txn *txn,
+                                  struct http_chunk *chunk)
 {
     static const struct listing_source source = {.index = internal_service_index,
                                                  .begin = listing_instances_begin,
@@ -252,7 +253,7 @@ static int internal_piece_service(struct http_request *request, struct store_txn
                                                  .fixed = true,
                                                  .bare = true};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
 static void internal_service(struct http_request *request)
@@ -262,7 +263,7 @@ static void internal_service(struct http_request *request)
         http_note_hidden(request);
     }
     if (http_check_named(request, INTERNAL_FLAGS, "Missing service name")) {
-        listing_start_service(request, INTERNAL_FLAGS, STORE_TOPIC_SERVICE, internal_piece_service);
+        listing_start_service(request, INTERNAL_FLAGS, STORE_TOPIC_SERVICE, internal_chunk_service);
     }
 }
 
@@ -274,11 +275,11 @@ static int internal_run_ties(struct http_request *request, struct store_txn *txn
 {
     struct primary_scan scan;
     struct primary_tie tie;
-    uint64_t of_rights = 0;
+    uint64_t permissions_index = 0;
     int rc = primary_index(txn, &result->index);
 
-    rc = rc != STORE_OK ? rc : acl_index(txn, &of_rights);
-    result->index = of_rights > result->index ? of_rights : result->index;
+    rc = rc != STORE_OK ? rc : acl_index(txn, &permissions_index);
+    result->index = permissions_index > result->index ? permissions_index : result->index;
     result->content_type = "application/octet-stream";
     if (rc != STORE_OK || !caller_sees(&request->caller, request->rest, SLICE_EMPTY) ||
         (rc = primary_scan_node(&scan, txn, request->rest)) != STORE_OK) {
@@ -359,8 +360,8 @@ static int internal_put_addresses(struct listing *listing)
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-static int internal_piece_addresses(struct http_request *request, struct store_txn *txn,
-                                    struct http_piece *piece)
+static int internal_chunk_addresses(struct http_request *request, struct store_txn *txn,
+                                    struct http_chunk *chunk)
 {
     static const struct listing_source source = {.index = internal_addresses_index,
                                                  .begin = internal_addresses_begin,
@@ -368,12 +369,12 @@ static int internal_piece_addresses(struct http_request *request, struct store_t
                                                  .fixed = true,
                                                  .bare = true};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
 static void internal_addresses(struct http_request *request)
 {
-    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .piece = internal_piece_addresses};
+    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .chunk = internal_chunk_addresses};
 
     if (http_check_common(request, INTERNAL_FLAGS)) {
         listing_watch(&spec, STORE_TOPIC_NODE);
@@ -469,7 +470,7 @@ static bool dump_is_of_nodes(const struct http_request *request)
     return slice_starts_with(request->path, SLICE_LITERAL("/v1/internal/dump/nodes/"));
 }
 
-static int dump_piece(struct http_request *request, struct store_txn *txn, struct http_piece *piece)
+static int dump_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
 {
     static const struct listing_source sources[] = {{.index = internal_node_index,
                                                      .begin = dump_services_begin,
@@ -480,12 +481,12 @@ static int dump_piece(struct http_request *request, struct store_txn *txn, struc
                                                      .put = dump_put_node,
                                                      .fixed = true}};
 
-    return listing_piece(request, txn, piece, &sources[dump_is_of_nodes(request)]);
+    return listing_chunk(request, txn, chunk, &sources[dump_is_of_nodes(request)]);
 }
 
 static void internal_dump(struct http_request *request)
 {
-    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .piece = dump_piece};
+    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .chunk = dump_chunk};
 
     if (listing_filter_begin(request, dump_is_of_nodes(request) ? FILTER_NODE : FILTER_HEALTH,
                              true)) {
@@ -593,45 +594,45 @@ static void internal_restarted(struct http_request *request)
     }
 }
 
-/* Sends the permissions of the request's token, in the encoding that rights_new reads. */
+/* Sends the permissions of the request's token, in the encoding that permissions_new reads. */
 
-static void internal_rights(struct http_request *request)
+static void internal_permissions(struct http_request *request)
 {
     struct buffer bytes = {0};
 
     if (request->caller.unrestricted) {
-        rights_put_head(&bytes, SLICE_EMPTY, 0, true);
+        permissions_put_head(&bytes, SLICE_EMPTY, 0, true);
     } else {
-        buffer_append_slice(&bytes, request->caller.rights->bytes);
+        buffer_append_slice(&bytes, request->caller.permissions->bytes);
     }
     http_reply_buffer(request, 200, "application/octet-stream", NULL, &bytes);
     buffer_deinit(&bytes);
 }
 
 const struct http_route v1_routes_internal[] = {
-    {"/v1/internal/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_ALL,
+    {"/v1/internal/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = internal_node, .agents_only = true},
-    {"/v1/internal/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_ALL,
+    {"/v1/internal/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_ALL,
      .handler = internal_service, .agents_only = true},
-    {"/v1/internal/ties/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_ALL,
+    {"/v1/internal/ties/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = internal_ties, .agents_only = true},
-    {"/v1/internal/addresses", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_ALL,
+    {"/v1/internal/addresses", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = internal_addresses, .agents_only = true},
-    {"/v1/internal/catalog", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/internal/catalog", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_catalog, .agents_only = true, .ignores_dc = true},
-    {"/v1/internal/note", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/internal/note", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_note, .agents_only = true, .ignores_dc = true},
-    {"/v1/internal/restarted", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/internal/restarted", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_restarted, .agents_only = true, .ignores_dc = true},
-    {"/v1/internal/rights", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_JUDGE_NAMES,
-     .handler = internal_rights, .agents_only = true},
-    {"/v1/internal/dump/nodes/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/internal/rights", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_NAMES,
+     .handler = internal_permissions, .agents_only = true},
+    {"/v1/internal/dump/nodes/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_dump, .agents_only = true},
-    {"/v1/internal/dump/services", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/internal/dump/services", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_dump, .agents_only = true},
-    {"/v1/internal/dump/address/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/internal/dump/address/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_dump, .agents_only = true},
-    {"/v1/internal/nothing", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/internal/nothing", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_nothing, .agents_only = true},
     {.path = NULL},
 };

@@ -187,15 +187,15 @@ static int coordinate_nodes_put(struct listing *listing)
     return rc;
 }
 
-static int coordinate_piece_nodes(struct http_request *request, struct store_txn *txn,
-                                  struct http_piece *piece)
+static int coordinate_chunk_nodes(struct http_request *request, struct store_txn *txn,
+                                  struct http_chunk *chunk)
 {
     static const struct listing_source source = {.index = coordinate_nodes_index,
                                                  .begin = coordinate_nodes_begin,
                                                  .put = coordinate_nodes_put,
                                                  .fixed = true};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
 static int coordinate_run_node(struct http_request *request, struct store_txn *txn,
@@ -231,7 +231,7 @@ static void coordinate_read(struct http_request *request, struct http_read_spec 
 
 static void coordinate_nodes(struct http_request *request)
 {
-    coordinate_read(request, (struct http_read_spec){.piece = coordinate_piece_nodes});
+    coordinate_read(request, (struct http_read_spec){.chunk = coordinate_chunk_nodes});
 }
 
 static void coordinate_node(struct http_request *request)
@@ -242,11 +242,11 @@ static void coordinate_node(struct http_request *request)
 const struct http_route v1_routes_coordinate[] = {
     {"/v1/coordinate/datacenters", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
      .handler = v1_coordinate_datacenters, .ignores_dc = true},
-    {"/v1/coordinate/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/coordinate/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = coordinate_nodes},
     {"/v1/coordinate/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE,
      .handler = coordinate_node},
-    {"/v1/coordinate/update", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/coordinate/update", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = coordinate_update},
     {.path = NULL},
 };

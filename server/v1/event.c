@@ -111,7 +111,7 @@ static void event_fire(struct http_request *request)
     event.id = http_is_call(request) ? event.id : random_uuid();
     if (caller_may(&request->caller, RESOURCE_EVENT, event.name, ACCESS_WRITE)) {
         event_send(request, &event);
-    } else if (request->caller.rights == NULL) {
+    } else if (request->caller.permissions == NULL) {
         http_reply_failure(request, 0, caller_refusal(&request->caller));
     } else {
         http_reply_denied(request);
@@ -165,7 +165,7 @@ static uint64_t event_put_list(struct http_request *request, struct buffer *out)
     return index;
 }
 
-static void event_list_answer(struct event_wait *wait)
+static void event_list_respond(struct event_wait *wait)
 {
     struct http_request *request = wait->request;
     struct agent *agent = v1_of(request)->agent;
@@ -194,8 +194,8 @@ static void event_on_wake(struct agent_waiter *waiter)
     static_assert(offsetof(struct event_wait, waiter) == 0, "the cast below");
     struct event_wait *wait = (struct event_wait *)(void *)waiter;
 
-    if (http_judge_again(wait->request)) {
-        event_list_answer(wait);
+    if (http_reauthorize(wait->request)) {
+        event_list_respond(wait);
     }
 }
 
@@ -231,17 +231,17 @@ static void event_list(struct http_request *request)
     request->on_free = event_on_free;
     request->on_cancel = event_on_cancel;
     request->sleeps = true;
-    event_list_answer(wait);
+    event_list_respond(wait);
 }
 
 const struct http_route v1_routes_event[] = {
-    {"/v1/event/fire/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_EVENT, HTTP_JUDGE_ALL,
+    {"/v1/event/fire/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_EVENT, HTTP_AUTHZ_ALL,
      .handler = event_fire},
     {.path = NULL},
 };
 
 const struct http_route v1_routes_event_list[] = {
-    {"/v1/event/list", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_EVENT, HTTP_JUDGE_NAMES,
+    {"/v1/event/list", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_EVENT, HTTP_AUTHZ_NAMES,
      .handler = event_list},
     {.path = NULL},
 };

@@ -103,41 +103,41 @@ static int health_put_of_service(struct listing *listing)
     return health_put_check(listing, health_wants_service);
 }
 
-static int health_piece_node(struct http_request *request, struct store_txn *txn,
-                             struct http_piece *piece)
+static int health_chunk_node(struct http_request *request, struct store_txn *txn,
+                             struct http_chunk *chunk)
 {
     static const struct listing_source source = {
         .index = health_checks_index, .begin = health_node_scan, .put = health_put_of_node};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
-static int health_piece_state(struct http_request *request, struct store_txn *txn,
-                              struct http_piece *piece)
+static int health_chunk_state(struct http_request *request, struct store_txn *txn,
+                              struct http_chunk *chunk)
 {
     static const struct listing_source source = {
         .index = health_checks_index, .begin = health_all_scan, .put = health_put_of_state};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
-static int health_piece_service_checks(struct http_request *request, struct store_txn *txn,
-                                       struct http_piece *piece)
+static int health_chunk_service_checks(struct http_request *request, struct store_txn *txn,
+                                       struct http_chunk *chunk)
 {
     static const struct listing_source source = {
         .index = health_checks_index, .begin = health_all_scan, .put = health_put_of_service};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
 /* Starts a listing of checks. If `named` is set, a blocking query watches `topic` for the name in
  * the path. Otherwise it watches the whole topic. */
 static void health_start_checks(struct http_request *request, const char *missing, bool named,
                                 enum store_topic topic,
-                                int (*piece)(struct http_request *request, struct store_txn *txn,
-                                             struct http_piece *piece))
+                                int (*chunk)(struct http_request *request, struct store_txn *txn,
+                                             struct http_chunk *chunk))
 {
-    struct http_read_spec spec = {.flags = HEALTH_FLAGS, .piece = piece};
+    struct http_read_spec spec = {.flags = HEALTH_FLAGS, .chunk = chunk};
 
     if (!http_check_named(request, HEALTH_FLAGS, missing)) {
         return;
@@ -158,19 +158,19 @@ static void health_start_checks(struct http_request *request, const char *missin
 
 static void health_node(struct http_request *request)
 {
-    health_start_checks(request, "Missing node name", true, STORE_TOPIC_CHECK, health_piece_node);
+    health_start_checks(request, "Missing node name", true, STORE_TOPIC_CHECK, health_chunk_node);
 }
 
 static void health_state_checks(struct http_request *request)
 {
     health_start_checks(request, "Missing check state", false, STORE_TOPIC_CHECK,
-                        health_piece_state);
+                        health_chunk_state);
 }
 
 static void health_service_checks(struct http_request *request)
 {
     health_start_checks(request, "Missing service name", true, STORE_TOPIC_SERVICE_CHECK,
-                        health_piece_service_checks);
+                        health_chunk_service_checks);
 }
 
 /* --- Services with their checks --- */
@@ -272,14 +272,14 @@ static int health_put_instance(struct listing *listing)
     return rc != STORE_OK || !wanted ? rc : v1_put_health(listing, &node, &service);
 }
 
-static int health_piece_service(struct http_request *request, struct store_txn *txn,
-                                struct http_piece *piece)
+static int health_chunk_service(struct http_request *request, struct store_txn *txn,
+                                struct http_chunk *chunk)
 {
     static const struct listing_source source = {.index = listing_instances_index,
                                                  .begin = listing_instances_begin,
                                                  .put = health_put_instance};
 
-    return listing_piece(request, txn, piece, &source);
+    return listing_chunk(request, txn, chunk, &source);
 }
 
 /* Parses ?passing, which is empty (true) or a Go boolean. Returns false if the value is invalid. */
@@ -311,7 +311,7 @@ static bool health_check_service(struct http_request *request)
 static void health_service(struct http_request *request)
 {
     if (health_check_service(request)) {
-        listing_start_service(request, HEALTH_FLAGS, STORE_TOPIC_SERVICE, health_piece_service);
+        listing_start_service(request, HEALTH_FLAGS, STORE_TOPIC_SERVICE, health_chunk_service);
     }
 }
 
@@ -332,17 +332,17 @@ static void health_ingress(struct http_request *request)
 }
 
 const struct http_route v1_routes_health[] = {
-    {"/v1/health/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/health/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .exists = v1_is_stored, .handler = health_node},
-    {"/v1/health/checks/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,
+    {"/v1/health/checks/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
      .exists = v1_is_stored, .handler = health_service_checks},
-    {"/v1/health/state/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+    {"/v1/health/state/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = health_state_checks},
-    {"/v1/health/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,
+    {"/v1/health/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
      .exists = v1_is_stored, .handler = health_service},
-    {"/v1/health/connect/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,
+    {"/v1/health/connect/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
      .handler = health_connect},
-    {"/v1/health/ingress/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_NAMES,
+    {"/v1/health/ingress/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
      .handler = health_ingress},
     {.path = NULL},
 };

@@ -9,13 +9,13 @@
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/explain/explain.h"
-#include "server/explain/survey.h"
+#include "server/explain/patroni_scan.h"
 #include "server/json/record_json.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
 /* maximum number of store entries examined for one chunk of a response */
-enum { JOURNAL_PIECE_ENTRIES = 4096 };
+enum { JOURNAL_CHUNK_ENTRIES = 4096 };
 
 struct journal_range {
     uint64_t now_ms, since_ms, until_ms, after;
@@ -107,7 +107,7 @@ static bool journal_matches(const struct http_request *request, const struct jou
                              http_param_value(request, "kind"));
 }
 
-/* A callback that table_piece calls for each record of a store table. If the record belongs in the
+/* A callback that table_chunk calls for each record of a store table. If the record belongs in the
  * response, the callback appends its JSON to `item` and may raise `*index`, the response's
  * X-Consul-Index, to the record's index. */
 typedef int (*table_item)(const struct http_request *request, struct store_txn *txn,
@@ -115,44 +115,44 @@ typedef int (*table_item)(const struct http_request *request, struct store_txn *
                           uint64_t *index);
 
 /* Writes the next chunk of a JSON array with the records of a store table, starting at the key in
- * piece->last. `put` formats each record. piece->name serves only as a flag for placing commas: it
+ * chunk->last. `put` formats each record. chunk->name serves only as a flag for placing commas: it
  * is empty until the first item has been listed. */
-static int table_piece(const struct http_request *request, struct store_txn *txn,
-                       struct http_piece *piece, enum store_table table, table_item put)
+static int table_chunk(const struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk, enum store_table table, table_item put)
 {
     struct buffer unwanted = {0}, item = {0};
-    struct buffer *out = piece->out != NULL ? piece->out : &unwanted;
-    const size_t full = out->size + HTTP_PIECE_BYTES;
+    struct buffer *out = chunk->out != NULL ? chunk->out : &unwanted;
+    const size_t full = out->size + HTTP_CHUNK_BYTES;
     struct store_scan scan;
     struct slice key, value;
-    int rc = store_scan_from(&scan, txn, table, SLICE_EMPTY, buffer_slice(&piece->last));
+    int rc = store_scan_from(&scan, txn, table, SLICE_EMPTY, buffer_slice(&chunk->last));
 
     if (rc != STORE_OK) {
         return rc;
     }
-    buffer_append_text(out, piece->begun ? "" : "[");
-    piece->begun = true;
+    buffer_append_text(out, chunk->begun ? "" : "[");
+    chunk->begun = true;
     for (int i = 0; rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
          i++) {
-        if (i == JOURNAL_PIECE_ENTRIES || out->size >= full) {
-            buffer_clear(&piece->last);
-            buffer_append_slice(&piece->last, key);
+        if (i == JOURNAL_CHUNK_ENTRIES || out->size >= full) {
+            buffer_clear(&chunk->last);
+            buffer_append_slice(&chunk->last, key);
             break;
         }
         buffer_clear(&item);
-        rc = put(request, txn, key, value, &item, &piece->index);
+        rc = put(request, txn, key, value, &item, &chunk->index);
         if (item.size > 0) {
-            buffer_append_char(piece->name.size == 0 ? &piece->name : out, ',');
+            buffer_append_char(chunk->name.size == 0 ? &chunk->name : out, ',');
             buffer_append_slice(out, buffer_slice(&item));
         }
         out->failed |= item.failed;
     }
     store_scan_end(&scan);
-    piece->done = rc == STORE_ENOTFOUND;
-    buffer_append_text(out, piece->done ? "]" : "");
+    chunk->done = rc == STORE_ENOTFOUND;
+    buffer_append_text(out, chunk->done ? "]" : "");
     buffer_deinit(&unwanted);
     buffer_deinit(&item);
-    return piece->last.failed || piece->name.failed ? STORE_ENOMEM : piece->done ? STORE_OK : rc;
+    return chunk->last.failed || chunk->name.failed ? STORE_ENOMEM : chunk->done ? STORE_OK : rc;
 }
 
 static int journal_item(const struct http_request *request, struct store_txn *txn, struct slice key,
@@ -173,18 +173,18 @@ static int journal_item(const struct http_request *request, struct store_txn *tx
     return STORE_OK;
 }
 
-static int journal_piece(struct http_request *request, struct store_txn *txn,
-                         struct http_piece *piece)
+static int journal_chunk(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
 {
     struct journal_range range;
     uint64_t key;
 
     (void)range_parse(request, &range); /* journal_read has validated the range. */
-    if (!piece->begun) {
-        buffer_append_slice(&piece->last, journal_key_behind(range.after, range.since_ms, &key));
+    if (!chunk->begun) {
+        buffer_append_slice(&chunk->last, journal_key_behind(range.after, range.since_ms, &key));
     }
     request->state = &range;
-    const int rc = table_piece(request, txn, piece, STORE_JOURNAL, journal_item);
+    const int rc = table_chunk(request, txn, chunk, STORE_JOURNAL, journal_item);
 
     request->state = NULL;
     return rc;
@@ -192,16 +192,16 @@ static int journal_piece(struct http_request *request, struct store_txn *txn,
 
 static void journal_list(struct http_request *request)
 {
-    journal_read(request, (struct http_read_spec){.piece = journal_piece});
+    journal_read(request, (struct http_read_spec){.chunk = journal_chunk});
 }
 
 /* --- Explanations --- */
 
 /* Runs one step of computing the history of a key, node or service for /v1/operator/explain/. The
  * whole response is written in the last step. Unlike other chunk callbacks, this one is therefore
- * never called with a NULL piece->out just to compute X-Consul-Index. */
-static int explain_piece(struct http_request *request, struct store_txn *txn,
-                         struct http_piece *piece)
+ * never called with a NULL chunk->out just to compute X-Consul-Index. */
+static int explain_chunk(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
 {
     const char target = request->path.data[strlen("/v1/operator/explain/")];
     struct replica_freshness freshness;
@@ -219,19 +219,19 @@ static int explain_piece(struct http_request *request, struct store_txn *txn,
                                               .now_ms = range.now_ms,
                                               .known_leader = freshness.known_leader};
 
-    if (piece->state == NULL) {
-        piece->state = explain_begin(&question);
-        piece->on_free = explain_free;
+    if (chunk->state == NULL) {
+        chunk->state = explain_begin(&question);
+        chunk->on_free = explain_free;
     }
-    return piece->state == NULL
+    return chunk->state == NULL
                ? STORE_ENOMEM
-               : explain_step(piece->state, txn, piece->out, &piece->index, &piece->done);
+               : explain_step(chunk->state, txn, chunk->out, &chunk->index, &chunk->done);
 }
 
 static void journal_explain(struct http_request *request)
 {
     if (http_check_named(request, 0, "Missing name")) {
-        journal_read(request, (struct http_read_spec){.piece = explain_piece});
+        journal_read(request, (struct http_read_spec){.chunk = explain_chunk});
     }
 }
 
@@ -265,34 +265,34 @@ static void journal_vitals(struct http_request *request)
     buffer_deinit(&out);
 }
 
-static void patroni_free(void *survey)
+static void patroni_free(void *scan)
 {
-    patroni_survey_deinit(survey);
-    free(survey);
+    patroni_scan_deinit(scan);
+    free(scan);
 }
 
-static int patroni_piece(struct http_request *request, struct store_txn *txn,
-                         struct http_piece *piece)
+static int patroni_chunk(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
 {
-    struct patroni_survey *survey = piece->state;
+    struct patroni_scan *scan = chunk->state;
 
-    if (survey == NULL) {
-        if ((survey = calloc(1, sizeof(*survey))) == NULL) {
+    if (scan == NULL) {
+        if ((scan = calloc(1, sizeof(*scan))) == NULL) {
             return STORE_ENOMEM;
         }
-        survey->caller = &request->caller;
-        survey->key_access = listing_access(request);
-        survey->only_passing = v1_of(request)->config->dns.only_passing;
-        piece->state = survey;
-        piece->on_free = patroni_free;
+        scan->caller = &request->caller;
+        scan->key_access = listing_access(request);
+        scan->only_passing = v1_of(request)->config->dns.only_passing;
+        chunk->state = scan;
+        chunk->on_free = patroni_free;
     }
-    return patroni_survey_step(survey, txn, piece->out, &piece->done);
+    return patroni_scan_step(scan, txn, chunk->out, &chunk->done);
 }
 
 static void journal_patroni(struct http_request *request)
 {
     http_read_start(request, &(struct http_read_spec){.flags = HTTP_READ_LEADER_HEADERS,
-                                                      .piece = patroni_piece});
+                                                      .chunk = patroni_chunk});
 }
 
 static int locks_item(const struct http_request *request, struct store_txn *txn, struct slice key,
@@ -309,19 +309,19 @@ static int locks_item(const struct http_request *request, struct store_txn *txn,
     return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
-static int locks_piece(struct http_request *request, struct store_txn *txn,
-                       struct http_piece *piece)
+static int locks_chunk(struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk)
 {
-    const int rc = kv_index(txn, &piece->index);
+    const int rc = kv_index(txn, &chunk->index);
 
-    return rc != STORE_OK ? rc : table_piece(request, txn, piece, STORE_SESSION_KEY, locks_item);
+    return rc != STORE_OK ? rc : table_chunk(request, txn, chunk, STORE_SESSION_KEY, locks_item);
 }
 
 /* Lists the keys that are locked by sessions, for the web UI. It reads the store's index of each
  * session's keys, so it need not scan all keys. */
 static void journal_locks(struct http_request *request)
 {
-    struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS, .piece = locks_piece};
+    struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS, .chunk = locks_chunk};
 
     listing_watch(&spec, STORE_TOPIC_KV);
     http_read_start(request, &spec);
@@ -337,13 +337,13 @@ static void journal_writable(struct http_request *request)
 #define GET HTTP_METHOD_GET, "OPTIONS,GET"
 
 const struct http_route v1_routes_journal[] = {
-    {"/v1/operator/journal", GET, RESOURCE_OPERATOR, HTTP_JUDGE_NAMES, .handler = journal_list},
+    {"/v1/operator/journal", GET, RESOURCE_OPERATOR, HTTP_AUTHZ_NAMES, .handler = journal_list},
     {"/v1/operator/explain/key/", GET, RESOURCE_KEY, .handler = journal_explain},
     {"/v1/operator/explain/node/", GET, RESOURCE_NODE, .handler = journal_explain},
     {"/v1/operator/explain/service/", GET, RESOURCE_SERVICE, .handler = journal_explain},
     {"/v1/operator/vitals", GET, RESOURCE_OPERATOR, .handler = journal_vitals},
-    {"/v1/operator/patroni", GET, RESOURCE_KEY, HTTP_JUDGE_NAMES, .handler = journal_patroni},
-    {"/v1/internal/ui/locks", GET, RESOURCE_KEY, HTTP_JUDGE_NAMES, .handler = journal_locks},
+    {"/v1/operator/patroni", GET, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = journal_patroni},
+    {"/v1/internal/ui/locks", GET, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = journal_locks},
     {"/v1/internal/ui/writable/", GET, RESOURCE_KEY, .handler = journal_writable},
     {.path = NULL},
 };

@@ -54,7 +54,7 @@ struct keyring_query {
 
 /* The part of a keyring operation that runs in another datacenter. */
 struct keyring_remote {
-    struct keyring_request *asked;
+    struct keyring_request *pending;
     struct upstream_call *call; /* NULL once it has ended */
     char datacenter[ROUTER_NAME_BYTES_MAX + 1];
     bool failed;
@@ -103,21 +103,21 @@ static void keyring_put_pool(struct buffer *out, const struct keyring_query *que
     buffer_append_char(out, '}');
 }
 
-static void keyring_reply_list(struct keyring_request *asked, const char *datacenter)
+static void keyring_reply_list(struct keyring_request *pending, const char *datacenter)
 {
     struct buffer json = {0};
 
     buffer_append_char(&json, '[');
-    if (asked->wan.members > 0) {
-        keyring_put_pool(&json, &asked->wan, datacenter, true);
+    if (pending->wan.members > 0) {
+        keyring_put_pool(&json, &pending->wan, datacenter, true);
     }
-    keyring_put_pool(&json, &asked->lan, datacenter, false);
-    for (size_t i = 0; i < asked->remote_count; i++) {
+    keyring_put_pool(&json, &pending->lan, datacenter, false);
+    for (size_t i = 0; i < pending->remote_count; i++) {
         json_next(&json);
-        buffer_append_slice(&json, buffer_slice(&asked->remotes[i].text));
+        buffer_append_slice(&json, buffer_slice(&pending->remotes[i].text));
     }
     buffer_append_char(&json, ']');
-    http_reply_json(asked->request, buffer_slice(&json));
+    http_reply_json(pending->request, buffer_slice(&json));
     buffer_deinit(&json);
 }
 
@@ -138,18 +138,18 @@ static size_t keyring_put_errors(struct buffer *out, const struct keyring_query 
     return query->error_count + 1;
 }
 
-static void keyring_reply(struct keyring_request *asked)
+static void keyring_reply(struct keyring_request *pending)
 {
-    struct http_request *request = asked->request;
+    struct http_request *request = pending->request;
     const char *datacenter = v1_of(request)->config->datacenter;
     struct buffer errors = {0};
-    size_t count = keyring_put_errors(&errors, &asked->wan, NULL);
+    size_t count = keyring_put_errors(&errors, &pending->wan, NULL);
 
-    count += keyring_put_errors(&errors, &asked->lan, datacenter);
-    for (size_t i = 0; i < asked->remote_count; i++) {
-        if (asked->remotes[i].failed) {
-            buffer_printf(&errors, "\n\t* %s (LAN) error: ", asked->remotes[i].datacenter);
-            buffer_append_slice(&errors, buffer_slice(&asked->remotes[i].text));
+    count += keyring_put_errors(&errors, &pending->lan, datacenter);
+    for (size_t i = 0; i < pending->remote_count; i++) {
+        if (pending->remotes[i].failed) {
+            buffer_printf(&errors, "\n\t* %s (LAN) error: ", pending->remotes[i].datacenter);
+            buffer_append_slice(&errors, buffer_slice(&pending->remotes[i].text));
             count++;
         }
     }
@@ -157,7 +157,7 @@ static void keyring_reply(struct keyring_request *asked)
         http_reply_error(request, 500, "%zu error%s occurred:%.*s\n\n", count, count > 1 ? "s" : "",
                          (int)errors.size, errors.data == NULL ? "" : errors.data);
     } else if (request->method == HTTP_METHOD_GET) {
-        keyring_reply_list(asked, datacenter);
+        keyring_reply_list(pending, datacenter);
     } else {
         http_reply_empty(request, 200);
     }
@@ -165,29 +165,30 @@ static void keyring_reply(struct keyring_request *asked)
 }
 
 /* Sends the response if all parts of the operation have ended. */
-static void keyring_finish(struct keyring_request *asked)
+static void keyring_finish(struct keyring_request *pending)
 {
-    struct http_conn *conn = asked->request->conn;
+    struct http_conn *conn = pending->request->conn;
 
-    for (size_t i = 0; i < asked->remote_count; i++) {
-        if (asked->remotes[i].call != NULL) {
+    for (size_t i = 0; i < pending->remote_count; i++) {
+        if (pending->remotes[i].call != NULL) {
             return;
         }
     }
-    if (asked->queries_over) {
+    if (pending->queries_over) {
         http_conn_enter(conn);
-        keyring_reply(asked);
+        keyring_reply(pending);
         http_conn_leave(conn);
     }
 }
 
 static void keyring_on_timer(uv_timer_t *timer)
 {
-    struct keyring_request *asked = timer->data;
+    struct keyring_request *pending = timer->data;
 
-    asked->lan.ltime = asked->wan.ltime = 0; /* Ignore member responses that arrive from now on. */
-    asked->queries_over = true;
-    keyring_finish(asked);
+    pending->lan.ltime = pending->wan.ltime =
+        0; /* Ignore member responses that arrive from now on. */
+    pending->queries_over = true;
+    keyring_finish(pending);
 }
 
 /* --- Responses from other datacenters --- */
@@ -207,20 +208,20 @@ static bool keyring_take_entries(struct buffer *out, struct slice body)
     return taken && !out->failed;
 }
 
-static void keyring_on_remote(void *context, const struct upstream_answer *answer)
+static void keyring_on_remote(void *context, const struct upstream_response *response)
 {
     struct keyring_remote *remote = context;
 
     remote->call = NULL;
-    if (answer->status != 200) {
+    if (response->status != 200) {
         remote->failed = true;
-        buffer_append_slice(&remote->text, answer->body);
-    } else if (remote->asked->request->method == HTTP_METHOD_GET &&
-               !keyring_take_entries(&remote->text, answer->body)) {
+        buffer_append_slice(&remote->text, response->body);
+    } else if (remote->pending->request->method == HTTP_METHOD_GET &&
+               !keyring_take_entries(&remote->text, response->body)) {
         remote->failed = true;
         buffer_append_text(&remote->text, "the response is not a list of keys");
     }
-    keyring_finish(remote->asked);
+    keyring_finish(remote->pending);
 }
 
 /* --- Responses from members --- */
@@ -282,20 +283,20 @@ static void keyring_note_keys(struct keyring_query *query, const struct message 
 
 void v1_keyring_hear(struct v1 *v1, bool wan, const struct gossip_event *event)
 {
-    struct keyring_request *asked;
+    struct keyring_request *pending;
     struct reader reader = reader_from(event->payload);
     struct message response;
 
-    LIST_FOREACH(asked, &v1->keyring_requests, entry)
+    LIST_FOREACH(pending, &v1->keyring_requests, entry)
     {
-        if ((wan ? asked->wan.ltime : asked->lan.ltime) == event->ltime) {
+        if ((wan ? pending->wan.ltime : pending->lan.ltime) == event->ltime) {
             break;
         }
     }
-    if (asked == NULL) {
+    if (pending == NULL) {
         return;
     }
-    struct keyring_query *query = wan ? &asked->wan : &asked->lan;
+    struct keyring_query *query = wan ? &pending->wan : &pending->lan;
 
     query->responses++;
     if (reader_u8(&reader) != MESSAGE_KEY_RESPONSE - MESSAGE_SERF ||
@@ -309,11 +310,12 @@ void v1_keyring_hear(struct v1 *v1, bool wan, const struct gossip_event *event)
     } else {
         keyring_note_keys(query, &response);
     }
-    if (asked->lan.responses >= asked->lan.members && asked->wan.responses >= asked->wan.members) {
+    if (pending->lan.responses >= pending->lan.members &&
+        pending->wan.responses >= pending->wan.members) {
         /* All members have responded. Send the HTTP response from a timer, because this function
          * runs inside gossip code, and responding here could start the client's next request, which
          * could re-enter that code. */
-        (void)uv_timer_start(&asked->timer, keyring_on_timer, 0, 0);
+        (void)uv_timer_start(&pending->timer, keyring_on_timer, 0, 0);
     }
 }
 
@@ -321,29 +323,29 @@ void v1_keyring_hear(struct v1 *v1, bool wan, const struct gossip_event *event)
 
 static void keyring_on_closed(uv_handle_t *handle)
 {
-    struct keyring_request *asked = handle->data;
+    struct keyring_request *pending = handle->data;
 
-    buffer_deinit(&asked->lan.errors);
-    buffer_deinit(&asked->wan.errors);
-    for (size_t i = 0; i < asked->remote_count; i++) {
-        buffer_deinit(&asked->remotes[i].text);
+    buffer_deinit(&pending->lan.errors);
+    buffer_deinit(&pending->wan.errors);
+    for (size_t i = 0; i < pending->remote_count; i++) {
+        buffer_deinit(&pending->remotes[i].text);
     }
-    free(asked);
+    free(pending);
 }
 
 static void keyring_on_free(struct http_request *request)
 {
-    struct keyring_request *asked = request->state;
+    struct keyring_request *pending = request->state;
 
-    if (asked != NULL) {
+    if (pending != NULL) {
         request->state = NULL;
-        LIST_REMOVE(asked, entry);
-        for (size_t i = 0; i < asked->remote_count; i++) {
-            if (asked->remotes[i].call != NULL) {
-                upstream_cancel(asked->remotes[i].call);
+        LIST_REMOVE(pending, entry);
+        for (size_t i = 0; i < pending->remote_count; i++) {
+            if (pending->remotes[i].call != NULL) {
+                upstream_cancel(pending->remotes[i].call);
             }
         }
-        uv_close((uv_handle_t *)&asked->timer, keyring_on_closed);
+        uv_close((uv_handle_t *)&pending->timer, keyring_on_closed);
     }
 }
 
@@ -356,9 +358,9 @@ struct keyring_operation {
 };
 
 /* Sends the gossip query in one pool, and returns how long to wait for the responses. */
-static uint32_t keyring_ask_pool(struct keyring_query *query, struct pool *pool,
-                                 uint32_t gossip_interval_ms, const struct http_request *request,
-                                 const struct keyring_operation *operation)
+static uint32_t keyring_submit_pool(struct keyring_query *query, struct pool *pool,
+                                    uint32_t gossip_interval_ms, const struct http_request *request,
+                                    const struct keyring_operation *operation)
 {
     const char *name = request->method == HTTP_METHOD_GET    ? "_serf_list-keys"
                        : request->method == HTTP_METHOD_POST ? "_serf_install-key"
@@ -376,15 +378,15 @@ static uint32_t keyring_ask_pool(struct keyring_query *query, struct pool *pool,
     return timeout_ms;
 }
 
-static void keyring_ask_remote(struct keyring_request *asked, const char *datacenter,
-                               const struct keyring_operation *operation)
+static void keyring_submit_remote(struct keyring_request *pending, const char *datacenter,
+                                  const struct keyring_operation *operation)
 {
-    const struct http_request *request = asked->request;
-    struct keyring_remote *remote = &asked->remotes[asked->remote_count++];
+    const struct http_request *request = pending->request;
+    struct keyring_remote *remote = &pending->remotes[pending->remote_count++];
     struct buffer body = {0};
     char target[64];
 
-    remote->asked = asked;
+    remote->pending = pending;
     (void)snprintf(remote->datacenter, sizeof(remote->datacenter), "%s", datacenter);
     (void)snprintf(target, sizeof(target), "/v1/operator/keyring?forwarded=1&relay-factor=%u",
                    operation->relay_factor);
@@ -400,8 +402,9 @@ static void keyring_ask_remote(struct keyring_request *asked, const char *datace
                                           .target = slice_from_text(target),
                                           .token = http_token_abroad(request),
                                           .body = buffer_slice(&body),
-                                          .answer_ms = KEYRING_REMOTE_MS,
-                                          .answer_bytes_max = 2 * (size_t)KEYRING_ERRORS_BYTES_MAX,
+                                          .timeout_ms = KEYRING_REMOTE_MS,
+                                          .response_bytes_max =
+                                              2 * (size_t)KEYRING_ERRORS_BYTES_MAX,
                                           .repeatable = true};
 
     if (!body.failed) {
@@ -436,7 +439,7 @@ static bool keyring_check_reachable(struct http_request *request, const char *co
     return true;
 }
 
-static void keyring_ask(struct http_request *request, const struct keyring_operation *operation)
+static void keyring_submit(struct http_request *request, const struct keyring_operation *operation)
 {
     struct v1 *v1 = v1_of(request);
     const char *datacenters[ROUTER_DATACENTERS_MAX + 1];
@@ -446,33 +449,33 @@ static void keyring_ask(struct http_request *request, const struct keyring_opera
     if (!keyring_check_reachable(request, datacenters, count)) {
         return;
     }
-    struct keyring_request *asked =
-        calloc(1, sizeof(*asked) + (count - 1) * sizeof(asked->remotes[0]));
+    struct keyring_request *pending =
+        calloc(1, sizeof(*pending) + (count - 1) * sizeof(pending->remotes[0]));
 
-    if (asked == NULL) {
+    if (pending == NULL) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
         return;
     }
-    asked->request = request;
-    (void)uv_timer_init(v1->loop, &asked->timer); /* This cannot fail. */
-    asked->timer.data = asked;
-    LIST_INSERT_HEAD(&v1->keyring_requests, asked, entry);
-    request->state = asked;
+    pending->request = request;
+    (void)uv_timer_init(v1->loop, &pending->timer); /* This cannot fail. */
+    pending->timer.data = pending;
+    LIST_INSERT_HEAD(&v1->keyring_requests, pending, entry);
+    request->state = pending;
     request->on_free = keyring_on_free;
     request->on_cancel = keyring_on_free;
     uint32_t timeout_ms =
-        keyring_ask_pool(&asked->lan, membership_pool(v1->membership),
-                         GOSSIP_TIMING_LAN.gossip_interval_ms, request, operation);
+        keyring_submit_pool(&pending->lan, membership_pool(v1->membership),
+                            GOSSIP_TIMING_LAN.gossip_interval_ms, request, operation);
 
     if (federated && wan_pool(v1->wan) != NULL) {
-        const uint32_t wan_ms = keyring_ask_pool(&asked->wan, wan_pool(v1->wan),
-                                                 KEYRING_WAN_INTERVAL_MS, request, operation);
+        const uint32_t wan_ms = keyring_submit_pool(&pending->wan, wan_pool(v1->wan),
+                                                    KEYRING_WAN_INTERVAL_MS, request, operation);
 
         timeout_ms = wan_ms > timeout_ms ? wan_ms : timeout_ms;
     }
-    (void)uv_timer_start(&asked->timer, keyring_on_timer, timeout_ms, 0);
+    (void)uv_timer_start(&pending->timer, keyring_on_timer, timeout_ms, 0);
     for (size_t i = 1; i < count; i++) {
-        keyring_ask_remote(asked, datacenters[i], operation);
+        keyring_submit_remote(pending, datacenters[i], operation);
     }
 }
 
@@ -578,7 +581,7 @@ static bool keyring_check_caller(struct http_request *request)
                    reads ? ACCESS_READ : ACCESS_WRITE)) {
         return true;
     }
-    if (request->caller.rights == NULL) {
+    if (request->caller.permissions == NULL) {
         http_reply_text(request, 403, slice_from_text(caller_refusal(&request->caller)));
     } else {
         http_reply_failure(request, 0,
@@ -609,7 +612,7 @@ void v1_keyring(struct http_request *request)
             if (payload.failed) {
                 http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
             } else {
-                keyring_ask(request, &operation);
+                keyring_submit(request, &operation);
             }
         } else {
             http_reply_error(request, 500, "1 error occurred:\n\t* %s (LAN) error: %s\n\n",

@@ -94,13 +94,13 @@ static bool kv_may_read(const struct http_request *request, struct slice key)
 }
 
 static int kv_begin_list(struct kv_list *list, const struct http_request *request,
-                         struct store_txn *txn, struct http_piece *piece)
+                         struct store_txn *txn, struct http_chunk *chunk)
 {
     if (request->caller.key_list &&
         !caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_LIST)) {
         return CALLER_EDENIED;
     }
-    return kv_list_begin(list, txn, request->rest, &piece->last);
+    return kv_list_begin(list, txn, request->rest, &chunk->last);
 }
 
 static int kv_run_get(struct http_request *request, struct store_txn *txn,
@@ -134,64 +134,64 @@ static int kv_run_get(struct http_request *request, struct store_txn *txn,
 
 /* A long listing is read in chunks. Returns whether the current chunk has reached its limit on
  * entries read or on JSON bytes written. */
-static bool kv_piece_full(const struct http_piece *piece, const struct kv_list *list,
+static bool kv_chunk_full(const struct http_chunk *chunk, const struct kv_list *list,
                           size_t began_bytes)
 {
     return kv_list_full(list) ||
-           (piece->out != NULL && piece->out->size - began_bytes >= HTTP_PIECE_BYTES);
+           (chunk->out != NULL && chunk->out->size - began_bytes >= HTTP_CHUNK_BYTES);
 }
 
 /* Runs after all entries of a listing have been written, and reads on to determine the listing's
- * X-Consul-Index. Sets piece->done once the index is known. */
-static int kv_piece_index(struct http_request *request, struct store_txn *txn,
-                          struct http_piece *piece)
+ * X-Consul-Index. Sets chunk->done once the index is known. */
+static int kv_chunk_index(struct http_request *request, struct store_txn *txn,
+                          struct http_chunk *chunk)
 {
-    if (piece->indexed) {
-        piece->done = true;
+    if (chunk->indexed) {
+        chunk->done = true;
         return 0;
     }
-    return kv_list_index(txn, request->rest, &piece->last, &piece->index, &piece->done);
+    return kv_list_index(txn, request->rest, &chunk->last, &chunk->index, &chunk->done);
 }
 
 /* Appends the next KV entries of a ?recurse listing, until the current chunk of the response is
  * full or no entries remain. */
-static int kv_piece_list_entries(struct http_request *request, struct store_txn *txn,
-                                 struct http_piece *piece)
+static int kv_chunk_list_entries(struct http_request *request, struct store_txn *txn,
+                                 struct http_chunk *chunk)
 {
-    const size_t began_bytes = piece->out == NULL ? 0 : piece->out->size;
+    const size_t began_bytes = chunk->out == NULL ? 0 : chunk->out->size;
     struct kv_list list;
     struct kv_entry entry;
-    int rc = kv_begin_list(&list, request, txn, piece);
+    int rc = kv_begin_list(&list, request, txn, chunk);
 
     if (rc != 0) {
         return rc;
     }
-    while ((rc = kv_list_next(&list, &entry, &piece->index)) == 0) {
+    while ((rc = kv_list_next(&list, &entry, &chunk->index)) == 0) {
         const bool seen = http_shows(request, kv_may_read(request, entry.key));
 
-        if (seen && piece->out != NULL) {
-            buffer_append_char(piece->out, piece->begun ? ',' : '[');
-            record_json_kv_entry(piece->out, &entry);
+        if (seen && chunk->out != NULL) {
+            buffer_append_char(chunk->out, chunk->begun ? ',' : '[');
+            record_json_kv_entry(chunk->out, &entry);
         }
-        piece->begun = piece->begun || seen;
-        if (kv_piece_full(piece, &list, began_bytes)) {
+        chunk->begun = chunk->begun || seen;
+        if (kv_chunk_full(chunk, &list, began_bytes)) {
             break;
         }
     }
-    return kv_list_end(&list, rc, &piece->last, &piece->listed);
+    return kv_list_end(&list, rc, &chunk->last, &chunk->listed);
 }
 
-static int kv_piece_list(struct http_request *request, struct store_txn *txn,
-                         struct http_piece *piece)
+static int kv_chunk_list(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
 {
-    int rc = piece->listed ? 0 : kv_piece_list_entries(request, txn, piece);
+    int rc = chunk->listed ? 0 : kv_chunk_list_entries(request, txn, chunk);
 
-    if (rc == 0 && piece->listed) {
-        rc = kv_piece_index(request, txn, piece);
+    if (rc == 0 && chunk->listed) {
+        rc = kv_chunk_index(request, txn, chunk);
     }
-    piece->missing = piece->done && !piece->begun;
-    if (piece->out != NULL && piece->done && piece->begun) {
-        buffer_append_char(piece->out, ']');
+    chunk->missing = chunk->done && !chunk->begun;
+    if (chunk->out != NULL && chunk->done && chunk->begun) {
+        buffer_append_char(chunk->out, ']');
     }
     return rc;
 }
@@ -206,50 +206,50 @@ static struct slice kv_separator(const struct http_request *request)
     return separator == NULL ? SLICE_EMPTY : separator->value;
 }
 
-static int kv_piece_list_names(struct http_request *request, struct store_txn *txn,
-                               struct http_piece *piece)
+static int kv_chunk_list_names(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
 {
     const struct slice separator = kv_separator(request);
-    const size_t began_bytes = piece->out == NULL ? 0 : piece->out->size;
+    const size_t began_bytes = chunk->out == NULL ? 0 : chunk->out->size;
     struct kv_list list;
     struct kv_entry entry;
 
-    if (piece->last.size == 0 && piece->out != NULL) {
-        buffer_append_char(piece->out, '[');
+    if (chunk->last.size == 0 && chunk->out != NULL) {
+        buffer_append_char(chunk->out, '[');
     }
-    int rc = kv_begin_list(&list, request, txn, piece);
+    int rc = kv_begin_list(&list, request, txn, chunk);
 
     if (rc != 0) {
         return rc;
     }
-    while ((rc = kv_list_next(&list, &entry, &piece->index)) == 0) {
-        if (http_shows(request, kv_may_read(request, entry.key)) && piece->out != NULL &&
-            kv_list_name(&piece->name, entry.key, request->rest, separator)) {
-            if (piece->begun) {
-                buffer_append_char(piece->out, ',');
+    while ((rc = kv_list_next(&list, &entry, &chunk->index)) == 0) {
+        if (http_shows(request, kv_may_read(request, entry.key)) && chunk->out != NULL &&
+            kv_list_name(&chunk->name, entry.key, request->rest, separator)) {
+            if (chunk->begun) {
+                buffer_append_char(chunk->out, ',');
             }
-            piece->begun = true;
-            json_put_string(piece->out, buffer_slice(&piece->name));
+            chunk->begun = true;
+            json_put_string(chunk->out, buffer_slice(&chunk->name));
         }
-        if (kv_piece_full(piece, &list, began_bytes)) {
+        if (kv_chunk_full(chunk, &list, began_bytes)) {
             break;
         }
     }
-    rc = kv_list_end(&list, rc, &piece->last, &piece->listed);
-    return piece->name.failed ? STORE_ENOMEM : rc;
+    rc = kv_list_end(&list, rc, &chunk->last, &chunk->listed);
+    return chunk->name.failed ? STORE_ENOMEM : rc;
 }
 
-static int kv_piece_keys(struct http_request *request, struct store_txn *txn,
-                         struct http_piece *piece)
+static int kv_chunk_keys(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
 {
-    int rc = piece->listed ? 0 : kv_piece_list_names(request, txn, piece);
+    int rc = chunk->listed ? 0 : kv_chunk_list_names(request, txn, chunk);
 
-    if (rc == 0 && piece->listed) {
-        rc = kv_piece_index(request, txn, piece);
+    if (rc == 0 && chunk->listed) {
+        rc = kv_chunk_index(request, txn, chunk);
     }
-    piece->missing = piece->done && !piece->begun && request->rest.size > 0;
-    if (piece->out != NULL && piece->done) {
-        buffer_append_char(piece->out, ']');
+    chunk->missing = chunk->done && !chunk->begun && request->rest.size > 0;
+    if (chunk->out != NULL && chunk->done) {
+        buffer_append_char(chunk->out, ']');
     }
     return rc;
 }
@@ -266,10 +266,10 @@ static void kv_read(struct http_request *request)
     spec.watches[0].key = request->rest;
     if (http_has_param(request, "keys")) {
         spec.watches[0].prefix = true;
-        spec.piece = kv_piece_keys;
+        spec.chunk = kv_chunk_keys;
     } else if (http_has_param(request, "recurse")) {
         spec.watches[0].prefix = true;
-        spec.piece = kv_piece_list;
+        spec.chunk = kv_chunk_list;
     }
     http_read_start(request, &spec);
 }
@@ -391,7 +391,7 @@ static uint64_t kv_body_bytes_max(const struct http_request *request)
 
 const struct http_route v1_routes_kv[] = {
     {"/v1/kv/", HTTP_METHOD_GET | HTTP_METHOD_PUT | HTTP_METHOD_DELETE, "OPTIONS,GET,PUT,DELETE",
-     RESOURCE_KEY, HTTP_JUDGE_NAMES, .exists = v1_is_stored, .handler = kv_handle,
+     RESOURCE_KEY, HTTP_AUTHZ_NAMES, .exists = v1_is_stored, .handler = kv_handle,
      .check = kv_check, .body_bytes_max = kv_body_bytes_max, .body_option = "kv_max_value_size"},
     {.path = NULL},
 };

@@ -144,14 +144,14 @@ bool listing_order_next(struct listing_order *order, struct slice *text)
 
 void listing_open(struct listing *listing)
 {
-    buffer_append_char(listing->out, listing->piece->begun ? ',' : '[');
-    listing->piece->begun = true;
+    buffer_append_char(listing->out, listing->chunk->begun ? ',' : '[');
+    listing->chunk->begun = true;
 }
 
 void listing_open_member(struct listing *listing, struct slice name)
 {
-    buffer_append_char(listing->out, listing->piece->begun ? ',' : '{');
-    listing->piece->begun = true;
+    buffer_append_char(listing->out, listing->chunk->begun ? ',' : '{');
+    listing->chunk->begun = true;
     json_member_named(listing->out, name);
 }
 
@@ -229,8 +229,8 @@ void listing_put_check(struct listing *listing, const struct catalog_check *chec
 bool listing_full(struct listing *listing)
 {
     listing->count++;
-    if (listing->count >= LISTING_PIECE_COUNT_MAX ||
-        listing->out->size - listing->began_bytes >= HTTP_PIECE_BYTES) {
+    if (listing->count >= LISTING_CHUNK_COUNT_MAX ||
+        listing->out->size - listing->began_bytes >= HTTP_CHUNK_BYTES) {
         return true;
     }
     /* Normally the chunk's time limit is checked only every LISTING_CLOCK_COUNT records. With
@@ -241,31 +241,31 @@ bool listing_full(struct listing *listing)
     const uint64_t now_ns = uv_hrtime();
 
     if (listing->until_ns == 0) {
-        listing->until_ns = now_ns + (uint64_t)LISTING_PIECE_US_MAX * NS_PER_US;
+        listing->until_ns = now_ns + (uint64_t)LISTING_CHUNK_US_MAX * NS_PER_US;
     }
     return now_ns >= listing->until_ns;
 }
 
-int listing_pause(struct http_piece *piece, struct slice key)
+int listing_pause(struct http_chunk *chunk, struct slice key)
 {
-    buffer_clear(&piece->last);
-    buffer_append_slice(&piece->last, key);
+    buffer_clear(&chunk->last);
+    buffer_append_slice(&chunk->last, key);
     /* Appending a NUL gives the smallest key that sorts after `key`, where the next chunk
      * starts. */
-    buffer_append_char(&piece->last, '\0');
-    return piece->last.failed ? STORE_ENOMEM : STORE_OK;
+    buffer_append_char(&chunk->last, '\0');
+    return chunk->last.failed ? STORE_ENOMEM : STORE_OK;
 }
 
-int listing_resume(struct http_piece *piece, struct catalog_scan *scan)
+int listing_resume(struct http_chunk *chunk, struct catalog_scan *scan)
 {
-    return piece->last.size == 0 ? STORE_OK : catalog_scan_seek(scan, buffer_slice(&piece->last));
+    return chunk->last.size == 0 ? STORE_OK : catalog_scan_seek(scan, buffer_slice(&chunk->last));
 }
 
 /* Sets up sorting for ?near. The listing stays in scan order if the parameter is missing or its
  * node has no coordinate. */
 static int listing_find_near(struct listing *listing)
 {
-    struct http_piece *piece = listing->piece;
+    struct http_chunk *chunk = listing->chunk;
     struct slice near = http_param_value(listing->request, "near");
 
     if (slice_equal(near, SLICE_LITERAL("_agent"))) {
@@ -274,11 +274,11 @@ static int listing_find_near(struct listing *listing)
     if (near.size == 0 || coordinate_get(listing->txn, near, &listing->from) != STORE_OK) {
         return STORE_OK;
     }
-    if (piece->state == NULL) {
-        piece->state = listing_order_new();
-        piece->on_free = listing_order_free;
+    if (chunk->state == NULL) {
+        chunk->state = listing_order_new();
+        chunk->on_free = listing_order_free;
     }
-    listing->order = piece->state;
+    listing->order = chunk->state;
     listing->ordering = listing->order != NULL && !listing->order->complete;
     return listing->order == NULL ? STORE_ENOMEM : STORE_OK;
 }
@@ -295,19 +295,19 @@ static int listing_begin(struct listing *listing, const struct listing_source *s
 
 static int listing_end(struct listing *listing, const struct listing_source *source)
 {
-    struct http_piece *piece = listing->piece;
+    struct http_chunk *chunk = listing->chunk;
 
-    piece->done = true;
+    chunk->done = true;
     if (source->bare) {
         return STORE_OK;
     }
-    if (piece->begun) {
-        buffer_append_char(piece->out, source->by_name ? '}' : ']');
+    if (chunk->begun) {
+        buffer_append_char(chunk->out, source->by_name ? '}' : ']');
     } else if (source->null && http_param_value(listing->request, "filter").size == 0) {
         /* Consul's empty result is a nil Go slice here, which becomes null in JSON. */
-        buffer_append_text(piece->out, "null");
+        buffer_append_text(chunk->out, "null");
     } else {
-        buffer_append_text(piece->out, source->by_name ? "{}" : "[]");
+        buffer_append_text(chunk->out, source->by_name ? "{}" : "[]");
     }
     return STORE_OK;
 }
@@ -317,11 +317,11 @@ static int listing_end(struct listing *listing, const struct listing_source *sou
  * ?near. */
 static int listing_put_scanned(struct listing *listing, const struct listing_source *source)
 {
-    int rc = listing_resume(listing->piece, &listing->scan);
+    int rc = listing_resume(listing->chunk, &listing->scan);
 
     while (rc == STORE_OK && (rc = source->put(listing)) == STORE_OK) {
         if (listing_full(listing)) {
-            return listing_pause(listing->piece, listing->scan.key);
+            return listing_pause(listing->chunk, listing->scan.key);
         }
     }
     if (rc == STORE_ENOTFOUND && listing->ordering) {
@@ -356,32 +356,32 @@ static int listing_put_ordered(struct listing *listing, const struct listing_sou
 }
 
 bool listing_is_waited_for(
-    struct http_request *request, struct store_txn *txn, struct http_piece *piece,
+    struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc)
 {
-    /* piece->out is NULL only for listings that compute X-Consul-Index by scanning their records.
+    /* chunk->out is NULL only for listings that compute X-Consul-Index by scanning their records.
      * Those listings do not call this function. */
-    assert(piece->out != NULL);
+    assert(chunk->out != NULL);
     *rc = STORE_OK;
-    if (piece->indexed) {
+    if (chunk->indexed) {
         return false;
     }
-    piece->indexed = true;
-    *rc = index(request, txn, &piece->index);
-    piece->done = *rc == STORE_OK && http_read_blocks(request, piece->index);
-    return *rc != STORE_OK || piece->done;
+    chunk->indexed = true;
+    *rc = index(request, txn, &chunk->index);
+    chunk->done = *rc == STORE_OK && http_read_blocks(request, chunk->index);
+    return *rc != STORE_OK || chunk->done;
 }
 
-int listing_piece(struct http_request *request, struct store_txn *txn, struct http_piece *piece,
+int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
                   const struct listing_source *source)
 {
-    struct listing listing = {.request = request, .txn = txn, .piece = piece, .out = piece->out};
+    struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
     int rc;
 
-    if (listing_is_waited_for(request, txn, piece, source->index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, source->index, &rc)) {
         return rc;
     }
-    listing.began_bytes = piece->out->size;
+    listing.began_bytes = chunk->out->size;
     rc = listing_begin(&listing, source);
     if (rc != STORE_OK) {
         return rc;
@@ -412,7 +412,7 @@ int listing_instances_begin(struct http_request *request, struct store_txn *txn,
     return catalog_instances_begin(scan, txn, request->rest);
 }
 
-static bool listing_asks_for_leader(const struct http_request *request)
+static bool listing_needs_leader(const struct http_request *request)
 {
     for (size_t i = 0; i < request->param_count; i++) {
         if (slice_equal(request->params[i].name, SLICE_LITERAL("tag")) &&
@@ -431,7 +431,7 @@ int listing_instance_next(struct listing *listing, bool with_checks,
 
     *wanted = rc == STORE_OK && listing_tags_match(listing->request, service->tags) &&
               listing_meta_matches(listing->request, node->meta);
-    if (*wanted && listing_asks_for_leader(listing->request)) {
+    if (*wanted && listing_needs_leader(listing->request)) {
         rc = primary_flags(listing->txn, service, &flags);
         *wanted = (flags & PRIMARY_OMITTED) == 0 || (with_checks && primary_adds_check(flags));
     }
@@ -439,10 +439,10 @@ int listing_instance_next(struct listing *listing, bool with_checks,
 }
 
 void listing_start_service(struct http_request *request, unsigned flags, enum store_topic topic,
-                           int (*piece)(struct http_request *request, struct store_txn *txn,
-                                        struct http_piece *piece))
+                           int (*chunk)(struct http_request *request, struct store_txn *txn,
+                                        struct http_chunk *chunk))
 {
-    struct http_read_spec spec = {.flags = flags | HTTP_READ_CACHEABLE, .piece = piece};
+    struct http_read_spec spec = {.flags = flags | HTTP_READ_CACHEABLE, .chunk = chunk};
 
     if (listing_watch_named(request, &spec, topic)) {
         http_read_start(request, &spec);

@@ -16,9 +16,9 @@
 
 enum {
     /* maximum records read for one chunk of a catalog or health response */
-    LISTING_PIECE_COUNT_MAX = 2048,
+    LISTING_CHUNK_COUNT_MAX = 2048,
     /* time limit for one chunk of a catalog or health response, checked between records */
-    LISTING_PIECE_US_MAX = 1000,
+    LISTING_CHUNK_US_MAX = 1000,
     LISTING_ORDER_BYTES_MAX = 64 * 1024 * 1024 /* maximum memory for sorting one listing */
 };
 
@@ -27,10 +27,10 @@ struct listing_order;
 struct listing {
     struct http_request *request;
     struct store_txn *txn;
-    struct http_piece *piece;
+    struct http_chunk *chunk;
     struct buffer *out; /* receives the current chunk of the response */
     struct catalog_scan scan;
-    /* sorts the records for ?near; owned by `piece`; NULL if the listing is not sorted */
+    /* sorts the records for ?near; owned by `chunk`; NULL if the listing is not sorted */
     struct listing_order *order;
     /* set during the first of the two passes for ?near, which collects distances and writes
      * nothing */
@@ -62,17 +62,17 @@ struct listing_source {
     bool bare;
 };
 
-/* Writes the next chunk of a listing. Call it from an http_read_spec.piece callback. If the request
+/* Writes the next chunk of a listing. Call it from an http_read_spec.chunk callback. If the request
  * is a blocking query that will keep waiting, only the result's index is read. */
-int listing_piece(struct http_request *request, struct store_txn *txn, struct http_piece *piece,
+int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
                   const struct listing_source *source);
 
-/* Decides whether a blocking query must keep waiting, for http_read_spec.piece callbacks that do
- * not use listing_piece. On the first chunk, it calls `index` to read the result's X-Consul-Index.
+/* Decides whether a blocking query must keep waiting, for http_read_spec.chunk callbacks that do
+ * not use listing_chunk. On the first chunk, it calls `index` to read the result's X-Consul-Index.
  * Returns true if that read failed or the query must keep waiting. The callback must then return
  * `*rc` without listing anything. */
 bool listing_is_waited_for(
-    struct http_request *request, struct store_txn *txn, struct http_piece *piece,
+    struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc);
 
 /* Returns whether the scan's current record is to be written now. It is not if ACLs hide the `node`
@@ -100,13 +100,13 @@ void listing_put_service(struct listing *listing, const struct catalog_service *
 void listing_put_check(struct listing *listing, const struct catalog_check *check);
 
 /* Counts one record and returns whether the current chunk has reached its limit on records, bytes
- * or time. Callbacks that do not use listing_piece call it after each record. */
+ * or time. Callbacks that do not use listing_chunk call it after each record. */
 bool listing_full(struct listing *listing);
 /* Records that the next chunk starts after `key`, which is copied. Returns STORE_ENOMEM when out of
  * memory. */
-int listing_pause(struct http_piece *piece, struct slice key);
+int listing_pause(struct http_chunk *chunk, struct slice key);
 /* Moves `scan` to the position recorded by listing_pause. Does nothing on the first chunk. */
-int listing_resume(struct http_piece *piece, struct catalog_scan *scan);
+int listing_resume(struct http_chunk *chunk, struct catalog_scan *scan);
 
 /* --- Instances of the service named by request->rest --- */
 
@@ -129,8 +129,8 @@ int listing_instance_next(struct listing *listing, bool with_checks,
  * parameters. A blocking query watches `topic` for this service. This function uses request->state
  * and sends the response, including any error. */
 void listing_start_service(struct http_request *request, unsigned flags, enum store_topic topic,
-                           int (*piece)(struct http_request *request, struct store_txn *txn,
-                                        struct http_piece *piece));
+                           int (*chunk)(struct http_request *request, struct store_txn *txn,
+                                        struct http_chunk *chunk));
 /* Like listing_start_service, but responds with an empty list. It is used for kinds of instances
  * that Proconsul does not have, such as Connect proxies. If `indexed` is set, X-Consul-Index is the
  * same as for a service without instances. */

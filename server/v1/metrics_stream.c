@@ -67,7 +67,7 @@ void v1_agent_metrics_stream(struct http_request *request)
     (void)http_follow_begin(&stream->follow, request, "application/json");
 }
 
-void v1_metrics_turned(struct v1 *v1)
+void v1_metrics_rotated(struct v1 *v1)
 {
     struct metrics_stream *next;
     struct buffer line = {0};

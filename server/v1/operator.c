@@ -34,18 +34,18 @@ static void operator_reply(struct http_request *request, int status, struct buff
 
 /* --- Requests that the leader handles --- */
 
-struct operator_asked {
-    void (*done)(struct http_request *request, struct slice answer);
+struct operator_call {
+    void (*done)(struct http_request *request, struct slice response);
 };
 
 /* Receives the result of an operation that the Raft leader performed for this request, and passes
  * it to the callback stored in request->state. That callback is wrapped in a struct because C
  * cannot convert a function pointer to void *. */
-static void operator_on_answer(void *context, const char *failure, struct slice answer)
+static void operator_on_response(void *context, const char *failure, struct slice response)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
-    const struct operator_asked *asked = request->state;
+    const struct operator_call *call = request->state;
 
     http_conn_enter(conn);
     if (http_request_release(request)) {
@@ -53,18 +53,18 @@ static void operator_on_answer(void *context, const char *failure, struct slice 
         if (failure != NULL) {
             http_reply_failure(request, 0, failure);
         } else {
-            asked->done(request, answer);
+            call->done(request, response);
         }
     }
     http_conn_leave(conn);
 }
 
-static void operator_ask(struct http_request *request, enum replica_operation operation,
-                         struct slice argument, struct operator_asked *asked)
+static void operator_submit(struct http_request *request, enum replica_operation operation,
+                            struct slice argument, struct operator_call *call)
 {
-    request->state = asked;
+    request->state = call;
     http_request_hold(request);
-    replica_operate(v1_of(request)->replica, operation, argument, operator_on_answer, request);
+    replica_operate(v1_of(request)->replica, operation, argument, operator_on_response, request);
 }
 
 /* --- The Raft configuration --- */
@@ -103,15 +103,15 @@ static void raft_get_configuration(struct http_request *request)
     http_read_start(request, &spec);
 }
 
-static void raft_on_removed(struct http_request *request, struct slice answer)
+static void raft_on_removed(struct http_request *request, struct slice response)
 {
-    (void)answer;
+    (void)response;
     http_reply_empty(request, 200);
 }
 
 static void raft_remove_peer(struct http_request *request)
 {
-    static struct operator_asked removed = {raft_on_removed};
+    static struct operator_call removed = {raft_on_removed};
     const bool id = http_has_param(request, "id");
     const bool address = http_has_param(request, "address");
 
@@ -122,23 +122,23 @@ static void raft_remove_peer(struct http_request *request)
     } else if (id && address) {
         http_reply_error(request, 400, "Bad request: Must specify only one of ?id or ?address");
     } else if (http_check_datacenter(request, 0)) {
-        operator_ask(request, id ? REPLICA_REMOVE_ID : REPLICA_REMOVE_ADDRESS,
-                     http_param_value(request, id ? "id" : "address"), &removed);
+        operator_submit(request, id ? REPLICA_REMOVE_ID : REPLICA_REMOVE_ADDRESS,
+                        http_param_value(request, id ? "id" : "address"), &removed);
     }
 }
 
-static void raft_on_transferred(struct http_request *request, struct slice answer)
+static void raft_on_transferred(struct http_request *request, struct slice response)
 {
-    (void)answer;
+    (void)response;
     http_reply_json(request, SLICE_LITERAL("{\"Success\":true}"));
 }
 
 static void raft_transfer_leader(struct http_request *request)
 {
-    static struct operator_asked transferred = {raft_on_transferred};
+    static struct operator_call transferred = {raft_on_transferred};
 
     if (http_check_datacenter(request, 0)) {
-        operator_ask(request, REPLICA_TRANSFER, http_param_value(request, "id"), &transferred);
+        operator_submit(request, REPLICA_TRANSFER, http_param_value(request, "id"), &transferred);
     }
 }
 
@@ -337,12 +337,12 @@ static void health_put_server(struct buffer *out, const struct replica_server_he
     health_put_since(out, server->stable_s);
 }
 
-static void health_on_answer(struct http_request *request, struct slice answer)
+static void health_on_response(struct http_request *request, struct slice response)
 {
     struct replica_health health;
     struct buffer out = {0};
 
-    if (!replica_health_decode(answer, &health)) {
+    if (!replica_health_decode(response, &health)) {
         http_reply_failure(request, 0, "cannot decode the leader's response");
         return;
     }
@@ -362,10 +362,10 @@ static void health_on_answer(struct http_request *request, struct slice answer)
 
 static void autopilot_health(struct http_request *request)
 {
-    static struct operator_asked answered = {health_on_answer};
+    static struct operator_call responded = {health_on_response};
 
     if (http_check_datacenter(request, 0)) {
-        operator_ask(request, REPLICA_HEALTH, SLICE_EMPTY, &answered);
+        operator_submit(request, REPLICA_HEALTH, SLICE_EMPTY, &responded);
     }
 }
 
@@ -432,13 +432,13 @@ static uint32_t state_optimistic(const struct replica_health *health)
     return healthy > quorum ? (uint32_t)(healthy - quorum) : 0;
 }
 
-static void state_on_answer(struct http_request *request, struct slice answer)
+static void state_on_response(struct http_request *request, struct slice response)
 {
     struct replica_health health;
     struct buffer out = {0};
     const char *leader = "";
 
-    if (!replica_health_decode(answer, &health)) {
+    if (!replica_health_decode(response, &health)) {
         http_reply_failure(request, 0, "cannot decode the leader's response");
         return;
     }
@@ -474,10 +474,10 @@ static void state_on_answer(struct http_request *request, struct slice answer)
 
 static void autopilot_state(struct http_request *request)
 {
-    static struct operator_asked answered = {state_on_answer};
+    static struct operator_call responded = {state_on_response};
 
     if (http_check_datacenter(request, 0)) {
-        operator_ask(request, REPLICA_HEALTH, SLICE_EMPTY, &answered);
+        operator_submit(request, REPLICA_HEALTH, SLICE_EMPTY, &responded);
     }
 }
 
@@ -508,9 +508,9 @@ static int usage_index(struct http_request *request, struct store_txn *txn, uint
  * STORE_OK if another chunk is needed, and STORE_ENOTFOUND when all have been counted. */
 static int usage_count(struct listing *listing, struct usage_counts *counts)
 {
-    struct buffer *last = &listing->piece->name;
+    struct buffer *last = &listing->chunk->name;
     struct slice name;
-    int rc = listing_resume(listing->piece, &listing->scan);
+    int rc = listing_resume(listing->chunk, &listing->scan);
 
     while (rc == STORE_OK && (rc = catalog_names_next(&listing->scan, &name)) == STORE_OK) {
         if (!slice_equal(name, buffer_slice(last))) {
@@ -523,7 +523,7 @@ static int usage_count(struct listing *listing, struct usage_counts *counts)
         if (last->failed) {
             rc = STORE_ENOMEM;
         } else if (listing_full(listing)) {
-            return listing_pause(listing->piece, listing->scan.key);
+            return listing_pause(listing->chunk, listing->scan.key);
         }
     }
     return rc;
@@ -531,13 +531,13 @@ static int usage_count(struct listing *listing, struct usage_counts *counts)
 
 /* Writes the usage response. Proconsul has no Connect, so all Connect counts are 0. */
 static void usage_put(struct http_request *request, const struct usage_counts *counts,
-                      uint64_t nodes, struct http_piece *piece)
+                      uint64_t nodes, struct http_chunk *chunk)
 {
     static const char *const kinds[] = {"connect-native", "connect-proxy", "ingress-gateway",
                                         "mesh-gateway", "terminating-gateway"};
-    const struct http_read_result result = {.status = 200, .index = piece->index};
+    const struct http_read_result result = {.status = 200, .index = chunk->index};
     struct replica_freshness freshness;
-    struct buffer *out = piece->out;
+    struct buffer *out = chunk->out;
 
     replica_freshness(v1_of(request)->replica, &freshness);
     const struct http_meta meta = http_read_meta(request, &result, &freshness);
@@ -556,7 +556,7 @@ static void usage_put(struct http_request *request, const struct usage_counts *c
     buffer_append_char(out, '}');
     json_member_u64(out, "BillableServiceInstances", counts->instances - counts->servers);
     buffer_append_text(out, "}}");
-    json_member_u64(out, "Index", piece->index > 0 ? piece->index : 1);
+    json_member_u64(out, "Index", chunk->index > 0 ? chunk->index : 1);
     json_member_u64(out, "LastContact", meta.last_contact_ms * NS_PER_MS);
     json_member_bool(out, "KnownLeader", meta.known_leader);
     json_member_text(out, "ConsistencyLevel", meta.effective);
@@ -564,32 +564,32 @@ static void usage_put(struct http_request *request, const struct usage_counts *c
     json_member_u64(out, "Backend", 0);
     json_member_bool(out, "ResultsFilteredByACLs", false);
     buffer_append_char(out, '}');
-    piece->done = true;
+    chunk->done = true;
 }
 
-static int usage_piece(struct http_request *request, struct store_txn *txn,
-                       struct http_piece *piece)
+static int usage_chunk(struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk)
 {
-    struct listing listing = {.request = request, .txn = txn, .piece = piece, .out = piece->out};
+    struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
     uint64_t nodes;
     int rc;
 
-    if (listing_is_waited_for(request, txn, piece, usage_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, usage_index, &rc)) {
         return rc;
     }
-    if (piece->state == NULL) {
-        piece->state = calloc(1, sizeof(struct usage_counts));
-        piece->on_free = free;
+    if (chunk->state == NULL) {
+        chunk->state = calloc(1, sizeof(struct usage_counts));
+        chunk->on_free = free;
     }
-    rc = piece->state == NULL ? STORE_ENOMEM : catalog_names_begin(&listing.scan, txn);
+    rc = chunk->state == NULL ? STORE_ENOMEM : catalog_names_begin(&listing.scan, txn);
     if (rc == STORE_OK) {
-        rc = usage_count(&listing, piece->state);
+        rc = usage_count(&listing, chunk->state);
         catalog_scan_end(&listing.scan);
     }
     if (rc == STORE_ENOTFOUND) {
         rc = catalog_nodes_count(txn, &nodes);
         if (rc == STORE_OK) {
-            usage_put(request, piece->state, nodes, piece);
+            usage_put(request, chunk->state, nodes, chunk);
         }
     }
     return rc;
@@ -597,7 +597,7 @@ static int usage_piece(struct http_request *request, struct store_txn *txn,
 
 static void operator_usage(struct http_request *request)
 {
-    struct http_read_spec spec = {.flags = USAGE_FLAGS, .piece = usage_piece};
+    struct http_read_spec spec = {.flags = USAGE_FLAGS, .chunk = usage_chunk};
 
     listing_watch(&spec, STORE_TOPIC_SERVICES);
     listing_watch(&spec, STORE_TOPIC_NODE);
@@ -626,7 +626,7 @@ const struct http_route v1_routes_operator[] = {
      .handler = autopilot_state},
     {"/v1/operator/usage", GET, "OPTIONS,GET", RESOURCE_OPERATOR, .handler = operator_usage},
     {"/v1/operator/keyring", GET | PUT | POST | DELETE, "OPTIONS,GET,POST,PUT,DELETE",
-     RESOURCE_KEYRING, HTTP_JUDGE_ALL, .handler = v1_keyring, .deletes_body = true,
+     RESOURCE_KEYRING, HTTP_AUTHZ_ALL, .handler = v1_keyring, .deletes_body = true,
      .ignores_dc = true},
     {.path = NULL},
 };

@@ -16,7 +16,7 @@ struct overview {
     enum overview_part part;
     bool sorted;
     struct listing_order *order; /* Each string is a name, a NUL and a status byte. */
-    uint64_t counts[STATUSES];   /* for the name in http_piece.name */
+    uint64_t counts[STATUSES];   /* for the name in http_chunk.name */
     uint64_t total;
     bool listed; /* The part's list has an element. */
 };
@@ -100,14 +100,14 @@ static int overview_sort(struct listing *listing, struct overview *overview)
     if (rc != STORE_OK) {
         return rc;
     }
-    rc = listing_resume(listing->piece, scan);
+    rc = listing_resume(listing->chunk, scan);
     while (rc == STORE_OK && (rc = overview_add_next(listing, overview)) == STORE_OK &&
            !listing_full(listing)) {
     }
     if (rc == STORE_OK) {
-        rc = listing_pause(listing->piece, scan->key);
+        rc = listing_pause(listing->chunk, scan->key);
     } else if (rc == STORE_ENOTFOUND) {
-        buffer_clear(&listing->piece->last);
+        buffer_clear(&listing->chunk->last);
         overview->sorted = true;
         rc = STORE_OK;
     }
@@ -124,8 +124,8 @@ static void overview_put(struct listing *listing, struct overview *overview)
         return;
     }
     buffer_append_text(out, overview->listed ? ",{" : "{");
-    if (listing->piece->name.size > 0) {
-        json_member_string(out, "Name", buffer_slice(&listing->piece->name));
+    if (listing->chunk->name.size > 0) {
+        json_member_string(out, "Name", buffer_slice(&listing->chunk->name));
     }
     json_member_u64(out, "Total", overview->total);
     json_member_u64(out, "Passing", overview->counts[STATUS_PASSING]);
@@ -139,7 +139,7 @@ static void overview_put(struct listing *listing, struct overview *overview)
 static void overview_count(struct listing *listing, struct overview *overview)
 {
     static const char *const endings[] = {"],\"Services\":[", "],\"Checks\":[", "]}"};
-    struct buffer *current = &listing->piece->name;
+    struct buffer *current = &listing->chunk->name;
     struct slice entry;
 
     while (listing_order_next(overview->order, &entry)) {
@@ -160,7 +160,7 @@ static void overview_count(struct listing *listing, struct overview *overview)
     overview_put(listing, overview);
     buffer_append_text(listing->out, endings[overview->part]);
     *overview = (struct overview){.part = overview->part + 1, .order = overview->order};
-    listing->piece->done = overview->part == OVERVIEW_PARTS;
+    listing->chunk->done = overview->part == OVERVIEW_PARTS;
 }
 
 static int overview_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
@@ -169,26 +169,26 @@ static int overview_index(struct http_request *request, struct store_txn *txn, u
     return catalog_index_checks(txn, index);
 }
 
-static int overview_piece(struct http_request *request, struct store_txn *txn,
-                          struct http_piece *piece)
+static int overview_chunk(struct http_request *request, struct store_txn *txn,
+                          struct http_chunk *chunk)
 {
-    struct listing listing = {.request = request, .txn = txn, .piece = piece, .out = piece->out};
-    struct overview *overview = piece->state;
+    struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
+    struct overview *overview = chunk->state;
     int rc = STORE_OK;
 
-    if (listing_is_waited_for(request, txn, piece, overview_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, overview_index, &rc)) {
         return rc;
     }
     if (overview == NULL) {
         if ((overview = calloc(1, sizeof(*overview))) == NULL) {
             return STORE_ENOMEM;
         }
-        piece->state = overview;
-        piece->on_free = overview_free;
+        chunk->state = overview;
+        chunk->on_free = overview_free;
         overview->order = listing_order_new();
-        buffer_append_text(piece->out, "{\"Nodes\":[");
+        buffer_append_text(chunk->out, "{\"Nodes\":[");
     }
-    listing.began_bytes = piece->out->size;
+    listing.began_bytes = chunk->out->size;
     if (overview->order == NULL) {
         rc = STORE_ENOMEM;
     } else if (overview->sorted) {
@@ -204,7 +204,7 @@ static int overview_piece(struct http_request *request, struct store_txn *txn,
 /* As in Consul, operator:read reveals the names of all services and checks. */
 static void overview_get(struct http_request *request)
 {
-    struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS, .piece = overview_piece};
+    struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS, .chunk = overview_chunk};
 
     listing_watch(&spec, STORE_TOPIC_CHECK);
     http_read_start(request, &spec);

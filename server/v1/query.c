@@ -79,8 +79,8 @@ static int run_list(struct http_request *request, struct store_txn *txn,
     }
     json_open(&result->body, '[');
     while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
-        if (!query_decode(value, &query) || result->body.size > HTTP_ANSWER_BYTES_MAX) {
-            rc = result->body.size > HTTP_ANSWER_BYTES_MAX ? STORE_ENOMEM : STORE_ECORRUPT;
+        if (!query_decode(value, &query) || result->body.size > HTTP_RESPONSE_BYTES_MAX) {
+            rc = result->body.size > HTTP_RESPONSE_BYTES_MAX ? STORE_ENOMEM : STORE_ECORRUPT;
             break;
         }
         if (http_shows(request, caller_reads(request, &query))) {
@@ -263,14 +263,14 @@ static void query_one(struct http_request *request)
 
 const struct http_route v1_routes_query[] = {
     {"/v1/query", HTTP_METHOD_GET | HTTP_METHOD_POST, "OPTIONS,GET,POST", RESOURCE_QUERY,
-     HTTP_JUDGE_NAMES, .handler = query_all},
+     HTTP_AUTHZ_NAMES, .handler = query_all},
     {"/v1/query/", HTTP_METHOD_GET | HTTP_METHOD_PUT | HTTP_METHOD_POST | HTTP_METHOD_DELETE,
-     "OPTIONS,GET,PUT,DELETE", RESOURCE_QUERY, HTTP_JUDGE_NAMES, .handler = query_one},
-    {"/v1/internal/query/remote", HTTP_METHOD_POST, "OPTIONS,POST", RESOURCE_QUERY, HTTP_JUDGE_ALL,
+     "OPTIONS,GET,PUT,DELETE", RESOURCE_QUERY, HTTP_AUTHZ_NAMES, .handler = query_one},
+    {"/v1/internal/query/remote", HTTP_METHOD_POST, "OPTIONS,POST", RESOURCE_QUERY, HTTP_AUTHZ_ALL,
      .handler = query_execute_remote, .agents_only = true},
-    {"/v1/internal/query/name/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_QUERY, HTTP_JUDGE_ALL,
+    {"/v1/internal/query/name/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_QUERY, HTTP_AUTHZ_ALL,
      .handler = query_mirror_name, .agents_only = true},
-    {"/v1/internal/query/failover/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_QUERY, HTTP_JUDGE_ALL,
+    {"/v1/internal/query/failover/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_QUERY, HTTP_AUTHZ_ALL,
      .handler = query_mirror_failover, .agents_only = true},
     {.path = NULL},
 };

@@ -83,13 +83,14 @@ void query_mirror_name(struct http_request *request)
 
 /* --- the instances of another datacenter --- */
 
-static void failover_on_answer(void *context, const struct upstream_answer *answer)
+static void failover_on_response(void *context, const struct upstream_response *response)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
-    struct http_meta meta = {.index = true, .index_value = answer->index};
-    int status =
-        answer->status == 200 || answer->status == QUERY_FETCH_GONE ? (int)answer->status : 500;
+    struct http_meta meta = {.index = true, .index_value = response->index};
+    int status = response->status == 200 || response->status == QUERY_FETCH_GONE
+                     ? (int)response->status
+                     : 500;
     struct buffer body = {0};
 
     request->state = NULL;
@@ -99,7 +100,7 @@ static void failover_on_answer(void *context, const struct upstream_answer *answ
         status = 200;
         meta.index_value = 1;
     } else {
-        buffer_append_slice(&body, answer->body);
+        buffer_append_slice(&body, response->body);
     }
     http_conn_enter(conn);
     http_reply_buffer(request, status, "application/octet-stream", &meta, &body);
@@ -129,7 +130,7 @@ void query_mirror_failover(struct http_request *request)
                                                  wait_ms * 7 / 8, /* The other side adds jitter. */
                                              .stale = http_has_param(request, "stale")};
 
-    request->state = query_fetch_start(&options, &want, failover_on_answer, request);
+    request->state = query_fetch_start(&options, &want, failover_on_response, request);
     request->on_free = request->on_cancel = failover_stop;
     request->sleeps = true;
     if (request->state == NULL) {

@@ -65,8 +65,8 @@ static struct slice client_address(const struct http_request *request)
 /* Returns the node by whose distance the instances are sorted, or an empty slice. */
 static struct slice near_node(const struct http_request *request, const struct query_run *run)
 {
-    const struct slice asked = http_param_value(request, "near");
-    const struct slice near = asked.size > 0 ? asked : run->query.near;
+    const struct slice requested = http_param_value(request, "near");
+    const struct slice near = requested.size > 0 ? requested : run->query.near;
     struct catalog_node node;
 
     if (slice_equal(near, SLICE_LITERAL("_agent"))) {
@@ -185,7 +185,7 @@ struct failover {
     uv_timer_t timer;
     struct buffer names, definition, token;
     struct buffer response; /* The response, up to the value of Nodes. */
-    struct slice answered;  /* The last datacenter that responded without instances. */
+    struct slice responded; /* The last datacenter that responded without instances. */
     struct errmsg problem;  /* Why a datacenter could not be asked; empty if all could. */
     size_t count, started, outstanding;
     struct attempt attempts[ROUTER_DATACENTERS_MAX];
@@ -243,7 +243,7 @@ static void failover_reply(struct failover *failover, const json_t *nodes, struc
     http_conn_leave(conn);
 }
 
-static void attempt_on_answer(void *context, const struct upstream_answer *answer);
+static void attempt_on_response(void *context, const struct upstream_response *response);
 static void failover_on_timer(uv_timer_t *timer);
 
 static void attempt_failed(const struct attempt *attempt, struct slice reason)
@@ -275,7 +275,7 @@ static void failover_advance(struct failover *failover)
 
         /* The call to a datacenter that is known to be unreachable fails at once. */
         attempt->call = router_call(v1_of(request)->router, attempt->datacenter, &call,
-                                    attempt_on_answer, attempt);
+                                    attempt_on_response, attempt);
         if (attempt->call != NULL) {
             failover->outstanding++;
             (void)uv_timer_start(&failover->timer, failover_on_timer, FAILOVER_PATIENCE_MS, 0);
@@ -284,7 +284,7 @@ static void failover_advance(struct failover *failover)
         attempt_failed(attempt, SLICE_LITERAL("out of memory"));
     }
     if (failover->outstanding == 0) {
-        failover_reply(failover, NULL, failover->answered, failover->count);
+        failover_reply(failover, NULL, failover->responded, failover->count);
     }
 }
 
@@ -293,23 +293,23 @@ static void failover_on_timer(uv_timer_t *timer)
     failover_advance(timer->data);
 }
 
-static void attempt_on_answer(void *context, const struct upstream_answer *answer)
+static void attempt_on_response(void *context, const struct upstream_response *response)
 {
     struct attempt *attempt = context;
     struct failover *failover = attempt->failover;
     const size_t number = (size_t)(attempt - failover->attempts) + 1;
-    json_t *root = answer->status == 200
-                       ? json_loadb(answer->body.data, answer->body.size, JSON_ALLOW_NUL, NULL)
+    json_t *root = response->status == 200
+                       ? json_loadb(response->body.data, response->body.size, JSON_ALLOW_NUL, NULL)
                        : NULL;
     const json_t *nodes = json_object_get(root, "Nodes");
 
     attempt->call = NULL;
     failover->outstanding--;
     if (json_is_object(root)) {
-        failover->answered = attempt->datacenter;
+        failover->responded = attempt->datacenter;
     } else {
-        attempt_failed(attempt,
-                       answer->status == 200 ? SLICE_LITERAL("invalid response") : answer->body);
+        attempt_failed(attempt, response->status == 200 ? SLICE_LITERAL("invalid response")
+                                                        : response->body);
     }
     if (json_array_size(nodes) > 0) {
         failover_reply(failover, nodes, attempt->datacenter, number);
@@ -330,7 +330,7 @@ static int failover_start(struct http_request *request, const struct query_run *
         return STORE_ENOMEM;
     }
     failover->request = request;
-    failover->answered = slice_from_text(run->site->datacenter);
+    failover->responded = slice_from_text(run->site->datacenter);
     (void)uv_timer_init(v1_of(request)->loop, &failover->timer); /* cannot fail */
     failover->timer.data = request->state = failover;
     request->on_free = request->on_cancel = failover_stop;

@@ -33,7 +33,7 @@ static void session_create_form(struct http_request *request, struct session_for
     request->id = random_uuid();
     form->session.id = request->id;
     if (!http_is_call(request)) {
-        session_request_settle_checks(&form->session);
+        session_request_resolve_checks(&form->session);
     }
     const int rc =
         session_request_encode(command, &form->session, form->behavior,
@@ -271,7 +271,7 @@ static int session_put_scan(const struct http_request *request, struct session_s
 
     buffer_append_char(&result->body, '[');
     while ((rc = session_scan_next(scan, &session)) == 0 &&
-           result->body.size <= HTTP_ANSWER_BYTES_MAX) {
+           result->body.size <= HTTP_RESPONSE_BYTES_MAX) {
         session_put_seen(request, &result->body, &session);
     }
     buffer_append_char(&result->body, ']');
@@ -327,17 +327,17 @@ static void session_node(struct http_request *request)
 }
 
 const struct http_route v1_routes_session[] = {
-    {"/v1/session/create", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_SESSION, HTTP_JUDGE_NAMES,
+    {"/v1/session/create", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_SESSION, HTTP_AUTHZ_NAMES,
      .handler = session_create_handler},
-    {"/v1/session/destroy/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_SESSION, HTTP_JUDGE_NAMES,
+    {"/v1/session/destroy/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_SESSION, HTTP_AUTHZ_NAMES,
      .handler = session_destroy},
-    {"/v1/session/renew/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_SESSION, HTTP_JUDGE_NAMES,
+    {"/v1/session/renew/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_SESSION, HTTP_AUTHZ_NAMES,
      .handler = session_renew},
-    {"/v1/session/info/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SESSION, HTTP_JUDGE_NAMES,
+    {"/v1/session/info/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SESSION, HTTP_AUTHZ_NAMES,
      .handler = session_info},
-    {"/v1/session/list", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SESSION, HTTP_JUDGE_NAMES,
+    {"/v1/session/list", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SESSION, HTTP_AUTHZ_NAMES,
      .handler = session_list},
-    {"/v1/session/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SESSION, HTTP_JUDGE_NAMES,
+    {"/v1/session/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SESSION, HTTP_AUTHZ_NAMES,
      .handler = session_node},
     {.path = NULL},
 };

@@ -26,7 +26,7 @@
 
 enum {
     /* A restore sends the snapshot's records in Raft commands of about this size. */
-    SNAPSHOT_PIECE_BYTES = 1024 * 1024,
+    SNAPSHOT_CHUNK_BYTES = 1024 * 1024,
     SNAPSHOT_RETRY_MS = 500,
     /* maximum number of times that a restore retries one failed Raft command */
     SNAPSHOT_RETRIES_MAX = 60,
@@ -166,7 +166,7 @@ static void snapshot_save(struct snapshot_request *snapshot)
     snapshot->rc = archive_save(snapshot->v1->store, &snapshot->configuration, &cluster,
                                 snapshot->exporter, snapshot->v1->spool_dir, &snapshot->meta,
                                 &snapshot->fd, &snapshot->bytes, &snapshot->err);
-    if (snapshot->rc == SNAPSHOT_OK && snapshot->bytes > HTTP_ANSWER_BYTES_MAX) {
+    if (snapshot->rc == SNAPSHOT_OK && snapshot->bytes > HTTP_RESPONSE_BYTES_MAX) {
         snapshot->rc = errmsg_set(&snapshot->err, SNAPSHOT_EINVAL,
                                   "the snapshot exceeds the maximum size of an HTTP response");
     }
@@ -203,7 +203,7 @@ static void snapshot_on_work(uv_work_t *work)
         break;
     case STEP_READ:
         buffer_clear(&snapshot->records);
-        snapshot->rc = archive_next(snapshot->archive, &snapshot->records, SNAPSHOT_PIECE_BYTES,
+        snapshot->rc = archive_next(snapshot->archive, &snapshot->records, SNAPSHOT_CHUNK_BYTES,
                                     &snapshot->err);
         break;
     }

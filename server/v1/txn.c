@@ -424,12 +424,12 @@ static void txn_put_errors(struct buffer *out, struct reader *it)
     buffer_deinit(&text);
 }
 
-/* Converts `answer`, the encoded result of a transaction, to the JSON response body and returns the
- * HTTP status. The closing brace is left out, so that the caller can add members. */
-static int txn_put_answer(struct buffer *out, struct slice answer,
-                          const struct http_request *request)
+/* Converts `response`, the encoded result of a transaction, to the JSON response body and returns
+ * the HTTP status. The closing brace is left out, so that the caller can add members. */
+static int txn_put_response(struct buffer *out, struct slice response,
+                            const struct http_request *request)
 {
-    struct reader it = reader_from(answer);
+    struct reader it = reader_from(response);
     const bool ok = reader_u8(&it) != 0;
 
     json_open(out, '{');
@@ -445,15 +445,15 @@ static int txn_put_answer(struct buffer *out, struct slice answer,
     return 409;
 }
 
-static void txn_reply(struct http_request *request, struct slice answer)
+static void txn_reply(struct http_request *request, struct slice response)
 {
     struct buffer body = {0};
 
-    if (answer.size == 0) {
+    if (response.size == 0) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
         return;
     }
-    const int status = txn_put_answer(&body, answer, request);
+    const int status = txn_put_response(&body, response, request);
     buffer_append_char(&body, '}');
     if (request->pretty) {
         struct buffer pretty = {0};
@@ -468,7 +468,7 @@ static void txn_reply(struct http_request *request, struct slice answer)
 
 static void txn_on_applied(struct http_request *request, const struct command_result *result)
 {
-    txn_reply(request, command_answer(result));
+    txn_reply(request, command_response(result));
 }
 
 /* --- Read-only transactions --- */
@@ -483,114 +483,114 @@ static void txn_free_ops(struct http_request *request)
 }
 
 /* Completes the response to a read-only transaction. */
-static void txn_piece_end(const struct http_request *request, struct http_piece *piece)
+static void txn_chunk_end(const struct http_request *request, struct http_chunk *chunk)
 {
     struct replica_freshness freshness;
 
     replica_freshness(v1_of(request)->replica, &freshness);
-    json_member_u64(piece->out, "Index", 0);
-    json_member_u64(piece->out, "LastContact", freshness.last_contact_ms * NS_PER_MS);
-    json_member_bool(piece->out, "KnownLeader", freshness.known_leader);
-    json_member_text(piece->out, "ConsistencyLevel", "");
-    buffer_append_char(piece->out, '}');
-    piece->done = true;
+    json_member_u64(chunk->out, "Index", 0);
+    json_member_u64(chunk->out, "LastContact", freshness.last_contact_ms * NS_PER_MS);
+    json_member_bool(chunk->out, "KnownLeader", freshness.known_leader);
+    json_member_text(chunk->out, "ConsistencyLevel", "");
+    buffer_append_char(chunk->out, '}');
+    chunk->done = true;
 }
 
 /* Authorizes the operations and looks for errors before any result is written, because an error
- * changes the status. On success, piece->state is a reader over the operations still to run. */
-static int txn_piece_begin(struct http_request *request, struct store_txn *txn,
-                           struct http_piece *piece)
+ * changes the status. On success, chunk->state is a reader over the operations still to run. */
+static int txn_chunk_begin(struct http_request *request, struct store_txn *txn,
+                           struct http_chunk *chunk)
 {
     const struct slice ops = buffer_slice(request->state);
     const uint64_t start_ns = uv_hrtime();
-    struct buffer answer = {0};
+    struct buffer response = {0};
     bool ok = false;
-    int rc = caller_authorize_txn(&request->caller, txn, ops, &answer)
-                 ? txn_run_dry(txn, ops, &answer, &ok)
+    int rc = caller_authorize_txn(&request->caller, txn, ops, &response)
+                 ? txn_run_dry(txn, ops, &response, &ok)
                  : STORE_OK;
 
     metrics_time_ns(v1_of(request)->metrics, METRIC_TXN_READ, uv_hrtime() - start_ns);
-    piece->indexed = true;
+    chunk->indexed = true;
     if (rc == 0 &&
-        (answer.failed || (ok && (piece->state = malloc(sizeof(struct reader))) == NULL))) {
+        (response.failed || (ok && (chunk->state = malloc(sizeof(struct reader))) == NULL))) {
         rc = STORE_ENOMEM;
     } else if (rc == 0 && ok) {
-        *(struct reader *)piece->state = reader_from(ops);
-        piece->on_free = free;
-        buffer_append_text(piece->out, "{\"Results\":[");
+        *(struct reader *)chunk->state = reader_from(ops);
+        chunk->on_free = free;
+        buffer_append_text(chunk->out, "{\"Results\":[");
     } else if (rc == 0) {
-        piece->status = txn_put_answer(piece->out, buffer_slice(&answer), request);
-        txn_piece_end(request, piece);
+        chunk->status = txn_put_response(chunk->out, buffer_slice(&response), request);
+        txn_chunk_end(request, chunk);
     }
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     return rc;
 }
 
 /* Continues a get-tree until the output has `end_bytes` or the step has read enough entries. Sets
  * `*listed` at the end of the tree. */
-static int txn_piece_tree(const struct http_request *request, struct store_txn *txn,
-                          struct http_piece *piece, struct slice prefix, size_t end_bytes,
+static int txn_chunk_tree(const struct http_request *request, struct store_txn *txn,
+                          struct http_chunk *chunk, struct slice prefix, size_t end_bytes,
                           bool *listed)
 {
     struct txn_result result = {.kind = TXN_KV};
     struct kv_list list;
-    int rc = kv_list_begin(&list, txn, prefix, &piece->last);
+    int rc = kv_list_begin(&list, txn, prefix, &chunk->last);
 
     if (rc != 0) {
         return rc;
     }
-    while ((rc = kv_list_next(&list, &result.entry, &piece->index)) == 0) {
-        txn_put_result(piece->out, &result, request, &piece->begun);
-        if (kv_list_full(&list) || piece->out->size >= end_bytes) {
+    while ((rc = kv_list_next(&list, &result.entry, &chunk->index)) == 0) {
+        txn_put_result(chunk->out, &result, request, &chunk->begun);
+        if (kv_list_full(&list) || chunk->out->size >= end_bytes) {
             break;
         }
     }
-    return kv_list_end(&list, rc, &piece->last, listed);
+    return kv_list_end(&list, rc, &chunk->last, listed);
 }
 
-/* Runs the single encoded operation `op`, which txn_piece_begin has found to succeed. */
-static int txn_piece_op(const struct http_request *request, struct store_txn *txn,
-                        struct http_piece *piece, struct slice op)
+/* Runs the single encoded operation `op`, which txn_chunk_begin has found to succeed. */
+static int txn_chunk_op(const struct http_request *request, struct store_txn *txn,
+                        struct http_chunk *chunk, struct slice op)
 {
-    struct buffer answer = {0};
+    struct buffer response = {0};
     struct txn_result result;
     bool ok;
-    const int rc = txn_run(txn, 0, (struct session_stamp){0}, op, NULL, &answer, &ok);
-    struct reader it = reader_from(buffer_slice(&answer));
+    const int rc = txn_run(txn, 0, (struct session_stamp){0}, op, NULL, &response, &ok);
+    struct reader it = reader_from(buffer_slice(&response));
 
     if (rc == 0 && reader_u8(&it) != 0 && txn_result_next(&it, &result)) {
-        txn_put_result(piece->out, &result, request, &piece->begun);
+        txn_put_result(chunk->out, &result, request, &chunk->begun);
     }
-    piece->out->failed |= answer.failed;
-    buffer_deinit(&answer);
+    chunk->out->failed |= response.failed;
+    buffer_deinit(&response);
     return rc;
 }
 
 /* Serves a read-only transaction as a listing, so that a large tree does not block the event loop.
  * All chunks come from one store snapshot. */
-static int txn_piece(struct http_request *request, struct store_txn *txn, struct http_piece *piece)
+static int txn_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
 {
-    const size_t end_bytes = piece->out->size + HTTP_PIECE_BYTES;
-    int rc = piece->state == NULL ? txn_piece_begin(request, txn, piece) : 0;
+    const size_t end_bytes = chunk->out->size + HTTP_CHUNK_BYTES;
+    int rc = chunk->state == NULL ? txn_chunk_begin(request, txn, chunk) : 0;
     bool complete = true;
 
-    while (rc == 0 && !piece->done && complete && piece->out->size < end_bytes) {
-        struct reader *rest = piece->state;
+    while (rc == 0 && !chunk->done && complete && chunk->out->size < end_bytes) {
+        struct reader *rest = chunk->state;
         struct reader after = *rest;
         struct txn_op op;
 
         if (!txn_op_next(&after, &op)) {
-            buffer_append_text(piece->out, "],\"Errors\":null");
-            txn_piece_end(request, piece);
+            buffer_append_text(chunk->out, "],\"Errors\":null");
+            txn_chunk_end(request, chunk);
             break;
         }
         complete = op.verb != TXN_GET_TREE;
-        rc = complete ? txn_piece_op(request, txn, piece,
+        rc = complete ? txn_chunk_op(request, txn, chunk,
                                      slice_from(rest->at, (size_t)(after.at - rest->at)))
-                      : txn_piece_tree(request, txn, piece, op.key, end_bytes, &complete);
+                      : txn_chunk_tree(request, txn, chunk, op.key, end_bytes, &complete);
         if (complete) {
             *rest = after;
-            buffer_clear(&piece->last);
+            buffer_clear(&chunk->last);
         }
     }
     return rc;
@@ -598,16 +598,16 @@ static int txn_piece(struct http_request *request, struct store_txn *txn, struct
 
 static void txn_start_read(struct http_request *request, struct buffer *ops)
 {
-    const struct http_read_spec spec = {.flags = HTTP_READ_LEADER_HEADERS, .piece = txn_piece};
-    struct buffer *kept = malloc(sizeof(*kept));
+    const struct http_read_spec spec = {.flags = HTTP_READ_LEADER_HEADERS, .chunk = txn_chunk};
+    struct buffer *owned = malloc(sizeof(*owned));
 
-    if (kept == NULL) {
+    if (owned == NULL) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
         return;
     }
-    *kept = *ops;
+    *owned = *ops;
     *ops = (struct buffer){0};
-    request->state = kept;
+    request->state = owned;
     request->on_free = txn_free_ops;
     http_read_start(request, &spec);
 }
@@ -618,22 +618,22 @@ static void txn_start_read(struct http_request *request, struct buffer *ops)
  * and returns false. */
 static bool txn_check_caller(struct http_request *request, struct slice ops)
 {
-    struct buffer answer = {0};
+    struct buffer response = {0};
     struct store_txn txn;
     bool may = true;
 
     if (store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
-        may = caller_authorize_txn(&request->caller, &txn, ops, &answer);
+        may = caller_authorize_txn(&request->caller, &txn, ops, &response);
         if (may) {
             /* A store error leaves `may` set, and is reported when the transaction is applied. */
-            (void)txn_trees_fit(&txn, ops, &answer, &may);
+            (void)txn_trees_fit(&txn, ops, &response, &may);
         }
         store_read_end(&txn);
     }
     if (!may) {
-        txn_reply(request, buffer_slice(&answer));
+        txn_reply(request, buffer_slice(&response));
     }
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     return may;
 }
 
@@ -679,7 +679,7 @@ static uint64_t txn_body_bytes_max(const struct http_request *request)
 }
 
 const struct http_route v1_routes_txn[] = {
-    {"/v1/txn", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_KEY, HTTP_JUDGE_NAMES,
+    {"/v1/txn", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_KEY, HTTP_AUTHZ_NAMES,
      .handler = txn_handle, .body_bytes_max = txn_body_bytes_max, .body_option = "txn_max_req_len"},
     {.path = NULL},
 };

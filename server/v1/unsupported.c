@@ -71,7 +71,7 @@ enum {
      RESOURCE_OPERATOR, .handler = misc_not_supported}
 
 const struct http_route v1_routes_misc[] = {
-    {"/debug/pprof/", GET, "OPTIONS,GET", RESOURCE_OPERATOR, HTTP_JUDGE_ALL,
+    {"/debug/pprof/", GET, "OPTIONS,GET", RESOURCE_OPERATOR, HTTP_AUTHZ_ALL,
      .handler = misc_profile},
     MISSING("/v1/connect/ca/roots"),
     MISSING("/v1/connect/ca/configuration"),

@@ -124,7 +124,7 @@ const struct http_route *const *v1_routes_with_ui(struct v1 *v1,
                                                   const struct http_route *const *tables);
 
 /* Sends the metrics to all streaming clients. Call it at the end of each metrics interval. */
-void v1_metrics_turned(struct v1 *v1);
+void v1_metrics_rotated(struct v1 *v1);
 
 /* --- Functions shared between endpoint families --- */
 

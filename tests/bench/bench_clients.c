@@ -30,12 +30,12 @@ enum { CLIENTS_MAX = 1024, ID_BYTES = 36, LATENCY_US_MAX = 100000 };
 struct client {
     int fd;
     enum step step;
-    long asked_us;
+    long requested_us;
     char session[ID_BYTES + 1];
 };
 
 static char work; /* first letter of the WORK argument */
-static long count, stride, asked;
+static long count, stride, sent;
 static long latencies[LATENCY_US_MAX + 1];
 
 static long now_us(void)
@@ -46,21 +46,21 @@ static long now_us(void)
     return now.tv_sec * 1000000 + now.tv_nsec / 1000;
 }
 
-static void client_ask(struct client *client)
+static void client_send_request(struct client *client)
 {
     static const char *const verbs[] = {"create", "acquire", "renew/", "release", "destroy/"};
-    const long number = asked++ * stride % count;
+    const long number = sent++ * stride % count;
     char path[128] = "catalog/register", body[256] = "", request[512];
 
-    client->asked_us = now_us();
+    client->requested_us = now_us();
     if (work == 'f') {
         (void)snprintf(body, sizeof(body),
                        "{\"Node\":\"n%ld\",\"SkipNodeUpdate\":true,\"Check\":{\"Name\":\"c\","
                        "\"ServiceID\":\"db\",\"Status\":\"%s\"}}",
-                       number, asked / count % 2 ? "passing" : "critical");
+                       number, sent / count % 2 ? "passing" : "critical");
     } else if (work != 'l') {
         (void)snprintf(path, sizeof(path), "kv/bench/put/0-%ld", number);
-        (void)snprintf(body, work == 'p' ? sizeof(body) : 1, "%0128ld", client->asked_us);
+        (void)snprintf(body, work == 'p' ? sizeof(body) : 1, "%0128ld", client->requested_us);
     } else if (client->step == ACQUIRE || client->step == RELEASE) {
         (void)snprintf(path, sizeof(path), "kv/bench/lock/%d?%s=%s", client->fd,
                        verbs[client->step], client->session);
@@ -82,18 +82,18 @@ static void client_ask(struct client *client)
  * short arrives in a single read. */
 static bool client_hear(struct client *client)
 {
-    char answer[2048];
-    const ssize_t size = read(client->fd, answer, sizeof(answer) - 1);
-    const long took_us = now_us() - client->asked_us;
+    char response[2048];
+    const ssize_t size = read(client->fd, response, sizeof(response) - 1);
+    const long took_us = now_us() - client->requested_us;
 
     latencies[took_us < LATENCY_US_MAX ? took_us : LATENCY_US_MAX]++;
-    answer[size > 0 ? size : 0] = '\0';
-    const char *body = strstr(answer, "\r\n\r\n");
+    response[size > 0 ? size : 0] = '\0';
+    const char *body = strstr(response, "\r\n\r\n");
 
-    if (body == NULL || strncmp(answer, "HTTP/1.1 200", 12) != 0 || body[4] == 'f' ||
+    if (body == NULL || strncmp(response, "HTTP/1.1 200", 12) != 0 || body[4] == 'f' ||
         (work == 'l' && client->step == CREATE &&
          sscanf(body, " {\"ID\":\"%36s", client->session) != 1)) {
-        errx(1, "refused: %s", answer);
+        errx(1, "refused: %s", response);
     }
     client->step = work == 'l' ? (client->step + 1) % STEPS : CREATE;
     return client->step == CREATE;
@@ -125,7 +125,7 @@ int main(int argc, char **argv)
             epoll_ctl(poll, EPOLL_CTL_ADD, client->fd, &event) != 0) {
             err(1, "connect");
         }
-        client_ask(client);
+        client_send_request(client);
     }
     while (busy > 0) {
         for (int i = 0, ready = epoll_wait(poll, events, CLIENTS_MAX, -1); i < ready; i++) {
@@ -133,14 +133,14 @@ int main(int argc, char **argv)
             const bool complete = client_hear(client);
 
             completed += complete;
-            if (complete && client->asked_us >= end_us) {
+            if (complete && client->requested_us >= end_us) {
                 busy--;
             } else {
-                client_ask(client);
+                client_send_request(client);
             }
         }
     }
-    for (long below = latencies[0]; below < asked / 2;) {
+    for (long below = latencies[0]; below < sent / 2;) {
         below += latencies[++median_us];
     }
     (void)printf("%ld %ld %ld\n", completed, now_us() - began_us, median_us);

@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <sys/socket.h>
 
-enum { BATCH = 64, DATAGRAM_BYTES = 512, FLAG_ANSWER = 0x80 };
+enum { BATCH = 64, DATAGRAM_BYTES = 512, FLAG_RESPONSE = 0x80 };
 
 int main(int argc, char **argv)
 {
@@ -35,7 +35,7 @@ int main(int argc, char **argv)
         }
         count = recvmmsg(fd, messages, BATCH, MSG_WAITFORONE, NULL);
         for (int i = 0; i < count; i++) {
-            bytes[i][2] |= FLAG_ANSWER;
+            bytes[i][2] |= FLAG_RESPONSE;
             vectors[i].iov_len = messages[i].msg_len;
         }
         (void)sendmmsg(fd, messages, count > 0 ? (unsigned)count : 0, 0);

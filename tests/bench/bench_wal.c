@@ -199,27 +199,27 @@ static void bench_raw_open(const struct bench *bench, struct bench_raw *raw)
     raw->end = 0;
 }
 
-/* Returns the seconds needed to write `bytes` bytes in `pieces` chunks, with a sync after each.
+/* Returns the seconds needed to write `bytes` bytes in `chunks` chunks, with a sync after each.
  * Continues at the offset where the previous call stopped. */
-static double bench_raw(struct bench *bench, struct bench_raw *raw, size_t bytes, size_t pieces)
+static double bench_raw(struct bench *bench, struct bench_raw *raw, size_t bytes, size_t chunks)
 {
-    size_t piece = bytes / pieces;
-    uint8_t *buffer = malloc(piece + 1);
+    size_t chunk = bytes / chunks;
+    uint8_t *buffer = malloc(chunk + 1);
 
     if (buffer == NULL) {
         bench_die("raw", "out of memory");
     }
-    memset(buffer, 0x5a, piece + 1);
+    memset(buffer, 0x5a, chunk + 1);
     if (raw->fd < 0 || raw->end + bytes > BENCH_RAW_BYTES) {
         bench_raw_open(bench, raw);
     }
     double start = bench_now_s();
-    for (size_t i = 0; i < pieces; i++) {
-        if (pwrite(raw->fd, buffer, piece, (off_t)raw->end) != (ssize_t)piece ||
+    for (size_t i = 0; i < chunks; i++) {
+        if (pwrite(raw->fd, buffer, chunk, (off_t)raw->end) != (ssize_t)chunk ||
             fdatasync(raw->fd) != 0) {
             bench_die("raw", strerror(errno));
         }
-        raw->end += piece;
+        raw->end += chunk;
     }
     double seconds = bench_now_s() - start;
     free(buffer);
@@ -265,9 +265,9 @@ static void bench_case(struct bench *bench, size_t count, const struct bench_mod
     for (size_t i = 0; i < rounds; i++) {
         atomic_store(&bench->syncs, 0);
         log_s[i] = bench_log(bench, writes, count, mode->ahead);
-        size_t pieces = mode->ahead == 0 ? (size_t)atomic_load(&bench->syncs) : writes;
+        size_t chunks = mode->ahead == 0 ? (size_t)atomic_load(&bench->syncs) : writes;
         for (size_t kind = 0; kind < BENCH_RAW_KINDS; kind++) {
-            raw_s[kind][i] = bench_raw(bench, &bench->raw[kind], bytes, pieces);
+            raw_s[kind][i] = bench_raw(bench, &bench->raw[kind], bytes, chunks);
             ratios[kind][i] = raw_s[kind][i] / log_s[i];
         }
     }

@@ -88,8 +88,8 @@ class CpuClock:
         unrelated processes used."""
         servers, machine, tools, elapsed = [after - before
                                             for after, before in zip(self.now(), self.start)]
-        strangers = max(machine - servers - tools, 0)
-        return servers, 100 * strangers / elapsed / os.cpu_count()
+        others = max(machine - servers - tools, 0)
+        return servers, 100 * others / elapsed / os.cpu_count()
 
 
 def memory(processes):
@@ -134,7 +134,7 @@ class Waiters:
                 self.selector.register(client, selectors.EVENT_READ)
                 self.sockets.append(client)
 
-    def answered(self, count, seconds):
+    def responded(self, count, seconds):
         """Waits for `count` responses. Returns the arrival time of each, in seconds since the
         call."""
         began = time.monotonic()
@@ -212,19 +212,19 @@ def client_rates(cluster, server, work, clients, seconds, count=10000, stride=1)
 
 
 def rates(operations, errors, seconds, clock, more):
-    cpu, strangers = clock.read()
+    cpu, others = clock.read()
     if operations == 0:
         raise LoadError("no operation was acknowledged, %d failed" % errors)
     # Tolerate up to 1% of failures. With more, the figures would describe the error path.
     if errors * 100 > operations:
         raise LoadError("%d of %d operations failed" % (errors, operations + errors))
     return {"per_s": operations / seconds, "cpu_us": cpu * 1e6 / operations, "errors": errors,
-            "strangers_pct": strangers, **more}
+            "strangers_pct": others, **more}
 
 
 # --- DNS ---
 
-def dns_answers(server, name, query_type):
+def dns_responses(server, name, query_type):
     """Queries the server over UDP. Returns the number of answer records, or None unless the
     response is NOERROR."""
     question = b"".join(bytes([len(label)]) + label.encode() for label in name.split(".")) + b"\0"
@@ -233,8 +233,8 @@ def dns_answers(server, name, query_type):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.settimeout(2)
         sock.sendto(query, (server.address, DNS_PORT))
-        answer = sock.recv(4096)
-    number, flags, _, count = struct.unpack("!4H", answer[:8])
+        response = sock.recv(4096)
+    number, flags, _, count = struct.unpack("!4H", response[:8])
     return count if number == DNS_QUERY_ID and flags & 0xf == 0 else None
 
 
@@ -264,7 +264,7 @@ def parse_dnsperf(output):
 
 def dns_load(cluster, server, query_type, options):
     wait_for("an answer for " + DNS_NAMES[query_type],
-             lambda: dns_answers(server, DNS_NAMES[query_type], query_type), 20)
+             lambda: dns_responses(server, DNS_NAMES[query_type], query_type), 20)
     dnsperf_once(server, query_type, WARM_UP_S)
     return dnsperf_rates(cluster, server, query_type, options)
 
@@ -337,10 +337,10 @@ def failover(cluster, silent=False):
     return {"failover_s": min(finished) - start}
 
 
-def disk_sync_us(folder, count=50):
+def disk_sync_us(directory, count=50):
     """Returns the median time to append 128 bytes to a file and sync it, in microseconds."""
     times = []
-    with tempfile.TemporaryFile(dir=folder) as file:
+    with tempfile.TemporaryFile(dir=directory) as file:
         for _ in range(count):
             start = time.perf_counter()
             os.write(file.fileno(), b"x" * VALUE_BYTES)

@@ -16,7 +16,7 @@ from cluster import BINARY, ROOT  # importing loads adds tests/e2e to sys.path
 PAGE = os.path.join(ROOT, "docs", "internals", "performance.md")
 PRODUCTS = ("proconsul", "consul")
 # Warn if unrelated processes use more than this percentage of the machine's CPU time.
-STRANGERS_PCT_MAX = 10
+OTHERS_PCT_MAX = 10
 
 
 class CannotMeasure(Exception):
@@ -53,13 +53,13 @@ def first_line(command, mark=""):
     return "?"
 
 
-def file_system(folder):
+def file_system(directory):
     """Returns the type of the file system that holds the directory."""
     best, kind = "", "?"
     with open("/proc/self/mounts", encoding="utf-8", errors="replace") as file:
         for line in file:
             _, point, this, *_ = line.split()
-            inside = point == "/" or (folder + "/").startswith(point + "/")
+            inside = point == "/" or (directory + "/").startswith(point + "/")
             if inside and len(point) >= len(best):
                 best, kind = point, this
     return kind
@@ -100,7 +100,7 @@ def note(samples, name, figures):
     samples.setdefault(name, []).append(figures)
     progress("    %-14s %s" % (name, "  ".join("%s %s" % (key, report.format_number(value))
                                                for key, value in figures.items())))
-    if figures.get("strangers_pct", 0) > STRANGERS_PCT_MAX:
+    if figures.get("strangers_pct", 0) > OTHERS_PCT_MAX:
         progress("    warning: other processes took %.0f%% of the CPU time, so the rates are unreliable"
                  % figures["strangers_pct"])
 

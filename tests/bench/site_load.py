@@ -142,7 +142,7 @@ class Site:
     def start_lookups(self, agent, scope):
         def look_up():
             for tag, query_type, expected in (("master", loads.TYPE_A, 1), ("replica", loads.TYPE_SRV, MEMBERS - 1)):
-                count = loads.dns_answers(agent, "%s.%s.service.consul" % (tag, scope), query_type)
+                count = loads.dns_responses(agent, "%s.%s.service.consul" % (tag, scope), query_type)
                 if count != expected:
                     raise loads.LoadError("%s returned %s records for %s.%s" % (agent.name, count, tag, scope))
         self.repeat(look_up, LOOKUP_INTERVAL_S)

@@ -208,8 +208,8 @@ class Server:
         connection = http.client.HTTPConnection(self.address, HTTP_PORT, timeout=timeout)
         try:
             connection.request(method, path, body=body, headers={"X-Consul-Token": token} if token else {})
-            answer = connection.getresponse()
-            return answer.status, answer.headers, answer.read()
+            response = connection.getresponse()
+            return response.status, response.headers, response.read()
         finally:
             connection.close()
 
@@ -316,10 +316,10 @@ class Cluster:
     def wait_leader(self, seconds=60):
         """Waits until all live servers report the same live leader, and returns it."""
         def agreed():
-            said = {server.leader() for server in self.live()}
-            if len(said) != 1:
+            reported = {server.leader() for server in self.live()}
+            if len(reported) != 1:
                 return None
-            address = said.pop().rpartition(":")[0]
+            address = reported.pop().rpartition(":")[0]
             for server in self.live():
                 if server.address == address:
                     return server

@@ -67,8 +67,8 @@ class Host(network.NetworkServer):
             connection.connect()
         try:
             connection.request(method, path, body=body)
-            answer = connection.getresponse()
-            return answer.status, answer.headers, answer.read()
+            response = connection.getresponse()
+            return response.status, response.headers, response.read()
         finally:
             connection.close()
 
@@ -217,47 +217,47 @@ class Names:
             self.thread.join(30)
 
     def run(self):
-        asking = {}
+        pending = {}
         for host in self.fleet.hosts():
             with host.inside():
-                asked = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+                sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
                 through_dnsmasq = any(database.server is host for database in self.fleet.databases)
-                asked.connect(("127.0.0.1", 53 if through_dnsmasq else DNS_PORT))
-                asked.setblocking(False)
-            asking[asked] = host
+                sock.connect(("127.0.0.1", 53 if through_dnsmasq else DNS_PORT))
+                sock.setblocking(False)
+            pending[sock] = host
             self.log[host] = []
-        number, last = 0, {host: time.monotonic() for host in asking.values()}
+        number, last = 0, {host: time.monotonic() for host in pending.values()}
         while not self.ending.is_set():
             number = (number + 1) % 65536
             question = dns.message.make_query(PRIMARY, "A")
             question.id = number
             wire, start = question.to_wire(), time.monotonic()
-            for asked, host in asking.items():
+            for sock, host in pending.items():
                 try:
-                    asked.send(wire)
+                    sock.send(wire)
                 except OSError:  # The previous query was refused (ICMP port unreachable).
                     self.note(host, start, "refused")
                     last[host] = start
             while (left := start + self.INTERVAL - time.monotonic()) > 0:
-                for asked in select.select(list(asking), [], [], left)[0]:
-                    host = asking[asked]
+                for sock in select.select(list(pending), [], [], left)[0]:
+                    host = pending[sock]
                     last[host] = time.monotonic()
-                    self.note(host, start, self.receive(asked))
+                    self.note(host, start, self.receive(sock))
             for host, heard in last.items():
                 if start - heard > self.SILENCE:
                     self.note(host, heard, "silent")
 
     @staticmethod
-    def receive(asked):
+    def receive(sock):
         try:
-            answer = dns.message.from_wire(asked.recv(4096))
+            response = dns.message.from_wire(sock.recv(4096))
         except OSError:
             return "refused"
         except dns.exception.DNSException as error:
             return "unreadable: %s" % error
-        found = sorted(record.address for rrset in answer.answer if rrset.rdtype == dns.rdatatype.A for record in rrset)
-        return " ".join(found) or ("nobody" if answer.rcode() in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
-                                   else dns.rcode.to_text(answer.rcode()))
+        found = sorted(record.address for rrset in response.answer if rrset.rdtype == dns.rdatatype.A for record in rrset)
+        return " ".join(found) or ("nobody" if response.rcode() in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
+                                   else dns.rcode.to_text(response.rcode()))
 
     def note(self, host, when, what):
         log = self.log[host]
@@ -286,7 +286,7 @@ class Names:
             if start < end:
                 yield start - since, end - start, what
 
-    def said(self, since, hosts=None):
+    def reported(self, since, hosts=None):
         """Returns the set of DNS results that the hosts have seen since the given time."""
         return {what for host in hosts or self.fleet.hosts() for _, _, what in self.spans(host, since)}
 
@@ -324,11 +324,11 @@ class Inserts(patroni_nodes.Inserter):
             self.thread.join(30)
 
     def resolve(self):
-        with self.host.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
-            asked.settimeout(1)
-            asked.connect(("127.0.0.1", DNS_PORT))
-            asked.send(dns.message.make_query(PRIMARY, "A").to_wire())
-            return Names.receive(asked)
+        with self.host.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.settimeout(1)
+            sock.connect(("127.0.0.1", DNS_PORT))
+            sock.send(dns.message.make_query(PRIMARY, "A").to_wire())
+            return Names.receive(sock)
 
     def connect(self):
         address = self.resolve()

@@ -84,9 +84,9 @@ class Cycler(threading.Thread):
         """Returns the response's status and body, or gives up 15 s after the end of the run."""
         while time.monotonic() < self.end + 15:
             with contextlib.suppress(OSError, http.client.HTTPException):
-                status, _, answer = self.host.request(method, "/v1" + path, body, timeout=RETRY_TIMEOUT / 3)
+                status, _, response = self.host.request(method, "/v1" + path, body, timeout=RETRY_TIMEOUT / 3)
                 if status in (200, 404):
-                    return status, answer
+                    return status, response
             time.sleep(0.1)
         return 0, b""
 
@@ -96,8 +96,8 @@ class Cycler(threading.Thread):
             if self.call("PUT", "/session/renew/" + self.session)[0] == 404:
                 self.sessions_lost += 1
                 # The node may still be critical, so the next session depends on no check.
-                status, answer = self.call("PUT", "/session/create", '{"TTL": "600s", "Checks": []}')
-                self.session = json.loads(answer)["ID"] if status == 200 else self.session
+                status, response = self.call("PUT", "/session/create", '{"TTL": "600s", "Checks": []}')
+                self.session = json.loads(response)["ID"] if status == 200 else self.session
             self.call("PUT", "/kv/%s/status" % self.host.name, str(start))
             self.cycles.append((start, time.monotonic()))
             time.sleep(1)

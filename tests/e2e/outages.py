@@ -18,7 +18,7 @@ class Notice:
         (default: all)."""
         self.since, self.hosts = since, hosts
         self.inserts = fleet.inserts.longest_gap(since)
-        self.names, self.where, self.said = fleet.names.other_than(addresses, since, hosts=hosts)
+        self.names, self.where, self.reported = fleet.names.other_than(addresses, since, hosts=hosts)
         self.remarks = []
 
     def brief(self):
@@ -29,7 +29,7 @@ class Notice:
     def __str__(self):
         text = "inserts stood still for %.1f s, DNS was wrong for %.1f s" % (self.inserts, self.names)
         if self.where:
-            text += " (%s: %s)" % (self.where, self.said)
+            text += " (%s: %s)" % (self.where, self.reported)
         return "; ".join([text] + self.remarks)
 
 
@@ -170,16 +170,16 @@ def servers_all_gone(fleet, seconds=8):
     for server in fleet.servers:
         server.kill()
     time.sleep(1)
-    asked, until = 0, time.monotonic() + seconds
+    query_count, until = 0, time.monotonic() + seconds
     while time.monotonic() < until:
         try:
             primary.server.request("GET", PRIMARY_KEY + "?index=1000000&wait=1s", timeout=3)
         except OSError:
             pass
-        asked += 1
+        query_count += 1
     gone = Notice(fleet, start, {primary.address}, fleet.agents)
     gone.remarks.append("blocking queries return " + (
-        "%.0f times a second" % (asked / seconds) if asked > seconds else "after %.0f s" % (seconds / asked)))
+        "%.0f times a second" % (query_count / seconds) if query_count > seconds else "after %.0f s" % (seconds / query_count)))
     start = time.monotonic()
     for server in fleet.servers:
         server.start()
@@ -188,7 +188,7 @@ def servers_all_gone(fleet, seconds=8):
     watch(5)
     settle(fleet)
     returned = Notice(fleet, start, {primary.address}, fleet.agents)
-    strange = {said for said in fleet.names.said(start) if said[0].isdigit() and said != primary.address}
+    strange = {reported for reported in fleet.names.reported(start) if reported[0].isdigit() and reported != primary.address}
     returned.remarks.append("a leader is elected after %.1f s" % (back - start))
     if strange:
         returned.remarks.append("DNS returned a former primary")

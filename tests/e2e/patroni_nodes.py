@@ -272,9 +272,9 @@ logfile = %s/pgbouncer.log
         dnsmasq runs with --all-servers. Otherwise it would keep using a dead server, because dig
         sends each retry from a new port."""
         at = ["@" + self.dns_address] if server is None else ["@" + server.address, "-p", str(DNS_PORT)]
-        answer = subprocess.run(["dig", "+short", "+time=1", "+tries=3", *at, name],
-                                capture_output=True, text=True, check=False).stdout
-        return [line for line in answer.split() if re.fullmatch(r"[0-9.]+", line)]
+        response = subprocess.run(["dig", "+short", "+time=1", "+tries=3", *at, name],
+                                  capture_output=True, text=True, check=False).stdout
+        return [line for line in response.split() if re.fullmatch(r"[0-9.]+", line)]
 
     def wait_dns(self, node, seconds):
         wait_for("DNS to name %s" % node.address, lambda: self.resolve() == [node.address], seconds)

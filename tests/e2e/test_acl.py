@@ -188,12 +188,12 @@ def test_queries_that_wake_together_are_authorized_separately(one):
         one.put("w/" + name, "1")
     path = "/v1/kv/w/?keys&index=" + one.request("GET", "/v1/kv/w/?keys")[1]["X-Consul-Index"]
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        answers = [pool.submit(one.request, "GET", path, token=token) for token in tokens]
+        responses = [pool.submit(one.request, "GET", path, token=token) for token in tokens]
         wait_for("three blocking queries", lambda: any(gauge["Name"].endswith("queries_blocking") and gauge["Value"] == 3
                                                 for gauge in one.get_json("/v1/agent/metrics")["Gauges"]), 25)
         revoke(one, tokens[2])
         one.put("w/a", "2")
-        assert [answer.result()[2] for answer in answers] == [b'["w/a"]', b'["w/b"]', b"ACL not found"]
+        assert [response.result()[2] for response in responses] == [b'["w/a"]', b'["w/b"]', b"ACL not found"]
 
 
 def test_tokens_survive_a_crash_and_a_restore(one):
@@ -270,8 +270,8 @@ def test_an_agent_enforces_acls_without_servers(one):
     wait_for("the revoked token to be rejected", lambda: {status(agent, "/v1/agent/self", revoked) for agent in agents} == {403}, 30)
     one.kill()
     with concurrent.futures.ThreadPoolExecutor(9) as pool:
-        asked = [[pool.submit(status, agent, "/v1/agent/self", token) for token in (known, revoked, "rescue")] for agent in agents]
-    assert [[answer.result() for answer in row] for row in asked] == [[200, 403, 200], [403, 403, 200], [200, 200, 200]]
+        requested = [[pool.submit(status, agent, "/v1/agent/self", token) for token in (known, revoked, "rescue")] for agent in agents]
+    assert [[response.result() for response in row] for row in requested] == [[200, 403, 200], [403, 403, 200], [200, 200, 200]]
 
 
 # --- the policies in docs/how-to/security.md, each used without further permissions ---
@@ -339,8 +339,8 @@ def test_secrets_are_never_disclosed(cluster):
     assert server.request("PUT", "/v1/kv/a?cas=1&acquire=1&token=" + MASTER)[0] == 400
     put(server, "/v1/agent/service/register", {"Name": "told", "Check": {"TTL": "1h"}})
     assert 'Request error: method=GET url=/v1/kv/a from=127.0.0.1 error="ACL not found"' in server.log()
-    told = [server.request("GET", "/v1/agent/" + path)[2].decode() for path in ("self", "metrics?format=prometheus", "services", "checks", "host")]
-    assert not any(MASTER in text for text in told + [member.log() for member in cluster.servers + cluster.agents])
+    reported = [server.request("GET", "/v1/agent/" + path)[2].decode() for path in ("self", "metrics?format=prometheus", "services", "checks", "host")]
+    assert not any(MASTER in text for text in reported + [member.log() for member in cluster.servers + cluster.agents])
     with open("/proc/%d/limits" % server.process.pid, encoding="ascii") as file:
         assert re.search(r"Max core file size +0 +0 ", file.read())
     assert not subprocess.check_output(["find", server.data_dir, "-type", "f", "-perm", "/077"])

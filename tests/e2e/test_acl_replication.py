@@ -79,9 +79,9 @@ def test_every_server_reports_the_status(sites):
     for name, kind in (("dc2", "tokens"), ("dc3", "policies")):
         caught_up(sites, name)
         for server in sites[name].servers:
-            said = report(server)
-            assert (said["Enabled"], said["Running"], said["SourceDatacenter"], said["ReplicationType"]) == (True, True, "dc1", kind)
-            assert (said["ReplicatedTokenIndex"] > 0) == (kind == "tokens") and said["LastSuccess"] > "2"
+            reported = report(server)
+            assert (reported["Enabled"], reported["Running"], reported["SourceDatacenter"], reported["ReplicationType"]) == (True, True, "dc1", kind)
+            assert (reported["ReplicatedTokenIndex"] > 0) == (kind == "tokens") and reported["LastSuccess"] > "2"
     assert not report(sites.primary)["Enabled"]
     assert "running" in sites.agents[0].cli("acl", "replication", "status").stdout
     assert "token replication is off" in sites["dc4"].servers[0].log()
@@ -259,7 +259,7 @@ def test_a_rebuilt_primary_stops_replication_until_it_is_resumed(sites, tmp_path
     token = grant(sites.primary, PATRONI)
     everywhere(sites, token, 200)
     assert sites.primary.cli("snapshot", "save", "primary.snap").returncode == 0
-    with prometheus(sites["dc2"], tmp_path) as ask:
+    with prometheus(sites["dc2"], tmp_path) as send_query:
         sites.primary.kill()
         shutil.rmtree(sites.primary.data_dir)
         sites["dc1"].join_wan = [sites["dc2"].servers[0].address]
@@ -276,7 +276,7 @@ def test_a_rebuilt_primary_stops_replication_until_it_is_resumed(sites, tmp_path
         assert writes(sites.agents[0], sites.local) == 200
         assert sites.agents[0].cli("acl", "replication", "status").returncode == 2
         alerts = {"ProconsulAclReplicationStopped", "ProconsulAclReplicationFailing"}
-        wait_for("the alerts", lambda: alerts <= {alert["metric"]["alertname"] for alert in ask('ALERTS{alertstate="firing"}')}, 60)
+        wait_for("the alerts", lambda: alerts <= {alert["metric"]["alertname"] for alert in send_query('ALERTS{alertstate="firing"}')}, 60)
 
     assert " remove 0 " not in sites.agents[0].cli("acl", "replication", "resume", "-dry-run").stdout
     assert writes(sites.agents[0], token) == 200 and not report(sites.agents[0])["Running"]

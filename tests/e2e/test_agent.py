@@ -26,9 +26,9 @@ def cluster():
 
 
 def put(server, path, body=None):
-    status, _, answer = server.request("PUT", path, None if body is None else json.dumps(body))
-    assert status == 200, (path, status, answer)
-    return answer
+    status, _, response = server.request("PUT", path, None if body is None else json.dumps(body))
+    assert status == 200, (path, status, response)
+    return response
 
 
 def check(server, check_id):
@@ -64,9 +64,9 @@ def test_an_event_reaches_every_server_that_its_filters_name(cluster):
 def test_an_agent_change_is_in_the_catalog_when_the_request_returns(cluster):
     """A change through the agent API is in the catalog by the time the request returns. Consul
     behaves this way, and the tests of its Go client rely on it."""
-    for turn in range(30):
-        server = cluster.servers[turn % 3]
-        name = "seen-%d" % turn
+    for iteration in range(30):
+        server = cluster.servers[iteration % 3]
+        name = "seen-%d" % iteration
 
         def checks():
             return {entry["CheckID"]: entry["Status"] for entry in server.get_json("/v1/health/checks/" + name)}
@@ -140,9 +140,9 @@ def test_a_returning_server_receives_recent_events(cluster):
 
 def test_all_nodes_report_their_coordinates(cluster):
     """Agents compute their coordinates from gossip round-trip times, and ?near sorts by them."""
-    def told():
+    def reported():
         return {entry["Node"] for entry in cluster.servers[0].get_json("/v1/coordinate/nodes")}
-    wait_for("all coordinates", lambda: told() == {server.name for server in cluster.servers}, 60)
+    wait_for("all coordinates", lambda: reported() == {server.name for server in cluster.servers}, 60)
     for server in cluster.servers:
         assert server.get_json("/v1/catalog/nodes?near=_agent")[0]["Node"] == server.name
         assert any(server.get_json("/v1/agent/self")["Coord"]["Vec"])
@@ -224,9 +224,9 @@ def test_the_log_is_streamed_as_lines_and_as_json(cluster):
         text = read_until(lines, text, b"check=logged")
         assert re.search(rb"\d{4}-\d\d-\d\dT\S+ \[(INFO|DEBUG)\] +agent: ", text)
         before, word, behind = read_until(objects, other, b'"logged"').partition(b'"logged"')
-        told = json.loads(before.rpartition(b"\n")[2] + word + read_until(objects, behind, b"\n").partition(b"\n")[0])
-        assert told["check"] == "logged"
-        assert {"@level", "@message", "@module", "@timestamp"} <= set(told)
+        reported = json.loads(before.rpartition(b"\n")[2] + word + read_until(objects, behind, b"\n").partition(b"\n")[0])
+        assert reported["check"] == "logged"
+        assert {"@level", "@message", "@module", "@timestamp"} <= set(reported)
     put(server, "/v1/agent/check/deregister/logged")
     assert server.request("GET", "/v1/agent/monitor?loglevel=loud")[0] == 400
 

@@ -10,26 +10,26 @@ import urllib.request
 from cluster import ROOT, Cluster, blocks, wait_for
 from patroni_records import Member
 from test_disk import SmallDisk, build_shim, shimmed  # noqa: F401, a fixture
-from test_tls import Authority
+from test_tls import CertificateAuthority
 
 DOCS = pathlib.Path(ROOT, "docs", "how-to")
 
 
 @contextlib.contextmanager
-def prometheus(cluster, folder):
+def prometheus(cluster, directory):
     """Runs Prometheus with the documented configuration, but with one-second intervals and without
     the alerts' `for` delays. Yields a function that runs a query."""
-    (folder / "alerts.yml").write_text(re.sub(r" +for: .*\n", "", (DOCS / "alerts.yml").read_text()))
-    (folder / "prometheus.yml").write_text(blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network) +
-                                           "global: {scrape_interval: 1s, evaluation_interval: 1s}\n")
+    (directory / "alerts.yml").write_text(re.sub(r" +for: .*\n", "", (DOCS / "alerts.yml").read_text()))
+    (directory / "prometheus.yml").write_text(blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network) +
+                                              "global: {scrape_interval: 1s, evaluation_interval: 1s}\n")
     address = cluster.network + "90:9090"
 
-    def ask(query):
-        with urllib.request.urlopen("http://%s/api/v1/query?query=%s" % (address, urllib.parse.quote(query)), timeout=30) as answer:
-            return json.load(answer)["data"]["result"]
-    with subprocess.Popen(["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address=" + address], cwd=folder) as process:
+    def send_query(query):
+        with urllib.request.urlopen("http://%s/api/v1/query?query=%s" % (address, urllib.parse.quote(query)), timeout=30) as response:
+            return json.load(response)["data"]["result"]
+    with subprocess.Popen(["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address=" + address], cwd=directory) as process:
         try:
-            yield ask
+            yield send_query
         finally:
             process.kill()
 
@@ -38,27 +38,27 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
     subprocess.run(["promtool", "check", "rules", DOCS / "alerts.yml"], check=True)
     left = set(re.findall(r"alert: Proconsul(\w+)", (DOCS / "alerts.yml").read_text()))
     left -= {"AclReplicationStopped", "AclReplicationFailing"}  # test_acl_replication.py triggers these.
-    authority = Authority(tmp_path)
-    authority.run("proconsul tls cert create -server -days 10")
-    cluster = shimmed(shim, 3, **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]), **authority.files("server"), limits={"state_max_size": 100 << 20},
+    ca = CertificateAuthority(tmp_path)
+    ca.run("proconsul tls cert create -server -days 10")
+    cluster = shimmed(shim, 3, **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]), **ca.files("server"), limits={"state_max_size": 100 << 20},
                       ports={"serf_wan": 8302})
     one, two, three = cluster.servers
 
     def firing():
-        return {alert["metric"]["alertname"].removeprefix("Proconsul") for alert in ask('ALERTS{alertstate="firing"}')}
+        return {alert["metric"]["alertname"].removeprefix("Proconsul") for alert in send_query('ALERTS{alertstate="firing"}')}
 
     def fire(names, meanwhile=lambda: None):
         wait_for(names, lambda: [meanwhile()] and set(names.split()) <= firing(), 120)
         left.difference_update(names.split())
 
-    with SmallDisk(one, ".", 900) as disk, cluster, prometheus(cluster, tmp_path) as ask:
+    with SmallDisk(one, ".", 900) as disk, cluster, prometheus(cluster, tmp_path) as send_query:
         one.store("a", "b")
         old, new = Member(one, "pg", 1, "primary"), Member(one, "pg", 2)
         old.lead()
         for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
-            wait_for(panel["title"], lambda: ask(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")), 60)
-        wait_for("several scrapes", lambda: ask("count_over_time(up[1m]) > 3"), 60)
-        wait_for("the Patroni cluster", lambda: ask("consul_patroni_clusters == 1"), 60)
+            wait_for(panel["title"], lambda: send_query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")), 60)
+        wait_for("several scrapes", lambda: send_query("count_over_time(up[1m]) > 3"), 60)
+        wait_for("the Patroni cluster", lambda: send_query("consul_patroni_clusters == 1"), 60)
         wait_for("no firing alerts", lambda: not firing(), 120)
 
         old.expire()
@@ -73,7 +73,7 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         two.disk("slow")
         fire("SlowDisk", lambda: one.put("a", "b"))
         two.disk(None)
-        cluster.extra.update(authority.files("server", 1))
+        cluster.extra.update(ca.files("server", 1))
         assert two.reload()[0] == 200
         fire("Certificate")
         for number in range(104):

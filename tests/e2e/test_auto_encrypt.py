@@ -25,11 +25,11 @@ PEM = serialization.Encoding.PEM
 
 @pytest.fixture(name="files", scope="module")
 def tls_files(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("tls")
+    directory = tmp_path_factory.mktemp("tls")
     for words in ("ca create", "cert create -server"):
-        subprocess.run([BINARY, "tls", *words.split()], cwd=folder, capture_output=True, check=True)
-    return {"ca_file": str(folder / "consul-agent-ca.pem"), "cert_file": str(folder / "dc1-server-consul-0.pem"),
-            "key_file": str(folder / "dc1-server-consul-0-key.pem")}
+        subprocess.run([BINARY, "tls", *words.split()], cwd=directory, capture_output=True, check=True)
+    return {"ca_file": str(directory / "consul-agent-ca.pem"), "cert_file": str(directory / "dc1-server-consul-0.pem"),
+            "key_file": str(directory / "dc1-server-consul-0-key.pem")}
 
 
 def site(files, size, **more):
@@ -112,8 +112,8 @@ def test_the_recorded_request_gets_the_recorded_reply(cluster, files):
     with open(files["ca_file"], encoding="ascii") as file:
         assert ours["ManualCARoots"] == [file.read()]
     certificate = x509.load_pem_x509_certificate(issued["CertPEM"].encode())
-    authority = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
-    assert [(root["ID"], root["SigningKeyID"]) for root in roots["Roots"] if root["Active"]] == [(roots["ActiveRootID"], authority.hex(":"))]
+    ca = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
+    assert [(root["ID"], root["SigningKeyID"]) for root in roots["Roots"] if root["Active"]] == [(roots["ActiveRootID"], ca.hex(":"))]
     assert certificate.not_valid_after - certificate.not_valid_before == datetime.timedelta(hours=72, minutes=1)
 
 

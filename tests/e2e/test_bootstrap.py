@@ -31,13 +31,13 @@ def test_servers_that_start_late_or_restart_form_one_cluster():
 
 def test_a_server_of_another_datacenter_is_logged_once():
     with Cluster(size=3) as cluster:
-        stranger = cluster.servers[2]
-        stranger.kill()
+        outsider = cluster.servers[2]
+        outsider.kill()
         cluster.extra = {"datacenter": "dc2"}
-        stranger.start()
+        outsider.start()
 
         def lines():
-            return [line for line in stranger.log().split("---- started")[-1].splitlines()
+            return [line for line in outsider.log().split("---- started")[-1].splitlines()
                     if "is in datacenter 'dc2', but" in line]
         wait_for("the complaint", lines, 60)
         time.sleep(6)

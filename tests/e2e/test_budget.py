@@ -31,14 +31,14 @@ class Peer:
     def __init__(self, server, first, host=1):
         self.socket = socket.create_connection((server.address, SERVER_PORT), 60, ("127.0.200.%d" % host, 0))
         self.socket.sendall(first)
-        self.answered, self.ponged = 0, threading.Event()
+        self.responded, self.ponged = 0, threading.Event()
         self.reader = threading.Thread(target=self.read, daemon=True)
         self.reader.start()
 
     def read(self):
         with contextlib.suppress(OSError):
             while data := self.socket.recv(1 << 20):
-                self.answered += data.count(b"HTTP/1.1 200 OK")
+                self.responded += data.count(b"HTTP/1.1 200 OK")
                 if struct.pack(">BBHII", 0, 2, 2, 0, 77) in data:
                     self.ponged.set()
         self.ponged.set()
@@ -85,7 +85,7 @@ def test_a_flood_holds_bounded_memory_and_locks_nobody_out(kind, hosts):
         assert agent.request("PUT", "/v1/kv/other", "x" * 500_000)[0] == 200
         small = stack.enter_context(contextlib.closing(Peer(server, HELLO)))
         small.send(1, request(b"PUT /v1/kv/small"))
-        wait_for("the small write", lambda: small.answered, 60)
+        wait_for("the small write", lambda: small.responded, 60)
         assert peak_mib(server) - before < 1.3 * (PEER_MIB if len(set(hosts)) == 1 else TOTAL_MIB)
 
 
@@ -135,10 +135,10 @@ def test_a_peer_with_many_costly_requests_does_not_delay_another():
         # All requests become complete at the same moment.
         peer.send(count, request(b"PUT /v1/txn", len(body)) + body[:-1])
         peer.socket.sendall(b"".join(struct.pack(">BBHII", 0, 0, 0, 2 * number + 1, 1) + b"]" for number in range(count)))
-        wait_for("the first response", lambda: peer.answered, 120)
+        wait_for("the first response", lambda: peer.responded, 120)
         assert server.request("GET", "/v1/kv/a")[0] == 200
-        overtaken = peer.answered
-        wait_for("all responses", lambda: peer.answered == count, 120)
+        overtaken = peer.responded
+        wait_for("all responses", lambda: peer.responded == count, 120)
         assert overtaken < count / 2
 
 

@@ -31,14 +31,14 @@ def pipeline(number, server):
     responding to the previous one."""
     session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
     end = time.monotonic() + SECONDS
-    with socket.create_connection((server.address, HTTP_PORT), 60) as connection, connection.makefile("rb") as answers:
+    with socket.create_connection((server.address, HTTP_PORT), 60) as connection, connection.makefile("rb") as responses:
         while time.monotonic() < end:
             steps = round_of("client-%d" % number, session, "at-%d" % time.monotonic_ns())
             connection.sendall("".join("%s HTTP/1.1\r\nHost: a\r\nX-Consul-Token: %s\r\nContent-Length: %d\r\n\r\n%s" %
                                        (request, TOKEN, len(body), body) for request, body, _ in steps).encode())
             for request, _, expected in steps:
-                head = b"".join(iter(lambda: answers.readline() or b"\r\n", b"\r\n")).decode()
-                body = answers.read(int(re.search(r"Content-Length: (\d+)", head)[1])).decode()
+                head = b"".join(iter(lambda: responses.readline() or b"\r\n", b"\r\n")).decode()
+                body = responses.read(int(re.search(r"Content-Length: (\d+)", head)[1])).decode()
                 assert head.startswith("HTTP/1.1 200") and expected in body, (server.name, request, body)
 
 

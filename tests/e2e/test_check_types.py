@@ -18,7 +18,7 @@ import h2.events
 import pytest
 
 from cluster import Cluster, wait_for
-from test_tls import Authority
+from test_tls import CertificateAuthority
 
 SERVING = b"\0\0\0\0\x02\x08\x01"
 OK = [("grpc-status", "0")]
@@ -65,15 +65,15 @@ def health(request, context):
     return statuses[request[2:]] if request[2:] in statuses else context.abort(grpc.StatusCode.NOT_FOUND, "unknown service")
 
 
-@pytest.fixture(scope="module", name="authority")
-def create_authority(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("authority"))
+@pytest.fixture(scope="module", name="ca")
+def create_ca(tmp_path_factory):
+    return CertificateAuthority(tmp_path_factory.mktemp("authority"))
 
 
 @pytest.fixture(scope="module", name="targets")
-def start_targets(authority):
+def start_targets(ca):
     """Starts the servers that are checked. Returns their addresses by name."""
-    files = authority.files("server")
+    files = ca.files("server")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(files["cert_file"], files["key_file"])
     tls.set_alpn_protocols(["h2"])
@@ -147,9 +147,9 @@ CASES = {
 
 
 @pytest.fixture(scope="module", name="server")
-def start_server(authority, targets):
+def start_server(ca, targets):
     checks = [{"name": name, kind: target.format(**targets), "interval": "1s", **more} for name, (kind, target, more, _, _) in CASES.items()]
-    with Cluster(1, {"ca_file": authority.ca, "enable_agent_tls_for_checks": True, "checks": checks}) as cluster:
+    with Cluster(1, {"ca_file": ca.ca, "enable_agent_tls_for_checks": True, "checks": checks}) as cluster:
         yield cluster.wait_leader()
 
 
@@ -174,10 +174,10 @@ class Redirector(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 
 
-def test_the_system_cas_are_loaded_only_when_a_check_needs_them(authority, tmp_path, monkeypatch):
+def test_the_system_cas_are_loaded_only_when_a_check_needs_them(ca, tmp_path, monkeypatch):
     """They take more memory than the rest of a client agent. The CA file appears only after the plain
     check has run, so the redirect succeeds only if the agent reads the file then."""
-    files = authority.files("server")
+    files = ca.files("server")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(files["cert_file"], files["key_file"])
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
@@ -192,7 +192,7 @@ def test_the_system_cas_are_loaded_only_when_a_check_needs_them(authority, tmp_p
         server = stack.enter_context(Cluster(1, {"checks": [{"name": "plain", "http": url, "interval": "1s"}]})).wait_leader()
         wait_check(server, "plain", "passing", "200 OK")
 
-        (tmp_path / "ca.pem").write_bytes(pathlib.Path(authority.ca).read_bytes())
+        (tmp_path / "ca.pem").write_bytes(pathlib.Path(ca.ca).read_bytes())
         plain.location = "https://127.0.0.1:%d/" % secure.server_port
         assert server.request("PUT", "/v1/agent/check/register", json.dumps({"Name": "redirected", "HTTP": url, "Interval": "1s"}))[0] == 200
         wait_check(server, "redirected", "passing", "200 OK")

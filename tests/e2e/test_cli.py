@@ -31,22 +31,22 @@ def one_server():
         yield server
 
 
-def run(server, folder, *arguments):
+def run(server, directory, *arguments):
     environment = dict(os.environ, CONSUL_HTTP_ADDR="%s:%d" % (server.address, HTTP_PORT))
-    return subprocess.run([BINARY, *arguments], capture_output=True, text=True, cwd=folder,
+    return subprocess.run([BINARY, *arguments], capture_output=True, text=True, cwd=directory,
                           env=environment, timeout=60, check=False)
 
 
-@pytest.fixture(scope="module", name="folder")
+@pytest.fixture(scope="module", name="directory")
 def saved(server, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("snapshots")
-    done = run(server, folder, "snapshot", "save", "s.snap")
+    directory = tmp_path_factory.mktemp("snapshots")
+    done = run(server, directory, "snapshot", "save", "s.snap")
     assert done.returncode == 0, done.stderr
-    return folder
+    return directory
 
 
-def inspect(server, folder, *flags):
-    done = run(server, folder, "snapshot", "inspect", *flags, "s.snap")
+def inspect(server, directory, *flags):
+    done = run(server, directory, "snapshot", "inspect", *flags, "s.snap")
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout
 
@@ -94,13 +94,13 @@ def test_an_interrupted_save_leaves_no_file(tmp_path):
     assert os.listdir(tmp_path) == []
 
 
-def test_inspect_without_flags_prints_as_consul_1_8(server, folder):
+def test_inspect_without_flags_prints_as_consul_1_8(server, directory):
     assert re.fullmatch(r"ID {11}\d+-\d+-\d+\nSize {9}\d+\nIndex {8}\d+\nTerm {9}\d+\n"
-                        r"Version {6}2\n\n", inspect(server, folder))
+                        r"Version {6}2\n\n", inspect(server, directory))
 
 
-def test_inspect_as_json_lists_types_and_totals(server, folder):
-    shown = json.loads(inspect(server, folder, "-format=json"))
+def test_inspect_as_json_lists_types_and_totals(server, directory):
+    shown = json.loads(inspect(server, directory, "-format=json"))
     assert list(shown) == ["Meta", "Stats", "StatsKV", "TotalSize", "TotalSizeKV"]
     assert list(shown["Meta"]) == ["ID", "Size", "Index", "Term", "Version"]
     assert shown["Meta"]["Version"] == 2
@@ -123,8 +123,8 @@ def test_inspect_as_json_lists_types_and_totals(server, folder):
     (["-kvfilter", "service/pg"], {"service/pg": 3, "service/pg-x": 1}),
     (["-kvfilter=nosuch"], None),
 ])
-def test_inspect_groups_keys_by_prefix(server, folder, flags, expected):
-    shown = json.loads(inspect(server, folder, "-kvdetails", "-format=json", *flags))
+def test_inspect_groups_keys_by_prefix(server, directory, flags, expected):
+    shown = json.loads(inspect(server, directory, "-kvdetails", "-format=json", *flags))
     groups = shown["StatsKV"]
     if expected is None:
         assert groups is None
@@ -135,9 +135,9 @@ def test_inspect_groups_keys_by_prefix(server, folder, flags, expected):
     assert sum(one["Sum"] for one in groups) == shown["TotalSizeKV"]
 
 
-def test_tables_are_laid_out_as_in_consul(server, folder):
-    text = inspect(server, folder, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3")
-    shown = json.loads(inspect(server, folder, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3",
+def test_tables_are_laid_out_as_in_consul(server, directory):
+    text = inspect(server, directory, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3")
+    shown = json.loads(inspect(server, directory, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3",
                                "-format=json"))
     head, types, keys = text.split("\n\n")
     assert head.split("\n")[1] == " Size         %d" % shown["Meta"]["Size"]
@@ -160,26 +160,26 @@ def test_tables_are_laid_out_as_in_consul(server, folder):
     (["-kvdetails", "-kvdepth=-1"], 'invalid value "-1" for flag -kvdepth: parse error\n'),
     (["-kvdetails", "-kvdepth=2x"], 'invalid value "2x" for flag -kvdepth: parse error\n'),
 ])
-def test_wrong_flags_are_named(server, folder, flags, text):
-    done = run(server, folder, "snapshot", "inspect", *flags, "s.snap")
+def test_wrong_flags_are_named(server, directory, flags, text):
+    done = run(server, directory, "snapshot", "inspect", *flags, "s.snap")
     assert (done.returncode, done.stdout, done.stderr) == (1, "", text)
 
 
-def test_version_prints_json(server, folder):
-    shown = json.loads(run(server, folder, "version", "-format=json").stdout)
+def test_version_prints_json(server, directory):
+    shown = json.loads(run(server, directory, "version", "-format=json").stdout)
     assert shown["Version"] == server.get_json("/v1/agent/self")["Config"]["Version"]
     assert shown["RPC"] == {"Default": 2, "Min": 2, "Max": 3}
     assert {"Revision", "Prerelease", "BuildDate"} < set(shown)
-    done = run(server, folder, "version", "-format=xml")
+    done = run(server, directory, "version", "-format=xml")
     assert (done.returncode, done.stderr) == (1, "Unknown format: xml\n")
-    assert run(server, folder, "version", "-nosuch").returncode == 1
+    assert run(server, directory, "version", "-nosuch").returncode == 1
 
 
 @pytest.mark.parametrize("command, listed", [
     ("snapshot save", "-append-filename"), ("snapshot inspect", "-kvdepth"), ("snapshot restore", "-http-addr"),
     ("operator raft list-peers", "-http-addr"), ("version", "-format")])
-def test_help_lists_the_flags(server, folder, command, listed):
-    done = run(server, folder, *command.split(), "-h")
+def test_help_lists_the_flags(server, directory, command, listed):
+    done = run(server, directory, *command.split(), "-h")
     assert done.returncode == 0 and listed in done.stdout and done.stderr == ""
 
 

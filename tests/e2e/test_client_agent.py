@@ -35,9 +35,9 @@ def agent(cluster):
 
 
 def put(server, path, body=None):
-    status, _, answer = server.request("PUT", path, None if body is None else json.dumps(body))
-    assert status == 200, (path, status, answer)
-    return answer
+    status, _, response = server.request("PUT", path, None if body is None else json.dumps(body))
+    assert status == 200, (path, status, response)
+    return response
 
 
 def in_use(cluster, agent):
@@ -48,12 +48,12 @@ def in_use(cluster, agent):
 
 def test_responses_equal_those_of_a_server(cluster, agent):
     server = cluster.servers[0]
-    for ask in (agent, server):
-        other = server if ask is agent else agent
-        assert ask.put("a/b%20c", "x" * 100000)
+    for first in (agent, server):
+        other = server if first is agent else agent
+        assert first.put("a/b%20c", "x" * 100000)
         for path in ("/v1/kv/a/b%20c", "/v1/kv/?recurse", "/v1/kv/?keys", "/v1/catalog/nodes", "/v1/status/leader",
                      "/v1/kv/absent", "/v1/health/state/any", "/v1/session/list"):
-            one, another = (asked.request("GET", path) for asked in (ask, other))
+            one, another = (member.request("GET", path) for member in (first, other))
             assert one[0] == another[0] and one[2] == another[2], path
             assert one[1]["X-Consul-Index"] == another[1]["X-Consul-Index"], path
     status, _, body = agent.request("PUT", "/v1/kv/x?acquire=11111111-2222-3333-4444-555555555555", "v")
@@ -139,7 +139,7 @@ def test_no_read_fails_when_a_server_dies(cluster, agent):
     outcome."""
     failures, unknown, done, stop = [], [], [0], threading.Event()
 
-    def ask():
+    def first():
         while not stop.is_set():
             status, _, body = agent.request("PUT", "/v1/kv/counter", str(done[0]), 60)
             if status != 200:
@@ -150,7 +150,7 @@ def test_no_read_fails_when_a_server_dies(cluster, agent):
             except Exception as error:  # pylint: disable=broad-except
                 failures.append(repr(error))
                 return
-    thread = threading.Thread(target=ask)
+    thread = threading.Thread(target=first)
     thread.start()
     try:
         for victim in (lambda: in_use(cluster, agent), cluster.wait_leader):
@@ -206,8 +206,8 @@ def test_a_killed_agent_reloads_its_services(cluster, agent):
     put(agent, "/v1/agent/check/pass/service:kept")
     session = json.loads(put(agent, "/v1/session/create", {"TTL": "60s", "Checks": []}))["ID"]
     agent.kill()
-    for folder in ("services", "checks"):  # Simulate files that a machine crash left half-written.
-        with open(os.path.join(agent.data_dir, folder, "torn"), "w", encoding="utf-8") as file:
+    for directory in ("services", "checks"):  # Simulate files that a machine crash left half-written.
+        with open(os.path.join(agent.data_dir, directory, "torn"), "w", encoding="utf-8") as file:
             file.write("{\"Name\": \"to")
     agent.start()
     wait_for("the agent", lambda: "kept" in agent.get_json("/v1/agent/services"), 60)

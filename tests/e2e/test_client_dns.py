@@ -37,23 +37,23 @@ def agent(cluster):
     cluster.wait_leader()
 
 
-def ask(agent, name, kind="A", seconds=15):
+def query(agent, name, kind="A", seconds=15):
     return dns.query.udp(dns.message.make_query(name, kind), agent.address, seconds, DNS_PORT)
 
 
-def answers(agent, name, kind="A", seconds=15):
+def resolve(agent, name, kind="A", seconds=15):
     """Returns the sorted data of the answer section, or the name of the response code if the
     section is empty."""
-    answer = ask(agent, name, kind, seconds)
-    data = sorted(item.to_text() for records in answer.answer for item in records)
-    return data or dns.rcode.to_text(answer.rcode())
+    response = query(agent, name, kind, seconds)
+    data = sorted(item.to_text() for records in response.answer for item in records)
+    return data or dns.rcode.to_text(response.rcode())
 
 
 def wait_serving(agent):
     """Waits until the agent responds to DNS. Queries sent before its socket is open are lost."""
     def serves():
         try:
-            return ask(agent, "0a000001.addr.consul", seconds=0.2)
+            return query(agent, "0a000001.addr.consul", seconds=0.2)
         except dns.exception.Timeout:
             return False
     begin = time.monotonic()
@@ -73,7 +73,7 @@ def test_an_agent_responds_like_a_server(cluster, agent):
     register(server, "db1", "10.1.0.1")
     register(server, "db2", "10.1.0.2", tags=["replica"])
     register(server, "db3", "db1.node.consul", "alias", [])
-    wait_for("the agent in the catalog", lambda: answers(server, agent.name + ".node.consul") == [agent.address], 60)
+    wait_for("the agent in the catalog", lambda: resolve(server, agent.name + ".node.consul") == [agent.address], 60)
     for name, kind in ((MASTER, "A"), ("patroni.service.consul", "A"), ("patroni.service.consul", "SRV"),
                        ("db2.node.consul", "ANY"), ("alias.service.consul", "A"), ("consul.service.consul", "A"),
                        ("nobody.service.consul", "A"), ("nobody.node.consul", "A"), ("consul", "NS"),
@@ -81,21 +81,21 @@ def test_an_agent_responds_like_a_server(cluster, agent):
                        (agent.name + ".node.dc1.consul", "A"), ("patroni.service.other.consul", "A")):
         # The first query fetches the entry from a server; the second uses the mirror.
         for _ in range(2):
-            assert answers(agent, name, kind) == answers(server, name, kind), (name, kind)
-        own, other = ask(agent, name, kind), ask(server, name, kind)
+            assert resolve(agent, name, kind) == resolve(server, name, kind), (name, kind)
+        own, other = query(agent, name, kind), query(server, name, kind)
         assert own.flags == other.flags and len(own.additional) == len(other.additional), (name, kind)
 
 
 def test_a_failover_is_seen_within_milliseconds(cluster, agent):
     server = cluster.servers[0]
     register(server, "db1", "10.2.1.1")
-    wait_for("the first address", lambda: answers(agent, MASTER) == ["10.2.1.1"], 30)
+    wait_for("the first address", lambda: resolve(agent, MASTER) == ["10.2.1.1"], 30)
     delays = []
     for number in range(40):
         address = "10.2.0.%d" % (number + 1)
         register(server, "db1", address)
         begin = time.monotonic()
-        while answers(agent, MASTER) != [address]:
+        while resolve(agent, MASTER) != [address]:
             assert time.monotonic() < begin + 10
         delays.append(time.monotonic() - begin)
         time.sleep(0.11)  # the agent updates a mirror entry at most ten times per second
@@ -104,7 +104,7 @@ def test_a_failover_is_seen_within_milliseconds(cluster, agent):
     assert delays[20] < 0.05
 
 
-def test_a_burst_of_new_names_is_answered(cluster, agent):
+def test_a_burst_of_new_names_is_resolved(cluster, agent):
     """The mirror fetches 64 new names at a time. The other queries must wait their turn instead of failing."""
     names = ["burst%d" % number for number in range(100)]
     for name in names:
@@ -130,7 +130,7 @@ def test_the_mirror_follows_a_rebuilt_cluster():
         for number in range(50):
             server.store("filler", str(number))
         register(server, "db1", "10.7.0.1")
-        wait_for("the first address", lambda: answers(agent, MASTER) == ["10.7.0.1"], 30)
+        wait_for("the first address", lambda: resolve(agent, MASTER) == ["10.7.0.1"], 30)
         server.kill()
         for name in ("raft", "state", "snapshots"):
             shutil.rmtree(os.path.join(server.data_dir, name), ignore_errors=True)
@@ -138,7 +138,7 @@ def test_the_mirror_follows_a_rebuilt_cluster():
         server.start()
         small.wait_leader()
         register(server, "db2", "10.7.0.2")
-        wait_for("the new address", lambda: answers(agent, MASTER) == ["10.7.0.2"], 30)
+        wait_for("the new address", lambda: resolve(agent, MASTER) == ["10.7.0.2"], 30)
 
 
 def test_dns_keeps_working_without_servers(cluster, agent):
@@ -146,17 +146,17 @@ def test_dns_keeps_working_without_servers(cluster, agent):
     itself is killed and restarted."""
     server = cluster.servers[0]
     register(server, "db1", "10.3.0.1")
-    wait_for("the answer", lambda: answers(agent, MASTER) == ["10.3.0.1"], 10)
+    wait_for("the answer", lambda: resolve(agent, MASTER) == ["10.3.0.1"], 10)
     failures, stop = [], threading.Event()
 
-    def keep_asking():
+    def keep_querying():
         while not stop.is_set():
-            answer = answers(agent, MASTER, seconds=5)
-            if answer != ["10.3.0.1"]:
-                failures.append(answer)
+            response = resolve(agent, MASTER, seconds=5)
+            if response != ["10.3.0.1"]:
+                failures.append(response)
                 return
             time.sleep(0.002)
-    thread = threading.Thread(target=keep_asking)
+    thread = threading.Thread(target=keep_querying)
     thread.start()
     try:
         cluster.wait_leader().kill()
@@ -173,8 +173,8 @@ def test_dns_keeps_working_without_servers(cluster, agent):
     agent.process = None
     agent.start()
     wait_serving(agent)
-    assert answers(agent, MASTER) == ["10.3.0.1"]
-    assert answers(agent, "never.service.consul") == "SERVFAIL"
+    assert resolve(agent, MASTER) == ["10.3.0.1"]
+    assert resolve(agent, "never.service.consul") == "SERVFAIL"
     # The servers return and a failover happens. DNS must return the old or the new primary
     # throughout, never an empty response.
     for one in cluster.servers:
@@ -183,26 +183,26 @@ def test_dns_keeps_working_without_servers(cluster, agent):
     cluster.wait_leader()
     register(server, "db1", "10.3.0.2")
     seen = set()
-    wait_for("the new address", lambda: seen.add(str(answers(agent, MASTER))) or "['10.3.0.2']" in seen, 60)
+    wait_for("the new address", lambda: seen.add(str(resolve(agent, MASTER))) or "['10.3.0.2']" in seen, 60)
     assert seen <= {"['10.3.0.1']", "['10.3.0.2']"}
 
 
 def test_a_damaged_mirror_file_does_not_prevent_a_start(cluster, agent):
     """Damages the files in which the agent saves its DNS mirror for a restart."""
-    folder = agent.data_dir + "/dns/"
+    directory = agent.data_dir + "/dns/"
     register(cluster.servers[0], "db1", "10.4.0.1")
-    wait_for("the answer", lambda: answers(agent, MASTER) == ["10.4.0.1"], 30)
+    wait_for("the answer", lambda: resolve(agent, MASTER) == ["10.4.0.1"], 30)
     for damage in (b"\xff" * 10000, b"\x00" * 100, b""):
-        wait_for("a file", lambda: os.listdir(folder), 30)
+        wait_for("a file", lambda: os.listdir(directory), 30)
         agent.kill()
         agent.process = None
-        for name in os.listdir(folder):
-            with open(folder + name, "r+b") as file:
+        for name in os.listdir(directory):
+            with open(directory + name, "r+b") as file:
                 file.write(damage)
                 file.truncate(max(len(damage), 200) if damage else 0)
         agent.start()
         wait_serving(agent)
-        wait_for("the answer", lambda: answers(agent, MASTER) == ["10.4.0.1"], 30)
+        wait_for("the answer", lambda: resolve(agent, MASTER) == ["10.4.0.1"], 30)
 
 
 def test_without_allow_stale_the_leader_confirms_each_response(cluster, agent):  # pylint: disable=unused-argument
@@ -213,11 +213,11 @@ def test_without_allow_stale_the_leader_confirms_each_response(cluster, agent): 
     for number in range(30):
         address = "10.5.0.%d" % (number + 1)
         register(cluster.servers[number % 3], "db1", address)
-        assert answers(strict, MASTER) == [address]
-    wait_for("the other agent", lambda: answers(agent, MASTER) == [address], 10)
+        assert resolve(strict, MASTER) == [address]
+    wait_for("the other agent", lambda: resolve(agent, MASTER) == [address], 10)
     for one in cluster.servers[1:]:
         one.kill()
     # The remaining server may stay leader briefly. After that, the query waits for a new leader
     # before it fails.
-    wait_for("SERVFAIL", lambda: answers(strict, MASTER, seconds=60) == "SERVFAIL", 60)
-    assert answers(agent, MASTER) == [address]
+    wait_for("SERVFAIL", lambda: resolve(strict, MASTER, seconds=60) == "SERVFAIL", 60)
+    assert resolve(agent, MASTER) == [address]

@@ -37,12 +37,12 @@ def fixture_one():
 @pytest.fixture(scope="module", name="node")
 def fixture_node(tmp_path_factory):
     """A directory with the JavaScript test clients and the npm package that they use."""
-    folder = str(tmp_path_factory.mktemp("node"))
+    directory = str(tmp_path_factory.mktemp("node"))
     for name in os.listdir(CLIENTS):
-        shutil.copy(os.path.join(CLIENTS, name), folder)
+        shutil.copy(os.path.join(CLIENTS, name), directory)
     subprocess.run(["npm", "install", "--no-audit", "--no-fund", "--no-package-lock",
-                    "--loglevel=error"], cwd=folder, check=True, timeout=300)
-    return folder
+                    "--loglevel=error"], cwd=directory, check=True, timeout=300)
+    return directory
 
 
 # --- python-consul ---
@@ -109,10 +109,10 @@ def test_python_consul_registers_and_finds_services(one):
 # --- npm's consul ---
 
 def test_npm_consul_calls(one, node):
-    answer = subprocess.run(["node", "calls.js", one.address, str(HTTP_PORT)], cwd=node,
-                            capture_output=True, text=True, timeout=120, check=False)
-    assert answer.returncode == 0, answer.stderr
-    seen = json.loads(answer.stdout)
+    response = subprocess.run(["node", "calls.js", one.address, str(HTTP_PORT)], cwd=node,
+                              capture_output=True, text=True, timeout=120, check=False)
+    assert response.returncode == 0, response.stderr
+    seen = json.loads(response.stdout)
     assert seen["leader"].startswith(one.address)
     del seen["leader"]
     assert seen == {
@@ -153,10 +153,10 @@ def test_npm_consul_watch_sees_changes_across_a_restart(node):
 
 def curl(server, *arguments):
     target = arguments[-1].replace("LOCAL", "http://%s:%d" % (server.address, HTTP_PORT))
-    answer = subprocess.run(["curl", "-s", "--max-time", "60"] + list(arguments[:-1]) + [target],
-                            capture_output=True, text=True, timeout=90, check=False)
-    assert answer.returncode == 0, (arguments, answer)
-    return answer.stdout
+    response = subprocess.run(["curl", "-s", "--max-time", "60"] + list(arguments[:-1]) + [target],
+                              capture_output=True, text=True, timeout=90, check=False)
+    assert response.returncode == 0, (arguments, response)
+    return response.stdout
 
 
 def test_curl_works_for_operator_requests(one):
@@ -309,7 +309,7 @@ def most_at_once(intervals):
     return highest
 
 
-def kill_in_turn(cluster, rounds, pause):
+def kill_one_by_one(cluster, rounds, pause):
     """Kills and restarts one server per round, alternating between the leader and a random
     follower."""
     for number in range(rounds):
@@ -338,7 +338,7 @@ def test_locks_and_semaphores_never_exceed_their_limit_while_servers_die(node):
         try:
             for thread in readers + electors + permits:
                 thread.start()
-            kill_in_turn(cluster, 4, 1.5)
+            kill_one_by_one(cluster, 4, 1.5)
             after = time.monotonic_ns()
 
             def again():

@@ -148,15 +148,15 @@ class Locker(threading.Thread):
         self.held = []  # (from, to)
         self.ttl = 10.0
 
-    def ask(self, method, path, body=None):
+    def send_request(self, method, path, body=None):
         server = random.choice(self.cluster.live() or self.cluster.servers)
-        status, _, answer = server.request(method, path, body, timeout=8)
+        status, _, response = server.request(method, path, body, timeout=8)
         if status != 200:
-            raise ValueError("%s %s: %d %r" % (method, path, status, answer[:100]))
-        return json.loads(answer)
+            raise ValueError("%s %s: %d %r" % (method, path, status, response[:100]))
+        return json.loads(response)
 
     def new_session(self):
-        self.session = self.ask("PUT", "/v1/session/create", json.dumps(
+        self.session = self.send_request("PUT", "/v1/session/create", json.dumps(
             {"Name": self.name_text, "Checks": [], "TTL": "10s", "LockDelay": "0.001s",
              "Behavior": "release"}))["ID"]
 
@@ -166,16 +166,16 @@ class Locker(threading.Thread):
                 if self.session is None:
                     self.new_session()
                 renewed = time.monotonic()
-                self.ask("PUT", "/v1/session/renew/" + self.session)
-                if self.ask("PUT", "/v1/kv/lock?acquire=" + self.session,
-                            self.name_text) is not True:
+                self.send_request("PUT", "/v1/session/renew/" + self.session)
+                if self.send_request("PUT", "/v1/kv/lock?acquire=" + self.session,
+                                     self.name_text) is not True:
                     time.sleep(random.uniform(0.01, 0.05))
                     continue
                 start = time.monotonic()
                 time.sleep(random.uniform(0.01, 0.1))
                 # Like a careful client, rely on the lock only within the TTL.
                 self.held.append((start, min(time.monotonic(), renewed + self.ttl)))
-                self.ask("PUT", "/v1/kv/lock?release=" + self.session, self.name_text)
+                self.send_request("PUT", "/v1/kv/lock?release=" + self.session, self.name_text)
             except Exception:  # noqa: BLE001 - the server died or has no leader, so replace the session
                 self.end_session()
                 time.sleep(0.1)
@@ -183,7 +183,7 @@ class Locker(threading.Thread):
     def end_session(self):
         try:
             if self.session is not None:
-                self.ask("PUT", "/v1/session/destroy/" + self.session)
+                self.send_request("PUT", "/v1/session/destroy/" + self.session)
         except Exception:  # noqa: BLE001 - the session will expire by its TTL
             pass
         self.session = None
@@ -272,7 +272,7 @@ def test_without_a_leader_requests_wait_before_they_fail():
         cluster.servers[2].kill()
         wait_for("the server to detect the lost quorum", lambda: cluster.servers[0].leader() == "", 60)
 
-        def ask(request):
+        def send_request(request):
             method, path = request
             start = time.monotonic()
             status, _, body = cluster.servers[0].request(method, path, "x" if method == "PUT" else None)
@@ -281,7 +281,7 @@ def test_without_a_leader_requests_wait_before_they_fail():
         requests = (("GET", "/v1/kv/k"), ("PUT", "/v1/kv/k"), ("GET", "/v1/kv/k?consistent"),
                     ("GET", "/v1/kv/k?index=1&wait=1s"))
         with concurrent.futures.ThreadPoolExecutor(len(requests)) as pool:
-            for path, status, body, seconds in pool.map(ask, requests):
+            for path, status, body, seconds in pool.map(send_request, requests):
                 assert (status, body) == (500, b"No cluster leader"), path
                 assert seconds > 5, path
         status, headers, _ = cluster.servers[0].request("GET", "/v1/kv/k?stale")

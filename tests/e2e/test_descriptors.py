@@ -19,10 +19,10 @@ class Limited(Server):
         return ["prlimit", "--nofile=%d:%d" % (SOFT, HARD)] + super().command(path)
 
 
-def asks(connection):
+def request_succeeds(connection):
     connection.request("GET", "/v1/status/leader")
-    answer = connection.getresponse()
-    return answer.status == 200 and answer.read()
+    response = connection.getresponse()
+    return response.status == 200 and response.read()
 
 
 def test_running_out_of_descriptors_refuses_new_connections_and_recovers():
@@ -30,7 +30,7 @@ def test_running_out_of_descriptors_refuses_new_connections_and_recovers():
         server = cluster.servers[0]
         assert "raised the limit of open files from %d to %d" % (SOFT, HARD) in server.log()
         early = http.client.HTTPConnection(server.address, HTTP_PORT, timeout=60)
-        assert asks(early)
+        assert request_succeeds(early)
         crowd = []
         for _ in range(2 * HARD):
             crowd.append(socket.create_connection((server.address, HTTP_PORT), 60))
@@ -45,7 +45,7 @@ def test_running_out_of_descriptors_refuses_new_connections_and_recovers():
         # part of the reserve.
         wait_for("a quarter to be free", lambda: len(
             os.listdir("/proc/%d/fd" % server.process.pid)) <= HARD - HARD // 4, 60)
-        assert asks(early)
+        assert request_succeeds(early)
         early.request("PUT", "/v1/kv/key", "value")  # Writes to the Raft log still work too.
         assert early.getresponse().read() == b"true"
         for client in crowd:

@@ -95,8 +95,8 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
 
         def another_is_named():
             others[0].put("k", "3")
-            said = others[0].leader()
-            return said and leader.address not in said
+            reported = others[0].leader()
+            return reported and leader.address not in reported
         wait_for("another leader", another_is_named, 60)
         assert "has not responded for" in leader.log()
         assert "transferring leadership because the disk" in leader.log()
@@ -224,14 +224,14 @@ def test_a_slow_disk_is_logged_and_measured(shim):
         wait_for("a leader", lambda: server.put("k", "1"), 60)
         server.disk("slow")
 
-        def told(text):
+        def logged(text):
             for _ in range(16):
                 server.put("k", "2")
             return text in server.log()
-        wait_for("a warning", lambda: told("the disk of the Raft log is slow"), 60)
+        wait_for("a warning", lambda: logged("the disk of the Raft log is slow"), 60)
         wait_for("the metric to change", lambda: server.put("k", "2") and (gauge_of(server, "wal.fsync_max") or 0) >= 60, 60)
         server.disk(None)
-        wait_for("the recovery message in the log", lambda: told("is fast enough again"), 60)
+        wait_for("the recovery message in the log", lambda: logged("is fast enough again"), 60)
 
 
 def test_a_leader_whose_machine_slept_does_not_trust_its_lease(shim):
@@ -265,26 +265,26 @@ def test_writes_beyond_the_queue_get_503_at_once():
             other.kill()
         wait_for("the end of its leadership", lambda: server.leader() == "", 60)
         value = os.urandom(500 * 1024)
-        answers = []
+        responses = []
 
         def write(number):
             status, headers, body = server.request("PUT", "/v1/kv/k%d" % number, value, timeout=120)
-            answers.append((status, headers.get("Retry-After"), body))
+            responses.append((status, headers.get("Retry-After"), body))
         threads = [threading.Thread(target=write, args=(number,), daemon=True) for number in range(160)]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join(120)
-        assert len(answers) == 160
-        busy = [answer for answer in answers if answer[0] == 503]
-        held = [answer for answer in answers if answer[0] == 500]
+        assert len(responses) == 160
+        busy = [response for response in responses if response[0] == 503]
+        held = [response for response in responses if response[0] == 500]
         assert len(busy) + len(held) == 160
         assert 160 - 134 <= len(busy) <= 160 - 120, len(busy)  # 131 writes fit into 64 MiB
         for _, retry_after, body in busy:
             assert retry_after == "1"
             assert body == b"too many writes are waiting, try again"
         assert all(body == b"No cluster leader" for _, _, body in held)
-        assert answers[0][0] == 503  # The rejections came first, while the other writes waited.
+        assert responses[0][0] == 503  # The rejections came first, while the other writes waited.
 
 
 def test_a_stuck_follower_uses_bounded_memory_and_delays_no_write():
@@ -314,8 +314,8 @@ class SmallDisk:
     """Mounts a tmpfs on a subdirectory of a server's data_dir until the `with` block ends. Create
     it before the server starts."""
 
-    def __init__(self, server, folder, mib):
-        self.path = os.path.join(server.data_dir, folder)
+    def __init__(self, server, directory, mib):
+        self.path = os.path.join(server.data_dir, directory)
         os.makedirs(self.path, mode=0o700, exist_ok=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=%dm,mode=0700" % mib, "none",
                         self.path], check=True)
@@ -548,7 +548,7 @@ def test_a_follower_loads_a_restored_state_once_it_has_space(three):
         wait_for("the recovery message in the log", lambda: "space is available again" in follower.log(), 60)
 
 
-NO_ROOM = "not enough space to load the"
+NO_SPACE = "not enough space to load the"
 
 
 def gauge_of(server, name):
@@ -566,7 +566,7 @@ def cluster_with_few_logs():
                                   "raft_trailing_logs": 5})
 
 
-def fetch_without_room(cluster, follower, disk):
+def fetch_without_space(cluster, follower, disk):
     """Starts the cluster and leaves `follower` with an old state and a newer snapshot that does not
     fit on `disk`."""
     value = os.urandom(500 * 1024)
@@ -584,7 +584,7 @@ def fetch_without_room(cluster, follower, disk):
     assert leader.request("DELETE", "/v1/kv/old")[0] == 200
     disk.fill(left_kib=8192)  # The store may preallocate half of this.
     follower.start()
-    wait_for("the log message", lambda: NO_ROOM in follower.log(), 60)
+    wait_for("the log message", lambda: NO_SPACE in follower.log(), 60)
 
 
 def test_a_follower_loads_a_snapshot_once_it_has_space():
@@ -595,7 +595,7 @@ def test_a_follower_loads_a_snapshot_once_it_has_space():
     failed = True
     try:
         with SmallDisk(follower, "state", 400) as disk:
-            fetch_without_room(cluster, follower, disk)
+            fetch_without_space(cluster, follower, disk)
             wait_for("the metric to change", lambda: gauge_of(follower, "state.full") == 1, 60)
             assert follower.get_json("/v1/kv/old?stale") is not None
             assert follower.get_json("/v1/kv/k/59?keys&stale") is None
@@ -606,7 +606,7 @@ def test_a_follower_loads_a_snapshot_once_it_has_space():
                      lambda: follower.request("GET", "/v1/kv/old?stale")[0] == 404, 60)
             cluster.wait_equal(60)
             wait_for("the recovery message in the log", lambda: "space is available again" in follower.log(), 60)
-            assert follower.log().count(NO_ROOM) == 1
+            assert follower.log().count(NO_SPACE) == 1
         failed = False
     finally:
         cluster.close(failed)
@@ -626,16 +626,16 @@ def test_a_server_restarts_without_space_for_its_snapshot(state):
     failed = True
     try:
         with SmallDisk(follower, "state", 400) as disk:
-            fetch_without_room(cluster, follower, disk)
+            fetch_without_space(cluster, follower, disk)
             follower.kill()
             if state == "lost":
                 disk.clear()
                 os.unlink(os.path.join(disk.path, "mark"))
                 os.unlink(os.path.join(disk.path, "data.mdb"))
                 disk.fill(left_kib=4096)
-            told = follower.log().count(NO_ROOM)
+            logged = follower.log().count(NO_SPACE)
             follower.start()
-            wait_for("the log message", lambda: follower.log().count(NO_ROOM) > told, 60)
+            wait_for("the log message", lambda: follower.log().count(NO_SPACE) > logged, 60)
             cluster.wait_leader(60)
             assert "bytes of disk space, but the free space is" in follower.log()
             assert follower.get_json("/v1/agent/self?stale")["Stats"]["raft"]["state"] == "Follower"

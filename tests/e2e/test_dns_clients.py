@@ -152,22 +152,22 @@ def running(command, path, **more):
 def daemon(command, address, port, path):
     """Runs a DNS daemon, and enters the `with` block once it responds to a query."""
     with running(command, path) as process:
-        def answers():
+        def responses():
             assert process.poll() is None, open(path, encoding="utf-8").read()
             try:
                 return dns.query.udp(dns.message.make_query("n1.node.consul", "A"), address,
                                      timeout=1, port=port)
             except dns.exception.Timeout:
                 return None
-        wait_for(command[0] + " answers", answers, 60)
+        wait_for(command[0] + " answers", responses, 60)
         yield
 
 
 @contextlib.contextmanager
 def dnsmasq(server, address="127.0.0.1", port=None):
     port = port or free_port(address)
-    with tempfile.TemporaryDirectory() as folder:
-        path = os.path.join(folder, "log")
+    with tempfile.TemporaryDirectory() as directory:
+        path = os.path.join(directory, "log")
         command = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
                    "--user=root", "--bind-interfaces", "--listen-address=" + address,
                    "--port=%d" % port, "--server=/consul/%s#%d" % (server.address, DNS_PORT),
@@ -176,7 +176,7 @@ def dnsmasq(server, address="127.0.0.1", port=None):
             yield port, lambda: open(path, encoding="utf-8").read()
 
 
-def ask(address, port, name, kind, tcp=False):
+def query(address, port, name, kind, tcp=False):
     resolver = dns.resolver.Resolver(configure=False)
     resolver.nameservers, resolver.port, resolver.lifetime = [address], port, 30
     resolver.cache = None
@@ -184,7 +184,7 @@ def ask(address, port, name, kind, tcp=False):
 
 
 def addresses(address, port, name=MASTER):
-    return sorted(record.address for record in ask(address, port, name, "A"))
+    return sorted(record.address for record in query(address, port, name, "A"))
 
 
 def test_dig_and_drill_find_the_master_and_follow_it(server):
@@ -208,7 +208,7 @@ def test_dig_prints_no_warnings(server):
 
 def test_srv_over_tcp_has_all_instances(server):
     found = {(record.port, str(record.target))
-             for record in ask(server.address, DNS_PORT, "wide.service.consul", "SRV", tcp=True)}
+             for record in query(server.address, DNS_PORT, "wide.service.consul", "SRV", tcp=True)}
     assert found == {(6000 + i, "n%d.node.dc1.consul." % i) for i in range(1, WIDE + 1)}
     lines = run("dig", "@" + server.address, "-p", str(DNS_PORT), "+tcp", "+short",
                 "wide.service.consul", "SRV").split("\n")
@@ -219,8 +219,8 @@ def test_srv_over_tcp_has_all_instances(server):
 
 
 def srv_by_c_ares(server):
-    with tempfile.TemporaryDirectory() as folder:
-        source, program = os.path.join(folder, "a.c"), os.path.join(folder, "a")
+    with tempfile.TemporaryDirectory() as directory:
+        source, program = os.path.join(directory, "a.c"), os.path.join(directory, "a")
         with open(source, "w", encoding="ascii") as file:
             file.write(CARES_PROGRAM)
         run("cc", "-w", "-o", program, source, "-lcares")
@@ -241,9 +241,9 @@ def test_dnsmasq_caches_only_responses_with_a_ttl():
     with Cluster(size=1, extra=config) as cluster:
         one = cluster.servers[0]
         register(one, "n1", "10.7.0.1", "kept")
-        answer = dns.query.udp(dns.message.make_query("kept.service.consul", "A"), one.address,
-                               timeout=30, port=DNS_PORT)
-        assert answer.flags & dns.flags.RA
+        response = dns.query.udp(dns.message.make_query("kept.service.consul", "A"), one.address,
+                                 timeout=30, port=DNS_PORT)
+        assert response.flags & dns.flags.RA
         with dnsmasq(one) as (port, log):
             for _ in range(3):
                 assert addresses("127.0.0.1", port, "kept.service.consul") == ["10.7.0.1"]
@@ -301,8 +301,8 @@ def test_glibc_through_dnsmasq_follows_the_master(server):
 
 @pytest.fixture(name="musl", scope="module")
 def musl_program():
-    with tempfile.TemporaryDirectory() as folder:
-        source, program = os.path.join(folder, "a.c"), os.path.join(folder, "a")
+    with tempfile.TemporaryDirectory() as directory:
+        source, program = os.path.join(directory, "a.c"), os.path.join(directory, "a")
         with open(source, "w", encoding="ascii") as file:
             file.write(ADDRESSES_PROGRAM)
         run("musl-gcc", "-static", "-o", program, source)
@@ -353,12 +353,12 @@ def test_libc_resolvers_can_query_the_agent_directly(musl):
 @contextlib.contextmanager
 def recursor_with(port, *records):
     """Runs dnsmasq as a recursor that knows only the given `records` in example.org."""
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         command = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
                    "--user=root", "--bind-interfaces", "--listen-address=127.0.0.1",
                    "--port=%d" % port, "--log-facility=-", "--pid-file=", "--local=/example.org/",
                    *records]
-        with daemon(command, "127.0.0.1", port, os.path.join(folder, "log")):
+        with daemon(command, "127.0.0.1", port, os.path.join(directory, "log")):
             yield
 
 
@@ -377,12 +377,12 @@ def test_recursor_responses_are_passed_on_unchanged():
                            ("wide", "TXT"), ("www", "MX"), ("none", "A")):
             for options in ({}, {"use_edns": 0, "payload": 1232}, {"use_edns": 0, "payload": 4096}):
                 question = dns.message.make_query(name + ".example.org", kind, **options)
-                for ask_it in (dns.query.udp, dns.query.tcp):
-                    ours = ask_it(question, address, timeout=30, port=DNS_PORT)
-                    theirs = ask_it(question, "127.0.0.1", timeout=30, port=ports[1])
+                for query_agent in (dns.query.udp, dns.query.tcp):
+                    ours = query_agent(question, address, timeout=30, port=DNS_PORT)
+                    theirs = query_agent(question, "127.0.0.1", timeout=30, port=ports[1])
                     assert ours == theirs and ours.flags == theirs.flags, (ours, theirs)
                     if name == "wide":
-                        cut = ask_it is dns.query.udp
+                        cut = query_agent is dns.query.udp
                         assert bool(ours.flags & dns.flags.TC) is cut
                         assert cut or len(ours.answer[0]) == 30
         text = run("dig", "@" + address, "-p", str(DNS_PORT), "+short", "wide.example.org", "TXT")
@@ -399,11 +399,11 @@ def test_a_recursor_may_be_a_host_name():
         server = cluster.servers[0]
         question = dns.message.make_query("www.example.org", "A")
 
-        def answer():
+        def response():
             return dns.query.udp(question, server.address, timeout=30, port=DNS_PORT)
-        wait_for("the recursor's address", lambda: answer().rcode() != dns.rcode.REFUSED, 60)
+        wait_for("the recursor's address", lambda: response().rcode() != dns.rcode.REFUSED, 60)
         for _ in range(3):
-            assert [str(item) for item in answer().answer[0]] == ["192.0.2.10"]
+            assert [str(item) for item in response().answer[0]] == ["192.0.2.10"]
             assert server.request("PUT", "/v1/agent/reload")[0] == 200
 
 
@@ -414,10 +414,10 @@ def test_a_reload_changes_settings_but_not_domains():
         node = one.name + ".node."
         path = os.path.join(cluster.dir, one.name + ".json")
 
-        def answer(name):
+        def response(name):
             return dns.query.udp(dns.message.make_query(name, "A"), one.address, 30, DNS_PORT)
 
-        wait_for("the server's own name", lambda: answer(node + "dc1.one.example").answer, 60)
+        wait_for("the server's own name", lambda: response(node + "dc1.one.example").answer, 60)
         with open(path, encoding="utf-8") as file:
             config = json.load(file)
         config.update(domain="two.example", alt_domain="three.example", datacenter="dc2",
@@ -425,10 +425,10 @@ def test_a_reload_changes_settings_but_not_domains():
         with open(path, "w", encoding="utf-8") as file:
             json.dump(config, file)
         assert one.request("PUT", "/v1/agent/reload")[0] == 200
-        assert answer(node + "dc1.one.example").answer[0].ttl == 77
-        assert answer(node + "dc2.one.example").rcode() == dns.rcode.NXDOMAIN
+        assert response(node + "dc1.one.example").answer[0].ttl == 77
+        assert response(node + "dc2.one.example").rcode() == dns.rcode.NXDOMAIN
         for domain in ("two.example", "three.example"):
-            assert answer(node + domain).rcode() == dns.rcode.REFUSED
+            assert response(node + domain).rcode() == dns.rcode.REFUSED
 
 
 def test_dns_keeps_working_without_a_leader():
@@ -460,8 +460,8 @@ def test_without_allow_stale_every_server_returns_the_latest_write():
         query = dns.message.make_query(MASTER, "A")
 
         def fails():
-            answer = dns.query.udp(query, cluster.servers[0].address, timeout=30, port=DNS_PORT)
-            return answer.rcode() == dns.rcode.SERVFAIL
+            response = dns.query.udp(query, cluster.servers[0].address, timeout=30, port=DNS_PORT)
+            return response.rcode() == dns.rcode.SERVFAIL
         wait_for("no answer without a leader", fails, 60)
 
 
@@ -477,9 +477,9 @@ def test_only_responses_older_than_max_stale_are_withheld():
         seen = []
 
         def fails():
-            answer = dns.query.udp(query, last.address, timeout=30, port=DNS_PORT)
-            seen.append(answer.rcode())
-            return answer.rcode() == dns.rcode.SERVFAIL
+            response = dns.query.udp(query, last.address, timeout=30, port=DNS_PORT)
+            seen.append(response.rcode())
+            return response.rcode() == dns.rcode.SERVFAIL
         wait_for("an end of stale answers", fails, 60)
         assert set(seen[:-1]) <= {dns.rcode.NOERROR}
         # Once the quorum is back, the data is current again.
@@ -502,15 +502,15 @@ def test_dnspython_decodes_and_reencodes_responses_unchanged(server):
                             {"use_edns": 0, "payload": 4096, "options": [
                                 dns.edns.ECSOption("192.0.2.77", 20)]}):
                 question = dns.message.make_query(name, kind, **options)
-                answer = dns.query.udp(question, server.address, timeout=30, port=DNS_PORT,
-                                       raise_on_truncation=False)
-                assert dns.message.from_wire(answer.to_wire(max_size=65535)) == answer
+                response = dns.query.udp(question, server.address, timeout=30, port=DNS_PORT,
+                                         raise_on_truncation=False)
+                assert dns.message.from_wire(response.to_wire(max_size=65535)) == response
                 size = len(question.to_wire())
                 limit = max(512, options.get("payload", 0))
-                assert len(answer.to_wire(max_size=65535)) <= max(limit, size)
+                assert len(response.to_wire(max_size=65535)) <= max(limit, size)
                 whole = dns.query.tcp(question, server.address, timeout=30, port=DNS_PORT)
-                assert whole.rcode() == answer.rcode()
-                assert whole.flags & ~dns.flags.TC == answer.flags & ~dns.flags.TC
+                assert whole.rcode() == response.rcode()
+                assert whole.flags & ~dns.flags.TC == response.flags & ~dns.flags.TC
 
 
 assert shutil.which("dig"), "tests/run.sh installs what these tests need"

@@ -90,16 +90,16 @@ def messages():
     return corpus + good + list(mutants(draw, corpus + good))
 
 
-def check(question, answer, limit):
+def check(question, response, limit):
     """Checks the properties that every response must have, and returns the decoded response."""
-    assert len(answer) <= limit
-    assert answer[:2] == question[:2] and answer[2] & 0x80
-    if answer[2] >> 3 & 0xf not in (dns.opcode.QUERY, dns.opcode.NOTIFY):
+    assert len(response) <= limit
+    assert response[:2] == question[:2] and response[2] & 0x80
+    if response[2] >> 3 & 0xf not in (dns.opcode.QUERY, dns.opcode.NOTIFY):
         # dnspython cannot decode every opcode, so check by hand for a bare NOTIMP header.
-        assert len(answer) == 12 and answer[3] & 0xf == dns.rcode.NOTIMP
-        assert answer[4:] == bytes(8)
+        assert len(response) == 12 and response[3] & 0xf == dns.rcode.NOTIMP
+        assert response[4:] == bytes(8)
         return dns.message.Message()
-    decoded = dns.message.from_wire(answer)  # also fails on trailing bytes
+    decoded = dns.message.from_wire(response)  # also fails on trailing bytes
     assert decoded.rcode() < 6
     again = dns.message.from_wire(decoded.to_wire(max_size=65535))
     assert again == decoded
@@ -120,7 +120,7 @@ def largest(question):
 
 
 def test_every_response_decodes_and_fits_its_size_limit(server):
-    answered = []
+    responded = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.settimeout(30)
         udp.connect((server.address, DNS_PORT))
@@ -134,22 +134,22 @@ def test_every_response_decodes_and_fits_its_size_limit(server):
             if len(message) < 12 or message[2] & 0x80:
                 assert udp.recv(65535)[:2] == SENTINEL[:2], message
                 continue
-            answer, = [response for response in (udp.recv(65535), udp.recv(65535)) if response[:2] != SENTINEL[:2]]
-            answered.append((message, check(message, answer, largest(message))))
-    assert len(answered) > MUTANTS
-    rcodes = {decoded.rcode() for _, decoded in answered}
+            reply, = [response for response in (udp.recv(65535), udp.recv(65535)) if response[:2] != SENTINEL[:2]]
+            responded.append((message, check(message, reply, largest(message))))
+    assert len(responded) > MUTANTS
+    rcodes = {decoded.rcode() for _, decoded in responded}
     assert rcodes == {0, 1, 2, 3, 4, 5}
-    over_tcp(server, answered)
+    over_tcp(server, responded)
 
 
-def over_tcp(server, answered):
+def over_tcp(server, responded):
     """Pipelines the same queries over TCP. The responses must have the same codes, and must not be
     truncated. They may come in any order (RFC 7766, section 7)."""
     with socket.create_connection((server.address, DNS_PORT), 30) as tcp:
         stream = tcp.makefile("rb")
-        for at in range(0, len(answered), 50):
+        for at in range(0, len(responded), 50):
             some = [(struct.pack("!H", number) + message[2:], other)
-                    for number, (message, other) in enumerate(answered[at:at + 50])]
+                    for number, (message, other) in enumerate(responded[at:at + 50])]
             tcp.sendall(b"".join(struct.pack("!H", len(message)) + message for message, _ in some))
             responses = sorted(stream.read(*struct.unpack("!H", stream.read(2))) for _ in some)
             for (message, other), response in zip(some, responses):

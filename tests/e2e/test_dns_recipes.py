@@ -31,7 +31,7 @@ import pytest
 
 from cluster import DNS_PORT, ROOT, Cluster, Server, wait_for
 from patroni_nodes import pg_bin
-from test_dns_clients import MASTER, WIDE, addresses, ask, daemon, free_port, need_mounts, register, run, running, set_master
+from test_dns_clients import MASTER, WIDE, addresses, query, daemon, free_port, need_mounts, register, run, running, set_master
 
 PAGE = pathlib.Path(ROOT, "docs", "how-to", "dns-forwarding.md").read_text(encoding="utf-8")
 ROOT_KEY = "20326 8 2 %sE06D44B80B8F1D39A95C0B0D7C65D08458E880409BBC683457104237C7F8EC8D%s"
@@ -50,14 +50,14 @@ LD_LIBRARY_PATH=$3 exec "$2"
 # Heading on the page -> (command, configuration files). `one` and `two` stand for the page's code
 # blocks.
 RESOLVERS = {
-    "dnsmasq": ("dnsmasq --no-daemon --conf-file=%(folder)s/conf --no-resolv --no-hosts --user=root --bind-interfaces"
+    "dnsmasq": ("dnsmasq --no-daemon --conf-file=%(directory)s/conf --no-resolv --no-hosts --user=root --bind-interfaces"
                 " --listen-address=127.0.0.1 --port=%(port)d --log-facility=- --pid-file=", {"conf": "%(one)s"}),
-    "unbound": ("unbound -d -c %(folder)s/conf", {"conf": """server:
+    "unbound": ("unbound -d -c %(directory)s/conf", {"conf": """server:
   interface: 127.0.0.1
   port: %(port)d
   username: ""
   chroot: ""
-  directory: "%(folder)s"
+  directory: "%(directory)s"
   pidfile: ""
   use-syslog: no
   do-daemonize: no
@@ -67,7 +67,7 @@ forward-zone:
   name: "."
   forward-addr: %(nobody)s
 """}),
-    "systemd-resolved": ("unshare -m sh -c %(script)s sh %(folder)s " + UNPACKED + "/lib/systemd/systemd-resolved " +
+    "systemd-resolved": ("unshare -m sh -c %(script)s sh %(directory)s " + UNPACKED + "/lib/systemd/systemd-resolved " +
                          UNPACKED + "/usr/lib/x86_64-linux-gnu/systemd", {"resolved.conf": """%(one)s
 FallbackDNS=
 LLMNR=no
@@ -76,10 +76,10 @@ ReadEtcHosts=no
 DNSStubListener=no
 DNSStubListenerExtra=127.0.0.1:%(port)d
 """}),
-    "BIND": ("named -g -p %(port)d -c %(folder)s/conf", {"conf": """controls { };
+    "BIND": ("named -g -p %(port)d -c %(directory)s/conf", {"conf": """controls { };
 trust-anchors { . static-ds """ + ROOT_KEY % ('"', '"') + """; };
 options {
-    directory "%(folder)s";
+    directory "%(directory)s";
     pid-file none;
     session-keyfile none;
     listen-on { 127.0.0.1; };
@@ -90,23 +90,23 @@ options {
     %(one)s
 };
 %(two)s"""}),
-    "PowerDNS Recursor": ("pdns_recursor --config-dir=%(folder)s --daemon=no", {"recursor.lua": "%(two)s", "recursor.conf": """%(one)s
+    "PowerDNS Recursor": ("pdns_recursor --config-dir=%(directory)s --daemon=no", {"recursor.lua": "%(two)s", "recursor.conf": """%(one)s
 local-address=127.0.0.1
 local-port=%(port)d
-socket-dir=%(folder)s
-lua-config-file=%(folder)s/recursor.lua
+socket-dir=%(directory)s
+lua-config-file=%(directory)s/recursor.lua
 dnssec=validate
 forward-zones=.=%(nobody)s
 hint-file=no
 security-poll-suffix=
 threads=1
 """}),
-    "Knot Resolver": ("kresd -n -a 127.0.0.1@%(port)d -c %(folder)s/conf %(folder)s", {"conf": """cache.size = 10 * MB
+    "Knot Resolver": ("kresd -n -a 127.0.0.1@%(port)d -c %(directory)s/conf %(directory)s", {"conf": """cache.size = 10 * MB
 log_target('stderr')
 %(one)s
 policy.add(policy.all(policy.FORWARD('%(nobody)s')))
 """}),
-    "dnsdist": ("dnsdist --supervised -C %(folder)s/conf", {"conf": """setLocal('127.0.0.1:%(port)d')
+    "dnsdist": ("dnsdist --supervised -C %(directory)s/conf", {"conf": """setLocal('127.0.0.1:%(port)d')
 setSecurityPollSuffix('')
 %(one)s"""}),
 }
@@ -115,15 +115,15 @@ POWERDNS_5_FILES = {"recursor.d/consul.yml": "%(three)s", "recursor.yml": """
 incoming: {listen: ["127.0.0.1:%(port)d"]}
 dnssec: {validation: validate}
 recursor:
-  include_dir: %(folder)s/recursor.d
-  socket_dir: %(folder)s
+  include_dir: %(directory)s/recursor.d
+  socket_dir: %(directory)s
   forward_zones: [{zone: ".", forwarders: ["%(nobody)s"]}]
   hint_file: "no"
   security_poll_suffix: ""
   threads: 1
 """}
 PROXIES = {
-    "HAProxy": ("haproxy -db -f %(folder)s/conf", """global
+    "HAProxy": ("haproxy -db -f %(directory)s/conf", """global
     maxconn 100
 defaults
     mode tcp
@@ -131,9 +131,9 @@ defaults
     timeout client 60s
     timeout server 60s
 %(one)s"""),
-    "nginx": ("nginx -c %(folder)s/conf -e stderr", """load_module /usr/lib/nginx/modules/ngx_stream_module.so;
+    "nginx": ("nginx -c %(directory)s/conf -e stderr", """load_module /usr/lib/nginx/modules/ngx_stream_module.so;
 daemon off;
-pid %(folder)s/pid;
+pid %(directory)s/pid;
 events { }
 %(one)s"""),
 }
@@ -142,8 +142,8 @@ listen_addr = 127.0.0.1
 listen_port = %(port)d
 unix_socket_dir =
 auth_type = trust
-auth_file = %(folder)s/users
-resolv_conf = %(folder)s/resolv.conf
+auth_file = %(directory)s/users
+resolv_conf = %(directory)s/resolv.conf
 """
 PGPOOL = """%(one)s
 listen_addresses = '127.0.0.1'
@@ -151,8 +151,8 @@ port = %(port)d
 pcp_listen_addresses = ''
 num_init_children = 2
 pool_passwd = ''
-pid_file_name = '%(folder)s/pid'
-logdir = '%(folder)s'
+pid_file_name = '%(directory)s/pid'
+logdir = '%(directory)s'
 """
 # The first lines are those of Debian's nscd.conf.
 NSCD = """enable-cache hosts yes
@@ -176,11 +176,11 @@ def blocks(name, cluster):
     return [text.replace("10.0.0.", cluster.network) for text in found]
 
 
-def write_files(folder, files, values):
-    os.chmod(folder, 0o755)
+def write_files(directory, files, values):
+    os.chmod(directory, 0o755)
     for name, text in files.items():
-        os.makedirs(os.path.dirname(os.path.join(folder, name)), exist_ok=True)
-        with open(os.path.join(folder, name), "w", encoding="utf-8") as file:
+        os.makedirs(os.path.dirname(os.path.join(directory, name)), exist_ok=True)
+        with open(os.path.join(directory, name), "w", encoding="utf-8") as file:
             file.write(text % values)
 
 
@@ -191,26 +191,26 @@ def resolver(name, cluster):
     if name == "PowerDNS Recursor" and not run("dpkg-query", "-Wf", "${Version}", "pdns-recursor").startswith("4."):
         files = POWERDNS_5_FILES
     one, two, three = (blocks(name, cluster) + ["", ""])[:3]
-    with tempfile.TemporaryDirectory() as folder:
-        values = {"folder": folder, "port": free_port(), "nobody": cluster.network + "9", "one": one, "two": two, "three": three}
-        write_files(folder, files, values)
+    with tempfile.TemporaryDirectory() as directory:
+        values = {"directory": directory, "port": free_port(), "nobody": cluster.network + "9", "one": one, "two": two, "three": three}
+        write_files(directory, files, values)
         if name == "systemd-resolved":
             need_mounts()
-            add_resolved_user(folder)
+            add_resolved_user(directory)
         command = [word % {**values, "script": RESOLVED_SCRIPT} for word in command.split()]
-        with daemon(command, "127.0.0.1", values["port"], os.path.join(folder, "log")):
+        with daemon(command, "127.0.0.1", values["port"], os.path.join(directory, "log")):
             yield values["port"]
 
 
-def add_resolved_user(folder):
+def add_resolved_user(directory):
     """Writes copies of /etc/passwd and /etc/group that include the systemd-resolve user."""
     for file, line in (("passwd", "systemd-resolve:x:996:996::/:/usr/sbin/nologin\n"),
                        ("group", "systemd-resolve:x:996:\n")):
         with open("/etc/" + file, encoding="utf-8") as old, \
-                open(os.path.join(folder, file), "w", encoding="utf-8") as new:
+                open(os.path.join(directory, file), "w", encoding="utf-8") as new:
             new.write(line + "".join(one for one in old if ":996:" not in one
                                      and not one.startswith("systemd-resolve:")))
-        os.chmod(os.path.join(folder, file), 0o644)
+        os.chmod(os.path.join(directory, file), 0o644)
 
 
 @pytest.fixture(name="cluster", scope="module")
@@ -235,11 +235,11 @@ def resolvers_on_demand(stack, cluster):
     return functools.cache(lambda name: stack.enter_context(resolver(name, cluster)))
 
 
-def await_listener(process, port, folder):
+def await_listener(process, port, directory):
     """Waits until the program listens, so that its startup does not count as a delay, and its port is
     not chosen for the next program."""
     def listens():
-        assert process.poll() is None, pathlib.Path(folder, "log").read_text(encoding="utf-8")
+        assert process.poll() is None, pathlib.Path(directory, "log").read_text(encoding="utf-8")
         with socket.create_connection(("127.0.0.1", port), 30):
             return True
     wait_for("%s to listen" % process.args, listens, 60)
@@ -251,19 +251,19 @@ def proxy(name, cluster, backend_port):
     command, text = PROXIES[name]
     ports = {"5432": backend_port, "5000": free_port(), "5001": free_port()}
     one = re.sub(r"\b(5432|500[01])\b", lambda match: str(ports[match[0]]), blocks(name, cluster)[0])
-    with tempfile.TemporaryDirectory() as folder:
-        values = {"folder": folder, "one": one}
-        write_files(folder, {"conf": text}, values)
-        with running((command % values).split(), os.path.join(folder, "log")) as process:
-            await_listener(process, ports["5000"], folder)
+    with tempfile.TemporaryDirectory() as directory:
+        values = {"directory": directory, "one": one}
+        write_files(directory, {"conf": text}, values)
+        with running((command % values).split(), os.path.join(directory, "log")) as process:
+            await_listener(process, ports["5000"], directory)
             yield ports["5000"], ports["5001"]
 
 
 @contextlib.contextmanager
-def postgresql(folder, listen, port):
+def postgresql(directory, listen, port):
     """Runs one PostgreSQL server that listens on all addresses in `listen`."""
-    data = os.path.join(folder, "data")
-    os.chmod(folder, 0o755)
+    data = os.path.join(directory, "data")
+    os.chmod(directory, 0o755)
     run("install", "-d", "-o", "postgres", data)
     as_postgres = {"user": "postgres", "group": "postgres", "extra_groups": [], "cwd": data}
     run(os.path.join(pg_bin(), "initdb"), "-N", "-A", "trust", "-D", data, **as_postgres)
@@ -271,7 +271,7 @@ def postgresql(folder, listen, port):
     command = [os.path.join(pg_bin(), "postgres"), "-D", data]
     for item in settings.items():
         command += ["-c", "%s=%s" % item]
-    with running(command, os.path.join(folder, "log"), **as_postgres):
+    with running(command, os.path.join(directory, "log"), **as_postgres):
         yield
 
 
@@ -309,16 +309,16 @@ class Site:
     def recipe(self, name):
         return blocks(name, self.cluster)[0].replace("5432", str(self.database_port))
 
-    def folder(self, files, behind="dnsmasq", **values):
+    def directory(self, files, behind="dnsmasq", **values):
         """Writes the files and a resolv.conf to a new directory, and returns its path. `behind` names
         the resolver to use, or is None for a Proconsul server."""
-        folder = self.stack.enter_context(tempfile.TemporaryDirectory())
+        directory = self.stack.enter_context(tempfile.TemporaryDirectory())
         name_server = self.name_server(behind) if behind else "%s:%d" % (self.cluster.servers[0].address, DNS_PORT)
-        write_files(folder, {"resolv.conf": "nameserver %s\n" % name_server, **files}, {"folder": folder, **values})
-        return folder
+        write_files(directory, {"resolv.conf": "nameserver %s\n" % name_server, **files}, {"directory": directory, **values})
+        return directory
 
-    def start(self, command, folder, **more):
-        return self.stack.enter_context(running(command, os.path.join(folder, "log"), **more))
+    def start(self, command, directory, **more):
+        return self.stack.enter_context(running(command, os.path.join(directory, "log"), **more))
 
     def set_primary(self, address):
         leader = self.cluster.wait_leader()
@@ -328,9 +328,9 @@ class Site:
             assert leader.request("PUT", "/v1/catalog/deregister", json.dumps({"Node": "pg"}))[0] == 200
 
 
-def with_resolv_conf(folder, *command):
+def with_resolv_conf(directory, *command):
     need_mounts()
-    return ["unshare", "--mount", "--ipc", "sh", "-c", PRIVATE_SCRIPT, "sh", folder + "/resolv.conf", *command]
+    return ["unshare", "--mount", "--ipc", "sh", "-c", PRIVATE_SCRIPT, "sh", directory + "/resolv.conf", *command]
 
 
 def server_address(port):
@@ -379,30 +379,30 @@ def start_pgbouncer(site, behind, **settings):
     for key, value in settings.items():
         recipe, count = re.subn(r"(?m)^%s = .*" % key, "%s = %s" % (key, value), recipe)
         assert count == 1, key
-    folder = site.folder({"ini": PGBOUNCER, "users": '"postgres" ""\n'}, behind, one=recipe, port=port)
-    process = site.start(["pgbouncer", folder + "/ini"], folder, user="postgres", group="postgres", extra_groups=[])
-    await_listener(process, port, folder)
+    directory = site.directory({"ini": PGBOUNCER, "users": '"postgres" ""\n'}, behind, one=recipe, port=port)
+    process = site.start(["pgbouncer", directory + "/ini"], directory, user="postgres", group="postgres", extra_groups=[])
+    await_listener(process, port, directory)
     return lambda: server_address(port)
 
 
 def start_pgpool(site):
     port = free_port()
-    folder = site.folder({"conf": PGPOOL, "pcp.conf": ""}, one=site.recipe("Pgpool-II"), port=port)
-    process = site.start(with_resolv_conf(folder, "pgpool", "-n", "-f", folder + "/conf", "-F", folder + "/pcp.conf"), folder)
-    await_listener(process, port, folder)
+    directory = site.directory({"conf": PGPOOL, "pcp.conf": ""}, one=site.recipe("Pgpool-II"), port=port)
+    process = site.start(with_resolv_conf(directory, "pgpool", "-n", "-f", directory + "/conf", "-F", directory + "/pcp.conf"), directory)
+    await_listener(process, port, directory)
     return lambda: server_address(port)
 
 
 def start_nscd(site):
-    folder = site.folder({"conf": NSCD}, one=site.recipe("nscd"))
-    pid = site.start(with_resolv_conf(folder, UNPACKED + "/usr/sbin/nscd", "-F", "-f", folder + "/conf"), folder).pid
+    directory = site.directory({"conf": NSCD}, one=site.recipe("nscd"))
+    pid = site.start(with_resolv_conf(directory, UNPACKED + "/usr/sbin/nscd", "-F", "-f", directory + "/conf"), directory).pid
     wait_for("the socket of nscd", lambda: os.path.exists("/proc/%d/root/run/nscd/socket" % pid), 30)
     return lambda: first_word(["nsenter", "--target", str(pid), "--mount", "getent", "ahostsv4", MASTER])
 
 
 def start_libpq_reader(site):
     """The site has no replica, so the reader must fall back to the primary."""
-    command = with_resolv_conf(site.folder({}), os.path.join(pg_bin(), "psql"), "-XAtc", "SELECT host(inet_server_addr())",
+    command = with_resolv_conf(site.directory({}), os.path.join(pg_bin(), "psql"), "-XAtc", "SELECT host(inet_server_addr())",
                                site.recipe("Read-only connections") + " user=postgres sslmode=disable")
     return lambda: first_word(command)
 
@@ -566,7 +566,7 @@ def test_aiodns_follows_a_failover_while_dnsmasq_caches_the_srv_record():
         site = Site(stack, cluster, None)
         site.set_primary("10.8.1.1")
         port, probe = site.port_of("dnsmasq"), start_aiodns(site)
-        ask("127.0.0.1", port, MASTER, "SRV")
+        query("127.0.0.1", port, MASTER, "SRV")
         site.set_primary(None)
         response = dns.query.udp(dns.message.make_query(MASTER, "A"), "127.0.0.1", 30, port)
         assert response.rcode() == dns.rcode.NOERROR and not response.answer
@@ -577,10 +577,10 @@ def test_aiodns_follows_a_failover_while_dnsmasq_caches_the_srv_record():
 
 @pytest.mark.parametrize("name", RESOLVERS)
 def test_resolver_passes_on_a_large_response(port_of, name):
-    assert len(ask("127.0.0.1", port_of(name), "wide.service.consul", "SRV", tcp=True)) == WIDE
+    assert len(query("127.0.0.1", port_of(name), "wide.service.consul", "SRV", tcp=True)) == WIDE
 
 
-def ask_through_all(port_of, function):
+def query_through_all(port_of, function):
     """Calls function(name, port) for all resolvers at once."""
     ports = {name: port_of(name) for name in RESOLVERS}
     with concurrent.futures.ThreadPoolExecutor(len(ports)) as pool:
@@ -603,12 +603,12 @@ def silent(servers):
 def test_queries_succeed_with_one_silent_server(cluster, port_of):
     """Like any real client, the test's client retries a query that gets no response."""
     for index, server in enumerate(cluster.servers):
-        def ask_new_names(name, port, first=10 * index + 1):
+        def query_new_names(name, port, first=10 * index + 1):
             for number in range(first, first + 10):
                 assert addresses("127.0.0.1", port, "n%d.node.consul" % number) == ["10.7.0.%d" % number], name
-        ask_through_all(port_of, lambda name, port: ask("127.0.0.1", port, "n99.node.consul", "A"))
+        query_through_all(port_of, lambda name, port: query("127.0.0.1", port, "n99.node.consul", "A"))
         with silent([server]):
-            ask_through_all(port_of, ask_new_names)
+            query_through_all(port_of, query_new_names)
 
 
 def test_queries_succeed_again_when_the_servers_return(cluster, port_of):
@@ -618,17 +618,17 @@ def test_queries_succeed_again_when_the_servers_return(cluster, port_of):
         with contextlib.suppress(dns.exception.Timeout):
             assert not dns.query.udp(question, "127.0.0.1", 6, port).answer, name
 
-    def answers(name, port):
-        def answer():
+    def responses(name, port):
+        def response():
             with contextlib.suppress(dns.exception.Timeout):
                 return dns.query.udp(question, "127.0.0.1", 2, port).answer
-        wait_for("an answer through " + name, answer, 30)
+        wait_for("an answer through " + name, response, 30)
 
     for name in RESOLVERS:
         port_of(name)  # Start each resolver now, because its readiness check needs the servers.
     with silent(cluster.servers):
-        ask_through_all(port_of, fails)
-    ask_through_all(port_of, answers)
+        query_through_all(port_of, fails)
+    query_through_all(port_of, responses)
 
 
 class Backend(socketserver.BaseRequestHandler):

@@ -51,8 +51,8 @@ def test_a_running_cluster_is_encrypted_and_gets_another_key():
 
         new = subprocess.run([BINARY, "keygen"], capture_output=True, text=True, check=True).stdout.strip()
         for action in ("install", "use", "remove"):
-            answer = consul(agent, "keyring", "-%s=%s" % (action, OLD if action == "remove" else new))
-            assert answer.returncode == 0, answer.stderr
+            response = consul(agent, "keyring", "-%s=%s" % (action, OLD if action == "remove" else new))
+            assert response.returncode == 0, response.stderr
         assert keys(cluster.servers[0]) == {new: "4/4"}
         assert "Removing the primary key is not allowed" in consul(agent, "keyring", "-remove=" + new).stderr
         wait_all_alive(cluster)

@@ -106,7 +106,7 @@ def test_a_manually_deleted_lock_and_a_flapping_check_are_explained(site):
     wait_for("the lock", database.leads, 120)
 
 
-def test_a_switchover_and_a_killed_primary_as_the_page_shows_them(site):
+def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
     first, second = site.databases[:2]
     switchover = ["patronictl", "-c", os.path.join(site.dir, "pg1.yml"), "switchover", "--force", "--candidate", "pg2"]
     with Browser(first.server) as page:

@@ -9,8 +9,8 @@ from fleet import Fleet
 def expect(fleet, notice, primary):
     """Asserts that the primary is unchanged and that DNS never returned anything else. Late
     responses are tolerated, because the machine may be busy."""
-    said = fleet.names.said(notice.since, notice.hosts)
-    assert said <= {primary.address, "silent"}, notice
+    reported = fleet.names.reported(notice.since, notice.hosts)
+    assert reported <= {primary.address, "silent"}, notice
     assert fleet.primaries(30) == [primary], notice
 
 
@@ -18,7 +18,7 @@ def test_a_fleet_keeps_its_database_reachable():
     with Fleet() as fleet:
         began = time.monotonic()
 
-        def tell(what, notice):
+        def report(what, notice):
             print("%3.0f s: %s: %s" % (time.monotonic() - began, what, notice))
             return notice
 
@@ -26,23 +26,23 @@ def test_a_fleet_keeps_its_database_reachable():
         timeline = primary.timeline()
         leader = fleet.wait_leader()
         other = next(server for server in fleet.servers if server is not leader)
-        expect(fleet, tell("agent upgraded", outages.agent_upgraded(fleet)), primary)
-        expect(fleet, tell("agent killed", outages.agent_killed(fleet)), primary)
-        expect(fleet, tell("leader killed", outages.servers_killed(fleet, [leader], 3)), primary)
-        expect(fleet, tell("two servers killed", outages.servers_killed(fleet, [leader, other], 3)), primary)
-        expect(fleet, tell("server replaced", outages.server_replaced(fleet, other)), primary)
+        expect(fleet, report("agent upgraded", outages.agent_upgraded(fleet)), primary)
+        expect(fleet, report("agent killed", outages.agent_killed(fleet)), primary)
+        expect(fleet, report("leader killed", outages.servers_killed(fleet, [leader], 3)), primary)
+        expect(fleet, report("two servers killed", outages.servers_killed(fleet, [leader, other], 3)), primary)
+        expect(fleet, report("server replaced", outages.server_replaced(fleet, other)), primary)
         gone, back = outages.servers_all_gone(fleet)
-        expect(fleet, tell("all servers gone", gone), primary)
-        expect(fleet, tell("all servers back", back), primary)
-        expect(fleet, tell("link cut", outages.link_cut(fleet, 10)), primary)
-        tell("host cut off", outages.host_cut_off(fleet))
+        expect(fleet, report("all servers gone", gone), primary)
+        expect(fleet, report("all servers back", back), primary)
+        expect(fleet, report("link cut", outages.link_cut(fleet, 10)), primary)
+        report("host cut off", outages.host_cut_off(fleet))
         assert fleet.primaries(30) == [primary]
         assert primary.timeline() == timeline
 
         dead, back = outages.host_dead(fleet)
-        tell("host dead", dead)
+        report("host dead", dead)
         primary = fleet.wait_primary(outages.SETTLED)
-        expect(fleet, tell("host back", back), primary)
+        expect(fleet, report("host back", back), primary)
         fleet.inserts.stop()
         fleet.inserts.check(primary)
         print("%d inserts acknowledged, none lost" % len(fleet.inserts.acknowledged))

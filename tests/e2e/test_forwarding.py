@@ -21,7 +21,7 @@ from cluster import DNS_PORT, HTTP_PORT, SERVER_PORT, wait_for
 from federation import Federation
 from test_primary_name import MASTER, READ_CATALOG, Patroni, grant, put, wait_rule
 from test_streaming import Agent as Subscriber
-from test_tls import KEY, STRICT, Authority, as_agent, as_server, knock
+from test_tls import KEY, STRICT, CertificateAuthority, as_agent, as_server, knock
 from wire import Caller
 
 METRICS = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
@@ -36,9 +36,9 @@ def lookup(agent, name, kind="A"):
     return dns.rcode.to_text(response.rcode()) if response.rcode() else sorted(str(item) for records in response.answer for item in records)
 
 
-def expect(agents, name, answer):
+def expect(agents, name, response):
     for agent in agents:
-        wait_for("%s to resolve %s to %s" % (agent.name, name, answer), lambda: lookup(agent, name) == answer, 30)
+        wait_for("%s to resolve %s to %s" % (agent.name, name, response), lambda: lookup(agent, name) == response, 30)
 
 
 def register(server, service, address, **more):
@@ -85,15 +85,15 @@ def test_only_the_first_query_for_a_name_crosses_the_link(sites):
     sites.delay(0.4)
     try:
         for agent in agents:
-            answer, seconds = timed(lookup, agent, "far.service.dc2")
-            assert answer == ["10.2.0.1"] and seconds >= 0.4
+            response, seconds = timed(lookup, agent, "far.service.dc2")
+            assert response == ["10.2.0.1"] and seconds >= 0.4
             assert statistics.median(timed(lookup, agent, "far.service.dc2", kind)[1] for kind in ("A", "AAAA", "SRV") * 5) < 0.2
         # With allow_stale off, no query is answered from the mirror alone.
         strict = sites["dc1"].agents[2]
         assert lookup(strict, "far.service.dc2") == ["10.2.0.1"]
         register(there, "far", "10.2.0.2")
-        answer, seconds = timed(lookup, strict, "far.service.dc2")
-        assert answer == ["10.2.0.2"] and seconds >= 0.4
+        response, seconds = timed(lookup, strict, "far.service.dc2")
+        assert response == ["10.2.0.2"] and seconds >= 0.4
         assert [lookup(agent, "far.service.dc2") for agent in agents] == [["10.2.0.2"]] * 2
     finally:
         sites.delay(0)
@@ -208,15 +208,15 @@ def test_cached_names_survive_a_cut_link_and_requests_fail(sites):
         assert agent.put("service/pg/leader", "me") and lookup(strict, "near.service") == ["10.1.0.6"]
         assert not blocked.done()
         assert {connection.getresponse().status for connection in waiting} == {500}
-        answer, seconds = blocked.result()
-        assert answer[::2] == UNREACHABLE and seconds < 12
+        response, seconds = blocked.result()
+        assert response[::2] == UNREACHABLE and seconds < 12
 
         for one in (here, agent):
-            answer, seconds = timed(one.request, "GET", "/v1/kv/x?dc=dc2")
-            assert answer[::2] == UNREACHABLE and seconds < 1
+            response, seconds = timed(one.request, "GET", "/v1/kv/x?dc=dc2")
+            assert response[::2] == UNREACHABLE and seconds < 1
             assert lookup(one, "kept.service.dc2") == ["10.2.0.6"]
-            answer, seconds = timed(lookup, one, "never-asked.service.dc2")
-            assert answer == "SERVFAIL" and seconds < 1
+            response, seconds = timed(lookup, one, "never-asked.service.dc2")
+            assert response == "SERVFAIL" and seconds < 1
             assert lookup(one, "kept.service.dc9") == "NXDOMAIN"
             wait_for("the age of the mirror", lambda: (staleness_s(one) or 0) > 3, 10)
         expect([bounded, strict], "kept.service.dc2", "SERVFAIL")
@@ -275,18 +275,18 @@ def as_remote(line, origin=b"dc2"):
 
 @pytest.mark.parametrize("settings", [STRICT, {"verify_incoming": True, "verify_outgoing": True}], ids=["hostname", "no hostname"])
 def test_a_server_of_another_datacenter_gets_no_link_and_no_second_hop(tmp_path, settings):
-    authority = Authority(tmp_path)
-    authority.run("proconsul tls cert create -server -dc dc2")
-    files = {"dc1": authority.files("server")}
+    ca = CertificateAuthority(tmp_path)
+    ca.run("proconsul tls cert create -server -dc dc2")
+    files = {"dc1": ca.files("server")}
     files["dc2"] = {key: path.replace("dc1-", "dc2-") for key, path in files["dc1"].items()}
     with Federation(extra=settings, each=files, links=False) as sites:
-        here, theirs = sites["dc1"].servers[0], authority.context(files["dc2"])
+        here, theirs = sites["dc1"].servers[0], ca.context(files["dc2"])
         wait_link(sites)
         assert not knock(here, theirs, as_server(str(uuid.uuid4())))
         assert b" 200 OK" in knock(here, theirs, as_remote(b"GET /v1/status/leader"), until=b"HTTP/1.1")
         assert b"No path to datacenter" in knock(here, theirs, as_remote(b"GET /v1/status/leader?dc=dc2"), until=b"datacenter")
         assert b" 404 " in knock(here, theirs, as_remote(b"PUT /v1/internal/restarted"), until=b"HTTP/1.1")
-        for context, origin in ((theirs, b"dc3"), (authority.context(authority.files("client")), b"dc2")):
+        for context, origin in ((theirs, b"dc3"), (ca.context(ca.files("client")), b"dc2")):
             assert knock(here, context, as_remote(b"GET /v1/status/leader", origin))[1] == YAMUX_GO_AWAY
 
 

@@ -26,12 +26,12 @@ KEY = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
 class Pool:
     """A set of gossip member processes, each with its own address and log file."""
 
-    def __init__(self, folder):
-        self.folder, self.processes, self.logs = folder, {}, {}
+    def __init__(self, directory):
+        self.directory, self.processes, self.logs = directory, {}, {}
         self.prefix, self.claim = free_network()
 
     def start(self, name, *command):
-        self.logs[name] = os.path.join(self.folder, name + ".log")
+        self.logs[name] = os.path.join(self.directory, name + ".log")
         with open(self.logs[name], "w") as log:
             self.processes[name] = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
 
@@ -45,10 +45,10 @@ class Pool:
 
     def wait(self, name, text, seconds=30):
         """Waits until the log of member `name` contains `text`."""
-        def said():
+        def reported():
             with open(self.logs[name]) as log:
                 return text in log.read()
-        wait_for("%s says %r" % (name, text), said, seconds)
+        wait_for("%s says %r" % (name, text), reported, seconds)
 
     def stop(self, name, number=signal.SIGTERM):
         self.processes[name].send_signal(number)
@@ -128,8 +128,8 @@ def test_membership_commands_work_with_foreign_members(program, tmp_path):
             consul(agent, "event", "-name", "deploy", "now")
 
             def heard():
-                with open(log, encoding="utf-8") as said:
-                    return "consul:event:deploy" in said.read()
+                with open(log, encoding="utf-8") as reported:
+                    return "consul:event:deploy" in reported.read()
             wait_for("the event there", heard, 60)
             # The fake member does not respond to keyring queries.
             assert "2/3 nodes reported success" in consul(server, "keyring", "-list", status=1)
@@ -159,7 +159,7 @@ def test_gossip_works_with_consul_agents(pool):
     for name, number, *options in (("s", 1, "-server", "-bootstrap-expect", "1"), ("c", 2, "-retry-join", pool.prefix + "1")):
         address = pool.prefix + str(number)
         pool.start(name, CONSUL, "agent", "-node", name, "-bind", address, "-client", address, "-encrypt", KEY,
-                   "-data-dir", os.path.join(pool.folder, name), *options)
+                   "-data-dir", os.path.join(pool.directory, name), *options)
     pool.ours("a", 3, join="1", key=KEY)
     pool.wait("a", "joined c", 60)
     wait_for("the server shows a", lambda: shown("a", "alive"), 30)
@@ -187,7 +187,7 @@ def test_consul_clients_and_proconsul_servers_see_the_same_members(pool):
         for number in (20, 21):
             address = pool.prefix + str(number)
             pool.start("c%d" % number, CONSUL, "agent", "-node", "c%d" % number, "-bind", address, "-client", address, "-encrypt",
-                       KEY, "-data-dir", os.path.join(pool.folder, str(number)), "-retry-join", pool.prefix + "1")
+                       KEY, "-data-dir", os.path.join(pool.directory, str(number)), "-retry-join", pool.prefix + "1")
         everybody = [1, 2, 3, 100, 20, 21]
         wait_for("six alive for all", lambda: all(sum(" alive " in line for line in shown(one)) == 6 for one in everybody), 60)
         assert len({tuple(shown(one)) for one in everybody}) == 1

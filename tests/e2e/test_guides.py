@@ -50,7 +50,7 @@ class Host(NetworkServer):
     def __init__(self, owner, number):
         super().__init__(owner, number)
         self.name = "%s-%d" % (("server", "db", "pool")[number // 10], number)
-        self.folder = pathlib.Path(self.data_dir)
+        self.directory = pathlib.Path(self.data_dir)
         self.programs = []
 
     def text(self, block):
@@ -63,16 +63,16 @@ class Host(NetworkServer):
 
     def shell(self, script):
         return {"args": ["ip", "netns", "exec", self.namespace, "sh", "-ec", "mount --bind resolv.conf /etc/resolv.conf\n" + script],
-                "env": {**ENV, "HOME": self.data_dir, "PGCONNECT_TIMEOUT": "5"}, "cwd": self.folder}
+                "env": {**ENV, "HOME": self.data_dir, "PGCONNECT_TIMEOUT": "5"}, "cwd": self.directory}
 
-    def ask(self, block):
+    def output_of(self, block):
         return subprocess.run(**self.shell(self.own(block)), capture_output=True, text=True, timeout=180, check=False).stdout
 
     def start(self):
-        self.folder.mkdir()
+        self.directory.mkdir()
         for block in BLOCKS:
-            (self.folder / block).write_text(self.own(block))
-        subprocess.run(["chown", "-R", "postgres", self.folder], check=True)
+            (self.directory / block).write_text(self.own(block))
+        subprocess.run(["chown", "-R", "postgres", self.directory], check=True)
         agent = "proconsul agent -node %s -config-file proconsul.hcl" % self.name
         commands = ([agent + " -config-file server.hcl"],
                     [agent + " -config-file db-replica.hcl", AS_POSTGRES + "patroni config.yml", AS_POSTGRES + "pgbouncer readers.ini"],
@@ -108,16 +108,16 @@ def test_the_patroni_guide_survives_a_switchover_and_a_pulled_plug(site):
     *databases, pool = site.agents
 
     def all_follow(primary, replicas):
-        wait_for("the pool", lambda: pool.ask("primary").strip() == primary.address, 180)
-        wait_for("the application", lambda: (pool.folder / "wrote").read_text().split()[-1:] == [primary.address], 60)
-        wait_for("replicas", lambda: re.findall(r"6432 (db-\d+)", pool.ask("replicas")) == [host.name for host in replicas], 180)
+        wait_for("the pool", lambda: pool.output_of("primary").strip() == primary.address, 180)
+        wait_for("the application", lambda: (pool.directory / "wrote").read_text().split()[-1:] == [primary.address], 60)
+        wait_for("replicas", lambda: re.findall(r"6432 (db-\d+)", pool.output_of("replicas")) == [host.name for host in replicas], 180)
 
-    wait_for("all hosts", lambda: [pool.ask("look").count(word) for word in ("alive", "follower", "leader")] == [8, 4, 1], 120)
-    address = wait_for("a primary", lambda: pool.ask("primary").strip(), 180)
+    wait_for("all hosts", lambda: [pool.output_of("look").count(word) for word in ("alive", "follower", "leader")] == [8, 4, 1], 120)
+    address = wait_for("a primary", lambda: pool.output_of("primary").strip(), 180)
     first, second = sorted(databases, key=lambda host: host.address != address)
     all_follow(first, [second])
-    assert first.ask("primary").strip() == "127.0.0.1"  # through the readers' PgBouncer
-    wait_for("a switchover", lambda: "Successfully switched over" in first.ask("switchover"), 120)
+    assert first.output_of("primary").strip() == "127.0.0.1"  # through the readers' PgBouncer
+    wait_for("a switchover", lambda: "Successfully switched over" in first.output_of("switchover"), 120)
     all_follow(second, [first])
     site.cut(second)
     second.kill()

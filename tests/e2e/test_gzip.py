@@ -109,19 +109,19 @@ def test_a_gzip_response_has_the_same_content_as_a_plain_one(one, path):
     assert "content-encoding: gzip" in head and "content-encoding" not in plain_head
     assert "vary: accept-encoding" in head and "vary: accept-encoding" in plain_head
     assert body == plain
-    answer = requests.get(url(one, path), timeout=60)
-    assert answer.headers["Content-Encoding"] == "gzip"
-    assert answer.content == plain
+    response = requests.get(url(one, path), timeout=60)
+    assert response.headers["Content-Encoding"] == "gzip"
+    assert response.content == plain
 
 
 def test_errors_are_compressed_too(one):
-    answer = requests.get(url(one, "/v1/kv/text?index=x"), timeout=60)
-    assert (answer.status_code, answer.text) == (400, "Invalid index")
-    assert answer.headers["Content-Encoding"] == "gzip"
-    answer = requests.head(url(one, "/v1/kv/text"), timeout=60)
-    assert (answer.status_code, answer.content) == (405, b"")
-    answer = requests.get(url(one, "/v1/kv/none"), timeout=60)
-    assert (answer.status_code, answer.content) == (404, b"")
+    response = requests.get(url(one, "/v1/kv/text?index=x"), timeout=60)
+    assert (response.status_code, response.text) == (400, "Invalid index")
+    assert response.headers["Content-Encoding"] == "gzip"
+    response = requests.head(url(one, "/v1/kv/text"), timeout=60)
+    assert (response.status_code, response.content) == (405, b"")
+    response = requests.get(url(one, "/v1/kv/none"), timeout=60)
+    assert (response.status_code, response.content) == (404, b"")
     request = urllib.request.Request(url(one, "/v1/agent/service/none"), headers={"Accept-Encoding": "gzip"})
     with pytest.raises(urllib.error.HTTPError) as raised:
         urllib.request.urlopen(request, timeout=60)
@@ -131,12 +131,12 @@ def test_errors_are_compressed_too(one):
 
 def test_gzip_is_used_only_on_request(one):
     for header in ("identity", "gzip;q=0", "deflate, br", "*"):
-        answer = requests.get(url(one, "/v1/kv/text"), headers={"Accept-Encoding": header}, timeout=60)
-        assert "Content-Encoding" not in answer.headers
-        assert answer.json()[0]["Key"] == "text"
+        response = requests.get(url(one, "/v1/kv/text"), headers={"Accept-Encoding": header}, timeout=60)
+        assert "Content-Encoding" not in response.headers
+        assert response.json()[0]["Key"] == "text"
     # With urllib's default headers.
-    with urllib.request.urlopen(url(one, "/v1/kv/text"), timeout=60) as answer:
-        assert answer.headers["Content-Encoding"] is None
+    with urllib.request.urlopen(url(one, "/v1/kv/text"), timeout=60) as response:
+        assert response.headers["Content-Encoding"] is None
 
 
 def test_one_connection_serves_many_gzip_requests(one):
@@ -150,11 +150,11 @@ def test_one_connection_serves_many_gzip_requests(one):
 def test_blocking_queries_get_the_same_content_with_and_without_gzip(one):
     index = requests.get(url(one, "/v1/health/service/db"), timeout=60).headers["X-Consul-Index"]
     path = "/v1/health/service/db?wait=60s&index=" + index
-    answers = []
+    responses = []
 
     def wait(encoding):
-        answer = requests.get(url(one, path), headers={"Accept-Encoding": encoding}, timeout=90)
-        answers.append((encoding, answer.headers.get("Content-Encoding"), answer.content))
+        response = requests.get(url(one, path), headers={"Accept-Encoding": encoding}, timeout=90)
+        responses.append((encoding, response.headers.get("Content-Encoding"), response.content))
 
     threads = [threading.Thread(target=wait, args=(("gzip", "identity")[number % 2],))
                for number in range(20)]
@@ -165,10 +165,10 @@ def test_blocking_queries_get_the_same_content_with_and_without_gzip(one):
     assert status == 200, text
     for thread in threads:
         thread.join(90)
-    assert len(answers) == 20
-    assert len({content for _, _, content in answers}) == 1
-    assert all(encoding == "identity" for encoding, found, _ in answers if found is None)
-    assert all(encoding == "gzip" for encoding, found, _ in answers if found == "gzip")
+    assert len(responses) == 20
+    assert len({content for _, _, content in responses}) == 1
+    assert all(encoding == "identity" for encoding, found, _ in responses if found is None)
+    assert all(encoding == "gzip" for encoding, found, _ in responses if found == "gzip")
 
 
 def test_an_archive_is_not_compressed_twice(one, tmp_path):

@@ -102,10 +102,10 @@ def test_a_check_follows_the_record_of_its_target(site):
 
 
 def test_a_recursor_is_resolved(site):
-    def answer():
+    def response():
         return dns.query.udp(dns.message.make_query("www.example", "A"), site[0].servers[0].address, 30, DNS_PORT).answer
 
-    assert wait_for("an answer", answer, 30)[0][0].address == "192.0.2.1"
+    assert wait_for("an answer", response, 30)[0][0].address == "192.0.2.1"
 
 
 def test_the_statsd_receiver_is_resolved(site):

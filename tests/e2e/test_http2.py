@@ -14,20 +14,20 @@ import h2.events
 import pytest
 
 from cluster import HTTP_PORT, PATIENT, Cluster, wait_for
-from test_tls import HTTPS, Authority
+from test_tls import HTTPS, CertificateAuthority
 
 LIMIT = 20  # limits.http_max_conns_per_client, which allows 200 blocking queries
 FOREVER = "?index=999999999&wait=5m"
 
 
-@pytest.fixture(name="authority", scope="module")
-def create_authority(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("ca"))
+@pytest.fixture(name="ca", scope="module")
+def create_ca(tmp_path_factory):
+    return CertificateAuthority(tmp_path_factory.mktemp("ca"))
 
 
 @pytest.fixture(name="cluster", scope="module")
-def start_cluster(authority):
-    settings = {**authority.files("server"), **HTTPS, "limits": {"http_max_conns_per_client": LIMIT},
+def start_cluster(ca):
+    settings = {**ca.files("server"), **HTTPS, "limits": {"http_max_conns_per_client": LIMIT},
                 "http_config": {"allow_write_http_from": ["127.0.0.1/32"]}}
     with Cluster(1, {**settings, **PATIENT}) as cluster:
         cluster.start_agent(settings).store("ready", "1")
@@ -57,8 +57,8 @@ class Response:
 class Client:
     """An HTTP/2 client that sends whatever headers it is given."""
 
-    def __init__(self, node, authority, source="127.0.0.1"):
-        context = authority.context()
+    def __init__(self, node, ca, source="127.0.0.1"):
+        context = ca.context()
         context.set_alpn_protocols(["http/1.1", "h2"])
         self.socket = context.wrap_socket(socket.create_connection((node.address, 8501), 60, (source, 0)))
         assert self.socket.selected_alpn_protocol() == "h2"
@@ -115,8 +115,8 @@ class Client:
         return self.wait(self.begin(*arguments, **more))
 
 
-def test_responses_equal_those_of_http_1(node, authority):
-    with Client(node, authority) as client:
+def test_responses_equal_those_of_http_1(node, ca):
+    with Client(node, ca) as client:
         for number in range(4):
             value = os.urandom(500_000)
             length = [("content-length", str(len(value))), ("expect", "100-continue")] if number % 2 else []
@@ -134,37 +134,37 @@ def test_responses_equal_those_of_http_1(node, authority):
         assert client("PUT", "/v1/snapshot", client("GET", "/v1/snapshot").body).status == 200
 
 
-def test_curl_negotiates_the_version(node, authority):
+def test_curl_negotiates_the_version(node, ca):
     for option, version in (("--http2", b"2"), ("--http1.1", b"1.1")):
         done = subprocess.run(["curl", "-sSk", "--noproxy", "*", option, "-XPUT", "-dx", "-w", " %{http_version}",
                                "https://%s:8501/v1/kv/curl" % node.address], capture_output=True, timeout=60, check=True)
         assert done.stdout == b"true " + version
-    context = authority.context()
+    context = ca.context()
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["h2"])
     with context.wrap_socket(socket.create_connection((node.address, 8501), 60)) as connection:
         assert connection.selected_alpn_protocol() == "h2"
 
 
-def test_the_client_address_restricts_writes(node, authority):
-    with Client(node, authority, "127.0.0.2") as client:
+def test_the_client_address_restricts_writes(node, ca):
+    with Client(node, ca, "127.0.0.2") as client:
         assert client("PUT", "/v1/kv/restricted", b"x").body == b"Access is restricted"
         assert client("GET", "/v1/kv/restricted").status == 404
 
 
-def test_fields_cannot_smuggle_a_request(node, authority):
+def test_fields_cannot_smuggle_a_request(node, ca):
     hidden = "PUT /v1/kv/smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
     for path, body, headers in (("/", None, [("x", "y\r\n\r\n" + hidden)]), ("/ HTTP/1.1\r\nHost: x\r\n\r\n" + hidden, None, []),
                                 ("/", hidden.encode(), [("content-length", "0")]),
                                 ("/", b"0\r\n\r\n" + hidden.encode(), [("transfer-encoding", "chunked")])):
-        with Client(node, authority) as client:
+        with Client(node, ca) as client:
             assert client("GET", path, body, headers).ended
             assert client("GET", "/v1/kv/smuggled?consistent").status == 404
 
 
-def test_a_stalled_stream_delays_no_other(node, authority):
+def test_a_stalled_stream_delays_no_other(node, ca):
     node.store("stall", bytes(400_000))
-    with Client(node, authority) as client:
+    with Client(node, ca) as client:
         client.h2.increment_flow_control_window(1 << 20)
         client.stalled.add(stream := client.begin("GET", "/v1/kv/stall?raw"))
         log = client.begin("GET", "/v1/agent/monitor?loglevel=debug")
@@ -175,9 +175,9 @@ def test_a_stalled_stream_delays_no_other(node, authority):
         assert len(client.wait(stream).body) == 400_000
 
 
-def test_blocking_queries_share_a_connection_and_are_limited(node, authority):
+def test_blocking_queries_share_a_connection_and_are_limited(node, ca):
     index = node.request("GET", "/v1/kv/woken?recurse")[1]["X-Consul-Index"]
-    with Client(node, authority) as client:
+    with Client(node, ca) as client:
         woken = client.begin("GET", "/v1/kv/woken?recurse&wait=5m&index=" + index)
         streams = [client.begin("GET", "/v1/health/service/s%d%s" % (number, FOREVER)) for number in range(10 * LIMIT)]
         assert client.wait(streams.pop()).status == 429
@@ -247,10 +247,10 @@ def test_watches_leave_file_descriptors_for_other_requests(node):
     assert len(watches) < 100
 
 
-def test_a_stopping_agent_completes_its_streams(cluster, authority):
+def test_a_stopping_agent_completes_its_streams(cluster, ca):
     agent = cluster.start_agent(cluster.agents[0].extra)
     agent.store("ready", "1")
-    with Client(agent, authority) as client:
+    with Client(agent, ca) as client:
         stream = client.begin("GET", "/v1/kv/ready" + FOREVER)
         client("GET", "/v1/kv/ready")
         assert agent.stop() == 1  # SIGTERM without leave_on_terminate
@@ -264,10 +264,10 @@ def test_a_stopping_agent_completes_its_streams(cluster, authority):
     assert b'"Key":"ready"' in b"".join(payload for kind, number, payload in frames if (kind, number) == (0, stream))
 
 
-def test_the_service_discovery_of_prometheus_fits_on_one_connection(authority):
+def test_the_service_discovery_of_prometheus_fits_on_one_connection(ca):
     """Sends the requests of Prometheus 2.34 for 320 services, with the default limits. Debian's
     Prometheus cannot take its place, because it is built without Consul discovery."""
-    settings = {**authority.files("server"), **HTTPS}
+    settings = {**ca.files("server"), **HTTPS}
     with Cluster(1, {**settings, **PATIENT}) as cluster:
         agent = cluster.start_agent(settings)
         agent.store("ready", "1")
@@ -288,7 +288,7 @@ def test_the_service_discovery_of_prometheus_fits_on_one_connection(authority):
 
         assert agent.request("PUT", "/v1/catalog/register", json.dumps({"Node": "far", "Address": "127.0.0.1"}))[0] == 200
         register(1)
-        with Client(agent, authority) as client:
+        with Client(agent, ca) as client:
             names = [name for name in json.loads(client("GET", "/v1/catalog/services?stale=&wait=120000ms").body) if name != "consul"]
             streams = [watch(name) for name in names]
             assert ports(streams) == [1] * 320

@@ -31,19 +31,19 @@ def test_a_rebuilt_server_keeps_its_node_and_services():
                                                      "cleanup_dead_servers": True}}) as cluster:
         cluster.wait_members()
         leader = cluster.wait_leader()
-        anew = next(server for server in cluster.servers if server is not leader)
-        register(anew, "former")
-        wait_for("the service of before", lambda: named(leader, "former") == {anew.name}, 30)
-        replace(anew)
-        wait_for("its node under its new id", lambda: {"Node": anew.name, "ID": node_id(anew)}.items() <= next(
-            node for node in leader.get_json("/v1/catalog/nodes") if node["Node"] == anew.name).items(), 30)
+        rebuilt = next(server for server in cluster.servers if server is not leader)
+        register(rebuilt, "former")
+        wait_for("the service of before", lambda: named(leader, "former") == {rebuilt.name}, 30)
+        replace(rebuilt)
+        wait_for("its node under its new id", lambda: {"Node": rebuilt.name, "ID": node_id(rebuilt)}.items() <= next(
+            node for node in leader.get_json("/v1/catalog/nodes") if node["Node"] == rebuilt.name).items(), 30)
         assert named(leader, "former") == set()
-        lock = session(anew, Name="app", LockDelay="0s")
-        assert anew.put("lock", "held", "?acquire=" + lock)
-        register(anew, "db")
+        lock = session(rebuilt, Name="app", LockDelay="0s")
+        assert rebuilt.put("lock", "held", "?acquire=" + lock)
+        register(rebuilt, "db")
         cluster.wait_voters(cluster.servers)  # After this, the predecessor has been cleaned up.
         assert leader.get_json("/v1/kv/lock")[0]["Session"] == lock
-        assert named(leader, "db") == {anew.name}
+        assert named(leader, "db") == {rebuilt.name}
 
 
 def test_dns_omits_the_services_of_a_server_that_left():
@@ -80,11 +80,11 @@ def test_a_backup_of_the_former_cluster_keeps_the_live_nodes():
         status, _, body = cluster.servers[2].request("PUT", "/v1/snapshot", backup)
         assert status == 200, body
 
-        def all_are_in_place():
+        def all_are_registered():
             nodes = {node["Node"]: node["ID"] for node in cluster.servers[0].get_json("/v1/catalog/nodes")}
             return (nodes == {server.name: node_id(server) for server in cluster.servers}
                     and named(cluster.servers[0], "db") == {cluster.servers[1].name}
                     and named(cluster.servers[0], "old") == set())
         # The timeout is shorter than the one-minute periodic sync, so that sync cannot be what
         # passes the test.
-        wait_for("everybody in the catalog again", all_are_in_place, 20)
+        wait_for("everybody in the catalog again", all_are_registered, 20)

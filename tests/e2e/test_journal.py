@@ -44,7 +44,7 @@ def journal(server, query="", token=None):
     return json.loads(text)
 
 
-def told(server, query):
+def recorded(server, query):
     return [(entry["Kind"] + " " + entry.get("Cause", "")).strip() for entry in journal(server, query)]
 
 
@@ -66,7 +66,7 @@ def test_each_way_to_lose_a_lock_is_recorded(one):
         assert one.request("PUT", "/v1/txn", json.dumps(undone))[0] == 409
         assert one.put(key, "again", "?acquire=" + session)
         lose(key, session)
-        assert told(one, "key=" + key) == ["lock-acquired", expected]
+        assert recorded(one, "key=" + key) == ["lock-acquired", expected]
 
 
 def test_a_failed_acquisition_is_recorded_once_for_each_reason(one):
@@ -74,21 +74,21 @@ def test_a_failed_acquisition_is_recorded_once_for_each_reason(one):
     for _ in range(2):
         assert not any(one.put("k", "", "?acquire=" + second) for _ in range(5))
         put(one, "session/destroy/" + first)
-    assert told(one, "key=k&session=" + second) == ["lock-refused held", "lock-refused lock-delay"]
+    assert recorded(one, "key=k&session=" + second) == ["lock-refused held", "lock-refused lock-delay"]
 
 
 def test_a_blocking_query_waits_for_a_matching_entry(one):
     session = hold(one, "k")
     entry, = journal(one, "key=k")
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        waiting = pool.submit(told, one, "key=k&after=%(ID)d&index=%(Index)d" % entry)
+        waiting = pool.submit(recorded, one, "key=k&after=%(ID)d&index=%(Index)d" % entry)
         hold(one, "other")
         assert not concurrent.futures.wait([waiting], 0.3).done
         put(one, "session/destroy/" + session)
         assert waiting.result(30) == ["lock-lost destroyed"]
     assert journal(one, "key=k&since=%(Time)s&until=%(Time)s" % entry) == [entry]
-    assert told(one, "until=1h") == told(one, "node=nobody") == told(one, "after=18446744073709551615") == []
-    assert told(one, "service=CONSUL") == ["service-registered"]
+    assert recorded(one, "until=1h") == recorded(one, "node=nobody") == recorded(one, "after=18446744073709551615") == []
+    assert recorded(one, "service=CONSUL") == ["service-registered"]
     assert one.request("GET", "/v1/operator/journal?since=yesterday")[0] == 400
 
 
@@ -120,10 +120,10 @@ def test_the_journal_lists_no_keys_without_list_permission():
 
 def test_a_busy_client_is_muted_but_its_lost_locks_are_recorded(one):
     session, busy = hold(one, "k"), hold(one, "busy")
-    wait_for("the muting", lambda: [one.put("busy", "", "?%s=%s" % (verb, busy)) for verb in ("release", "acquire") * 200] and told(one, "kind=sender"), 120)
+    wait_for("the muting", lambda: [one.put("busy", "", "?%s=%s" % (verb, busy)) for verb in ("release", "acquire") * 200] and recorded(one, "kind=sender"), 120)
     hold(one, "unseen")
     put(one, "session/destroy/" + session)
-    assert told(one, "key=k")[-1] == "lock-lost destroyed" and not told(one, "key=unseen")
+    assert recorded(one, "key=k")[-1] == "lock-lost destroyed" and not recorded(one, "key=unseen")
     span, = one.get_json("/v1/operator/explain/key/unseen")["Spans"]
     assert span["Current"] and "From" not in span
 
@@ -140,8 +140,8 @@ def test_the_journal_is_replicated_and_survives_a_restore():
         hold(leader, "later")
         for server in (leader, other.servers[0]):
             assert server.request("PUT", "/v1/snapshot", snapshot)[0] == 200
-            assert told(server, "key=k") == ["lock-acquired", "lock-lost ttl-expired"] and told(server, "kind=state")
-        assert told(leader, "key=later") == ["lock-acquired"]
+            assert recorded(server, "key=k") == ["lock-acquired", "lock-lost ttl-expired"] and recorded(server, "kind=state")
+        assert recorded(leader, "key=later") == ["lock-acquired"]
         follower.kill()
         # Simulate a power loss, after which the log is replayed.
         os.remove(os.path.join(follower.data_dir, "state", "mark"))
@@ -166,7 +166,7 @@ def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp
         "moved pg2 on server-1 (%.8s) pg1 on server-1 (%.8s)" % (new, old),
         "freed nobody pg\\x1b on server-1 (%.8s)" % gone]
     assert done.returncode == 0 and "pause and stop" in advice
-    assert one.get_json("/v1/kv/moved")[0]["Session"] == new and not told(one, "kind=state")
+    assert one.get_json("/v1/kv/moved")[0]["Session"] == new and not recorded(one, "kind=state")
     for arguments, error in [([backup, __file__], "Error verifying snapshot"), (["-token=" + grant(one, "other", 'operator = "read"'), path], "403")]:
         done = one.cli("snapshot", "restore", "-dry-run", *arguments)
         assert done.returncode == 1 and error in done.stderr and not done.stdout
@@ -190,9 +190,9 @@ def test_the_web_ui_is_small_and_served_at_the_configured_path():
         agent = cluster.start_agent({"ui": True, "ui_content_path": "/a/b"})
         assert cluster.servers[0].request("GET", "/ui/")[0] == 404
         assert wait_for("the agent", lambda: agent.request("GET", "/"), 60)[1]["Location"] == agent.request("GET", "/a/b")[1]["Location"] == "/a/b/"
-        answers = [agent.request("GET", "/a/b/" + name) for name in os.listdir(os.path.join(ROOT, "server", "ui"))]
-        assert all(status == 200 and "default-src 'none'" in headers["Content-Security-Policy"] for status, headers, _ in answers)
-        assert sum(len(gzip.compress(body)) for _, _, body in answers) <= 150 * 1024
+        responses = [agent.request("GET", "/a/b/" + name) for name in os.listdir(os.path.join(ROOT, "server", "ui"))]
+        assert all(status == 200 and "default-src 'none'" in headers["Content-Security-Policy"] for status, headers, _ in responses)
+        assert sum(len(gzip.compress(body)) for _, _, body in responses) <= 150 * 1024
         cluster.wait_members()
         assert "journal is empty" in cluster.servers[0].cli("explain", "k").stdout
 

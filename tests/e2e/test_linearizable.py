@@ -69,7 +69,7 @@ def explained(operations):
 
 def test_the_checker_agrees_with_exhaustive_search_on_random_histories():
     random.seed(1)
-    verdicts = []
+    results = []
     for _ in range(1500):
         operations, values = [], [None]
         for number in range(random.randint(1, 5)):
@@ -85,7 +85,7 @@ def test_the_checker_agrees_with_exhaustive_search_on_random_histories():
                 operations.append(cas(start, end, random.choice(values), number,
                                       random.random() < 0.6))
                 values.append(number)
-        judged = [one for one in operations if one.end is not None or one.kind != "read"]
-        verdicts.append(check(operations))
-        assert verdicts[-1] is explained(judged), operations
-    assert 300 < sum(verdicts) < 1200
+        relevant = [one for one in operations if one.end is not None or one.kind != "read"]
+        results.append(check(operations))
+        assert results[-1] is explained(relevant), operations
+    assert 300 < sum(results) < 1200

@@ -157,12 +157,12 @@ def test_leadership_is_handed_over_under_load():
         for thread in threads:
             thread.start()
         try:
-            for turn in range(6):
+            for iteration in range(6):
                 leader = cluster.wait_leader()
                 others = [server for server in cluster.servers if server is not leader]
-                target = others[turn % 2]
-                asked = cluster.servers[turn % 3]
-                status, _, body = asked.request(
+                target = others[iteration % 2]
+                contacted = cluster.servers[iteration % 3]
+                status, _, body = contacted.request(
                     "POST", "/v1/operator/raft/transfer-leader?id=" + node_id(target))
                 assert (status, body.strip()) == (200, b'{"Success":true}')
                 assert cluster.wait_leader() is target

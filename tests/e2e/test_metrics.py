@@ -141,13 +141,13 @@ def test_each_sync_of_the_log_counts_once():
 
 # --- comparison with metrics.tsv ---
 
-def ask_dns(server, name, kind):
+def query_dns(server, name, kind):
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asker:
-        asker.settimeout(10)
-        asker.sendto(struct.pack(">6H", 1, 0x100, 1, 0, 0, 0) + labels + struct.pack(">B2H", 0, kind, 1),
-                     (server.address, DNS_PORT))
-        asker.recv(4096)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        client.settimeout(10)
+        client.sendto(struct.pack(">6H", 1, 0x100, 1, 0, 0, 0) + labels + struct.pack(">B2H", 0, kind, 1),
+                      (server.address, DNS_PORT))
+        client.recv(4096)
 
 
 def be_busy(server):
@@ -160,8 +160,8 @@ def be_busy(server):
     for method, path, body in REQUESTS:
         text = body if body is None or isinstance(body, str) else json.dumps(body)
         server.request(method, path.replace("SESSION", session), text and text.replace("SELF", server.address))
-    ask_dns(server, "pg.service.consul", 1)
-    ask_dns(server, "9.0.0.127.in-addr.arpa", 12)
+    query_dns(server, "pg.service.consul", 1)
+    query_dns(server, "9.0.0.127.in-addr.arpa", 12)
     assert server.request("PUT", "/v1/snapshot", server.request("GET", "/v1/snapshot")[2])[0] == 200
     waiting.join()
 
@@ -188,22 +188,22 @@ def look_through(cluster, enough):
     multi-server cluster, the first leader is killed and restarted along the way."""
     seen = {}
 
-    def turn():
+    def iteration():
         for server in cluster.live():
             be_busy(server)
             look(server, seen)
         return enough(seen)
-    turn()
+    iteration()
     if cluster.size > 1:
         leader = cluster.wait_leader()
         leader.kill()
         heir = cluster.wait_leader()
         wait_for("a failed member", lambda: any(
             member["Status"] == 4 for member in heir.get_json("/v1/agent/members")), 60)
-        turn()
+        iteration()
         leader.start()
         cluster.wait_leader()
-    wait_for("all metrics", turn, 90)
+    wait_for("all metrics", iteration, 90)
     return seen
 
 
@@ -240,9 +240,9 @@ def record():
     whose = {row[0]: row[3] for row in table()}
     found = {}
     for size in (1, 3):
-        turns = iter(range(20))
+        iterations = iter(range(20))
         with Cluster(size=size, extra=QUICK) as cluster:
-            for name, forms in look_through(cluster, lambda seen: next(turns) == 19).items():
+            for name, forms in look_through(cluster, lambda seen: next(iterations) == 19).items():
                 found.setdefault(name, set()).update(forms)
     flattened = {flat(name) for name in found if "." in name}
     with open(TABLE, "w", encoding="utf-8") as file:

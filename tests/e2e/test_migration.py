@@ -110,9 +110,9 @@ def gossip(cluster, name, number, join, *more):
     """Starts a member of the gossip pool, and waits until it has joined or was refused."""
     member = subprocess.Popen([sys.executable, TOOL, "join", join, "--name", name, "--bind", cluster.network + str(number), "--seconds", "600", *more],
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    member.said = ""
+    member.output = ""
     for line in member.stdout:
-        member.said += line
+        member.output += line
         if "running as" in line:
             break
     return member
@@ -124,7 +124,7 @@ def running(member):
         yield member
     finally:
         member.kill()
-        member.said += member.communicate()[0]
+        member.output += member.communicate()[0]
 
 
 def join_as_pool(server):
@@ -180,24 +180,24 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         fake.value = "b3RoZXI="
         assert "1 records differ" in run("switch", server)[1]
         fake.value, fake.records = None, [(12, {}), (27, {}), (15, {"Provider": "consul"})]
-        status, said = run("rehearse", server)
-        assert status == 0 and said.count("Left out") == 2
+        status, output = run("rehearse", server)
+        assert status == 0 and output.count("Left out") == 2
         for more, missing in ((" -accept-losses", "mesh"), (" -accept-loss=mesh", "auth-methods")):
-            status, said = run("switch", server, more)
-            assert status == 1 and "add -accept-loss=" + missing in said and "Consul still serves" in said and not fake.left
+            status, output = run("switch", server, more)
+            assert status == 1 and "add -accept-loss=" + missing in output and "Consul still serves" in output and not fake.left
         everywhere(cluster, "the standby after the rehearsal", in_standby)
 
         # The final copy fails while the last Consul server leaves.
         accept, fake.breaks = " -accept-loss=mesh -accept-loss=auth-methods", True
         for name in ("switch", "rehearse"):
-            status, said = run(name, server, accept)
-            assert status == 1 and "THE SITE IS DOWN" in said
+            status, output = run(name, server, accept)
+            assert status == 1 and "THE SITE IS DOWN" in output
         assert {one["Tags"]["role"] for one in members(server).values()} == {"consul"}
         assert "only a copy" in run("back", server)[1]
         waiting, fake.breaks = Caller(cluster.servers[1]), False
         waiting.begin("KVS.Get", Key="a")
-        status, said = run("switch", server, accept)
-        assert status == 0 and "Resuming" in said and waiting.reply()["Entries"][0]["ModifyIndex"] == 8
+        status, output = run("switch", server, accept)
+        assert status == 0 and "Resuming" in output and waiting.reply()["Entries"][0]["ModifyIndex"] == 8
         everywhere(cluster, "the final copy", lambda one: Caller(one)("KVS.Get", Key="a")["Entries"][0]["ModifyIndex"] == 8)
 
         # Neither a restart, nor the old server, nor another run of the command brings the old data back.
@@ -206,14 +206,14 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         cluster.start()
         server.store("a", "new")
         fake.start(server.address)
-        assert "cannot share members with a Consul server" in fake.member.said
+        assert "cannot share members with a Consul server" in fake.member.output
         assert run("switch", server)[0] == 0 and server.request("GET", "/v1/kv/a?raw")[2] == b"new"
         assert join_as_pool(server) == "" and "stray" in members(server) and "its-server" not in members(server)
 
         fake.start()
         fake.apart, fake.breaks = True, True
-        status, said = run("back", server, " -accept-loss=expelled-names")
-        assert status == 1 and "Proconsul serves the site" in said
+        status, output = run("back", server, " -accept-loss=expelled-names")
+        assert status == 1 and "Proconsul serves the site" in output
         server.store("a", "newest")
         fake.breaks = False
 
@@ -239,9 +239,9 @@ def test_a_switch_stops_if_another_consul_server_takes_over():
         server, fake.heir = cluster.servers[0], True
         fake.start()
         assert run("join", server)[0] == 0
-        status, said = run("switch", server)
+        status, output = run("switch", server)
         with running(fake.heir):
-            assert status == 1 and "heir has returned" in said and in_standby(server)
+            assert status == 1 and "heir has returned" in output and in_standby(server)
 
 
 class PlainServer(NewServer):
@@ -260,7 +260,7 @@ def test_servers_hide_before_they_join_consul_and_stay_in_standby():
         everywhere(cluster, "the standby", in_standby)
         with running(fake.member) as member:
             fake.member = None
-        seen = [line for line in member.said.splitlines() if "alive: server-" in line]
+        seen = [line for line in member.output.splitlines() if "alive: server-" in line]
         assert len(seen) == 3 and not any("consul" in line for line in seen)
 
         assert server.cli("force-leave", "-prune", "old").returncode == 0
@@ -282,7 +282,7 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
         with running(gossip(cluster, "theirs", 2, fake.address)) as theirs:
             assert "cannot share members" in server.cli("join", fake.address).stderr
             assert run("rehearse", server)[0] == 1
-        assert server.name not in theirs.said and list(members(server)) == [server.name]
+        assert server.name not in theirs.output and list(members(server)) == [server.name]
         assert "cannot share members" in join_as_pool(server)
 
         # An agent of this cluster lets a Consul server into the pool.
@@ -295,8 +295,8 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
         newcomer = cluster.start_agent({"retry_join": []})
         wait_for("another agent to join", lambda: newcomer.cli("join", server.address).returncode == 0, 10)
         fake.apart = fake.config["AutoEncryptAllowTLS"] = True
-        said = run("back", server)[1]
-        assert "that was expelled" in said and "the CA of auto_encrypt" in said and fake.restored is None
+        output = run("back", server)[1]
+        assert "that was expelled" in output and "the CA of auto_encrypt" in output and fake.restored is None
 
 
 @pytest.mark.parametrize("recorded", (False, True))
@@ -393,11 +393,11 @@ def secured_site(tmp_path_factory):
     """Yields a server with ACLs and TLS, a fake Consul with the same settings, and the certificates of two CAs."""
     files = []
     for _ in range(2):
-        folder = tmp_path_factory.mktemp("tls")
+        directory = tmp_path_factory.mktemp("tls")
         for words in ("ca create", "cert create -server"):
-            subprocess.run([BINARY, "tls", *words.split()], cwd=folder, capture_output=True, check=True)
-        files.append({"ca_file": str(folder / "consul-agent-ca.pem"), "cert_file": str(folder / "dc1-server-consul-0.pem"),
-                      "key_file": str(folder / "dc1-server-consul-0-key.pem")})
+            subprocess.run([BINARY, "tls", *words.split()], cwd=directory, capture_output=True, check=True)
+        files.append({"ca_file": str(directory / "consul-agent-ca.pem"), "cert_file": str(directory / "dc1-server-consul-0.pem"),
+                      "key_file": str(directory / "dc1-server-consul-0-key.pem")})
     settings = {**PATIENT, **files[0], "verify_incoming_rpc": True, "verify_outgoing": True, "rpc_allowed_cidrs": ["127.0.0.0/8"],
                 "acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MASTER}}}
     with Cluster(1, settings, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
@@ -444,18 +444,18 @@ def test_the_preflight_names_each_obstacle(site, monkeypatch, config, changes, e
     monkeypatch.setattr(fake, "config", {name: value for name, value in {**fake.config, **config}.items() if value is not None})
     for name, value in changes.items():
         monkeypatch.setattr(fake, name, value)
-    status, said = run("rehearse", server)
-    assert (status, said.count("Cannot migrate")) == ((1, 1) if expected else (0, 0)) and (expected or "Ready") in said
-    assert ("-accept-loss" in said) == bool(kind)
+    status, output = run("rehearse", server)
+    assert (status, output.count("Cannot migrate")) == ((1, 1) if expected else (0, 0)) and (expected or "Ready") in output
+    assert ("-accept-loss" in output) == bool(kind)
     if kind:
         assert "Ready" in run("rehearse", server, " -accept-loss=" + kind)[1]
 
 
-@pytest.mark.parametrize("authority", (0, 1))
-def test_the_preflight_compares_the_issuers_of_the_certificates(site, monkeypatch, authority):
+@pytest.mark.parametrize("ca", (0, 1))
+def test_the_preflight_compares_the_issuers_of_the_certificates(site, monkeypatch, ca):
     server, fake, files = site
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(files[authority]["cert_file"], files[authority]["key_file"])
+    context.load_cert_chain(files[ca]["cert_file"], files[ca]["key_file"])
     monkeypatch.setattr(fake, "tags", {"use_tls": "1"})
 
     def serve():
@@ -464,7 +464,7 @@ def test_the_preflight_compares_the_issuers_of_the_certificates(site, monkeypatc
             context.wrap_socket(connection, server_side=True).close()
     with socket.create_server((fake.address, SERVER_PORT)) as listener:
         threading.Thread(target=serve, daemon=True).start()
-        assert ("another issuer" if authority else "Ready") in run("rehearse", server)[1]
+        assert ("another issuer" if ca else "Ready") in run("rehearse", server)[1]
 
 
 def test_the_acl_settings_are_reported_where_later_versions_have_them(site):

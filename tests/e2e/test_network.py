@@ -34,7 +34,7 @@ class Client(threading.Thread):
         self.history = {}  # key -> operations
         self.last = 0
         self.started = time.monotonic()
-        self.answered = 0
+        self.responded = 0
 
     def run(self):
         self.cluster.enter()
@@ -51,7 +51,7 @@ class Client(threading.Thread):
     def note(self, key, start, kind, outcome, **fields):
         """Records an operation. `outcome` is None if there was no response."""
         end = time.monotonic() if outcome is not None else None
-        self.answered += outcome is not None
+        self.responded += outcome is not None
         self.history.setdefault(key, []).append(
             Operation(start, end, kind, done=bool(outcome), **fields))
 
@@ -167,7 +167,7 @@ def test_responses_stay_linearizable_under_link_faults_kills_and_pauses():
         deadline = time.monotonic() + SECONDS
         # On a busy machine, run longer to collect enough responses.
         while time.monotonic() < deadline or (time.monotonic() < deadline + 2 * SECONDS and
-                                              sum(client.answered for client in clients) <= 10 * SECONDS):
+                                              sum(client.responded for client in clients) <= 10 * SECONDS):
             inject(cluster, counts)
         healed = progress(cluster)
         ending.set()
@@ -181,16 +181,16 @@ def test_responses_stay_linearizable_under_link_faults_kills_and_pauses():
                 histories.setdefault(key, []).extend(operations)
         undecided = 0
         for key, operations in sorted(histories.items()):
-            verdict = check(operations)
-            undecided += verdict is None
-            assert verdict is not False, "not linearizable: %s\n%s" % (
+            result = check(operations)
+            undecided += result is None
+            assert result is not False, "not linearizable: %s\n%s" % (
                 key, "\n".join(map(repr, sorted(operations, key=lambda one: one.start))))
-        answered = sum(client.answered for client in clients)
-        assert answered > 10 * SECONDS
+        responded = sum(client.responded for client in clients)
+        assert responded > 10 * SECONDS
         assert undecided <= len(histories) // 10
         assert_never_held_twice(lockers)
         print("faults: %s; answered: %d; registers: %d, undecided: %d; progress after healing: %.2f s" % (
-            counts, answered, len(histories), undecided, healed))
+            counts, responded, len(histories), undecided, healed))
         unsupported = {"lossy", "slow"} - cluster.faults
         if unsupported:
             pytest.skip("because the kernel cannot make a link %s; the other faults passed" % " or ".join(sorted(unsupported)))

@@ -80,22 +80,22 @@ def test_ports_and_locality_of_an_agent_service_appear_in_http_and_dns(server):
                           ports=[{"name": "a", "port": 1},
                                  {"name": "b", "port": 8080, "default": True}])[0] == 200
     wait_for("the catalog has it", lambda: server.get_json("/v1/catalog/service/local"), 60)
-    answers = [
+    responses = [
         server.get_json("/v1/agent/services")["local1"],
         server.get_json("/v1/agent/service/local1"),
         server.get_json("/v1/agent/health/service/id/local1")["Service"],
         server.get_json("/v1/health/service/local")[0]["Service"],
     ]
-    for service in answers:
+    for service in responses:
         assert service["Port"] == 8080
         assert {name: service[name] for name in newer} == newer
     entry = server.get_json("/v1/catalog/service/local")[0]
     assert entry["ServicePort"] == 8080
     assert {name: entry["Service" + name] for name in newer} == newer
     assert entry["ServiceTaggedAddresses"]["lan_ipv4"] == {"Address": "10.0.0.7", "Port": 8080}
-    answer = subprocess.run(["dig", "+short", "+tcp", "@" + server.address, "-p", str(DNS_PORT), "SRV",
-                             "local.service.consul"], capture_output=True, text=True, check=True)
-    assert answer.stdout.split()[2:] == ["8080", "0a000007.addr.dc1.consul."]
+    response = subprocess.run(["dig", "+short", "+tcp", "@" + server.address, "-p", str(DNS_PORT), "SRV",
+                               "local.service.consul"], capture_output=True, text=True, check=True)
+    assert response.stdout.split()[2:] == ["8080", "0a000007.addr.dc1.consul."]
 
 
 @pytest.mark.parametrize("newer", [
@@ -144,9 +144,9 @@ def test_get_or_empty_succeeds_for_missing_keys(server):
 def usage(server, query=""):
     status, headers, body = server.request("GET", "/v1/operator/usage" + query, timeout=60)
     assert status == 200
-    answer = json.loads(body)
-    assert answer["Index"] == int(headers["X-Consul-Index"])
-    return answer
+    response = json.loads(body)
+    assert response["Index"] == int(headers["X-Consul-Index"])
+    return response
 
 
 def test_usage_counts_services_instances_and_nodes_and_can_be_waited_for(server):
@@ -179,9 +179,9 @@ def test_metrics_are_streamed_interval_by_interval(server):
     connection = http.client.HTTPConnection(server.address, HTTP_PORT, timeout=60)
     try:
         connection.request("GET", "/v1/agent/metrics/stream")
-        answer = connection.getresponse()
-        assert answer.status == 200 and answer.headers["Content-Type"] == "application/json"
-        first, second = (json.loads(answer.readline()) for _ in range(2))
+        response = connection.getresponse()
+        assert response.status == 200 and response.headers["Content-Type"] == "application/json"
+        first, second = (json.loads(response.readline()) for _ in range(2))
     finally:
         connection.close()
     assert set(first) == set(second) == {"Timestamp", "Gauges", "Points", "Counters", "Samples"}
@@ -203,13 +203,13 @@ def test_unsupported_features_return_a_clear_error(server, path):
 
 
 def test_near_lists_the_nearest_nodes_first_and_those_without_coordinates_last(server):
-    def told(node, distance):
+    def reported(node, distance):
         register(server, Node=node, Address="10.0.0.1", Service={"Service": "near"})
         document = {"Node": node, "Coord": {"Vec": [distance] + [0] * 7, "Height": 0.0001}}
         assert server.request("PUT", "/v1/coordinate/update", json.dumps(document))[0] == 200
 
     for node, distance in (("far", 0.9), ("here", 0.0), ("close", 0.1)):
-        told(node, distance)
+        reported(node, distance)
     register(server, Node="unknown", Address="10.0.0.1", Service={"Service": "near"})
     wait_for("the coordinates", lambda: {"far", "here", "close"} <= {
         one["Node"] for one in server.get_json("/v1/coordinate/nodes")}, 60)
@@ -259,9 +259,9 @@ def test_an_agent_describes_itself_as_later_releases_do(server):
              .get("consul-version") == own["Config"]["Version"], 60)
     assert agent_register(server, Name="described")[0] == 200
     assert server.get_json("/v1/agent/services")["described"]["Datacenter"] == "dc1"
-    answer = subprocess.run(["dig", "+short", "@" + server.address, "-p", str(DNS_PORT), "consul.service.dc1.dc.consul"],
-                            capture_output=True, text=True, check=True)
-    assert answer.stdout.split() == [server.address]
+    response = subprocess.run(["dig", "+short", "@" + server.address, "-p", str(DNS_PORT), "consul.service.dc1.dc.consul"],
+                              capture_output=True, text=True, check=True)
+    assert response.stdout.split() == [server.address]
 
 
 def test_members_and_watches_can_be_filtered(server):

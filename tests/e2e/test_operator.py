@@ -31,8 +31,8 @@ def run(*arguments):
     return subprocess.run([BINARY, *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=60, check=False)
 
 
-@pytest.fixture(name="folder")
-def config_folder(tmp_path):
+@pytest.fixture(name="directory")
+def config_directory(tmp_path):
     (tmp_path / "0.hcl").write_text('data_dir = "%s/data"\nbind_addr = "127.0.0.1"\n' % tmp_path)
     return tmp_path
 
@@ -45,27 +45,27 @@ def one_server():
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_hcl_of_consuls_releases_is_valid(folder, release):
-    (folder / "consul.hcl").write_text(RELEASES[release])
-    done = run("validate", folder)
+def test_hcl_of_consuls_releases_is_valid(directory, release):
+    (directory / "consul.hcl").write_text(RELEASES[release])
+    done = run("validate", directory)
     assert done.returncode == 0 and done.stdout.count("no effect") <= 1, done.stdout
 
 
 @pytest.mark.parametrize("command", (["validate"], ["agent", "-config-dir"]))
-@pytest.mark.parametrize("files, places", [
+@pytest.mark.parametrize("files, locations", [
     ({"a.hcl": 'sever = true\nports {\n  dns = "x"\n}\n', "b.json": '{\n  "server": 3,\n  "nonsense": 1}', "c.json": '{\n "a" 1}', "d.hcl": "\na = ]"},
      ["a.hcl:1:1", "a.hcl:3:3", "b.json:2:3", "b.json:3:3", "c.json:2:", "d.hcl:2:5"]),
     ({"a.hcl": 'log_level = "loud"\nretry_interval = "soon"\nwatches = [{type = "key"}]\ncheck { name = "c" }'}, ["a.hcl:%d:" % line for line in (1, 2, 3, 4)])])
-def test_all_problems_are_reported_at_once_with_their_locations(folder, command, files, places):
+def test_all_problems_are_reported_at_once_with_their_locations(directory, command, files, locations):
     for name, text in files.items():
-        (folder / name).write_text(text)
-    done = run(*command, folder)
-    assert done.returncode == 1 and all(place in done.stdout for place in places), done.stdout
+        (directory / name).write_text(text)
+    done = run(*command, directory)
+    assert done.returncode == 1 and all(location in done.stdout for location in locations), done.stdout
 
 
-def test_a_start_that_fails_says_why_in_the_log_file(folder):
-    assert run("agent", "-config-dir", folder, "-log-file", folder / "a.log", "-hcl", "nonsense = 1").returncode == 1
-    assert "nonsense" in next(folder.glob("a-*.log")).read_text()
+def test_a_start_that_fails_says_why_in_the_log_file(directory):
+    assert run("agent", "-config-dir", directory, "-log-file", directory / "a.log", "-hcl", "nonsense = 1").returncode == 1
+    assert "nonsense" in next(directory.glob("a-*.log")).read_text()
 
 
 def test_log_files_are_json_and_rotate(tmp_path):

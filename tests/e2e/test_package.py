@@ -58,9 +58,9 @@ def output(*command):
 
 @pytest.fixture(name="packages", scope="module")
 def make_packages(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("packages")
-    output("cpack", "--config", os.path.join(os.path.dirname(os.path.abspath(BINARY)), "CPackConfig.cmake"), "-B", folder)
-    return list(folder.glob("*.deb"))
+    directory = tmp_path_factory.mktemp("packages")
+    output("cpack", "--config", os.path.join(os.path.dirname(os.path.abspath(BINARY)), "CPackConfig.cmake"), "-B", directory)
+    return list(directory.glob("*.deb"))
 
 
 def test_lintian_has_no_errors(packages):

@@ -11,7 +11,7 @@ import time
 from cluster import HTTP_PORT, PATIENT, ROOT, Cluster, Server, wait_for
 
 
-def ask_while_stopped(server, request):
+def query_while_stopped(server, request):
     """Sends a request that stays queued in the paused server's socket. Returns the connection."""
     connection = socket.create_connection((server.address, HTTP_PORT), timeout=60)
     connection.sendall(("%s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
@@ -19,7 +19,7 @@ def ask_while_stopped(server, request):
     return connection
 
 
-def answer_of(connection):
+def response_of(connection):
     data = b""
     with connection:
         while True:
@@ -44,21 +44,21 @@ def create_session(server, ttl):
 
 def test_a_paused_leader_never_returns_an_old_value():
     with Cluster(size=3) as cluster:
-        for turn in range(3):
+        for iteration in range(3):
             leader = cluster.wait_leader()
-            leader.store("k", "old-%d" % turn)
+            leader.store("k", "old-%d" % iteration)
             leader.pause()
             others = [server for server in cluster.servers if server is not leader]
             wait_for("a write through the others",
-                     lambda: others[0].put("k", "new-%d" % turn), 60)
+                     lambda: others[0].put("k", "new-%d" % iteration), 60)
             time.sleep(3)
-            waiting = [ask_while_stopped(leader, "GET /v1/kv/k" + query)
+            waiting = [query_while_stopped(leader, "GET /v1/kv/k" + query)
                        for query in ["", "?consistent"] * 10]
             leader.resume()
             for connection in waiting:
-                status, body = answer_of(connection)
+                status, body = response_of(connection)
                 assert status in (200, 500), body
-                assert status == 500 or value_of(body) == "new-%d" % turn
+                assert status == 500 or value_of(body) == "new-%d" % iteration
 
 
 def test_a_renewal_that_waits_in_a_stopped_server_saves_its_session():
@@ -68,9 +68,9 @@ def test_a_renewal_that_waits_in_a_stopped_server_saves_its_session():
         session = create_session(server, "10s")
         server.pause()
         time.sleep(22)  # More than twice the TTL.
-        waiting = ask_while_stopped(server, "PUT /v1/session/renew/" + session)
+        waiting = query_while_stopped(server, "PUT /v1/session/renew/" + session)
         server.resume()
-        status, body = answer_of(waiting)
+        status, body = response_of(waiting)
         assert status == 200, body
         assert server.get_json("/v1/session/info/" + session)
 

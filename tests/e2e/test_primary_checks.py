@@ -79,7 +79,7 @@ def test_a_declared_service_is_checked_when_its_member_leads(agent, check):
     wait_for("the check", lambda: passes(agent, scope), 30)
 
 
-def test_a_client_agent_can_turn_the_rule_off_for_itself(cluster, check):
+def test_a_client_agent_can_disable_the_rule_for_itself(cluster, check):
     off = cluster.start_agent({"primary_follows_lock": False})
     wait_for("the node", lambda: cluster.servers[0].get_json("/v1/catalog/node/" + off.name), 60)
     register_primary(off, "off", check)

@@ -204,7 +204,7 @@ def test_ties_survive_a_restore_and_a_restart(cluster):
     pg.expect([1, 2], tag="")
 
 
-def test_one_server_turns_the_rule_off_and_existing_clusters_follow_it_again(cluster):
+def test_one_server_disables_the_rule_and_existing_clusters_follow_it_again(cluster):
     follower = next(server for server in cluster.servers if server is not cluster.wait_leader())
 
     def restart(wanted):

@@ -132,10 +132,10 @@ def test_a_blocked_worker_does_not_block_shutdown():
         server = cluster.servers[0]
         service = json.dumps({"Name": "service"})
         assert server.request("PUT", "/v1/agent/service/register", service)[0] == 200
-        folder = os.path.join(server.data_dir, "services")
+        directory = os.path.join(server.data_dir, "services")
         name = wait_for("the file of the service", lambda: [
-            name for name in os.listdir(folder) if "." not in name], 60)[0]
-        os.mkfifo(os.path.join(folder, name + ".tmp"))
+            name for name in os.listdir(directory) if "." not in name], 60)[0]
+        os.mkfifo(os.path.join(directory, name + ".tmp"))
         assert server.request("PUT", "/v1/agent/service/register", service)[0] == 200
         assert server.stop(60) == 1
         assert "did not close" in server.log()

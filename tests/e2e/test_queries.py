@@ -8,7 +8,7 @@ import dns.query
 import pytest
 
 from cluster import DNS_PORT, PATIENT, Cluster, wait_for
-from test_client_dns import answers, register, wait_serving
+from test_client_dns import resolve, register, wait_serving
 from test_primary_name import ACL, MASTER, READ_CATALOG, Patroni, grant, put
 from wire import Caller, Refused, archive
 
@@ -35,7 +35,7 @@ def create(agent, name, service, more=None, **selection):
 def expect(cluster, name, wanted):
     """Waits for less time than a mirror's blocking query lasts, so a change must wake that query."""
     for agent in cluster.servers + cluster.agents:
-        wait_for("%s to be %s on %s" % (name, wanted, agent.name), lambda: answers(agent, name + ".query.consul") == wanted, 20)
+        wait_for("%s to be %s on %s" % (name, wanted, agent.name), lambda: resolve(agent, name + ".query.consul") == wanted, 20)
 
 
 def nodes(agent, name):
@@ -55,7 +55,7 @@ def test_an_agent_follows_the_catalog_and_the_definition(cluster):
     expect(cluster, "follow", ["10.1.0.2"])
     register(server, "f3", "10.1.0.3", "second")
     expect(cluster, "follow", ["10.1.0.2", "10.1.0.3"])
-    assert answers(agent, "follow.query.consul", "SRV") == ["1 1 5432 f2.node.dc1.consul.", "1 1 5432 f3.node.dc1.consul."]
+    assert resolve(agent, "follow.query.consul", "SRV") == ["1 1 5432 f2.node.dc1.consul.", "1 1 5432 f3.node.dc1.consul."]
     assert agent.request("DELETE", "/v1/query/" + query)[0] == 200
     expect(cluster, "follow", "NXDOMAIN")
 
@@ -174,11 +174,11 @@ def test_an_agent_outlasts_an_outage_and_a_restart_during_it(cluster):
     create(server, "outage", "outage")
     expect(cluster, "outage", ["10.6.0.1"])
     server.kill()
-    assert answers(agent, "outage.query.consul") == ["10.6.0.1"]
+    assert resolve(agent, "outage.query.consul") == ["10.6.0.1"]
     agent.stop()
     agent.start()
     wait_serving(agent)
-    assert answers(agent, "outage.query.consul") == ["10.6.0.1"]
+    assert resolve(agent, "outage.query.consul") == ["10.6.0.1"]
     server.start()
     wait_for("the server", lambda: server.request("GET", "/v1/query")[0] == 200, 60)
     register(server, "o1", "10.6.0.2", "outage")

@@ -7,7 +7,7 @@ import pytest
 
 from cluster import PATIENT, wait_for
 from federation import Federation
-from test_client_dns import answers, register, wait_serving
+from test_client_dns import resolve, register, wait_serving
 from test_primary_name import ACL, MASTER, READ_CATALOG, grant, put
 from test_queries import create
 from wire import Caller, Refused
@@ -28,7 +28,7 @@ def start_sites():
         yield sites
 
 
-def askers(sites):
+def clients(sites):
     return sites["dc1"].servers + sites["dc1"].agents[:1]
 
 
@@ -41,8 +41,8 @@ def execute(agent, name, parameters=""):
 
 
 def expect(sites, name, wanted):
-    for agent in askers(sites):
-        wait_for("%s to be %s on %s" % (name, wanted, agent.name), lambda: answers(agent, name + ".consul") == wanted, 30)
+    for agent in clients(sites):
+        wait_for("%s to be %s on %s" % (name, wanted, agent.name), lambda: resolve(agent, name + ".consul") == wanted, 30)
 
 
 def timed(action):
@@ -59,9 +59,9 @@ def test_failover_goes_down_the_list_and_back(sites):
     for changed, status, number in ((1, "warning", 1), (1, "critical", 2), (2, "critical", 3), (2, "passing", 2), (1, "passing", 1)):
         register(servers[changed - 1], "d", "10.%d.1.1" % changed, "down", [], status)
         expect(sites, "down.query", ["10.%d.1.1" % number])
-        for agent in askers(sites):
+        for agent in clients(sites):
             assert execute(agent, "down") == ("dc%d" % number, number - 1, ["10.%d.1.1" % number])
-            assert answers(agent, "down.query.consul", "SRV") == ["1 1 5432 d.node.dc%d.consul." % number]
+            assert resolve(agent, "down.query.consul", "SRV") == ["1 1 5432 d.node.dc%d.consul." % number]
 
 
 def test_a_changed_definition_applies_to_the_other_datacenter(sites):
@@ -74,7 +74,7 @@ def test_a_changed_definition_applies_to_the_other_datacenter(sites):
     # The entry of the old definition now fails, which must not make dc2 count as unreachable.
     register(sites["dc2"].servers[0], "r2", "10.2.0.1", "pg", ["replica", "woken"])
     time.sleep(0.5)
-    assert [answers(agent, "changed.query.consul") for agent in askers(sites)] == ["NXDOMAIN"] * 2
+    assert [resolve(agent, "changed.query.consul") for agent in clients(sites)] == ["NXDOMAIN"] * 2
 
 
 def test_a_query_of_another_datacenter_fails_over_from_there(sites):
@@ -83,9 +83,9 @@ def test_a_query_of_another_datacenter_fails_over_from_there(sites):
     register(sites["dc3"].servers[0], "t3", "10.3.2.1", "third")
     for name, number, address in (("pg", 2, "10.2.0.1"), ("here", 1, "10.1.2.1"), ("third", 3, "10.3.2.1")):
         expect(sites, "theirs-%s.query.dc2" % name, [address])
-        for agent in askers(sites):
+        for agent in clients(sites):
             assert execute(agent, "theirs-" + name, "?dc=dc2")[::2] == ("dc%d" % number, [address])
-            assert answers(agent, "theirs-%s.query.dc2.consul" % name, "SRV")[0].endswith(".node.dc%d.consul." % number)
+            assert resolve(agent, "theirs-%s.query.dc2.consul" % name, "SRV")[0].endswith(".node.dc%d.consul." % number)
     expect(sites, "theirs-pg.query", "NXDOMAIN")
     expect(sites, "theirs-pg.query.dc9", "NXDOMAIN")
 
@@ -95,33 +95,33 @@ def test_dns_needs_no_round_trip_after_the_first_request(sites):
     expect(sites, "mirrored.query", ["10.2.0.1"])
     sites.delay(0.3)
     try:
-        for agent in askers(sites):
-            assert min(timed(lambda: answers(agent, "mirrored.query.consul", "AAAA"))[1] for _ in range(10)) < 0.15
+        for agent in clients(sites):
+            assert min(timed(lambda: resolve(agent, "mirrored.query.consul", "AAAA"))[1] for _ in range(10)) < 0.15
     finally:
         sites.delay(0)
 
 
 def test_an_unreachable_datacenter_is_skipped_or_cached_but_never_empty(sites):
-    server, agent = askers(sites)
+    server, agent = clients(sites)
     for name, datacenters in (("used", ["dc2", "dc3"]), ("new", ["dc2", "dc3"]), ("known", ["dc2"]), ("unknown", ["dc2"])):
         create(server, name, "pg", Failover={"Datacenters": datacenters})
     for name in ("used", "known"):
         expect(sites, name + ".query", ["10.2.0.1"])
-    assert answers(sites.strict, "known.query.consul") == ["10.2.0.1"]
+    assert resolve(sites.strict, "known.query.consul") == ["10.2.0.1"]
     sites.cut("dc1", "dc2")
     try:
         # It takes six seconds to find the link dead, and these requests must not wait for that.
         found, seconds = timed(lambda: execute(agent, "new"))
         assert found == ("dc3", 2, ["10.3.0.1"]) and seconds < 4
-        found, seconds = timed(lambda: answers(agent, "new.query.consul"))
+        found, seconds = timed(lambda: resolve(agent, "new.query.consul"))
         assert found == ["10.3.0.1"] and seconds < 4
         assert execute(agent, "known") == 500
         expect(sites, "used.query", ["10.3.0.1"])
-        for asker in (server, agent):
-            assert answers(asker, "known.query.consul") == ["10.2.0.1"]
-            assert answers(asker, "unknown.query.consul") == "SERVFAIL"
-            assert min(timed(lambda: execute(asker, "used"))[1] for _ in range(5)) < 0.9
-        wait_for("max_stale to apply", lambda: answers(sites.strict, "known.query.consul") == "SERVFAIL", 30)
+        for client in (server, agent):
+            assert resolve(client, "known.query.consul") == ["10.2.0.1"]
+            assert resolve(client, "unknown.query.consul") == "SERVFAIL"
+            assert min(timed(lambda: execute(client, "used"))[1] for _ in range(5)) < 0.9
+        wait_for("max_stale to apply", lambda: resolve(sites.strict, "known.query.consul") == "SERVFAIL", 30)
         with pytest.raises(Refused, match="failover to datacenter 'dc2' failed"):
             Caller(server)("PreparedQuery.Execute", QueryIDOrName="known")
     finally:
@@ -142,7 +142,7 @@ def test_the_stored_token_and_wan_addresses_apply_in_a_failover():
         create(here, "without", "pg", Failover={"NearestN": 1})
         expect(sites, "with.query", ["192.0.2.1"])
         expect(sites, "without.query", "NXDOMAIN")
-        for agent in askers(sites):
+        for agent in clients(sites):
             assert [execute(agent, name) for name in ("with", "without")] == [("dc2", 1, ["192.0.2.1"]), ("dc2", 1, [])]
 
 
@@ -177,8 +177,8 @@ def test_a_secondary_without_token_replication_fetches_the_stored_token():
         wait_for("the management token", lambda: server.request("GET", "/v1/query")[0] == 200, 60)
         register(server, "r", "10.2.0.1", "pg")
         policy = grant(primary, READ_CATALOG)[1]
-        ways = {"server": lambda: answers(server, "server.query.consul") == ["10.2.0.1"],
-                "agent": lambda: answers(agent, "agent.query.consul") == ["10.2.0.1"],
+        ways = {"server": lambda: resolve(server, "server.query.consul") == ["10.2.0.1"],
+                "agent": lambda: resolve(agent, "agent.query.consul") == ["10.2.0.1"],
                 "http": lambda: execute(agent, "http") == ("dc2", 0, ["10.2.0.1"])}
         secrets = {name: str(uuid.uuid4()) for name in ways}
         for name, secret in secrets.items():

@@ -13,7 +13,7 @@ import pytest
 
 from cluster import ROOT, SERVER_PORT, Cluster, wait_for
 from test_acl import MASTER, lookup, put, settings, status
-from test_tls import KEY, Authority, https
+from test_tls import KEY, CertificateAuthority, https
 
 with open(os.path.join(ROOT, "server", "config", "config_keys.c"), encoding="utf-8") as source:
     KEYS = re.findall(r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)', source.read().partition("config_key_count")[0])
@@ -30,7 +30,7 @@ VALUES = {"encrypt": KEY, "acl.enabled": False, "acl.default_policy": "allow", "
 
 @pytest.fixture(scope="module")
 def authorities(tmp_path_factory):
-    return [Authority(tmp_path_factory.mktemp(name)) for name in ("ours", "theirs")]
+    return [CertificateAuthority(tmp_path_factory.mktemp(name)) for name in ("ours", "theirs")]
 
 
 @pytest.fixture(scope="module")
@@ -48,10 +48,10 @@ def reload(server, changes):
     config = json.loads(json.dumps({**type(server).config(server), **server.cluster.base}))
     for path, value in changes.items():
         *sections, name = path.split(".")
-        place = config
+        parent = config
         for section in sections:
-            place = place.setdefault(section, {})
-        place[name] = (not place[name]) if value is True and name in place else value
+            parent = parent.setdefault(section, {})
+        parent[name] = (not parent[name]) if value is True and name in parent else value
     start = len(server.log())
     with open(server.write_config(), "w", encoding="utf-8") as file:
         json.dump(config, file)
@@ -97,10 +97,10 @@ def tls_probe(server, path):
     if name.startswith("verify_incoming"):
         return {}, {path: True}, lambda: handshake(server, port)
     if name in ("ca_file", "ca_path"):
-        folder = theirs.folder / "trusted"
-        folder.mkdir(exist_ok=True)
-        (folder / "ca.pem").write_text((theirs.folder / "consul-agent-ca.pem").read_text())
-        change = {path: theirs.ca} if name == "ca_file" else {path: str(folder), section + "ca_file": ""}
+        directory = theirs.directory / "trusted"
+        directory.mkdir(exist_ok=True)
+        (directory / "ca.pem").write_text((theirs.directory / "consul-agent-ca.pem").read_text())
+        change = {path: theirs.ca} if name == "ca_file" else {path: str(directory), section + "ca_file": ""}
         return {"verify_incoming": True}, change, lambda: handshake(server, port, theirs.files("server"))
     if name in ("cert_file", "key_file"):
         return {}, {section + key: theirs.files("server")[key] for key in ("cert_file", "key_file")}, lambda: handshake(server, port)

@@ -113,9 +113,9 @@ def replay(server, call, staged, ids):
     """Replays one recorded call and returns a list of differences."""
     method, request = call["method"], call["request"]["body"]
     error, expected = call["reply"]["header"]["Error"], call["reply"]["body"]
-    for pattern, answer in OTHERWISE.items():
+    for pattern, response in OTHERWISE.items():
         if re.fullmatch(pattern, method):
-            error, expected = (answer, None) if isinstance(answer, str) else ("", answer)
+            error, expected = (response, None) if isinstance(response, str) else ("", response)
     if request.get("Connect") or request.get("Name") == "_rexec":
         error, expected = "" if "Connect" in request else "Remote execution", dict.fromkeys(expected.keys() & {"Nodes", "ServiceNodes"})
     if re.fullmatch(r"ACL\.\w+Delete", method):
@@ -183,9 +183,9 @@ def snapshot(server, request, data=b"", first=b"\5"):
     with socket.create_connection((server.address, SERVER_PORT), 60) as connection:
         connection.sendall(first + bytes.fromhex(request["hex"]) + data)
         connection.shutdown(socket.SHUT_WR)
-        answer = connection.makefile("rb").read()
-    head, raw = next(rpc.Values().feed(answer[:1000]), ({}, b""))
-    return head.get("Error"), answer[len(raw):]
+        response = connection.makefile("rb").read()
+    head, raw = next(rpc.Values().feed(response[:1000]), ({}, b""))
+    return head.get("Error"), response[len(raw):]
 
 
 def test_values_and_snapshots_larger_than_a_window_are_transferred(server):
@@ -222,9 +222,9 @@ def test_the_server_selects_by_health_tag_and_address(server):
     for status in ("critical", "passing", "warning"):
         call("Catalog.Register", Node=status, Address="a", NodeMeta={"is": status}, Service={"Service": "pg", "Tags": [status], "Address": status},
              Check={"Name": "c", "Status": status})
-    for asked, found in [({"HealthFilterType": 1}, "pw"), ({"HealthFilterType": 2}, "p"), ({"ServiceTags": [""]}, "cpw"), ({"NodeMetaFilters": {"is": "critical"}}, "c"),
-                         ({"TagFilter": True, "ServiceTags": ["WARNING"]}, "w"), ({"Filter": "Node.Node != passing"}, "cw")]:
-        assert "".join(one["Node"]["Node"][0] for one in call("Health.ServiceNodes", ServiceName="pg", **asked)["Nodes"]) == found
+    for requested, found in [({"HealthFilterType": 1}, "pw"), ({"HealthFilterType": 2}, "p"), ({"ServiceTags": [""]}, "cpw"), ({"NodeMetaFilters": {"is": "critical"}}, "c"),
+                             ({"TagFilter": True, "ServiceTags": ["WARNING"]}, "w"), ({"Filter": "Node.Node != passing"}, "cw")]:
+        assert "".join(one["Node"]["Node"][0] for one in call("Health.ServiceNodes", ServiceName="pg", **requested)["Nodes"]) == found
     assert [one["Node"] for one in call("Catalog.ServiceNodes", ServiceAddress="warning")["ServiceNodes"]] == ["warning"]
 
 
@@ -295,11 +295,11 @@ def test_an_agent_keeps_patronis_lock_for_a_minute_while_servers_die():
             killer = threading.Timer(0.1, victim.kill)
             killer.start()
             deaths += 1
-            for turn in range(20):
+            for iteration in range(20):
                 assert call("Session.Renew", SessionID=session)["Sessions"]
-                call("KVS.Apply", Op="set", DirEnt={"Key": "pg/status", "Value": str(turn)})
+                call("KVS.Apply", Op="set", DirEnt={"Key": "pg/status", "Value": str(iteration)})
                 leader, status = call("KVS.List", Key="pg/")["Entries"]
-                assert (leader["Session"], leader["LockIndex"], status["Value"]) == (session, 1, str(turn))
+                assert (leader["Session"], leader["LockIndex"], status["Value"]) == (session, 1, str(iteration))
                 assert call("Health.ServiceNodes", ServiceName="pg", TagFilter=True, ServiceTags=["master"], AllowStale=True)["Nodes"]
                 call("KVS.Get", Key="pg/leader", MinQueryIndex=leader["ModifyIndex"], MaxQueryTime=10**8)
             killer.join()

@@ -33,12 +33,12 @@ def definitions(address, port):
 
 
 def dig(server, *arguments):
-    answer = subprocess.run(["dig", "+short", "+time=5", "+tries=3", "@" + server.address,
-                             "-p", str(DNS_PORT)] + list(arguments),
-                            capture_output=True, text=True, check=False)
-    if answer.returncode != 0:  # Do not mistake a timeout for an empty response.
-        raise OSError("dig: %s" % answer.stdout)
-    return sorted(answer.stdout.split("\n")[:-1])
+    response = subprocess.run(["dig", "+short", "+time=5", "+tries=3", "@" + server.address,
+                               "-p", str(DNS_PORT)] + list(arguments),
+                              capture_output=True, text=True, check=False)
+    if response.returncode != 0:  # Do not mistake a timeout for an empty response.
+        raise OSError("dig: %s" % response.stdout)
+    return sorted(response.stdout.split("\n")[:-1])
 
 
 def srv(server, transport="+tcp"):

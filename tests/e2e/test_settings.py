@@ -11,7 +11,7 @@ import time
 import pytest
 
 from cluster import BINARY, HTTP_PORT, PATIENT, Cluster, wait_for
-from test_tls import HTTPS, Authority
+from test_tls import HTTPS, CertificateAuthority
 
 LEFT = 3
 
@@ -61,7 +61,7 @@ def test_an_agent_advertises_the_right_address_of_an_interface(bind, addresses, 
 
 def test_the_api_and_watches_work_on_a_unix_socket(tmp_path):
     path, secure, seen = tmp_path / "http.sock", tmp_path / "https.sock", tmp_path / "seen"
-    authority = Authority(tmp_path)
+    ca = CertificateAuthority(tmp_path)
 
     def cli(*arguments):
         return subprocess.run([BINARY, *arguments], env={"CONSUL_HTTP_ADDR": "unix://%s" % path}, capture_output=True, text=True, check=False)
@@ -71,7 +71,7 @@ def test_the_api_and_watches_work_on_a_unix_socket(tmp_path):
 
     with Cluster(1, PATIENT) as cluster:
         server = cluster.servers[0]
-        cluster.extra = {**PATIENT, **authority.files("server"), **HTTPS,
+        cluster.extra = {**PATIENT, **ca.files("server"), **HTTPS,
                          "addresses": {"http": "unix://%s %s" % (path, server.address), "https": "unix://%s" % secure},
                          "unix_sockets": {"user": "12345", "group": "daemon", "mode": "0660"},
                          "watches": [{"type": "key", "key": "k", "args": ["sh", "-c", "cat >%s" % seen]}]}

@@ -17,8 +17,8 @@ def write(server, first, count):
 
 
 def snapshots(server):
-    folder = os.path.join(server.data_dir, "snapshots")
-    return [name for name in os.listdir(folder) if name.endswith(".snapshot")]
+    directory = os.path.join(server.data_dir, "snapshots")
+    return [name for name in os.listdir(directory) if name.endswith(".snapshot")]
 
 
 def test_a_server_that_fell_behind_the_log_gets_a_snapshot():

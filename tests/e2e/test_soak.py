@@ -123,7 +123,7 @@ class Reader(Worker):
              {"KV": {"Verb": "get", "Key": "txn/%d" % random.randrange(50)}}]))
 
 
-class Stranger(Worker):
+class HostileClient(Worker):
     """A misbehaving client."""
 
     def open(self):
@@ -241,8 +241,8 @@ def test_the_cluster_survives_long_load_hostile_clients_and_kills():
         before = descriptors(watched)
         writers = [Writer(cluster, ending, number) for number in range(WRITERS)]
         readers = [Reader(cluster, ending) for _ in range(4)]
-        strangers = [Stranger(cluster, ending) for _ in range(8)]
-        workers = writers + readers + strangers
+        untrusted = [HostileClient(cluster, ending) for _ in range(8)]
+        workers = writers + readers + untrusted
         for worker in workers:
             worker.start()
         try:
@@ -268,7 +268,7 @@ def test_the_cluster_survives_long_load_hostile_clients_and_kills():
         figures = {"seconds": SECONDS, "kills": kills,
                    "writes": sum(writer.done for writer in writers),
                    "reads": sum(reader.done for reader in readers),
-                   "strangers": sum(one.done + one.failed for one in strangers),
+                   "strangers": sum(one.done + one.failed for one in untrusted),
                    "memory_kib": {"second quarter": early, "last quarter": late,
                                   "highest": max(samples),
                                   "by sixtieths": [statistics.median(samples[i:i + sixtieth])

@@ -17,7 +17,7 @@ READER_BYTES = 64 * 1024  # socket receive buffer of each reader
 # Allowance for the allocator. Each archive is about eight times this size, and up to four exist at
 # once.
 GROWTH_MIB_MAX = 8
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 
 
 def fill(server, mib, first=0):
@@ -35,10 +35,10 @@ def spooled(server):
     """Returns the server's temporary archive files: named ones in data_dir, and unlinked ones that
     it still has open."""
     found = [name for name in os.listdir(server.data_dir) if name.startswith("archive-")]
-    folder = "/proc/%d/fd" % server.process.pid
-    for name in os.listdir(folder):
+    directory = "/proc/%d/fd" % server.process.pid
+    for name in os.listdir(directory):
         try:
-            target = os.readlink(os.path.join(folder, name))
+            target = os.readlink(os.path.join(directory, name))
         except OSError:  # The descriptor was closed meanwhile.
             continue
         if target.startswith(server.data_dir) and target.endswith(" (deleted)"):
@@ -81,7 +81,7 @@ class Sender(Connection):
     def send(self, data):
         self.socket.sendall(data)
 
-    def answer(self):
+    def read_response(self):
         response = http.client.HTTPResponse(self.socket)
         response.begin()
         return response.status, response.read()
@@ -137,9 +137,9 @@ def test_snapshot_transfers_use_bounded_memory():
 
         with Peak(server) as peak:
             senders = [Sender(server, len(data)) for _ in range(2)]
-            for at in range(0, len(data) - PIECE_BYTES, PIECE_BYTES):
+            for at in range(0, len(data) - CHUNK_BYTES, CHUNK_BYTES):
                 for sender in senders:
-                    sender.send(data[at:at + PIECE_BYTES])
+                    sender.send(data[at:at + CHUNK_BYTES])
             peak.look()
             wait_for("both files", lambda: len(spooled(server)) == 2, 60)
             for sender in senders:
@@ -230,9 +230,9 @@ def chunked(server, data):
     sender = Connection(server)
     sender.socket.sendall(b"PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
     try:
-        for at in range(0, len(data), PIECE_BYTES):
-            piece = data[at:at + PIECE_BYTES]
-            sender.socket.sendall(b"%x\r\n%s\r\n" % (len(piece), piece))
+        for at in range(0, len(data), CHUNK_BYTES):
+            chunk = data[at:at + CHUNK_BYTES]
+            sender.socket.sendall(b"%x\r\n%s\r\n" % (len(chunk), chunk))
         sender.socket.sendall(b"0\r\n\r\n")
     except (BrokenPipeError, ConnectionResetError):
         pass
@@ -267,8 +267,8 @@ def test_a_full_disk_refuses_snapshots_with_a_reason_and_changes_nothing(one):
             # An upload may use only a quarter of the free space, because the Raft log needs space
             # too.
             sender = Sender(server, len(data))
-            sender.send(data[:PIECE_BYTES])
-            status, text = sender.answer()
+            sender.send(data[:CHUNK_BYTES])
+            status, text = sender.read_response()
             assert status == 500 and text.startswith(hint), text
             sender.close()
             status, text = chunked(server, data)

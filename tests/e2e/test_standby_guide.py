@@ -24,7 +24,7 @@ class Host(test_guides.Host):
         NetworkServer.__init__(self, owner, number)
         self.standby, self.database = number > 100, number % 100 > 10
         self.name = "%s-%d" % ("db" if self.database else "server", number % 100)
-        self.folder = pathlib.Path(self.data_dir)
+        self.directory = pathlib.Path(self.data_dir)
         self.programs = []
 
     def text(self, block):
@@ -40,10 +40,10 @@ class Host(test_guides.Host):
             self.programs.append(subprocess.Popen(**self.shell("exec " + command), stdout=log, stderr=log))
 
     def start(self):
-        self.folder.mkdir(exist_ok=True)
+        self.directory.mkdir(exist_ok=True)
         for block in ("proconsul.hcl", "server.hcl", "config.yml", "dnsmasq.conf", "resolv.conf"):
-            (self.folder / block).write_text(self.own(block))
-        subprocess.run(["chown", "-R", "postgres", self.folder], check=True)
+            (self.directory / block).write_text(self.own(block))
+        subprocess.run(["chown", "-R", "postgres", self.directory], check=True)
         self.run("proconsul agent -node %s -config-file proconsul.hcl" % self.name + ("" if self.database else " -config-file server.hcl"))
         if self.database:
             self.run("dnsmasq -d -C dnsmasq.conf")
@@ -88,20 +88,20 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
     server, first, second, far_server, standby = site.hosts()
 
     first.start_patroni()
-    wait_for("both datacenters", lambda: re.findall(r"server-1\.(dc\d) .*alive", far_server.ask("look")) == ["dc1", "dc2"], 120)
-    wait_for("the primary's name in dc2", lambda: standby.ask("remote-primary").strip() == first.address, 180)
+    wait_for("both datacenters", lambda: re.findall(r"server-1\.(dc\d) .*alive", far_server.output_of("look")) == ["dc1", "dc2"], 120)
+    wait_for("the primary's name in dc2", lambda: standby.output_of("remote-primary").strip() == first.address, 180)
     second.start_patroni()
     standby.start_patroni()
-    assert "Configuration changed" in first.ask("keep-wal")
+    assert "Configuration changed" in first.output_of("keep-wal")
     first.sql("CREATE TABLE t AS SELECT 1 AS n")
     for host in (second, standby):
         host.wait_row(1)
-    wait_for("a standby leader", lambda: "Standby Leader" in standby.ask("list"), 120)
+    wait_for("a standby leader", lambda: "Standby Leader" in standby.output_of("list"), 120)
 
     # 1. The primary's host dies. The standby cluster follows the new primary.
-    wait_for("a replica that Patroni may promote", lambda: re.search(r"db-12 .*Replica .*(running|streaming)", first.ask("list")), 120)
+    wait_for("a replica that Patroni may promote", lambda: re.search(r"db-12 .*Replica .*(running|streaming)", first.output_of("list")), 120)
     first.kill()
-    wait_for("the new primary's name in dc2", lambda: standby.ask("remote-primary").strip() == second.address, 180)
+    wait_for("the new primary's name in dc2", lambda: standby.output_of("remote-primary").strip() == second.address, 180)
     wait_for("a write", lambda: second.sql("INSERT INTO t VALUES (2) RETURNING n") == "2", 60)
     standby.wait_row(2)
 
@@ -114,7 +114,7 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
     while time.monotonic() < until:
         number += 1
         assert second.sql("INSERT INTO t VALUES (%d) RETURNING n" % number) == str(number)
-        assert standby.ask("remote-primary").strip() == second.address
+        assert standby.output_of("remote-primary").strip() == second.address
         time.sleep(1)
     assert standby.sql("SELECT max(n) FROM t") == "2"
     assert standby.rcode("other.service.dc1.consul") == "SERVFAIL"
@@ -129,9 +129,9 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
     for host in (server, second, far_server):
         host.kill()
     far_server.start()
-    wait_for("the promotion", lambda: "Configuration changed" in standby.ask("promote"), 120)
-    wait_for("a primary in dc2", lambda: standby.ask("local-primary").strip() == standby.address, 180)
+    wait_for("the promotion", lambda: "Configuration changed" in standby.output_of("promote"), 120)
+    wait_for("a primary in dc2", lambda: standby.output_of("local-primary").strip() == standby.address, 180)
     assert standby.sql("INSERT INTO t SELECT max(n) + 1 FROM t RETURNING n") == str(number + 1)
     assert far_server.rcode("other.service.dc1.consul") == "SERVFAIL"
-    far_server.ask("forget")
+    far_server.output_of("forget")
     wait_for("dc1 to be unknown", lambda: far_server.rcode("other.service.dc1.consul") == "NXDOMAIN", 30)

@@ -17,7 +17,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, json_format, messag
 from cluster import PATIENT, SERVER_PORT, Cluster, wait_for
 from test_acl_policy import OwnSettings, restart
 from test_primary_name import ACL, MASTER, READ_CATALOG, Patroni, grant, put, wait_rule
-from test_tls import KEY, STRICT, Authority
+from test_tls import KEY, STRICT, CertificateAuthority
 
 PATH = "/subscribe.StateChangeSubscription/Subscribe"
 VECTORS = os.path.join(os.path.dirname(__file__), "..", "wire", "streaming-vectors")
@@ -455,14 +455,14 @@ def test_a_server_without_a_leader_is_the_last_resort(cluster):
 
 
 def test_the_server_port_authenticates_subscribers(tmp_path):
-    authority = Authority(tmp_path)
-    with Cluster(1, {**authority.files("server"), **STRICT, "encrypt": KEY}) as cluster:
+    ca = CertificateAuthority(tmp_path)
+    with Cluster(1, {**ca.files("server"), **STRICT, "encrypt": KEY}) as cluster:
         server = cluster.servers[0]
-        with Agent(server, context=authority.context(authority.files("cli"))) as agent:
+        with Agent(server, context=ca.context(ca.files("cli"))) as agent:
             view = agent.subscribe(Key="secured").snapshot()
             register(server, "db", "secured")
             assert view.next() and list(view.instances) == ["db/secured"]
-        assert not greets(server) and not greets(server, authority.context())
+        assert not greets(server) and not greets(server, ca.context())
     for allowed in ([], ["127.0.0.0/8"]):
         with Cluster(1, {"encrypt": KEY, "consul_agent_cidrs": allowed}) as cluster:
             cluster.servers[0].store("ready", "1")

@@ -25,7 +25,7 @@ def recorded(name):
     """Returns {path: Consul's response}, recorded before the archive was saved or, failing that,
     after it was restored."""
     data = vector("snapshot-vectors/" + name)
-    return {answer["path"]: answer for answer in data.get("before_save") or data["after_restore"]}
+    return {response["path"]: response for response in data.get("before_save") or data["after_restore"]}
 
 
 def saved(name):
@@ -54,28 +54,28 @@ def essence(value, without):
     return value
 
 
-def assert_answers(server, name, paths):
-    for path, answer in recorded(name).items():
-        if re.match("/v1/(%s)" % paths, path) and answer["status"] in (200, 404):
+def assert_responses(server, name, paths):
+    for path, response in recorded(name).items():
+        if re.match("/v1/(%s)" % paths, path) and response["status"] in (200, 404):
             without = {"Hash", "consul", "Proxy", "ServiceProxy"} | ({"CreateIndex", "ModifyIndex"} if "autopilot" in path else set())
             without |= {"SecretID"} if path == "/v1/acl/tokens" else set()  # Consul lists secrets since 1.10.
-            assert essence(server.get_json(path), without) == essence(answer["body"] if answer["status"] == 200 else None, without), path
+            assert essence(server.get_json(path), without) == essence(response["body"] if response["status"] == 200 else None, without), path
 
 
 @pytest.mark.parametrize("name", ARCHIVES)
 @pytest.mark.parametrize("reader", BOTH_PROGRAMS)
 def test_recorded_consul_archives_are_imported_and_exported(name, reader):
     data, settings = saved(name), settings_for(name)
-    for turn, binary in enumerate((BINARY, reader)):
+    for iteration, binary in enumerate((BINARY, reader)):
         with Cluster(1, {**settings, "autopilot": {}}, binary) as cluster:
             server = cluster.servers[0]
             cluster.token = settings and settings["acl"]["tokens"]["master"]
             cluster.wait_members()
             report = restore(server, data)
-            assert_answers(server, name, "kv|session|query$|acl/(tok|pol|rol)|operator/auto" + ("|catalog/(nod|ser)|health/(sta|ser|nod|che)|coord" if turn == 0 else "|catalog/services"))
+            assert_responses(server, name, "kv|session|query$|acl/(tok|pol|rol)|operator/auto" + ("|catalog/(nod|ser)|health/(sta|ser|nod|che)|coord" if iteration == 0 else "|catalog/services"))
             if settings:
                 assert server.request("PUT", "/v1/acl/bootstrap")[0] == server.request("GET", "/v1/kv/secret", token="")[0] == 403
-            if turn == 0:
+            if iteration == 0:
                 assert LEFT_OUT[name] in report if name in LEFT_OUT else "Left out" not in report
                 assert report in server.cli("snapshot", "inspect", WIRE / "snapshot-vectors" / (name + ".snap")).stdout
                 assert server.cli("snapshot", "save", "-format=consul", "back").returncode == 0

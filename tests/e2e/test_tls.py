@@ -19,18 +19,18 @@ HTTPS = {"ports": {"https": 8501}}
 FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/replica/message.h
 
 
-class Authority:
+class CertificateAuthority:
     """A CA and certificates, created with the commands in docs/how-to/security.md."""
 
-    def __init__(self, folder):
-        self.folder, self.ca = folder, str(folder / "consul-agent-ca.pem")
+    def __init__(self, directory):
+        self.directory, self.ca = directory, str(directory / "consul-agent-ca.pem")
         self.run(blocks("how-to/security.md")["certificates"])
 
     def run(self, script):
-        subprocess.run(["sh", "-ec", script.replace("proconsul ", BINARY + " ")], cwd=self.folder, check=True, capture_output=True)
+        subprocess.run(["sh", "-ec", script.replace("proconsul ", BINARY + " ")], cwd=self.directory, check=True, capture_output=True)
 
     def files(self, kind, number=0):
-        name = str(self.folder / ("dc1-%s-consul-%d" % (kind, number)))
+        name = str(self.directory / ("dc1-%s-consul-%d" % (kind, number)))
         return {"ca_file": self.ca, "cert_file": name + ".pem", "key_file": name + "-key.pem"}
 
     def context(self, files=None):
@@ -46,14 +46,14 @@ class Authority:
 
 @pytest.fixture(scope="module")
 def ours(tmp_path_factory):
-    authority = Authority(tmp_path_factory.mktemp("ours"))
-    authority.run("proconsul tls cert create -server -days 10; proconsul tls cert create -server -days 0")
-    return authority
+    ca = CertificateAuthority(tmp_path_factory.mktemp("ours"))
+    ca.run("proconsul tls cert create -server -days 10; proconsul tls cert create -server -days 0")
+    return ca
 
 
 @pytest.fixture(scope="module")
 def theirs(tmp_path_factory):
-    return Authority(tmp_path_factory.mktemp("theirs"))
+    return CertificateAuthority(tmp_path_factory.mktemp("theirs"))
 
 
 @pytest.fixture(scope="module")
@@ -93,10 +93,10 @@ def test_https_requires_a_client_certificate(strict, ours, theirs, version):
 
 
 def test_a_client_without_tls_gets_an_error_or_times_out(strict):
-    for said, answer in ((b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"), (b"\x16\x03", b"")):
+    for sent, response in ((b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"), (b"\x16\x03", b"")):
         with socket.create_connection((strict.servers[0].address, 8501), 30) as client:
-            client.sendall(said)
-            assert client.makefile("rb").read() == answer
+            client.sendall(sent)
+            assert client.makefile("rb").read() == response
 
 
 def test_the_command_line_and_checks_present_client_certificates(strict, ours):
@@ -168,15 +168,15 @@ def as_agent(line):
     return b"A\x01\x03dc1\x08stranger" + struct.pack(">BBHII", 0, 0, 1, 1, len(request)) + request
 
 
-def knock(server, context, said, first=b"\x03", until=b""):
-    """Sends `said` to the server port, over TLS if `context` is given. Returns the response, which
+def knock(server, context, sent, first=b"\x03", until=b""):
+    """Sends `sent` to the server port, over TLS if `context` is given. Returns the response, which
     is empty if the server closes the connection."""
     client, heard = socket.create_connection((server.address, SERVER_PORT), 30), b""
     try:
         if context:
             client.sendall(first)
             client = context.wrap_socket(client)
-        client.sendall(said)
+        client.sendall(sent)
         while (not heard or until not in heard) and (more := client.recv(65536)):
             heard += more
     except (ssl.SSLError, ConnectionError):
@@ -189,12 +189,12 @@ def knock(server, context, said, first=b"\x03", until=b""):
 def test_an_untrusted_client_gets_no_frame_through(strict, ours, theirs):
     leader = strict.wait_leader()
     voter = next(server for server in strict.servers if server is not leader).get_json("/v1/agent/self")["Config"]["NodeID"]
-    strangers = [None, ours.context(), ours.context(theirs.files("server")), ours.context(ours.files("server", 2))]
+    untrusted = [None, ours.context(), ours.context(theirs.files("server")), ours.context(ours.files("server", 2))]
     agents = [ours.context(ours.files(kind)) for kind in ("client", "cli")]
-    for context in strangers + agents:
+    for context in untrusted + agents:
         for kind in (None, *FRAME_TYPES):
             assert knock(leader, context, as_server(voter, kind)) == b"", kind
-    for context in strangers:
+    for context in untrusted:
         assert knock(leader, context, as_agent(b"PUT /v1/kv/stranger")) == b""
     assert leader.get_json("/v1/kv/stranger") is None
     assert "Non-TLS connection attempted" in leader.log()
@@ -209,16 +209,16 @@ def test_an_agent_without_a_token_receives_no_data():
         cluster.wait_members()
         for path in (b"node/server-1", b"service/consul", b"addresses"):
             for query, empty in ((b"", True), (b"?token=unknown", True), (b"?token=m", False)):
-                answer = knock(cluster.servers[0], None, as_agent(b"GET /v1/internal/" + path + query), until=b"\r\n\r\n")
-                assert b"200 OK" in answer and (b"Content-Length: 0\r" in answer) == empty
+                response = knock(cluster.servers[0], None, as_agent(b"GET /v1/internal/" + path + query), until=b"\r\n\r\n")
+                assert b"200 OK" in response and (b"Content-Length: 0\r" in response) == empty
 
 
 def test_the_gossip_key_authenticates_with_and_without_certificates(ours):
     with Cluster(1, {"encrypt": KEY, **ours.files("server")}) as cluster:
         server, anybody = cluster.servers[0], ours.context()
-        for said in [as_server(str(uuid.uuid4()), kind) for kind in (None, *FRAME_TYPES)] + [as_agent(b"PUT /v1/kv/a")]:
-            assert knock(server, None, said) == knock(server, anybody, said) == knock(server, anybody, said, b"K") == b""
-            assert knock(server, anybody, b"K" + bytes(32) + said) == b""
+        for sent in [as_server(str(uuid.uuid4()), kind) for kind in (None, *FRAME_TYPES)] + [as_agent(b"PUT /v1/kv/a")]:
+            assert knock(server, None, sent) == knock(server, anybody, sent) == knock(server, anybody, sent, b"K") == b""
+            assert knock(server, anybody, b"K" + bytes(32) + sent) == b""
         for outgoing in (False, True):
             cluster.start_agent({"cert_file": "", "key_file": "", "verify_outgoing": outgoing}).store("a", "1")
 
@@ -293,11 +293,11 @@ def test_a_running_cluster_is_switched_to_tls_by_reloads(ours):
 
 # --- certificates from other CAs than `proconsul tls` ---
 
-def issue(folder, name, issuer=None, extensions=(), key="ec -pkeyopt ec_paramgen_curve:P-256"):
+def issue(directory, name, issuer=None, extensions=(), key="ec -pkeyopt ec_paramgen_curve:P-256"):
     subprocess.run(["openssl", "req", "-x509", "-newkey", *key.split(), "-nodes", "-subj", "/CN=" + name, "-keyout", name + ".key", "-out", name + ".pem",
                     *(["-CA", issuer + ".pem", "-CAkey", issuer + ".key"] if issuer else []),
-                    *(word for extension in extensions for word in ("-addext", extension))], cwd=folder, check=True, capture_output=True)
-    return {"cert_file": str(folder / (name + ".pem")), "key_file": str(folder / (name + ".key"))}
+                    *(word for extension in extensions for word in ("-addext", extension))], cwd=directory, check=True, capture_output=True)
+    return {"cert_file": str(directory / (name + ".pem")), "key_file": str(directory / (name + ".key"))}
 
 
 def test_an_intermediate_ca_in_a_subdirectory_and_rsa_key_encipherment_work(ours, tmp_path):

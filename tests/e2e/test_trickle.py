@@ -13,11 +13,11 @@ MEMORY_MIB_MAX = 48  # memory that the allocator may retain after the responses 
 
 
 def sockets(server):
-    folder = "/proc/%d/fd" % server.process.pid
+    directory = "/proc/%d/fd" % server.process.pid
     count = 0
-    for name in os.listdir(folder):
+    for name in os.listdir(directory):
         try:
-            count += os.readlink(os.path.join(folder, name)).startswith("socket:")
+            count += os.readlink(os.path.join(directory, name)).startswith("socket:")
         except OSError:  # The descriptor was closed meanwhile.
             pass
     return count

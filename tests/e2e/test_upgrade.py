@@ -91,7 +91,7 @@ def lock(server, key="leader"):
     return session
 
 
-def test_a_trial_period_allows_every_server_to_be_downgraded_in_place(former):
+def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(former):
     with Cluster(3, CALM, binary=former) as cluster:
         cluster.wait_members()
         one, two, three = cluster.servers

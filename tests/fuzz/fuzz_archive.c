@@ -24,14 +24,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { FUZZ_BYTES_MAX = 64 * 1024, FUZZ_STATE_BYTES_MAX = 1024 * 1024, FUZZ_BLOCK_BYTES = 512 };
 
-static char fuzz_folder[64];
+static char fuzz_directory[64];
 static struct crc32c fuzz_crc32c;
 
 static void fuzz_remove(void)
 {
     /* The directory is empty, because every fuzz iteration asserts that it leaves no file
      * behind. */
-    (void)rmdir(fuzz_folder);
+    (void)rmdir(fuzz_directory);
 }
 
 static void fuzz_compress(struct slice bytes, struct buffer *out)
@@ -138,9 +138,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (size < 1 || size > FUZZ_BYTES_MAX) {
         return 0;
     }
-    if (fuzz_folder[0] == '\0') {
-        (void)snprintf(fuzz_folder, sizeof(fuzz_folder), "/dev/shm/fuzz_archive.%d", (int)getpid());
-        const int made = mkdir(fuzz_folder, 0700);
+    if (fuzz_directory[0] == '\0') {
+        (void)snprintf(fuzz_directory, sizeof(fuzz_directory), "/dev/shm/fuzz_archive.%d",
+                       (int)getpid());
+        const int made = mkdir(fuzz_directory, 0700);
         assert(made == 0);
         (void)atexit(fuzz_remove);
         crc32c_init(&fuzz_crc32c);
@@ -159,14 +160,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         fuzz_compress(input, &bytes);
         input = buffer_slice(&bytes);
     }
-    int rc = archive_file_open(fuzz_folder, &fd, &err);
+    int rc = archive_file_open(fuzz_directory, &fd, &err);
 
     assert(rc == SNAPSHOT_OK);
-    rc = archive_file_write(fuzz_folder, fd, input, 0, &err);
+    rc = archive_file_write(fuzz_directory, fd, input, 0, &err);
     assert(rc == SNAPSHOT_OK);
     struct consul_import import = consul_import_begin("dc1");
 
-    rc = archive_open(fd, fuzz_folder, FUZZ_STATE_BYTES_MAX, &import.archive, &archive, &err);
+    rc = archive_open(fd, fuzz_directory, FUZZ_STATE_BYTES_MAX, &import.archive, &archive, &err);
     (void)close(fd);
     if (rc == SNAPSHOT_OK) {
         fuzz_use(archive);
@@ -177,9 +178,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     buffer_deinit(&state);
     buffer_deinit(&tar);
     buffer_deinit(&bytes);
-    const int removed = rmdir(fuzz_folder); /* This fails if a file was left behind. */
+    const int removed = rmdir(fuzz_directory); /* This fails if a file was left behind. */
     assert(removed == 0);
-    const int made = mkdir(fuzz_folder, 0700);
+    const int made = mkdir(fuzz_directory, 0700);
     assert(made == 0);
     return 0;
 }

@@ -11,16 +11,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void check_response(const struct bridge_call *call)
 {
-    struct answer answer = {0};
+    struct http_response response = {0};
     const char *problem = NULL;
 
-    answer_begin(&answer, slice_starts_with(buffer_slice(&call->path), SLICE_LITERAL("HEAD ")),
-                 SIZE_MAX / 2, UINT64_MAX);
-    const bool complete =
-        answer_feed(&answer, buffer_slice(&call->to_client), &problem) || answer_end(&answer);
+    http_response_begin(&response,
+                        slice_starts_with(buffer_slice(&call->path), SLICE_LITERAL("HEAD ")),
+                        SIZE_MAX / 2, UINT64_MAX);
+    const bool complete = http_response_feed(&response, buffer_slice(&call->to_client), &problem) ||
+                          http_response_end(&response);
 
     assert(complete && problem == NULL);
-    answer_deinit(&answer);
+    http_response_deinit(&response);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

@@ -86,33 +86,33 @@ static void check_readable(uint8_t *message, size_t size)
 }
 
 /* Queries a node and a service whose address is the external name www.example.org. The bytes in
- * `said` serve as the recursor's response for that name. */
-static void answer_with_recursor(const uint8_t *said, size_t size, bool tcp)
+ * `received` serve as the recursor's response for that name. */
+static void respond_with_recursor(const uint8_t *received, size_t size, bool tcp)
 {
     static const uint8_t name[] = "\3www\7example\3org";
     static const char *const questions[] = {"ext.node.consul A", "outside.service.consul A",
                                             "outside.service.consul SRV"};
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
-    const struct dns_chased chased = {
-        .name = name, .name_size = sizeof(name), .answer = said, .answer_size = size};
+    const struct dns_external external = {
+        .name = name, .name_size = sizeof(name), .response = received, .response_size = size};
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     uint64_t random = 1;
 
-    resolver->chased = &chased;
-    resolver->chased_count = 1;
+    resolver->external = &external;
+    resolver->external_count = 1;
     for (size_t i = 0; i < sizeof(questions) / sizeof(questions[0]); i++) {
         const size_t query_size = dns_fixture_query(questions[i], 0, query, sizeof(query));
-        const size_t answer_size =
-            dns_resolver_answer(resolver, zones[1], &fixture.txn, query, query_size, tcp,
-                                DNS_FIXTURE_NOW_S, &random, out, sizeof(out));
+        const size_t response_size =
+            dns_resolver_respond(resolver, zones[1], &fixture.txn, query, query_size, tcp,
+                                 DNS_FIXTURE_NOW_S, &random, out, sizeof(out));
 
-        DNS_REQUIRE(answer_size > 0);
+        DNS_REQUIRE(response_size > 0);
         DNS_REQUIRE(resolver->wanted_count == 0);
-        DNS_REQUIRE(tcp || answer_size <= DNS_UDP_BYTES_DEFAULT);
-        check_readable(out, answer_size);
+        DNS_REQUIRE(tcp || response_size <= DNS_UDP_BYTES_DEFAULT);
+        check_readable(out, response_size);
     }
-    resolver->chased = NULL;
-    resolver->chased_count = 0;
+    resolver->external = NULL;
+    resolver->external_count = 0;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -143,18 +143,18 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         dns_cache_flush(resolver->cache);
         zone_before = zone;
     }
-    const size_t answer_size =
-        dns_resolver_answer(resolver, zone, &fixture.txn, exact, size - 1, tcp, DNS_FIXTURE_NOW_S,
-                            &random, out, sizeof(out));
+    const size_t response_size =
+        dns_resolver_respond(resolver, zone, &fixture.txn, exact, size - 1, tcp, DNS_FIXTURE_NOW_S,
+                             &random, out, sizeof(out));
 
     if (zone == zones[1]) {
-        answer_with_recursor(exact, size - 1, tcp);
+        respond_with_recursor(exact, size - 1, tcp);
     }
     free(exact);
-    if (answer_size == 0) {
+    if (response_size == 0) {
         return 0;
     }
-    DNS_REQUIRE(answer_size >= DNS_HEADER_BYTES);
+    DNS_REQUIRE(response_size >= DNS_HEADER_BYTES);
     DNS_REQUIRE(memcmp(out, data + 1, 2) == 0);
     size_t limit = tcp ? DNS_MESSAGE_BYTES_MAX : DNS_UDP_BYTES_DEFAULT;
 
@@ -162,8 +162,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         parsed.edns_size > limit) {
         limit = parsed.edns_size;
     }
-    DNS_REQUIRE(answer_size <= limit);
+    DNS_REQUIRE(response_size <= limit);
 
-    check_readable(out, answer_size);
+    check_readable(out, response_size);
     return 0;
 }

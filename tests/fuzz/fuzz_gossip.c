@@ -14,7 +14,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct gossip *member = fuzz_member("m1", NULL);
     struct gossip *other = fuzz_member("m2", NULL);
     struct buffer request = {0};
-    struct buffer answer = {0};
+    struct buffer response = {0};
     struct gossip_scan scan = {0};
     struct errmsg err;
 
@@ -23,11 +23,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         const uint64_t now_us = fuzz_tick(member, 1, 20);
         gossip_join(member, &request);
         assert(gossip_scan_stream(&scan, buffer_slice(&request)));
-        gossip_serve(other, 1, &from, buffer_slice(&request), &answer);
-        assert(gossip_answer(member, now_us, buffer_slice(&answer), &err));
+        gossip_serve(other, 1, &from, buffer_slice(&request), &response);
+        assert(gossip_receive_response(member, now_us, buffer_slice(&response), &err));
     }
     buffer_deinit(&request);
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     gossip_free(member);
     gossip_free(other);
     return 0;

@@ -14,26 +14,26 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct gossip *member = fuzz_member("m1", key);
     const struct gossip_keyring *keyring = gossip_keyring(member);
     const uint8_t nonce[KEYRING_NONCE_BYTES] = {1};
-    struct buffer sealed = {0};
+    struct buffer encrypted = {0};
     struct buffer opened = {0};
     struct errmsg err;
 
     gossip_receive(member, 1, &from, plain);
     assert(gossip_counters(member)->dropped == 1);
-    assert(!gossip_answer(member, 1, plain, &err));
+    assert(!gossip_receive_response(member, 1, plain, &err));
 
-    keyring_seal(keyring, nonce, plain, SLICE_LITERAL("head"), &sealed);
-    assert(keyring_open(keyring, buffer_slice(&sealed), SLICE_LITERAL("head"), &opened));
+    keyring_encrypt(keyring, nonce, plain, SLICE_LITERAL("head"), &encrypted);
+    assert(keyring_decrypt(keyring, buffer_slice(&encrypted), SLICE_LITERAL("head"), &opened));
     assert(slice_equal(buffer_slice(&opened), plain));
-    assert(!keyring_open(keyring, buffer_slice(&sealed), SLICE_LITERAL("heat"), &opened));
-    sealed.data[sealed.size - 1 - size % sealed.size] ^= 1;
-    assert(!keyring_open(keyring, buffer_slice(&sealed), SLICE_LITERAL("head"), &opened));
+    assert(!keyring_decrypt(keyring, buffer_slice(&encrypted), SLICE_LITERAL("heat"), &opened));
+    encrypted.data[encrypted.size - 1 - size % encrypted.size] ^= 1;
+    assert(!keyring_decrypt(keyring, buffer_slice(&encrypted), SLICE_LITERAL("head"), &opened));
 
-    buffer_clear(&sealed);
-    keyring_seal(keyring, nonce, plain, SLICE_EMPTY, &sealed);
-    gossip_receive(member, 2, &from, buffer_slice(&sealed));
+    buffer_clear(&encrypted);
+    keyring_encrypt(keyring, nonce, plain, SLICE_EMPTY, &encrypted);
+    gossip_receive(member, 2, &from, buffer_slice(&encrypted));
     (void)fuzz_tick(member, 2, 3);
-    buffer_deinit(&sealed);
+    buffer_deinit(&encrypted);
     buffer_deinit(&opened);
     gossip_free(member);
     return 0;

@@ -11,9 +11,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const struct gossip_address from = {.ip = {192, 0, 2, 9}, .ip_size = 4, .port = 8301};
     const struct slice received = slice_from((const char *)data, size);
     struct gossip *member = fuzz_member("m1", NULL);
-    struct buffer answer = {0};
+    struct buffer response = {0};
     struct gossip_scan scan = {0};
-    struct gossip_scan answer_scan = {0};
+    struct gossip_scan response_scan = {0};
     struct gossip_scan at_once = {0};
     struct errmsg err;
     bool whole = false;
@@ -22,11 +22,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         whole = gossip_scan_stream(&scan, slice_from(received.data, cut));
     }
     assert(!whole || gossip_scan_stream(&at_once, received));
-    gossip_serve(member, 1, &from, received, &answer);
-    assert(answer.size == 0 || gossip_scan_stream(&answer_scan, buffer_slice(&answer)));
-    (void)gossip_answer(member, 2, received, &err);
+    gossip_serve(member, 1, &from, received, &response);
+    assert(response.size == 0 || gossip_scan_stream(&response_scan, buffer_slice(&response)));
+    (void)gossip_receive_response(member, 2, received, &err);
     (void)fuzz_tick(member, 2, 3);
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     gossip_free(member);
     return 0;
 }

@@ -5,7 +5,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { FUZZ_BYTES_MAX = 64 * 1024, FUZZ_TURNS = 4 };
+enum { FUZZ_BYTES_MAX = 64 * 1024, FUZZ_ITERATIONS = 4 };
 
 static struct http_fixture fixture;
 
@@ -14,7 +14,7 @@ static void fuzz_feed(struct http_conn *conn, const uint8_t *data, size_t size)
     if (size > 0 && conn->state != HTTP_CONN_CLOSED && !conn->paused) {
         http_conn_feed(conn, (struct slice){(const char *)data, size});
     }
-    for (int i = 0; i < FUZZ_TURNS; i++) {
+    for (int i = 0; i < FUZZ_ITERATIONS; i++) {
         (void)uv_run(&fixture.loop, UV_RUN_NOWAIT);
     }
 }
@@ -35,7 +35,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     fuzz_feed(conn, data + 1, cut);
     fuzz_feed(conn, data + 1 + cut, size - 1 - cut);
     http_conn_discard(conn);
-    for (int i = 0; i < FUZZ_TURNS; i++) {
+    for (int i = 0; i < FUZZ_ITERATIONS; i++) {
         (void)uv_run(&fixture.loop, UV_RUN_NOWAIT);
     }
     assert(fixture.server.http->conn_count == 0);

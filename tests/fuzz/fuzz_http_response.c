@@ -10,34 +10,34 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { FUZZ_BODY_BYTES_MAX = 16 };
 
-static void parse(struct answer *response, struct slice input, size_t step_bytes)
+static void parse(struct http_response *response, struct slice input, size_t step_bytes)
 {
     const char *problem = NULL;
     bool stopped = false;
 
-    answer_begin(response, false, FUZZ_BODY_BYTES_MAX, UINT64_MAX);
+    http_response_begin(response, false, FUZZ_BODY_BYTES_MAX, UINT64_MAX);
     for (size_t at = 0; at < input.size && !stopped; at += step_bytes) {
-        stopped = answer_feed(response, slice_from(input.data + at, step_bytes), &problem);
+        stopped = http_response_feed(response, slice_from(input.data + at, step_bytes), &problem);
     }
-    assert(!stopped || answer_has_status(response) == (problem == NULL));
+    assert(!stopped || http_response_has_status(response) == (problem == NULL));
     assert(response->body.size <= 2 * (size_t)FUZZ_BODY_BYTES_MAX);
-    (void)answer_end(response);
+    (void)http_response_end(response);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     const struct slice input = slice_from((const char *)data, size);
-    struct answer whole = {0}, split = {0};
+    struct http_response whole = {0}, split = {0};
 
     parse(&whole, input, size);
     parse(&split, input, 1);
     assert(whole.status == split.status);
     assert(whole.complete == split.complete);
-    assert(answer_index(&whole) == answer_index(&split));
-    assert(slice_equal(answer_reason(&whole), answer_reason(&split)));
-    assert(slice_equal(answer_location(&whole), answer_location(&split)));
-    assert(slice_equal(answer_body(&whole), answer_body(&split)));
-    answer_deinit(&whole);
-    answer_deinit(&split);
+    assert(http_response_index(&whole) == http_response_index(&split));
+    assert(slice_equal(http_response_reason(&whole), http_response_reason(&split)));
+    assert(slice_equal(http_response_location(&whole), http_response_location(&split)));
+    assert(slice_equal(http_response_body(&whole), http_response_body(&split)));
+    http_response_deinit(&whole);
+    http_response_deinit(&split);
     return 0;
 }

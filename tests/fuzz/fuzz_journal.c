@@ -34,10 +34,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         rc = explain_step(inquiry, &txn, &out, &(uint64_t){0}, &done);
     }
     explain_free(inquiry);
-    json_t *answer = json_loadb(out.data, out.size, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, NULL);
+    json_t *response =
+        json_loadb(out.data, out.size, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, NULL);
 
-    assert(rc == 0 && answer != NULL);
-    json_decref(answer);
+    assert(rc == 0 && response != NULL);
+    json_decref(response);
     buffer_deinit(&out);
     store_write_abort(&txn);
     return 0;

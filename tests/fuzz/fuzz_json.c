@@ -10,7 +10,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { FUZZ_BYTES_MAX = 16 * 1024, FUZZ_TURNS = 4 };
+enum { FUZZ_BYTES_MAX = 16 * 1024, FUZZ_ITERATIONS = 4 };
 
 /* Do not reorder these paths: the saved corpus refers to them by position. */
 static const char *const paths[] = {
@@ -106,9 +106,9 @@ const struct http_route fake_routes_agent[] = {
     {.path = NULL},
 };
 
-static void fuzz_turns(void)
+static void fuzz_run_loop(void)
 {
-    for (int i = 0; i < FUZZ_TURNS; i++) {
+    for (int i = 0; i < FUZZ_ITERATIONS; i++) {
         (void)uv_run(&fixture.loop, UV_RUN_NOWAIT);
     }
 }
@@ -135,9 +135,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (body.size > 0 && conn->state != HTTP_CONN_CLOSED) {
         http_conn_feed(conn, body);
     }
-    fuzz_turns();
+    fuzz_run_loop();
     http_conn_discard(conn);
-    fuzz_turns();
+    fuzz_run_loop();
     assert(fixture.server.http->conn_count == 0);
     /* This reference avoids an unused-function warning. All inputs share the fixture, so it is
      * never closed. */

@@ -44,7 +44,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct link_listener listener = {.self = &self, .handlers = &handlers};
     uv_loop_t loop;
     struct link *link;
-    char *room;
+    char *space;
 
     if (uv_loop_init(&loop) != 0) {
         abort();
@@ -61,8 +61,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         data++;
         size--;
     }
-    room = buffer_reserve(&link->in, size + 1);
-    memcpy(room, data, size);
+    space = buffer_reserve(&link->in, size + 1);
+    memcpy(space, data, size);
     link->in.size = size;
     link_parse(link);
     link_free(link); /* This does nothing if the input already closed the link. */

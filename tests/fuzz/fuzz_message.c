@@ -41,7 +41,7 @@ static void check_removed_servers(struct slice payload)
 
 static void check_rpc(struct slice payload)
 {
-    struct message_answer answer;
+    struct message_response response;
     struct reader reader;
     struct message_peer_status peer_status;
     struct uuid session;
@@ -58,8 +58,8 @@ static void check_rpc(struct slice payload)
         }
         assert(reader_done(&reader)); /* message_get_propose validated the list. */
     }
-    if (message_get_answer(payload, &answer)) {
-        assert(answer.error.size <= payload.size);
+    if (message_get_response(payload, &response)) {
+        assert(response.error.size <= payload.size);
     }
     if (message_get_operate(payload, &request, &operation, &text)) {
         assert(text.size <= payload.size);

@@ -87,15 +87,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                                                  .on_end = on_end,
                                                  .on_go_away = on_go_away};
     struct context *context = calloc(1, sizeof(*context));
-    const size_t piece = size == 0 ? 1 : (size_t)data[0] + 1;
+    const size_t chunk = size == 0 ? 1 : (size_t)data[0] + 1;
 
     assert(context != NULL);
     mux_init(&context->mux, false, 1, &handlers, context);
-    for (size_t at = 1; at < size; at += piece) {
+    for (size_t at = 1; at < size; at += chunk) {
         const size_t left = size - at;
 
         if (!mux_feed(&context->mux,
-                      slice_from((const char *)data + at, left < piece ? left : piece))) {
+                      slice_from((const char *)data + at, left < chunk ? left : chunk))) {
             break;
         }
         assert(context->mux.channels.count <= CHANNELS);

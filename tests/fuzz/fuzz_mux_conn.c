@@ -14,7 +14,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 struct channel {
     struct stream stream;
     bool used;
-    char room[100];
+    char read_buffer[100];
 };
 
 static struct channel channels[CHANNELS];
@@ -23,21 +23,21 @@ static uv_buf_t on_alloc(struct stream *stream)
 {
     struct channel *channel = stream->context;
 
-    return uv_buf_init(channel->room, sizeof(channel->room));
+    return uv_buf_init(channel->read_buffer, sizeof(channel->read_buffer));
 }
 
 static void on_read(struct stream *stream, ssize_t count)
 {
     struct channel *channel = stream->context;
-    struct buffer answer = {0};
+    struct buffer response = {0};
 
     assert(channel->used);
-    assert(count <= (ssize_t)sizeof(channel->room));
+    assert(count <= (ssize_t)sizeof(channel->read_buffer));
     if (count <= 0) {
         stream_close(stream);
         return;
     }
-    switch (channel->room[0]) {
+    switch (channel->read_buffer[0]) {
     case 'c':
         stream_close(stream);
         break;
@@ -48,8 +48,8 @@ static void on_read(struct stream *stream, ssize_t count)
         (void)stream_shutdown(stream);
         break;
     default:
-        buffer_append(&answer, channel->room, (size_t)count);
-        (void)stream_send(stream, &answer); /* The stream may already be closed. */
+        buffer_append(&response, channel->read_buffer, (size_t)count);
+        (void)stream_send(stream, &response); /* The stream may already be closed. */
         break;
     }
 }
@@ -115,7 +115,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                                                       .on_channel = on_channel,
                                                       .on_go_away = on_go_away,
                                                       .on_down = on_down};
-    const size_t piece = size == 0 ? 1 : (size_t)data[0] + 1;
+    const size_t chunk = size == 0 ? 1 : (size_t)data[0] + 1;
     struct mux_conns mux_conns;
     uv_loop_t loop;
 
@@ -130,13 +130,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     /* The connection has no socket, so it must not wait for one to close. */
     mux_conn->closed = true;
     mux_conn_set_state(mux_conn, MUX_CONN_HELLO);
-    for (size_t at = 1; at < size && mux_conn->state != MUX_CONN_DOWN; at += piece) {
-        const size_t count = size - at < piece ? size - at : piece;
+    for (size_t at = 1; at < size && mux_conn->state != MUX_CONN_DOWN; at += chunk) {
+        const size_t count = size - at < chunk ? size - at : chunk;
 
         memcpy(mux_conn_input, data + at, count);
         mux_conn_on_read(&mux_conn->stream, (ssize_t)count);
         if (mux_conn->due) {
-            mux_conn_take_turn(mux_conn);
+            mux_conn_run_deferred(mux_conn);
         }
         for (size_t i = 0; i < CHANNELS && data[0] % 2 == 0; i++) {
             if (channels[i].used && channels[i].stream.open && !channels[i].stream.reading) {

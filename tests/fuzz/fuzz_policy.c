@@ -11,11 +11,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 /* Decodes `bytes` as compiled ACL permissions, and checks that they are consistent for the resource
  * name `name`. Returns false if `bytes` do not decode. */
-static bool fuzz_judge(struct slice bytes, struct slice name)
+static bool fuzz_authorize(struct slice bytes, struct slice name)
 {
-    struct rights *rights = rights_new(bytes);
-    const struct caller caller = {.rights = rights};
-    const bool taken = rights != NULL;
+    struct permissions *permissions = permissions_new(bytes);
+    const struct caller caller = {.permissions = permissions};
+    const bool taken = permissions != NULL;
 
     for (enum caller_resource resource = 0; resource < RESOURCE_PUBLIC; resource++) {
         const bool writes = caller_may(&caller, resource, name, ACCESS_WRITE);
@@ -23,7 +23,7 @@ static bool fuzz_judge(struct slice bytes, struct slice name)
         assert(writes || !caller_may(&caller, resource, name, ACCESS_WRITE_TREE));
         assert(!writes || caller_may(&caller, resource, name, ACCESS_READ));
     }
-    free(rights);
+    free(permissions);
     return taken;
 }
 
@@ -33,12 +33,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct buffer bytes = {0};
     struct errmsg err = {""};
 
-    rights_put_head(&bytes, SLICE_EMPTY, 0, size % 2);
+    permissions_put_head(&bytes, SLICE_EMPTY, 0, size % 2);
     const int rc = policy_compile(text, size % 3 == 0 ? POLICY_IMPORTED : POLICY_NEW, &bytes, &err);
 
     assert((rc == 0) == (err.text[0] == '\0'));
-    assert(fuzz_judge(buffer_slice(&bytes), SLICE_LITERAL("a/b")));
-    (void)fuzz_judge(text, SLICE_LITERAL("a/b"));
+    assert(fuzz_authorize(buffer_slice(&bytes), SLICE_LITERAL("a/b")));
+    (void)fuzz_authorize(text, SLICE_LITERAL("a/b"));
     buffer_deinit(&bytes);
     return 0;
 }

@@ -48,10 +48,10 @@ static bool fuzz_talk(struct tls *sides[2], const struct tls_keys *keys, bool ke
                       struct damage *damage)
 {
     int states[2] = {UV_EAGAIN, UV_EAGAIN};
-    char said[1 + TLS_PROOF_BYTES];
+    char greeting[1 + TLS_PROOF_BYTES];
 
-    for (int turn = 0; turn < 6; turn++) {
-        const int side = turn % 2;
+    for (int iteration = 0; iteration < 6; iteration++) {
+        const int side = iteration % 2;
 
         states[side] = states[side] == UV_EAGAIN ? tls_shake_hands(sides[side]) : states[side];
         fuzz_carry(sides[side], sides[!side], damage);
@@ -60,10 +60,10 @@ static bool fuzz_talk(struct tls *sides[2], const struct tls_keys *keys, bool ke
         return false;
     }
     fuzz_carry(sides[0], sides[1], damage);
-    const ssize_t count = tls_read(sides[1], said, sizeof(said));
+    const ssize_t count = tls_read(sides[1], greeting, sizeof(greeting));
 
-    assert(count < 0 || said[0] == (keyed ? 'P' : 'K'));
-    return count > 0 && (keyed || tls_proof_valid(sides[1], keys, said + 1));
+    assert(count < 0 || greeting[0] == (keyed ? 'P' : 'K'));
+    return count > 0 && (keyed || tls_proof_valid(sides[1], keys, greeting + 1));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -72,11 +72,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     static struct tls_context *bare, *certified;
 
     if (bare == NULL) {
-        struct pair pair = {.folder = "/tmp/stream-XXXXXX"};
+        struct pair pair = {.directory = "/tmp/stream-XXXXXX"};
 
-        assert(mkdtemp(pair.folder) != NULL);
+        assert(mkdtemp(pair.directory) != NULL);
         certified = pair_context(&pair, "localhost");
-        assert(rmdir(pair.folder) == 0);
+        assert(rmdir(pair.directory) == 0);
         assert(tls_context_new(&(struct tls_options){.own_authorities = true}, &bare, NULL) == 0);
     }
     if (size < 3) {
@@ -94,9 +94,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (!keyed) {
         tls_prove(sides[0], 'K', &theirs);
     }
-    const bool believed = fuzz_talk(sides, &ours, keyed, &damage);
+    const bool trusted = fuzz_talk(sides, &ours, keyed, &damage);
 
-    assert(untrusted ? !believed : believed || size > 3);
+    assert(untrusted ? !trusted : trusted || size > 3);
     tls_free(sides[0]);
     tls_free(sides[1]);
     return 0;

@@ -38,9 +38,9 @@ static bool fuzz_was_written(void)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    static const char *const places[][2] = {{"?token=", " HTTP/1.1"},
-                                            {" HTTP/1.1\r\nX-Consul-Token: ", ""},
-                                            {" HTTP/1.1\r\nAuthorization: ", ""}};
+    static const char *const positions[][2] = {{"?token=", " HTTP/1.1"},
+                                               {" HTTP/1.1\r\nX-Consul-Token: ", ""},
+                                               {" HTTP/1.1\r\nAuthorization: ", ""}};
     static const char *const kinds[] = {"token", "policy", "role"};
     struct buffer request = {0};
 
@@ -57,9 +57,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
      * could be a real secret, which the fuzzer may learn from comparisons or from a token that it
      * created itself. */
     for (size_t i = 0; i < 3 && memchr(data, '-', size) == NULL; i++) {
-        buffer_printf(&request, "PUT /v1/kv/a%s", places[i][0]);
+        buffer_printf(&request, "PUT /v1/kv/a%s", positions[i][0]);
         buffer_append(&request, data, size);
-        buffer_printf(&request, "%s\r\nHost: x\r\n\r\n", places[i][1]);
+        buffer_printf(&request, "%s\r\nHost: x\r\n\r\n", positions[i][1]);
         fuzz_send(&request);
         assert(!fuzz_was_written());
     }

@@ -24,7 +24,7 @@ static void fuzz_call(void *context, const struct gossip_address *to, struct sli
     assert(gossip_scan_stream(&scan, request));
 }
 
-static void fuzz_tell(void *context, const struct gossip_event *event)
+static void fuzz_notify(void *context, const struct gossip_event *event)
 {
     (void)context;
     assert(event->type != 0);
@@ -43,7 +43,7 @@ static struct gossip *fuzz_member(const char *name, const char *key)
         .tag_count = 3,
         .timing = GOSSIP_TIMING_LAN,
         .observe = true,
-        .callbacks = {.send = fuzz_send, .call = fuzz_call, .tell = fuzz_tell},
+        .callbacks = {.send = fuzz_send, .call = fuzz_call, .notify = fuzz_notify},
     };
 
     if (key != NULL) {

@@ -75,11 +75,12 @@ struct node {
     uint32_t buffered;  /* datagrams queued while the member is paused */
     bool left;          /* the member has left or is leaving */
     bool gone;
-    uint64_t failed_us;  /* when the leader marked the member failed, or 0 */
-    uint64_t verdict_us; /* when a majority of the servers confirmed the failure by probing, or 0 */
+    uint64_t failed_us; /* when the leader marked the member failed, or 0 */
+    uint64_t
+        detection_us; /* when a majority of the servers confirmed the failure by probing, or 0 */
 };
 
-enum event_type { EVENT_TICK, EVENT_JOIN, EVENT_PACKET, EVENT_REQUEST, EVENT_ANSWER };
+enum event_type { EVENT_TICK, EVENT_JOIN, EVENT_PACKET, EVENT_REQUEST, EVENT_RESPONSE };
 
 struct event {
     uint64_t at_us;
@@ -106,7 +107,7 @@ struct sim {
     uint64_t delay_us; /* maximum network delay */
     uint64_t alarms;   /* false alarms: times that the leader marked a healthy member failed */
     /* Times that a majority of the servers wrongly confirmed a healthy member as failed. */
-    uint64_t wrong_verdicts;
+    uint64_t false_failures;
     bool verbose;
 };
 
@@ -292,7 +293,7 @@ static bool note_since(uint64_t *since_us, bool is, uint64_t now_us)
 
 /* Updates the failure times and false alarm counts after a server's view of `target` has
  * changed. */
-static void sim_judge(struct sim *sim, struct node *target)
+static void sim_evaluate(struct sim *sim, struct node *target)
 {
     const bool is_well = node_is_well(target);
     bool failed = false;
@@ -310,11 +311,11 @@ static void sim_judge(struct sim *sim, struct node *target)
         }
     }
     sim->alarms += note_since(&target->failed_us, failed, sim->now_us) && is_well;
-    sim->wrong_verdicts +=
-        note_since(&target->verdict_us, votes > SERVERS / 2, sim->now_us) && is_well;
+    sim->false_failures +=
+        note_since(&target->detection_us, votes > SERVERS / 2, sim->now_us) && is_well;
 }
 
-static void on_tell(void *context, const struct gossip_event *event)
+static void on_notify(void *context, const struct gossip_event *event)
 {
     static const char *const words[] = {
         [GOSSIP_EVENT_JOINED] = "joined",    [GOSSIP_EVENT_UPDATED] = "updated",
@@ -331,7 +332,7 @@ static void on_tell(void *context, const struct gossip_event *event)
             event->reason != NULL ? ": " : "", event->reason != NULL ? event->reason : "");
     node->gone |= event->type == GOSSIP_EVENT_GONE;
     if (node < &sim->nodes[SERVERS] && event->member != NULL) {
-        sim_judge(sim, sim_find(sim, name));
+        sim_evaluate(sim, sim_find(sim, name));
     }
 }
 
@@ -409,7 +410,7 @@ static void node_start(struct node *node)
         .timing = GOSSIP_TIMING_LAN,
         .observe = node < &sim->nodes[SERVERS],
         .seed = sim_random(sim, UINT32_MAX),
-        .callbacks = {.context = node, .send = on_send, .call = on_call, .tell = on_tell},
+        .callbacks = {.context = node, .send = on_send, .call = on_call, .notify = on_notify},
     };
     node->core = gossip_new(&options, sim->now_us);
     assert(node->core != NULL);
@@ -433,7 +434,7 @@ static void node_step(struct node *node, const struct event *event)
 {
     struct sim *sim = node->sim;
     const struct gossip_address from = address_of(event->from);
-    struct buffer answer = {0};
+    struct buffer response = {0};
     struct errmsg err;
 
     switch (event->type) {
@@ -448,16 +449,16 @@ static void node_step(struct node *node, const struct event *event)
         gossip_receive(node->core, sim->now_us, &from, event->bytes);
         break;
     case EVENT_REQUEST:
-        gossip_serve(node->core, sim->now_us, &from, event->bytes, &answer);
-        sim_connect(sim, EVENT_ANSWER, event->to, event->from, buffer_slice(&answer));
+        gossip_serve(node->core, sim->now_us, &from, event->bytes, &response);
+        sim_connect(sim, EVENT_RESPONSE, event->to, event->from, buffer_slice(&response));
         break;
-    case EVENT_ANSWER:
-        if (!gossip_answer(node->core, sim->now_us, event->bytes, &err)) {
+    case EVENT_RESPONSE:
+        if (!gossip_receive_response(node->core, sim->now_us, event->bytes, &err)) {
             sim_say(sim, "%s: refused: %s", node->name, err.text);
         }
         break;
     }
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     if (node->gone) {
         node_kill(node);
     } else {
@@ -539,26 +540,27 @@ static void sim_start_known(struct sim *sim)
 {
     const struct gossip_address nobody = {0};
     struct buffer request = {0};
-    struct buffer answer = {0};
+    struct buffer response = {0};
     struct errmsg err;
 
     for (uint32_t i = 0; i < sim->node_count; i++) {
         node_start(&sim->nodes[i]);
         buffer_clear(&request);
         gossip_join(sim->nodes[i].core, &request);
-        buffer_clear(&answer);
-        gossip_serve(sim->nodes[0].core, sim->now_us, &nobody, buffer_slice(&request), &answer);
+        buffer_clear(&response);
+        gossip_serve(sim->nodes[0].core, sim->now_us, &nobody, buffer_slice(&request), &response);
     }
-    buffer_clear(&answer);
-    gossip_serve(sim->nodes[0].core, sim->now_us, &nobody, buffer_slice(&request), &answer);
+    buffer_clear(&response);
+    gossip_serve(sim->nodes[0].core, sim->now_us, &nobody, buffer_slice(&request), &response);
     for (uint32_t i = 0; i < sim->node_count; i++) {
-        if (i > 0 && !gossip_answer(sim->nodes[i].core, sim->now_us, buffer_slice(&answer), &err)) {
+        if (i > 0 && !gossip_receive_response(sim->nodes[i].core, sim->now_us,
+                                              buffer_slice(&response), &err)) {
             sim_say(sim, "%s: refused: %s", sim->nodes[i].name, err.text);
         }
         gossip_queue_clear(sim->nodes[i].core);
     }
     buffer_deinit(&request);
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
 }
 
 /* --- invariants --- */
@@ -803,22 +805,22 @@ static int compare_doubles(const void *a, const void *b)
 }
 
 /* Kills a member and restarts it. Stores in `*failed_s` how long the leader took to mark the member
- * failed, and in `*verdict_s` how long a majority of the servers took to confirm the failure. */
-static void measure_death(struct sim *sim, double *failed_s, double *verdict_s)
+ * failed, and in `*detection_s` how long a majority of the servers took to confirm the failure. */
+static void measure_death(struct sim *sim, double *failed_s, double *detection_s)
 {
     const uint32_t first = sim->node_count > SERVERS ? SERVERS : SEEDS;
     struct node *victim = &sim->nodes[first + sim_random(sim, sim->node_count - first)];
     const uint64_t killed_us = sim->now_us;
 
     node_kill(victim);
-    for (int i = 0; i < SETTLE_S && (victim->failed_us == 0 || victim->verdict_us == 0); i++) {
+    for (int i = 0; i < SETTLE_S && (victim->failed_us == 0 || victim->detection_us == 0); i++) {
         sim_run(sim, SECOND_US);
     }
     *failed_s = victim->failed_us == 0 ? SETTLE_S
                                        : ((double)victim->failed_us - (double)killed_us) / SECOND;
-    *verdict_s = victim->verdict_us == 0
-                     ? SETTLE_S
-                     : ((double)victim->verdict_us - (double)killed_us) / SECOND;
+    *detection_s = victim->detection_us == 0
+                       ? SETTLE_S
+                       : ((double)victim->detection_us - (double)killed_us) / SECOND;
     node_start(victim);
     sim_run(sim, (WELL_S + 5) * SECOND_US);
 }
@@ -832,7 +834,7 @@ static bool measure(uint32_t members, double loss_percent, double bad_percent)
     double packets[2];
     double bytes[2];
     double failed_s[DEATHS];
-    double verdict_s[DEATHS];
+    double detection_s[DEATHS];
 
     const int deaths = members > MANY ? DEATHS_OF_MANY : DEATHS;
 
@@ -846,7 +848,7 @@ static bool measure(uint32_t members, double loss_percent, double bad_percent)
     sim_run(&sim, QUIET_S * SECOND_US);
     sim_traffic(&sim, &packets[1], &bytes[1]);
     for (int i = 0; i < deaths; i++) {
-        measure_death(&sim, &failed_s[i], &verdict_s[i]);
+        measure_death(&sim, &failed_s[i], &detection_s[i]);
     }
     const uint64_t end_us = MEMBER_HOURS * 3600 * SECOND_US / members;
     sim_run(&sim, end_us > sim.now_us ? end_us - sim.now_us : 0);
@@ -854,19 +856,19 @@ static bool measure(uint32_t members, double loss_percent, double bad_percent)
     const double hours = (double)sim.now_us / SECOND / 3600 * members;
     const double packet_rate = (packets[1] - packets[0]) / QUIET_S;
     qsort(failed_s, (size_t)deaths, sizeof(double), compare_doubles);
-    qsort(verdict_s, (size_t)deaths, sizeof(double), compare_doubles);
+    qsort(detection_s, (size_t)deaths, sizeof(double), compare_doubles);
     printf(
         "| %u | %.0f %%%s | %.1f s, %.1f s | %.1f s, %.1f s | %.2f | %.2f | %.1f datagrams, %.0f "
         "bytes |\n",
         members, loss_percent, bad_percent > 0 ? ", one bad cable" : "", failed_s[deaths / 2],
-        failed_s[deaths - 1], verdict_s[deaths / 2], verdict_s[deaths - 1],
-        (double)sim.alarms / hours, (double)sim.wrong_verdicts / hours, packet_rate,
+        failed_s[deaths - 1], detection_s[deaths / 2], detection_s[deaths - 1],
+        (double)sim.alarms / hours, (double)sim.false_failures / hours, packet_rate,
         (bytes[1] - bytes[0]) / QUIET_S);
     (void)fflush(stdout);
     /* Every death must be detected. Without packet loss, there must also be no false alarms, and
      * each member's traffic must stay below a limit that is independent of the pool size. */
     const bool good =
-        verdict_s[deaths - 1] < SETTLE_S &&
+        detection_s[deaths - 1] < SETTLE_S &&
         (loss_percent + bad_percent > 0 || (packet_rate < PACKETS_QUIET && sim.alarms == 0));
     sim_deinit(&sim);
     return good;

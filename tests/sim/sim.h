@@ -215,7 +215,7 @@ enum sim_event_type {
     SIM_REMOTE_READ,
     /* The leader's response to a forwarded read or renewal arrives. `index` is the log index that
      * `node` must apply before it responds to the client, or 0 if the request failed. */
-    SIM_REMOTE_ANSWER,
+    SIM_REMOTE_RESPONSE,
     SIM_APPLY,
     SIM_SNAPSHOT, /* the snapshot at `index` is written to disk */
 };

@@ -216,51 +216,51 @@ static void op_call(struct sim *sim, struct sim_op *op)
 }
 
 static void op_return(struct sim *sim, const struct sim_op *op, enum sim_outcome outcome,
-                      const struct sim_answer *answer)
+                      const struct sim_response *response)
 {
     if (op->linear == SIZE_MAX) {
         return;
     }
     if (outcome == SIM_OUTCOME_DONE) {
-        const struct sim_linear_answer returned = {.found =
-                                                       answer->found && op->kind == SIM_OP_READ,
-                                                   .value = answer->value,
-                                                   .index = answer->index,
-                                                   .done = answer->ok};
+        const struct sim_linear_response returned = {.found =
+                                                         response->found && op->kind == SIM_OP_READ,
+                                                     .value = response->value,
+                                                     .index = response->index,
+                                                     .done = response->ok};
         sim_linear_return(sim->full->history, op->linear, &returned);
     } else if (outcome == SIM_OUTCOME_FAILED || op->kind == SIM_OP_READ) {
         sim_linear_drop(sim->full->history, op->linear);
     }
 }
 
-/* Makes `client` start the operation `asked`: records it, and schedules its arrival at the client's
- * server and its timeout. */
-static void client_ask(struct sim *sim, size_t client, struct sim_op asked)
+/* Makes `client` start the operation `requested`: records it, and schedules its arrival at the
+ * client's server and its timeout. */
+static void client_send_request(struct sim *sim, size_t client, struct sim_op requested)
 {
     struct sim_full *full = sim->full;
-    struct sim_client *asking = &full->clients[client];
+    struct sim_client *sender = &full->clients[client];
 
     if (full->op_count == 0) {
         full->op_count = 1; /* The number 0 means "no operation". */
     }
     full->ops = sim_grow(full->ops, &full->op_capacity, full->op_count + 1, sizeof(*full->ops));
     const uint64_t number = full->op_count++;
-    asked.open = true;
-    asked.client = client;
-    asked.node = asking->node;
-    asked.life = sim->nodes[asking->node].life;
-    asked.started_ms = sim->now_ms;
-    full->ops[number] = asked;
+    requested.open = true;
+    requested.client = client;
+    requested.node = sender->node;
+    requested.life = sim->nodes[sender->node].life;
+    requested.started_ms = sim->now_ms;
+    full->ops[number] = requested;
     op_command(sim, number);
     op_call(sim, &full->ops[number]);
-    asking->op = number;
+    sender->op = number;
     sim->stats.operations++;
-    sim_trace(sim, asking->node, "client",
+    sim_trace(sim, sender->node, "client",
               "%zu asks %" PRIu64 ": kind %d key %zu session %zu value %" PRIu64, client, number,
-              asked.kind, asked.key, asked.session, full->ops[number].value);
+              requested.kind, requested.key, requested.session, full->ops[number].value);
     sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 0, 1),
                                           .type = SIM_REQUEST,
-                                          .node = asking->node,
+                                          .node = sender->node,
                                           .op = number});
     sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + sim->parameters.timeout_ms,
                                           .type = SIM_TIMEOUT,
@@ -297,49 +297,52 @@ static void client_create(struct sim *sim, size_t client)
     };
     memset(session->id.bytes, 0x5A, sizeof(session->id.bytes));
     memcpy(session->id.bytes, &number, sizeof(number));
-    client_ask(sim, client, (struct sim_op){.kind = SIM_OP_CREATE, .session = (size_t)number});
+    client_send_request(sim, client,
+                        (struct sim_op){.kind = SIM_OP_CREATE, .session = (size_t)number});
 }
 
 /* Starts a session or lock operation. Returns false if it started none. */
 static bool client_lock(struct sim *sim, size_t client)
 {
-    struct sim_client *asking = &sim->full->clients[client];
+    struct sim_client *sender = &sim->full->clients[client];
     const size_t lock = sim_between(sim, 0, SIM_LOCKS - 1);
 
-    if (asking->session == 0 && asking->refused && sim_chance(sim, 7000)) {
-        client_ask(sim, client, (struct sim_op){.kind = SIM_OP_CHECK});
+    if (sender->session == 0 && sender->refused && sim_chance(sim, 7000)) {
+        client_send_request(sim, client, (struct sim_op){.kind = SIM_OP_CHECK});
         return true;
     }
-    if (asking->session == 0) {
+    if (sender->session == 0) {
         client_create(sim, client);
         return true;
     }
     if (sim_chance(sim, 200)) {
-        client_forget_session(asking); /* Abandon the session, as if the client had died. */
+        client_forget_session(sender); /* Abandon the session, as if the client had died. */
         return false;
     }
-    if (sim->now_ms >= asking->renew_next_ms) {
-        client_ask(
+    if (sim->now_ms >= sender->renew_next_ms) {
+        client_send_request(
             sim, client,
-            (struct sim_op){.kind = SIM_OP_RENEW, .mode = SIM_DEFAULT, .session = asking->session});
+            (struct sim_op){.kind = SIM_OP_RENEW, .mode = SIM_DEFAULT, .session = sender->session});
         return true;
     }
     if (sim_chance(sim, 500)) {
-        const size_t session = asking->session;
-        client_forget_session(asking);
-        client_ask(sim, client, (struct sim_op){.kind = SIM_OP_DESTROY, .session = session});
+        const size_t session = sender->session;
+        client_forget_session(sender);
+        client_send_request(sim, client,
+                            (struct sim_op){.kind = SIM_OP_DESTROY, .session = session});
         return true;
     }
     if (!sim_chance(sim, 6000)) {
         return false;
     }
     const enum sim_op_kind kind =
-        asking->holds[lock] && sim_chance(sim, 5000) ? SIM_OP_UNLOCK : SIM_OP_LOCK;
+        sender->holds[lock] && sim_chance(sim, 5000) ? SIM_OP_UNLOCK : SIM_OP_LOCK;
     if (kind == SIM_OP_UNLOCK) {
         /* The client stops relying on the lock, whatever the outcome. */
-        asking->holds[lock] = false;
+        sender->holds[lock] = false;
     }
-    client_ask(sim, client, (struct sim_op){.kind = kind, .key = lock, .session = asking->session});
+    client_send_request(sim, client,
+                        (struct sim_op){.kind = kind, .key = lock, .session = sender->session});
     return true;
 }
 
@@ -347,7 +350,7 @@ static bool client_lock(struct sim *sim, size_t client)
 
 static void client_use_key(struct sim *sim, size_t client)
 {
-    struct sim_client *asking = &sim->full->clients[client];
+    struct sim_client *sender = &sim->full->clients[client];
     const size_t key = sim_between(sim, 0, SIM_KEYS - 1);
     struct sim_op op = {.kind = SIM_OP_READ, .mode = SIM_DEFAULT, .key = key};
     const uint64_t choice = sim_between(sim, 0, 99);
@@ -357,12 +360,12 @@ static void client_use_key(struct sim *sim, size_t client)
     } else if (choice < 40) {
         op.kind = SIM_OP_CAS;
         op.txn = sim_chance(sim, 3000);
-        op.expected = asking->seen_index[key];
+        op.expected = sender->seen_index[key];
     } else if (choice < 44) {
         op.kind = SIM_OP_DELETE;
     } else if (choice < 48) {
         op.kind = SIM_OP_DELETE_CAS;
-        op.expected = asking->seen_index[key];
+        op.expected = sender->seen_index[key];
         if (op.expected == 0) {
             op.kind = SIM_OP_DELETE;
         }
@@ -373,7 +376,7 @@ static void client_use_key(struct sim *sim, size_t client)
     } else if (choice < 78) {
         op.mode = SIM_STALE;
     }
-    client_ask(sim, client, op);
+    client_send_request(sim, client, op);
 }
 
 static void client_follow_leader(struct sim *sim, struct sim_client *client)
@@ -395,44 +398,44 @@ static void client_follow_leader(struct sim *sim, struct sim_client *client)
 static void client_finish(struct sim *sim, size_t client)
 {
     struct sim_full *full = sim->full;
-    struct sim_client *asking = &full->clients[client];
+    struct sim_client *sender = &full->clients[client];
 
     if (client != 0) {
         return;
     }
-    client_follow_leader(sim, asking);
+    client_follow_leader(sim, sender);
     if (full->looked < SIM_KEYS) {
-        client_ask(
+        client_send_request(
             sim, client,
             (struct sim_op){.kind = SIM_OP_READ, .mode = SIM_CONSISTENT, .key = full->looked});
     } else if (!full->locking) {
         client_wait(sim, client, sim->parameters.election_ms);
-    } else if (full->locked < SIM_LOCKS && asking->session != 0) {
-        client_ask(
+    } else if (full->locked < SIM_LOCKS && sender->session != 0) {
+        client_send_request(
             sim, client,
-            (struct sim_op){.kind = SIM_OP_LOCK, .key = full->locked, .session = asking->session});
+            (struct sim_op){.kind = SIM_OP_LOCK, .key = full->locked, .session = sender->session});
     } else if (full->locked < SIM_LOCKS && sim_chance(sim, 5000)) {
         client_create(sim, client);
     } else if (full->locked < SIM_LOCKS) {
-        client_ask(sim, client, (struct sim_op){.kind = SIM_OP_CHECK});
+        client_send_request(sim, client, (struct sim_op){.kind = SIM_OP_CHECK});
     }
 }
 
 void sim_client_next(struct sim *sim, size_t client)
 {
-    struct sim_client *asking = &sim->full->clients[client];
+    struct sim_client *sender = &sim->full->clients[client];
 
-    if (asking->op != 0) {
+    if (sender->op != 0) {
         return;
     }
-    if (sim->nodes[asking->node].raft == NULL || sim_chance(sim, 300)) {
-        asking->node = sim_between(sim, 0, sim->parameters.node_count - 1);
+    if (sim->nodes[sender->node].raft == NULL || sim_chance(sim, 300)) {
+        sender->node = sim_between(sim, 0, sim->parameters.node_count - 1);
     }
-    if (sim->nodes[asking->node].raft == NULL) {
+    if (sim->nodes[sender->node].raft == NULL) {
         client_wait(sim, client, sim_between(sim, 1, sim->parameters.think_ms));
     } else if (sim->full->quiet) {
         client_finish(sim, client);
-    } else if (!asking->locker || !sim_chance(sim, 6000) || !client_lock(sim, client)) {
+    } else if (!sender->locker || !sim_chance(sim, 6000) || !client_lock(sim, client)) {
         client_use_key(sim, client);
     }
 }
@@ -440,30 +443,30 @@ void sim_client_next(struct sim *sim, size_t client)
 /* --- responses --- */
 
 static void client_done_session(struct sim *sim, struct sim_client *client, const struct sim_op *op,
-                                const struct sim_answer *answer)
+                                const struct sim_response *response)
 {
     switch ((int)op->kind) {
     case SIM_OP_CREATE:
-        client->refused = !answer->ok;
-        if (answer->ok) {
+        client->refused = !response->ok;
+        if (response->ok) {
             client->session = op->session;
             client->renewed_ms = op->started_ms;
         }
         break;
     case SIM_OP_RENEW:
-        if (!answer->found) {
+        if (!response->found) {
             client_forget_session(client);
             break;
         }
         client->renewed_ms = op->started_ms;
         break;
     case SIM_OP_LOCK:
-        client->holds[op->key] = answer->ok;
-        if (answer->ok) {
+        client->holds[op->key] = response->ok;
+        if (response->ok) {
             sim->stats.locks++;
-            sim_judge_granted(sim, op->client, op->key);
+            sim_verify_granted(sim, op->client, op->key);
         }
-        if (sim->full->locking && answer->ok && op->key == sim->full->locked) {
+        if (sim->full->locking && response->ok && op->key == sim->full->locked) {
             sim->full->locked++;
         }
         return;
@@ -476,14 +479,14 @@ static void client_done_session(struct sim *sim, struct sim_client *client, cons
 }
 
 static void client_done(struct sim *sim, struct sim_client *client, const struct sim_op *op,
-                        const struct sim_answer *answer)
+                        const struct sim_response *response)
 {
     if (op->kind == SIM_OP_READ) {
-        client->seen_index[op->key] = answer->found ? answer->index : 0;
-    } else if (op->kind == SIM_OP_WRITE || (op->kind == SIM_OP_CAS && answer->ok)) {
-        client->seen_index[op->key] = answer->index;
+        client->seen_index[op->key] = response->found ? response->index : 0;
+    } else if (op->kind == SIM_OP_WRITE || (op->kind == SIM_OP_CAS && response->ok)) {
+        client->seen_index[op->key] = response->index;
     } else if (op->kind >= SIM_OP_CREATE) {
-        client_done_session(sim, client, op, answer);
+        client_done_session(sim, client, op, response);
     }
     if (sim->full->quiet && op->kind == SIM_OP_READ && op->mode == SIM_CONSISTENT &&
         op->client == 0 && op->key == sim->full->looked) {
@@ -492,7 +495,7 @@ static void client_done(struct sim *sim, struct sim_client *client, const struct
 }
 
 void sim_client_done(struct sim *sim, uint64_t number, enum sim_outcome outcome,
-                     const struct sim_answer *answer)
+                     const struct sim_response *response)
 {
     struct sim_op *op = &sim->full->ops[number];
     struct sim_client *client = &sim->full->clients[op->client];
@@ -502,20 +505,20 @@ void sim_client_done(struct sim *sim, uint64_t number, enum sim_outcome outcome,
     }
     op->open = false;
     client->op = 0;
-    op_return(sim, op, outcome, answer);
+    op_return(sim, op, outcome, response);
     sim_trace(sim, op->node, "client",
               "%zu is told about %" PRIu64 ": %s %s found %d value %" PRIu64 " index %" PRIu64,
               op->client, number,
               outcome == SIM_OUTCOME_DONE     ? "done"
               : outcome == SIM_OUTCOME_FAILED ? "failed"
                                               : "unknown",
-              answer != NULL && answer->ok ? "ok" : "", answer != NULL && answer->found,
-              answer == NULL ? 0 : answer->value, answer == NULL ? 0 : answer->index);
+              response != NULL && response->ok ? "ok" : "", response != NULL && response->found,
+              response == NULL ? 0 : response->value, response == NULL ? 0 : response->index);
     if (outcome != SIM_OUTCOME_DONE && sim_chance(sim, 3000)) {
         client->node = sim_between(sim, 0, sim->parameters.node_count - 1);
     }
     if (outcome == SIM_OUTCOME_DONE) {
-        client_done(sim, client, op, answer);
+        client_done(sim, client, op, response);
     } else if (outcome == SIM_OUTCOME_UNKNOWN) {
         sim->stats.unknown_outcomes++;
         op->unknown = op->kind != SIM_OP_READ;

@@ -111,21 +111,21 @@ static void file_reread(struct sim_file *file)
 
 /* --- directory entries --- */
 
-static struct sim_file **folder_find(struct sim_folder *folder, const char *name)
+static struct sim_file **directory_find(struct sim_directory *directory, const char *name)
 {
-    for (size_t i = 0; i < folder->count; i++) {
-        if (strcmp(folder->names[i].name, name) == 0) {
-            return &folder->names[i].file;
+    for (size_t i = 0; i < directory->count; i++) {
+        if (strcmp(directory->names[i].name, name) == 0) {
+            return &directory->names[i].file;
         }
     }
     return NULL;
 }
 
 /* Points `name` at `file`, or removes it if `file` is NULL. */
-static void folder_set(struct sim_files *files, struct sim_folder *folder, const char *name,
-                       struct sim_file *file)
+static void directory_set(struct sim_files *files, struct sim_directory *directory,
+                          const char *name, struct sim_file *file)
 {
-    struct sim_file **found = folder_find(folder, name);
+    struct sim_file **found = directory_find(directory, name);
 
     if (file != NULL) {
         file->references++;
@@ -137,14 +137,14 @@ static void folder_set(struct sim_files *files, struct sim_folder *folder, const
             const size_t at =
                 (size_t)((struct sim_name *)(void *)((char *)found -
                                                      offsetof(struct sim_name, file)) -
-                         folder->names);
-            folder->names[at] = folder->names[--folder->count];
+                         directory->names);
+            directory->names[at] = directory->names[--directory->count];
         }
         return;
     }
     if (file != NULL) {
-        sim_require(files->sim, folder->count < SIM_FILES_MAX, "too many files");
-        struct sim_name *added = &folder->names[folder->count++];
+        sim_require(files->sim, directory->count < SIM_FILES_MAX, "too many files");
+        struct sim_name *added = &directory->names[directory->count++];
         (void)snprintf(added->name, sizeof(added->name), "%s", name);
         added->file = file;
     }
@@ -152,7 +152,7 @@ static void folder_set(struct sim_files *files, struct sim_folder *folder, const
 
 /* Points `name` at `file`, or removes the name if `file` is NULL. The change is visible at once,
  * and is queued to become durable at the next directory sync. */
-static void folder_change(struct sim_files *files, const char *name, struct sim_file *file)
+static void directory_change(struct sim_files *files, const char *name, struct sim_file *file)
 {
     sim_require(files->sim, files->change_count < SIM_NAMES_MAX, "a folder that is never synced");
     struct sim_name_change *change = &files->changes[files->change_count++];
@@ -162,16 +162,16 @@ static void folder_change(struct sim_files *files, const char *name, struct sim_
     if (file != NULL) {
         file->references++;
     }
-    folder_set(files, &files->folder, name, file);
+    directory_set(files, &files->directory, name, file);
 }
 
 /* Makes the first `count` directory changes durable and discards the rest. */
-static void folder_sync(struct sim_files *files, size_t count)
+static void directory_sync(struct sim_files *files, size_t count)
 {
     for (size_t i = 0; i < files->change_count; i++) {
         const struct sim_name_change *change = &files->changes[i];
         if (i < count) {
-            folder_set(files, &files->durable, change->name, change->file);
+            directory_set(files, &files->durable, change->name, change->file);
         }
         file_release(change->file);
     }
@@ -228,8 +228,8 @@ static int disk_dir_list(void *owner, int dir, bool (*on_name)(void *context, co
     struct sim_files *files = owner;
 
     (void)dir;
-    for (size_t i = 0; i < files->folder.count; i++) {
-        if (!on_name(context, files->folder.names[i].name)) {
+    for (size_t i = 0; i < files->directory.count; i++) {
+        if (!on_name(context, files->directory.names[i].name)) {
             break;
         }
     }
@@ -244,7 +244,7 @@ static int disk_dir_sync(void *context, int dir)
     if (disk_frozen(files)) {
         return -EIO;
     }
-    folder_sync(files, files->change_count);
+    directory_sync(files, files->change_count);
     return 0;
 }
 
@@ -259,7 +259,7 @@ static int disk_lock(void *context, int dir, const char *name)
 static int disk_rename(void *context, int dir, const char *from, const char *to)
 {
     struct sim_files *files = context;
-    struct sim_file **found = folder_find(&files->folder, from);
+    struct sim_file **found = directory_find(&files->directory, from);
 
     (void)dir;
     if (disk_frozen(files)) {
@@ -269,9 +269,9 @@ static int disk_rename(void *context, int dir, const char *from, const char *to)
         return -ENOENT;
     }
     struct sim_file *file = *found;
-    folder_change(files, to, file);
+    directory_change(files, to, file);
     files->changes[files->change_count - 1].with_next = true;
-    folder_change(files, from, NULL);
+    directory_change(files, from, NULL);
     return 0;
 }
 
@@ -283,17 +283,17 @@ static int disk_unlink(void *context, int dir, const char *name)
     if (disk_frozen(files)) {
         return -EIO;
     }
-    if (folder_find(&files->folder, name) == NULL) {
+    if (directory_find(&files->directory, name) == NULL) {
         return -ENOENT;
     }
-    folder_change(files, name, NULL);
+    directory_change(files, name, NULL);
     return 0;
 }
 
 static int disk_open(void *context, int dir, const char *name, enum wal_file_mode mode)
 {
     struct sim_files *files = context;
-    struct sim_file **found = folder_find(&files->folder, name);
+    struct sim_file **found = directory_find(&files->directory, name);
     struct sim_file *file = found == NULL ? NULL : *found;
 
     (void)dir;
@@ -309,7 +309,7 @@ static int disk_open(void *context, int dir, const char *name, enum wal_file_mod
         }
         file = calloc(1, sizeof(*file));
         sim_require(files->sim, file != NULL, "out of memory");
-        folder_change(files, name, file);
+        directory_change(files, name, file);
     } else if (file == NULL) {
         return -ENOENT;
     }
@@ -485,12 +485,12 @@ static int disk_ops_dir_list(void *owner, int dir, int (*on_name)(void *context,
                              void *context)
 {
     const struct sim_files *files = owner;
-    const struct sim_folder folder = files->folder;
+    const struct sim_directory directory = files->directory;
     int rc = 0;
 
     (void)dir;
-    for (size_t i = 0; i < folder.count && rc == 0; i++) {
-        rc = on_name(context, folder.names[i].name);
+    for (size_t i = 0; i < directory.count && rc == 0; i++) {
+        rc = on_name(context, directory.names[i].name);
     }
     return rc;
 }
@@ -498,7 +498,7 @@ static int disk_ops_dir_list(void *owner, int dir, int (*on_name)(void *context,
 static int disk_ops_open(void *context, int dir, const char *name, enum snapshot_open_mode mode)
 {
     struct sim_files *files = context;
-    const bool there = folder_find(&files->folder, name) != NULL;
+    const bool there = directory_find(&files->directory, name) != NULL;
 
     if (mode == SNAPSHOT_OPEN_READ) {
         return disk_open(context, dir, name, WAL_FILE_READ);
@@ -575,9 +575,9 @@ void sim_disk_deinit(struct sim_files *files)
     if (files->flipped) {
         file_release(files->flip_file);
     }
-    folder_sync(files, 0);
-    while (files->folder.count > 0) {
-        file_release(files->folder.names[--files->folder.count].file);
+    directory_sync(files, 0);
+    while (files->directory.count > 0) {
+        file_release(files->directory.names[--files->directory.count].file);
     }
     while (files->durable.count > 0) {
         file_release(files->durable.names[--files->durable.count].file);
@@ -598,13 +598,13 @@ void sim_disk_crash(struct sim *sim, size_t node, struct sim_files *files, bool 
     if (names > 0 && files->changes[names - 1].with_next) {
         names++;
     }
-    folder_sync(files, names);
-    while (files->folder.count > 0) {
-        file_release(files->folder.names[--files->folder.count].file);
+    directory_sync(files, names);
+    while (files->directory.count > 0) {
+        file_release(files->directory.names[--files->directory.count].file);
     }
     for (size_t i = 0; i < files->durable.count; i++) {
         struct sim_file *file = files->durable.names[i].file;
-        folder_set(files, &files->folder, files->durable.names[i].name, file);
+        directory_set(files, &files->directory, files->durable.names[i].name, file);
         for (size_t p = 0; p < file->pending_count; p++) {
             sim_trace(sim, node, "unsynced", "%s: %" PRIu64 " bytes at %" PRIu64 "%s",
                       files->durable.names[i].name, file->pending[p].bytes, file->pending[p].offset,

@@ -78,7 +78,7 @@ static void sim_depose_clients(struct sim *sim, size_t node)
     }
 }
 
-static void sim_depose_tell(struct sim *sim, size_t node)
+static void sim_depose_notify(struct sim *sim, size_t node)
 {
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         if (i != node && sim_chance(sim, 9500) && sim_node_awake(sim, i)) {
@@ -165,7 +165,7 @@ static void sim_depose_now(struct sim *sim, size_t node, size_t deaf)
         sim_depose_restart(sim, node, deaf);
     }
     if (sim_chance(sim, restarted ? 9000 : 5000)) {
-        sim_depose_tell(sim, node);
+        sim_depose_notify(sim, node);
     }
     if (sim_chance(sim, 3000)) {
         sim_rejoin_later(sim, node);
@@ -299,7 +299,7 @@ static void sim_split(struct sim *sim, size_t node)
         sim_change_propose(sim, node, &configuration);
     }
     sim_split_off(sim, node, &configuration, sim_chance(sim, 5000) ? (voters + 1) / 2 : 1);
-    sim_depose_tell(sim, node);
+    sim_depose_notify(sim, node);
     if (sim_chance(sim, 4000)) {
         sim_rejoin_later(sim, node);
     }

@@ -285,11 +285,11 @@ static struct fleet_member *fleet_find_member(struct fleet *fleet, unsigned id)
     return NULL;
 }
 
-static void fleet_forget_member(struct fleet *fleet, size_t place)
+static void fleet_forget_member(struct fleet *fleet, size_t position)
 {
     fleet->member_count--;
-    memmove(&fleet->members[place], &fleet->members[place + 1],
-            (fleet->member_count - place) * sizeof(fleet->members[0]));
+    memmove(&fleet->members[position], &fleet->members[position + 1],
+            (fleet->member_count - position) * sizeof(fleet->members[0]));
 }
 
 /* Records that gossip has heard from machine `number`, which marks its member as alive. As in
@@ -321,7 +321,7 @@ static void fleet_hear(struct fleet *fleet, size_t number)
     memcpy(member->name, machine->name, sizeof(member->name));
 }
 
-static void fleet_judge_members(struct fleet *fleet)
+static void fleet_evaluate_members(struct fleet *fleet)
 {
     for (size_t i = 0; i < FLEET_MACHINES; i++) {
         if (fleet->machines[i].up) {
@@ -357,8 +357,8 @@ static size_t fleet_reporters(const struct fleet *fleet, const struct fleet_memb
     return count;
 }
 
-static struct reconcile_verdict fleet_judge(const struct fleet *fleet,
-                                            const struct fleet_member *member)
+static struct reconcile_decision fleet_evaluate(const struct fleet *fleet,
+                                                const struct fleet_member *member)
 {
     const struct fleet_machine *machine = &fleet->machines[member->machine];
     const uint64_t since_ms =
@@ -372,7 +372,7 @@ static struct reconcile_verdict fleet_judge(const struct fleet *fleet,
         .session_check_grace_ms = fleet->session_check_grace_ms,
     };
 
-    return reconcile_judge(&evidence);
+    return reconcile_evaluate(&evidence);
 }
 
 /* Collects the commands that the leader's reconciliation produces. They are applied after the
@@ -406,14 +406,14 @@ static void fleet_reconcile(struct fleet *fleet)
 
     for (size_t i = 0; i < fleet->member_count; i++) {
         const struct fleet_member *member = &fleet->members[i];
-        const struct reconcile_verdict verdict = fleet_judge(fleet, member);
+        const struct reconcile_decision decision = fleet_evaluate(fleet, member);
 
         members[i] = (struct reconcile_member){.id = fleet_id(member->id, ids[i]),
                                                .name = slice_from_text(member->name),
                                                .address = SLICE_LITERAL("10.0.0.1"),
                                                .server_port = 8300,
-                                               .status = verdict.status,
-                                               .unsynced = verdict.unsynced};
+                                               .status = decision.status,
+                                               .unsynced = decision.unsynced};
     }
     sim_require(&fleet->sim, store_read_begin(fleet->store, &txn) == STORE_OK, "no transaction");
     (void)reconcile_compare(&txn, &view, &findings);
@@ -462,7 +462,7 @@ static void fleet_stop(struct fleet *fleet, struct fleet_machine *machine)
         fleet->sim.now_ms + sim_between(&fleet->sim, 0, 1) * sim_between(&fleet->sim, 1, 40000);
 }
 
-static void fleet_make_anew(struct fleet *fleet, struct fleet_machine *machine)
+static void fleet_rebuild(struct fleet *fleet, struct fleet_machine *machine)
 {
     /* A reinstalled machine has an empty data_dir, so it gets a new node id. */
     machine->id = ++fleet->last_id;
@@ -488,7 +488,7 @@ static void fleet_disturb(struct fleet *fleet)
     case 1:
         sim_trace(&fleet->sim, fleet->leader, "fleet", "%s is made anew", machine->name);
         fleet_stop(fleet, machine);
-        fleet_make_anew(fleet, machine);
+        fleet_rebuild(fleet, machine);
         break;
     case 2:
         sim_trace(&fleet->sim, fleet->leader, "fleet", "%s leaves", machine->name);
@@ -767,7 +767,7 @@ void sim_fleet(const struct sim_options *options, struct sim_stats *stats)
             fleet_disturb(&fleet);
         }
         fleet_machines(&fleet);
-        fleet_judge_members(&fleet);
+        fleet_evaluate_members(&fleet);
         fleet_reconcile(&fleet);
         fleet_agents(&fleet);
         fleet_check(&fleet);

@@ -13,7 +13,7 @@
  * - sim_server.c routes writes to the leader and delays reads until they are safe.
  * - sim_client.c implements clients that use keys, locks and sessions.
  * - sim_filler.c generates background writes.
- * - sim_judge.c checks locks, TTLs and the final histories. */
+ * - sim_verify.c checks locks, TTLs and the final histories. */
 
 #include "kv/store.h"
 #include "kv/util/buffer.h"
@@ -81,7 +81,7 @@ struct sim_name_change {
     bool with_next;
 };
 
-struct sim_folder {
+struct sim_directory {
     struct sim_name names[SIM_FILES_MAX];
     size_t count;
 };
@@ -93,8 +93,8 @@ struct sim_files {
     /* State of this disk's random generator. A log's disk uses it for the log's salts, and a
      * snapshot disk uses it to choose faults. */
     uint64_t random;
-    struct sim_folder folder;
-    struct sim_folder durable;
+    struct sim_directory directory;
+    struct sim_directory durable;
     struct sim_name_change changes[SIM_NAMES_MAX];
     size_t change_count;
     /* The open regular files, indexed by handle. The directory and the lock file are not listed,
@@ -188,7 +188,7 @@ void sim_snapshot_load(struct sim *sim, size_t node, raft_index index);
 /* Returns true if the disk is currently full. */
 bool sim_disk_is_full(const struct sim_files *files);
 /* Starts a leadership transfer if `node` is the leader and its log reports a full disk. */
-void sim_space_turn(struct sim *sim, size_t node);
+void sim_space_tick(struct sim *sim, size_t node);
 /* Fills the leader's disk after the fault phase, and checks that the other servers make
  * progress. */
 void sim_space_demand(struct sim *sim);
@@ -237,7 +237,7 @@ struct sim_server {
     raft_term led_term;
     uint64_t seen_ms;
     uint64_t held_ms; /* since when session expiry is suspended, or 0 */
-    bool in_turn;
+    bool in_iteration;
 };
 
 /* A state machine command. Each command is identified by a unique number, called its value. */
@@ -367,7 +367,7 @@ struct sim_full {
     struct sim_linear *history;
     /* The highest log index that any server has applied. The commands up to it have been checked
      * against the lock and session rules. */
-    raft_index judged;
+    raft_index verified;
     bool quiet; /* The run is in its final phase, in which only client 0 starts new operations. */
     size_t looked; /* number of keys that client 0 has read in the final phase */
     /* The run is in its last stage, in which client 0 checks that it can acquire every lock. */
@@ -392,13 +392,13 @@ int sim_txn_end_batch(struct sim *sim, size_t node);
  * server's applied index has then gone back, and a retry is scheduled. */
 int sim_txn_flush(struct sim *sim, size_t node);
 /* Commits the open transaction if it is due. Call it whenever the server wakes up. */
-void sim_txn_turn(struct sim *sim, size_t node);
+void sim_txn_tick(struct sim *sim, size_t node);
 /* Discards the open transaction, as a crash does. */
 void sim_txn_abandon(struct sim *sim, size_t node);
 
 /* --- sim_state.c --- */
 
-struct sim_answer;
+struct sim_response;
 
 /* Opens a new store and unlinks its files, so that nothing remains after the process exits. */
 struct store *sim_store_make(struct sim *sim);
@@ -417,7 +417,7 @@ void sim_state_apply(struct sim *sim, size_t node);
 void sim_state_replaced(struct sim *sim, size_t node);
 /* Reads a key for the client operation `op`, and checks that the state is new enough for it.
  * Returns false if the open transaction could not be committed first. */
-bool sim_state_get(struct sim *sim, const struct sim_op *op, struct sim_answer *answer);
+bool sim_state_get(struct sim *sim, const struct sim_op *op, struct sim_response *response);
 /* Returns true if the session exists in the server's store. While faults are injected, call
  * sim_txn_flush first. */
 bool sim_state_session(struct sim *sim, size_t node, size_t session);
@@ -425,7 +425,7 @@ bool sim_state_session(struct sim *sim, size_t node, size_t session);
 /* --- sim_session.c --- */
 
 /* Runs the leader's session timers. Call it after each Raft step and after applying entries. */
-void sim_session_turn(struct sim *sim, size_t node);
+void sim_session_tick(struct sim *sim, size_t node);
 /* Starts the timer of a new session if this server is running the timers. */
 void sim_session_created(struct sim *sim, size_t node, const struct session *session);
 /* Removes the timer of a session that has ended. */
@@ -453,9 +453,9 @@ void sim_server_remote_write(struct sim *sim, const struct sim_event *event);
 /* Handles a read or renewal that another server forwarded. */
 void sim_server_remote_read(struct sim *sim, const struct sim_event *event);
 /* Handles the leader's response to a read or renewal. */
-void sim_server_remote_answer(struct sim *sim, const struct sim_event *event);
+void sim_server_remote_response(struct sim *sim, const struct sim_event *event);
 /* Continues a client's read or renewal after the core has completed its read request. */
-void sim_server_read(struct sim *sim, size_t node, const struct sim_read *asked,
+void sim_server_read(struct sim *sim, size_t node, const struct sim_read *requested,
                      const struct raft_read *read);
 /* Continues the operations that were waiting for the entries just applied. */
 void sim_server_applied(struct sim *sim, size_t node);
@@ -473,16 +473,16 @@ void sim_client_next(struct sim *sim, size_t client);
 void sim_client_timeout(struct sim *sim, uint64_t op);
 /* FAILED means that the operation had no effect. UNKNOWN means that it may have had one. */
 enum sim_outcome { SIM_OUTCOME_DONE = 1, SIM_OUTCOME_FAILED, SIM_OUTCOME_UNKNOWN };
-struct sim_answer {
+struct sim_response {
     bool ok;
     bool found;
     uint64_t value;
     uint64_t index;
 };
-/* Completes an open operation and schedules the client's next one. `answer` may be NULL unless the
- * outcome is DONE. */
+/* Completes an open operation and schedules the client's next one. `response` may be NULL unless
+ * the outcome is DONE. */
 void sim_client_done(struct sim *sim, uint64_t op, enum sim_outcome outcome,
-                     const struct sim_answer *answer);
+                     const struct sim_response *response);
 /* Writes the name of key number `key` to `out`. */
 void sim_key(size_t key, char out[16]);
 /* Writes the key name of lock number `lock` to `out`. */
@@ -493,24 +493,24 @@ void sim_lock_key(size_t lock, char out[16]);
 /* Proposes a random background write if `node` is a leader that accepts writes. */
 void sim_filler_propose(struct sim *sim, size_t node);
 
-/* --- sim_judge.c --- */
+/* --- sim_verify.c --- */
 
 /* Checks the lock and session rules when a command is applied for the first time on any server.
  * Runs inside the transaction that applies it. */
-void sim_judge_applied(struct sim *sim, struct store_txn *txn, raft_index index, uint64_t value,
-                       const struct command_result *result);
+void sim_verify_applied(struct sim *sim, struct store_txn *txn, raft_index index, uint64_t value,
+                        const struct command_result *result);
 /* Checks that all servers get the same result for the command at `index`. */
-void sim_judge_result(struct sim *sim, size_t node, raft_index index,
-                      const struct command_result *result);
+void sim_verify_result(struct sim *sim, size_t node, raft_index index,
+                       const struct command_result *result);
 /* Checks that all servers have the same state at this server's applied index. `txn` is a
  * transaction of this server's store. */
-void sim_judge_state(struct sim *sim, size_t node, struct store_txn *txn);
+void sim_verify_state(struct sim *sim, size_t node, struct store_txn *txn);
 /* Checks that the read `op` may see the state at log index `index`. */
-void sim_judge_read(struct sim *sim, const struct sim_op *op, raft_index index);
+void sim_verify_read(struct sim *sim, const struct sim_op *op, raft_index index);
 /* Checks mutual exclusion when `client` learns that it has acquired `lock`. */
-void sim_judge_granted(struct sim *sim, size_t client, size_t lock);
+void sim_verify_granted(struct sim *sim, size_t client, size_t lock);
 /* Runs the final checks, after the clients have been idle for longer than any TTL. All sessions
  * must have ended, all members must be up to date, and the history must be linearizable. */
-void sim_judge_end(struct sim *sim);
+void sim_verify_end(struct sim *sim);
 
 #endif

@@ -31,7 +31,7 @@ enum linear_group { LINEAR_ALONE = 0, LINEAR_OPEN_DELETE, LINEAR_OPEN_UNSEEN, LI
 
 struct linear_operation {
     struct sim_linear_call call;
-    struct sim_linear_answer answer;
+    struct sim_linear_response response;
     uint64_t start;
     uint64_t end; /* LINEAR_OPEN if there is no response */
     bool dropped;
@@ -78,13 +78,13 @@ size_t sim_linear_call(struct sim_linear *history, const struct sim_linear_call 
 }
 
 void sim_linear_return(struct sim_linear *history, size_t operation,
-                       const struct sim_linear_answer *answer)
+                       const struct sim_linear_response *response)
 {
     assert(operation < history->count);
     assert(history->operations[operation].end == LINEAR_OPEN);
     assert(!history->operations[operation].dropped);
 
-    history->operations[operation].answer = *answer;
+    history->operations[operation].response = *response;
     history->operations[operation].end = ++history->moment;
 }
 
@@ -113,7 +113,7 @@ static bool linear_is_refused(const struct linear_operation *operation)
     case SIM_LINEAR_CAS_INDEX:
     case SIM_LINEAR_CAS_VALUE:
     case SIM_LINEAR_DELETE_CAS:
-        return !linear_is_open(operation) && !operation->answer.done;
+        return !linear_is_open(operation) && !operation->response.done;
     case SIM_LINEAR_READ:
     case SIM_LINEAR_WRITE:
     case SIM_LINEAR_DELETE:
@@ -165,12 +165,13 @@ static void linear_learn_indexes(struct linear_key *key)
     for (size_t i = 0; i < key->count; i++) {
         const struct linear_operation *read = &key->operations[i];
         size_t writer = 0;
-        if (read->call.kind != SIM_LINEAR_READ || linear_is_open(read) || !read->answer.found ||
-            read->answer.index == 0 || linear_writers_of(key, read->answer.value, &writer) != 1) {
+        if (read->call.kind != SIM_LINEAR_READ || linear_is_open(read) || !read->response.found ||
+            read->response.index == 0 ||
+            linear_writers_of(key, read->response.value, &writer) != 1) {
             continue;
         }
-        if (key->operations[writer].answer.index == 0) {
-            key->operations[writer].answer.index = read->answer.index;
+        if (key->operations[writer].response.index == 0) {
+            key->operations[writer].response.index = read->response.index;
         }
     }
 }
@@ -178,7 +179,7 @@ static void linear_learn_indexes(struct linear_key *key)
 static bool linear_index_known(const struct linear_key *key, uint64_t index)
 {
     for (size_t i = 0; i < key->count; i++) {
-        if (linear_writes(&key->operations[i]) && key->operations[i].answer.index == index) {
+        if (linear_writes(&key->operations[i]) && key->operations[i].response.index == index) {
             return true;
         }
     }
@@ -189,13 +190,13 @@ static bool linear_index_known(const struct linear_key *key, uint64_t index)
  * operation read or expected its value. */
 static bool linear_is_seen(const struct linear_key *key, const struct linear_operation *write)
 {
-    if (write->answer.index != 0) {
+    if (write->response.index != 0) {
         return true;
     }
     for (size_t i = 0; i < key->count; i++) {
         const struct linear_operation *other = &key->operations[i];
-        if (other->call.kind == SIM_LINEAR_READ && other->answer.found &&
-            other->answer.value == write->call.value) {
+        if (other->call.kind == SIM_LINEAR_READ && other->response.found &&
+            other->response.value == write->call.value) {
             return true;
         }
         if (other->call.kind == SIM_LINEAR_CAS_VALUE && other->call.expected == write->call.value) {
@@ -296,7 +297,7 @@ static bool linear_must_have_index(const struct linear_state *state, uint64_t in
 static bool linear_write(const struct linear_operation *operation, const struct linear_state *state,
                          struct linear_state *after)
 {
-    const uint64_t index = operation->answer.index;
+    const uint64_t index = operation->response.index;
 
     if (index != 0 && index <= state->floor) {
         return false;
@@ -318,23 +319,23 @@ static void linear_remove(const struct linear_state *state, struct linear_state 
 static bool linear_read(const struct linear_operation *operation, const struct linear_state *state,
                         struct linear_state *after)
 {
-    const struct sim_linear_answer *answer = &operation->answer;
+    const struct sim_linear_response *response = &operation->response;
 
     *after = *state;
-    if (!answer->found) {
+    if (!response->found) {
         return state->present == 0;
     }
-    if (state->present == 0 || state->value != answer->value) {
+    if (state->present == 0 || state->value != response->value) {
         return false;
     }
-    if (answer->index == 0) {
+    if (response->index == 0) {
         return true;
     }
-    if (!linear_may_have_index(state, answer->index)) {
+    if (!linear_may_have_index(state, response->index)) {
         return false;
     }
-    after->index = answer->index;
-    after->floor = answer->index;
+    after->index = response->index;
+    after->floor = response->index;
     return true;
 }
 
@@ -570,10 +571,10 @@ static bool linear_is_explained(const struct linear_search *search, const uint64
     return true;
 }
 
-static enum sim_linear_verdict linear_search_run(struct linear_search *search)
+static enum sim_linear_outcome linear_search_run(struct linear_search *search)
 {
     uint64_t *node = calloc(search->node_words, sizeof(*node));
-    enum sim_linear_verdict verdict = SIM_LINEAR_NO;
+    enum sim_linear_outcome result = SIM_LINEAR_NO;
 
     search->scratch = calloc(search->node_words, sizeof(*search->scratch));
     if (node == NULL || search->scratch == NULL) {
@@ -581,7 +582,7 @@ static enum sim_linear_verdict linear_search_run(struct linear_search *search)
         return SIM_LINEAR_UNDECIDED;
     }
     linear_push(search); /* Start with an absent key and no ordered operations. */
-    while (search->stack_count > 0 && verdict == SIM_LINEAR_NO) {
+    while (search->stack_count > 0 && result == SIM_LINEAR_NO) {
         const size_t number = search->stack[--search->stack_count];
         /* Expand a copy of the node. Expanding modifies the node, whereas the stored one is a hash
          * table key and must not change. The array of nodes may also be reallocated. */
@@ -589,18 +590,18 @@ static enum sim_linear_verdict linear_search_run(struct linear_search *search)
                search->node_words * sizeof(*node));
         linear_expand(search, node);
         if (linear_is_explained(search, node)) {
-            verdict = SIM_LINEAR_YES;
+            result = SIM_LINEAR_YES;
         }
     }
-    if (verdict == SIM_LINEAR_NO && search->exhausted) {
-        verdict = SIM_LINEAR_UNDECIDED;
+    if (result == SIM_LINEAR_NO && search->exhausted) {
+        result = SIM_LINEAR_UNDECIDED;
     }
     free(node);
-    return verdict;
+    return result;
 }
 
-static enum sim_linear_verdict linear_judge(struct linear_key *key, size_t states_max,
-                                            uint64_t *states)
+static enum sim_linear_outcome linear_evaluate(struct linear_key *key, size_t states_max,
+                                               uint64_t *states)
 {
     linear_prepare(key);
     struct linear_search search = {
@@ -608,13 +609,13 @@ static enum sim_linear_verdict linear_judge(struct linear_key *key, size_t state
         .nodes_max = states_max,
         .node_words = STATE_WORDS + (key->count + BITS_PER_WORD - 1) / BITS_PER_WORD,
     };
-    const enum sim_linear_verdict verdict = linear_search_run(&search);
+    const enum sim_linear_outcome result = linear_search_run(&search);
     *states += search.node_count;
     free(search.nodes);
     free(search.stack);
     free(search.table);
     free(search.scratch);
-    return verdict;
+    return result;
 }
 
 /* --- all keys --- */
@@ -632,12 +633,12 @@ static int linear_compare(const void *a, const void *b)
 
 struct sim_linear_result sim_linear_check(const struct sim_linear *history, size_t states_max)
 {
-    struct sim_linear_result result = {.verdict = SIM_LINEAR_YES};
+    struct sim_linear_result result = {.result = SIM_LINEAR_YES};
     size_t count = 0;
 
     struct linear_operation *sorted = calloc(history->count + 1, sizeof(*sorted));
     if (sorted == NULL) {
-        return (struct sim_linear_result){.verdict = SIM_LINEAR_UNDECIDED};
+        return (struct sim_linear_result){.result = SIM_LINEAR_UNDECIDED};
     }
     for (size_t i = 0; i < history->count; i++) {
         if (!history->operations[i].dropped) {
@@ -645,17 +646,17 @@ struct sim_linear_result sim_linear_check(const struct sim_linear *history, size
         }
     }
     qsort(sorted, count, sizeof(*sorted), linear_compare);
-    for (size_t first = 0; first < count && result.verdict != SIM_LINEAR_NO;) {
+    for (size_t first = 0; first < count && result.result != SIM_LINEAR_NO;) {
         size_t end = first + 1;
         while (end < count && sorted[end].call.key == sorted[first].call.key) {
             end++;
         }
         struct linear_key key = {sorted + first, end - first};
         const uint64_t name = sorted[first].call.key;
-        const enum sim_linear_verdict verdict = linear_judge(&key, states_max, &result.states);
-        if (verdict == SIM_LINEAR_NO ||
-            (verdict == SIM_LINEAR_UNDECIDED && result.verdict == SIM_LINEAR_YES)) {
-            result.verdict = verdict;
+        const enum sim_linear_outcome outcome = linear_evaluate(&key, states_max, &result.states);
+        if (outcome == SIM_LINEAR_NO ||
+            (outcome == SIM_LINEAR_UNDECIDED && result.result == SIM_LINEAR_YES)) {
+            result.result = outcome;
             result.key = name;
         }
         first = end;
@@ -666,20 +667,20 @@ struct sim_linear_result sim_linear_check(const struct sim_linear *history, size
 
 /* --- printing --- */
 
-static void linear_print_answer(const struct linear_operation *operation, FILE *out)
+static void linear_print_response(const struct linear_operation *operation, FILE *out)
 {
-    const struct sim_linear_answer *answer = &operation->answer;
+    const struct sim_linear_response *response = &operation->response;
 
     if (linear_is_open(operation)) {
         fputs("unknown", out);
-    } else if (operation->call.kind == SIM_LINEAR_READ && !answer->found) {
+    } else if (operation->call.kind == SIM_LINEAR_READ && !response->found) {
         fputs("absent", out);
     } else if (operation->call.kind == SIM_LINEAR_READ) {
-        fprintf(out, "%" PRIu64 " index %" PRIu64, answer->value, answer->index);
+        fprintf(out, "%" PRIu64 " index %" PRIu64, response->value, response->index);
     } else if (linear_is_refused(operation)) {
         fputs("refused", out);
     } else {
-        fprintf(out, "done index %" PRIu64, answer->index);
+        fprintf(out, "done index %" PRIu64, response->index);
     }
 }
 
@@ -702,7 +703,7 @@ void sim_linear_print(const struct sim_linear *history, uint64_t key, FILE *out)
         }
         fprintf(out, " client %" PRIu64 " %s value %" PRIu64 " expected %" PRIu64 ": ",
                 call->client, words[call->kind], call->value, call->expected);
-        linear_print_answer(operation, out);
+        linear_print_response(operation, out);
         fputc('\n', out);
     }
 }

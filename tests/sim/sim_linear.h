@@ -42,7 +42,7 @@ struct sim_linear_call {
 };
 
 /* A response. */
-struct sim_linear_answer {
+struct sim_linear_response {
     bool found;     /* for a read, whether the key exists */
     uint64_t value; /* for a read, the value that was found */
     /* The key's index as returned by a read or set by a successful write; 0 if not reported. */
@@ -50,14 +50,14 @@ struct sim_linear_answer {
     bool done; /* for conditional operations, whether the condition held */
 };
 
-enum sim_linear_verdict {
+enum sim_linear_outcome {
     SIM_LINEAR_YES = 1,
     SIM_LINEAR_NO,
     SIM_LINEAR_UNDECIDED, /* the search ran out of states or memory */
 };
 
 struct sim_linear_result {
-    enum sim_linear_verdict verdict;
+    enum sim_linear_outcome result;
     uint64_t key;    /* the key that is not linearizable or is undecided */
     uint64_t states; /* total states visited for all keys */
 };
@@ -73,7 +73,7 @@ void sim_linear_free(struct sim_linear *history);
 size_t sim_linear_call(struct sim_linear *history, const struct sim_linear_call *call);
 /* Records the response to an open operation. Cannot fail. */
 void sim_linear_return(struct sim_linear *history, size_t operation,
-                       const struct sim_linear_answer *answer);
+                       const struct sim_linear_response *response);
 /* Excludes an open operation that is known to have had no effect. Cannot fail. */
 void sim_linear_drop(struct sim_linear *history, size_t operation);
 /* Returns the number of recorded operations, including dropped ones. */

@@ -240,9 +240,9 @@ static void sim_node_update(struct sim *sim, size_t node, const struct raft_even
     server->deadline_ms = update->deadline_ms;
     server->wake_ms = sim_clock_moment(&server->clock, server->deadline_ms);
     if (sim->full != NULL) {
-        sim_txn_turn(sim, node);
+        sim_txn_tick(sim, node);
         sim_state_apply_soon(sim, node);
-        sim_session_turn(sim, node); /* A session timer may move wake_ms to an earlier time. */
+        sim_session_tick(sim, node); /* A session timer may move wake_ms to an earlier time. */
     }
 }
 

@@ -95,7 +95,7 @@ static bool sim_waits(const struct sim *sim, const struct sim_event *event)
     case SIM_REQUEST:
     case SIM_REMOTE_WRITE:
     case SIM_REMOTE_READ:
-    case SIM_REMOTE_ANSWER:
+    case SIM_REMOTE_RESPONSE:
     case SIM_APPLY:
     case SIM_SNAPSHOT:
         return server->raft != NULL && server->paused_until_ms > sim->now_ms;
@@ -122,8 +122,8 @@ static void sim_dispatch_full(struct sim *sim, const struct sim_event *event)
     case SIM_REMOTE_READ:
         sim_server_remote_read(sim, event);
         break;
-    case SIM_REMOTE_ANSWER:
-        sim_server_remote_answer(sim, event);
+    case SIM_REMOTE_RESPONSE:
+        sim_server_remote_response(sim, event);
         break;
     case SIM_SNAPSHOT:
         if (sim->nodes[event->node].raft != NULL && sim->nodes[event->node].life == event->life) {
@@ -373,8 +373,8 @@ static uint64_t sim_catch_up_ms(const struct sim *sim)
         }
     }
     const uint64_t missing = sim->committed_count - least + 2 * parameters->uncommitted_max;
-    const uint64_t turn_ms = 2 * parameters->latency_ms + 2 * parameters->disk_ms + 2;
-    return (missing / parameters->batch_max + 1) * turn_ms;
+    const uint64_t iteration_ms = 2 * parameters->latency_ms + 2 * parameters->disk_ms + 2;
+    return (missing / parameters->batch_max + 1) * iteration_ms;
 }
 
 /* Checks that the healed cluster makes progress within a time limit and then keeps its leader. */
@@ -435,7 +435,7 @@ static void sim_demand_end(struct sim *sim)
     const uint64_t ttl_ms = 2 * 2 * parameters->ttl_ms;
     sim_advance(sim, sim->now_ms + 2 * parameters->timeout_ms + ttl_ms + ttl_ms / 8 +
                          10 * (uint64_t)parameters->election_ms);
-    sim_judge_end(sim);
+    sim_verify_end(sim);
     for (size_t i = 0; i < parameters->client_count; i++) {
         sim->full->clients[i].session = 0; /* All sessions have ended. */
     }

@@ -88,32 +88,33 @@ static bool server_hears(const struct sim *sim, const struct sim_event *event)
 
 /* --- responses --- */
 
-static void server_answer_read(struct sim *sim, uint64_t op_number)
+static void server_respond_read(struct sim *sim, uint64_t op_number)
 {
     const struct sim_op *op = &sim->full->ops[op_number];
-    struct sim_answer answer;
+    struct sim_response response;
 
     /* After a failed commit, only a stale read may use the older state that the store has. */
-    const bool done = sim_state_get(sim, op, &answer) ||
-                      (op->mode == SIM_STALE && sim_state_get(sim, op, &answer));
+    const bool done = sim_state_get(sim, op, &response) ||
+                      (op->mode == SIM_STALE && sim_state_get(sim, op, &response));
     sim_client_done(sim, op_number, done ? SIM_OUTCOME_DONE : SIM_OUTCOME_FAILED,
-                    done ? &answer : NULL);
+                    done ? &response : NULL);
 }
 
-static void server_answer(struct sim *sim, uint64_t op_number)
+static void server_respond(struct sim *sim, uint64_t op_number)
 {
     const struct sim_op *op = &sim->full->ops[op_number];
 
     if (op->kind == SIM_OP_READ) {
-        server_answer_read(sim, op_number);
+        server_respond_read(sim, op_number);
         return;
     }
     struct sim_server *server = &sim->full->servers[op->node];
     if (op->wait_index > server->acknowledged) {
         server->acknowledged = op->wait_index;
     }
-    const struct sim_answer answer = {.ok = op->found, .found = op->found, .index = op->wait_index};
-    sim_client_done(sim, op_number, SIM_OUTCOME_DONE, &answer);
+    const struct sim_response response = {
+        .ok = op->found, .found = op->found, .index = op->wait_index};
+    sim_client_done(sim, op_number, SIM_OUTCOME_DONE, &response);
 }
 
 /* Renews a session on the leader, once the leader's state is up to date. */
@@ -121,7 +122,7 @@ static void server_touch(struct sim *sim, size_t node, uint64_t op_number)
 {
     struct sim_op *op = &sim->full->ops[op_number];
     struct sim_event event = {
-        .type = SIM_REMOTE_ANSWER, .op = op_number, .index = sim->full->servers[node].applied};
+        .type = SIM_REMOTE_RESPONSE, .op = op_number, .index = sim->full->servers[node].applied};
 
     op->touch_node = 0;
     if (sim->nodes[node].role != RAFT_LEADER || sim_txn_flush(sim, node) != STORE_OK ||
@@ -134,7 +135,7 @@ static void server_touch(struct sim *sim, size_t node, uint64_t op_number)
         server_send(sim, node, sim->nodes[op->node].id, &event);
     } else {
         event.node = node;
-        sim_server_remote_answer(sim, &event);
+        sim_server_remote_response(sim, &event);
     }
 }
 
@@ -155,7 +156,7 @@ void sim_server_applied(struct sim *sim, size_t node)
         }
         if (op->open && op->node == node && op->wait_index != 0 &&
             op->wait_index <= server->applied) {
-            server_answer(sim, number);
+            server_respond(sim, number);
         }
     }
 }
@@ -181,7 +182,7 @@ void sim_server_crashed(struct sim *sim, size_t node)
 
 /* --- reads --- */
 
-static void server_ask_core(struct sim *sim, size_t node, uint64_t op_number)
+static void server_submit_core(struct sim *sim, size_t node, uint64_t op_number)
 {
     const bool quorum = sim->full->ops[op_number].mode == SIM_CONSISTENT;
 
@@ -218,18 +219,19 @@ static void server_read_here(struct sim *sim, size_t node, uint64_t op_number)
         if (op->kind == SIM_OP_RENEW) {
             server_touch(sim, node, op_number);
         } else {
-            server_answer_read(sim, op_number);
+            server_respond_read(sim, op_number);
         }
         return;
     }
-    server_ask_core(sim, node, op_number);
+    server_submit_core(sim, node, op_number);
 }
 
-void sim_server_read(struct sim *sim, size_t node, const struct sim_read *asked,
+void sim_server_read(struct sim *sim, size_t node, const struct sim_read *requested,
                      const struct raft_read *read)
 {
-    struct sim_op *op = &sim->full->ops[asked->op];
-    struct sim_event event = {.type = SIM_REMOTE_ANSWER, .op = asked->op, .index = read->index};
+    struct sim_op *op = &sim->full->ops[requested->op];
+    struct sim_event event = {
+        .type = SIM_REMOTE_RESPONSE, .op = requested->op, .index = read->index};
 
     if (read->status != RAFT_OK) {
         event.index = 0;
@@ -237,7 +239,7 @@ void sim_server_read(struct sim *sim, size_t node, const struct sim_read *asked,
         op->touch_node = node + 1;
         op->touch_index = read->index;
         if (sim->full->servers[node].applied >= op->touch_index) {
-            server_touch(sim, node, asked->op);
+            server_touch(sim, node, requested->op);
         }
         return;
     }
@@ -246,18 +248,18 @@ void sim_server_read(struct sim *sim, size_t node, const struct sim_read *asked,
         return;
     }
     event.node = node;
-    sim_server_remote_answer(sim, &event);
+    sim_server_remote_response(sim, &event);
 }
 
 void sim_server_remote_read(struct sim *sim, const struct sim_event *event)
 {
-    struct sim_event answer = {.type = SIM_REMOTE_ANSWER, .op = event->op};
+    struct sim_event response = {.type = SIM_REMOTE_RESPONSE, .op = event->op};
 
     if (!server_hears(sim, event)) {
         return;
     }
     if (sim->nodes[event->node].role != RAFT_LEADER) {
-        server_send(sim, event->node, event->peer, &answer);
+        server_send(sim, event->node, event->peer, &response);
         return;
     }
     struct sim_op *op = &sim->full->ops[event->op];
@@ -265,11 +267,11 @@ void sim_server_remote_read(struct sim *sim, const struct sim_event *event)
     if (op->kind == SIM_OP_RENEW && server_fresh(sim, event->node)) {
         server_touch(sim, event->node, event->op);
     } else {
-        server_ask_core(sim, event->node, event->op);
+        server_submit_core(sim, event->node, event->op);
     }
 }
 
-void sim_server_remote_answer(struct sim *sim, const struct sim_event *event)
+void sim_server_remote_response(struct sim *sim, const struct sim_event *event)
 {
     struct sim_op *op = &sim->full->ops[event->op];
 
@@ -284,7 +286,7 @@ void sim_server_remote_answer(struct sim *sim, const struct sim_event *event)
     op->wait_index = event->index;
     op->found = event->found;
     if (sim->full->servers[event->node].applied >= op->wait_index) {
-        server_answer(sim, event->op);
+        server_respond(sim, event->op);
     }
 }
 
@@ -328,7 +330,7 @@ void sim_server_request(struct sim *sim, size_t node, uint64_t op_number)
     if (server->raft == NULL || server->life != op->life) {
         sim_client_done(sim, op_number, SIM_OUTCOME_FAILED, NULL);
     } else if (op->kind == SIM_OP_READ && op->mode == SIM_STALE) {
-        server_answer_read(sim, op_number);
+        server_respond_read(sim, op_number);
     } else if (server->role == RAFT_LEADER) {
         if (read) {
             server_read_here(sim, node, op_number);

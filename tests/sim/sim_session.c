@@ -56,7 +56,7 @@ static void session_start_timers(struct sim *sim, size_t node)
     struct store_txn txn;
 
     if (store_read_begin(server->store, &txn) != STORE_OK) {
-        return; /* The commit before the read failed. The next turn tries again. */
+        return; /* The commit before the read failed. The next tick tries again. */
     }
     session_timers_clear(server->timers);
     sim_require(sim, session_scan_begin(&scan, &txn) == STORE_OK, "no scan");
@@ -146,14 +146,14 @@ static void session_lead(struct sim *sim, size_t node)
     session_expire(sim, node);
 }
 
-void sim_session_turn(struct sim *sim, size_t node)
+void sim_session_tick(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];
 
-    if (server->in_turn || sim->nodes[node].raft == NULL) {
+    if (server->in_iteration || sim->nodes[node].raft == NULL) {
         return;
     }
-    server->in_turn = true;
+    server->in_iteration = true;
     if (sim->nodes[node].role == RAFT_LEADER) {
         session_lead(sim, node);
     }
@@ -164,7 +164,7 @@ void sim_session_turn(struct sim *sim, size_t node)
         server->start_pending = false;
         server->seen_ms = 0;
     }
-    server->in_turn = false;
+    server->in_iteration = false;
     /* Recompute the wake-up time, because the timers may have changed. Wake up at least every
      * election_ms / 2. The leader of a single-server cluster sends no heartbeats, and would
      * otherwise mistake idle time for a process pause. */

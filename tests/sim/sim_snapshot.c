@@ -16,11 +16,11 @@ enum {
     /* A process that crashes while receiving a snapshot first completes up to this many file
      * operations. */
     SIM_RECEIVE_CRASH_STEPS = 7,
-    SIM_RECEIVE_PIECES = 4,
+    SIM_RECEIVE_CHUNKS = 4,
     /* The number of file operations after which a received snapshot has just been renamed into
      * place: the chunk writes, a sync and the rename. A crash at that point precedes the final
      * directory sync. */
-    SIM_RECEIVE_RENAMED = SIM_RECEIVE_PIECES + 2,
+    SIM_RECEIVE_RENAMED = SIM_RECEIVE_CHUNKS + 2,
 };
 
 /* Replaces the product's logger and discards all messages. */
@@ -227,14 +227,14 @@ bool sim_snapshot_write(struct sim *sim, size_t node)
 /* --- receiving --- */
 
 /* Feeds chunks to the receiver, from its current offset up to `end`. */
-static int receive_pieces(struct snapshot_receive *receive, const struct sim_snapshot *snapshot,
+static int receive_chunks(struct snapshot_receive *receive, const struct sim_snapshot *snapshot,
                           uint64_t end, struct errmsg *err)
 {
-    const uint64_t piece = snapshot->meta.bytes / SIM_RECEIVE_PIECES + 1;
+    const uint64_t chunk = snapshot->meta.bytes / SIM_RECEIVE_CHUNKS + 1;
     int rc = SNAPSHOT_OK;
 
     for (uint64_t at = snapshot_receive_offset(receive); at < end && rc == SNAPSHOT_OK;) {
-        const uint64_t bytes = piece < end - at ? piece : end - at;
+        const uint64_t bytes = chunk < end - at ? chunk : end - at;
         rc = snapshot_receive_chunk(receive, at,
                                     slice_from(snapshot->image.data + at, (size_t)bytes), err);
         at += bytes;
@@ -259,7 +259,7 @@ static bool receive_from(struct sim *sim, size_t node, const struct sim_snapshot
                                 ? SIM_RECEIVE_RENAMED
                                 : (unsigned)sim_between(sim, 0, SIM_RECEIVE_CRASH_STEPS);
     }
-    int rc = receive_pieces(receive, snapshot, end, &err);
+    int rc = receive_chunks(receive, snapshot, end, &err);
     if (rc == SNAPSHOT_OK && how != SIM_RECEIVE_PART) {
         rc = snapshot_receive_finish(receive, &meta, &err);
     }

@@ -7,7 +7,7 @@
 
 #include "tests/sim/sim_full.h"
 
-void sim_space_turn(struct sim *sim, size_t node)
+void sim_space_tick(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];
     raft_id avoid[SIM_NODES_MAX];

@@ -60,7 +60,7 @@ static void state_read_applied(struct sim *sim, size_t node)
     state_require(sim, node, store_applied_get(&txn, &server->applied_term, &server->applied),
                   "read");
     if (server->applied > 0) {
-        sim_judge_state(sim, node, &txn);
+        sim_verify_state(sim, node, &txn);
     }
     store_read_end(&txn);
 }
@@ -156,9 +156,9 @@ static void state_apply_command(struct sim *sim, size_t node, struct store_txn *
     state_require(sim, node,
                   command_apply(txn, entry->term, entry->index, bytes, &observer, &result),
                   "apply");
-    sim_judge_result(sim, node, entry->index, &result);
-    if (entry->index > full->judged) {
-        sim_judge_applied(sim, txn, entry->index, value, &result);
+    sim_verify_result(sim, node, entry->index, &result);
+    if (entry->index > full->verified) {
+        sim_verify_applied(sim, txn, entry->index, value, &result);
     }
     struct sim_command *command = &full->commands[value];
     struct sim_op *op = command->op == 0 ? NULL : &full->ops[command->op];
@@ -185,13 +185,13 @@ static int state_apply_batch(struct sim *sim, size_t node, raft_index last)
             state_apply_command(sim, node, txn, &entry);
         }
         server->applied_term = entry.term;
-        if (index > sim->full->judged) {
-            sim->full->judged = index;
+        if (index > sim->full->verified) {
+            sim->full->verified = index;
         }
     }
     sim->stats.applied += last - server->applied;
     server->applied = last;
-    sim_judge_state(sim, node, txn);
+    sim_verify_state(sim, node, txn);
     return sim_txn_end_batch(sim, node);
 }
 
@@ -217,7 +217,7 @@ void sim_state_apply(struct sim *sim, size_t node)
     }
     sim_trace(sim, node, "applied", "up to %" PRIu64, server->applied);
     sim_server_applied(sim, node);
-    sim_session_turn(sim, node);
+    sim_session_tick(sim, node);
 }
 
 void sim_state_apply_soon(struct sim *sim, size_t node)
@@ -241,24 +241,24 @@ void sim_state_apply_soon(struct sim *sim, size_t node)
 
 /* Reads the operation's key in `txn`, which has the state of log index `index`. */
 static void state_get(struct sim *sim, const struct sim_op *op, struct store_txn *txn,
-                      raft_index index, struct sim_answer *answer)
+                      raft_index index, struct sim_response *response)
 {
     struct kv_entry entry;
     char key[16];
 
-    sim_judge_read(sim, op, index);
+    sim_verify_read(sim, op, index);
     sim_key(op->key, key);
     const int rc = kv_get(txn, slice_from_text(key), &entry);
-    *answer = (struct sim_answer){.ok = true, .found = rc == STORE_OK};
+    *response = (struct sim_response){.ok = true, .found = rc == STORE_OK};
     if (rc != STORE_ENOTFOUND) {
         state_require(sim, op->node, rc, "read");
-        sim_require(sim, entry.value.size == sizeof(answer->value), "a value that nobody wrote");
-        memcpy(&answer->value, entry.value.data, sizeof(answer->value));
-        answer->index = entry.modify_index;
+        sim_require(sim, entry.value.size == sizeof(response->value), "a value that nobody wrote");
+        memcpy(&response->value, entry.value.data, sizeof(response->value));
+        response->index = entry.modify_index;
     }
 }
 
-bool sim_state_get(struct sim *sim, const struct sim_op *op, struct sim_answer *answer)
+bool sim_state_get(struct sim *sim, const struct sim_op *op, struct sim_response *response)
 {
     struct sim_server *server = &sim->full->servers[op->node];
     struct store_txn txn;
@@ -271,7 +271,7 @@ bool sim_state_get(struct sim *sim, const struct sim_op *op, struct sim_answer *
     }
     state_require(sim, op->node, rc, "read");
     state_require(sim, op->node, store_applied_get(&txn, &term, &index), "read");
-    state_get(sim, op, &txn, index, answer);
+    state_get(sim, op, &txn, index, response);
     store_read_end(&txn);
     return true;
 }

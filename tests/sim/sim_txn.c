@@ -105,7 +105,7 @@ int sim_txn_end_batch(struct sim *sim, size_t node)
     return txn->open ? STORE_OK : txn_commit(sim, node);
 }
 
-void sim_txn_turn(struct sim *sim, size_t node)
+void sim_txn_tick(struct sim *sim, size_t node)
 {
     if (sim->now_ms >= sim->full->servers[node].txn.due_ms) {
         (void)sim_txn_flush(sim, node); /* A failure schedules a retry. */

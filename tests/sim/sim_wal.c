@@ -328,7 +328,7 @@ void sim_wal_work(struct sim *sim, size_t node)
     struct sim_server *server = &sim->full->servers[node];
     struct sim_disk *disk = &sim->nodes[node].disk;
     unsigned steps = 0;
-    bool news = false;
+    bool changed = false;
 
     while (!server->wal_failed && wal_step(server->wal)) {
         sim_require(sim, ++steps < SIM_WAL_STEPS_MAX, "server %zu: the log's writer is never done",
@@ -342,15 +342,15 @@ void sim_wal_work(struct sim *sim, size_t node)
     while (disk->write_count > 0 &&
            disk->writes[disk->write_first].sequence <= server->wal_durable) {
         sim_node_disk_first(sim, node, true);
-        news = true;
+        changed = true;
     }
     wal_plan_mark(sim, node);
-    if (news) {
+    if (changed) {
         sim_trace(sim, node, "durable", "write %" PRIu64, server->wal_durable);
         struct raft_event event = {.type = RAFT_EVENT_PERSISTED, .sequence = server->wal_durable};
         sim_node_step(sim, node, &event);
     }
-    sim_space_turn(sim, node);
+    sim_space_tick(sim, node);
 }
 
 /* --- crashing, trimming and closing --- */

@@ -385,7 +385,7 @@ static bool is_one_of(const char *text, const char *const *words)
     return false;
 }
 
-static bool asks_for_help(const struct cli_command *command, int argc, char **argv)
+static bool wants_help(const struct cli_command *command, int argc, char **argv)
 {
     static const char *const help[] = {"-h", "-help", "--help", "--h", NULL};
 
@@ -469,7 +469,7 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
         command = next;
         at++;
     }
-    if (asks_for_help(command, argc - at, argv + at)) {
+    if (wants_help(command, argc - at, argv + at)) {
         help_print(stdout, call.name, command);
         return 0;
     }

@@ -58,12 +58,12 @@ static bool client_is_true(const char *value)
     return value != NULL && cli_is_bool(value) && strchr("1tT", value[0]) != NULL;
 }
 
-static int client_secure(const struct cli_call *call, bool secure, struct cli_place *out,
+static int client_secure(const struct cli_call *call, bool secure, struct cli_endpoint *out,
                          struct errmsg *err)
 {
     const struct tls_options options = {
         .ca_file = client_setting(call, "ca-file", "CONSUL_CACERT"),
-        .ca_folder = client_setting(call, "ca-path", "CONSUL_CAPATH"),
+        .ca_directory = client_setting(call, "ca-path", "CONSUL_CAPATH"),
         .certificate_file = client_setting(call, "client-cert", "CONSUL_CLIENT_CERT"),
         .key_file = client_setting(call, "client-key", "CONSUL_CLIENT_KEY"),
     };
@@ -80,7 +80,7 @@ static int client_secure(const struct cli_call *call, bool secure, struct cli_pl
 }
 
 /* Parses "host", "host:port", "[v6]" or "[v6]:port" into `out->host` and `out->port`. */
-static int client_split(const char *address, const char *default_port, struct cli_place *out,
+static int client_split(const char *address, const char *default_port, struct cli_endpoint *out,
                         struct errmsg *err)
 {
     struct slice host, port;
@@ -114,7 +114,7 @@ static int client_check_default(const struct cli_call *call, const char *flag, s
                             value, flag);
 }
 
-static int client_find(const struct cli_call *call, struct cli_place *out, struct errmsg *err)
+static int client_find(const struct cli_call *call, struct cli_endpoint *out, struct errmsg *err)
 {
     const char *address = client_setting(call, "http-addr", "CONSUL_HTTP_ADDR");
     bool secure = !call->own_agent &&
@@ -204,7 +204,7 @@ static void client_put_target(struct buffer *out, const struct cli_call *call, c
 
 /* Formats an error like Go's url.Error, for example `Get "http://host/path": reason`. Returns
  * -1. */
-static int client_fail(struct errmsg *err, const char *method, const struct cli_place *place,
+static int client_fail(struct errmsg *err, const char *method, const struct cli_endpoint *endpoint,
                        const struct buffer *target, const char *what)
 {
     struct buffer host = {0};
@@ -215,14 +215,14 @@ static int client_fail(struct errmsg *err, const char *method, const struct cli_
     for (size_t i = 1; i < strlen(operation); i++) {
         operation[i] = slice_lower(operation[i]);
     }
-    if (place->local) {
-        cli_put_escaped(&host, place->text);
+    if (endpoint->local) {
+        cli_put_escaped(&host, endpoint->text);
     } else {
-        buffer_append_text(&host, place->text);
+        buffer_append_text(&host, endpoint->text);
     }
     (void)errmsg_set(err, -1, "%.9s \"%s://%.*s%.*s\": %.180s", operation,
-                     place->tls != NULL ? "https" : "http", host.size < 120 ? (int)host.size : 120,
-                     host.data == NULL ? "" : host.data,
+                     endpoint->tls != NULL ? "https" : "http",
+                     host.size < 120 ? (int)host.size : 120, host.data == NULL ? "" : host.data,
                      (int)(target->size < 100 ? target->size : 100), target->data, what);
     buffer_deinit(&host);
     return -1;
@@ -243,12 +243,12 @@ static void client_put_auth(struct buffer *out)
     buffer_deinit(&pair);
 }
 
-static void client_put_head(struct buffer *out, const struct cli_place *place,
+static void client_put_head(struct buffer *out, const struct cli_endpoint *endpoint,
                             const struct cli_request *request, const struct buffer *target,
                             const char *token)
 {
     http_put_request_line(out, slice_from_text(request->method), buffer_slice(target));
-    http_put_header_text(out, "Host", place->local ? "localhost" : place->text);
+    http_put_header_text(out, "Host", endpoint->local ? "localhost" : endpoint->text);
     http_put_header_text(out, "Connection", "close");
     if (token[0] != 0) {
         http_put_header_text(out, "X-Consul-Token", token);
@@ -261,9 +261,9 @@ static void client_put_head(struct buffer *out, const struct cli_place *place,
     }
 }
 
-static int client_send(const struct cli_call *call, const struct cli_place *place,
-                       const struct cli_request *request, const char *token, struct cli_answer *out,
-                       struct errmsg *err)
+static int client_send(const struct cli_call *call, const struct cli_endpoint *endpoint,
+                       const struct cli_request *request, const char *token,
+                       struct cli_response *out, struct errmsg *err)
 {
     struct errmsg reason = {""};
     struct buffer target = {0};
@@ -271,11 +271,11 @@ static int client_send(const struct cli_call *call, const struct cli_place *plac
     int rc = 0;
 
     client_put_target(&target, call, request->method, request->path);
-    client_put_head(&head, place, request, &target, token);
+    client_put_head(&head, endpoint, request, &target, token);
     if (target.failed || head.failed) {
         rc = errmsg_set(err, -1, "out of memory");
-    } else if (cli_exchange(place, buffer_slice(&head), request, out, &reason) != 0) {
-        rc = client_fail(err, request->method, place, &target, reason.text);
+    } else if (cli_exchange(endpoint, buffer_slice(&head), request, out, &reason) != 0) {
+        rc = client_fail(err, request->method, endpoint, &target, reason.text);
     } else if (out->status != 200) {
         rc = errmsg_set(err, -1, "Unexpected response code: %d (%.*s)", out->status,
                         (int)(out->body.size < 400 ? out->body.size : 400),
@@ -288,35 +288,35 @@ static int client_send(const struct cli_call *call, const struct cli_place *plac
 
 bool cli_client_check(const struct cli_call *call, struct errmsg *err)
 {
-    struct cli_place place = {.tls = NULL};
-    const bool good = client_find(call, &place, err) == 0;
+    struct cli_endpoint endpoint = {.tls = NULL};
+    const bool good = client_find(call, &endpoint, err) == 0;
 
-    tls_context_free(place.tls);
+    tls_context_free(endpoint.tls);
     return good;
 }
 
-int cli_send(const struct cli_call *call, const struct cli_request *request, struct cli_answer *out,
-             struct errmsg *err)
+int cli_send(const struct cli_call *call, const struct cli_request *request,
+             struct cli_response *out, struct errmsg *err)
 {
-    struct cli_place place = {.tls = NULL};
+    struct cli_endpoint endpoint = {.tls = NULL};
     char token[CLI_TOKEN_BYTES_MAX] = "";
     int rc = -1;
 
     assert(request->path[0] == '/');
     memset(out, 0, sizeof(*out));
-    if (client_find(call, &place, err) == 0 &&
+    if (client_find(call, &endpoint, err) == 0 &&
         (request->tokenless || client_token(call, token, err) == 0)) {
-        rc = client_send(call, &place, request, token, out, err);
+        rc = client_send(call, &endpoint, request, token, out, err);
     }
-    tls_context_free(place.tls);
+    tls_context_free(endpoint.tls);
     return rc;
 }
 
-int cli_ask(const struct cli_call *call, const char *method, const char *path, struct slice body,
-            struct cli_answer *out, struct errmsg *err)
+int cli_send_buffered(const struct cli_call *call, const char *method, const char *path,
+                      struct slice body, struct cli_response *out, struct errmsg *err)
 {
     const struct cli_request request = {
-        .method = method, .path = path, .body = body, .body_fd = -1, .answer_fd = -1};
+        .method = method, .path = path, .body = body, .body_fd = -1, .response_fd = -1};
 
     return cli_send(call, &request, out, err);
 }
@@ -324,11 +324,11 @@ int cli_ask(const struct cli_call *call, const char *method, const char *path, s
 /* Copies the JSON response and puts quotes around the number in every "Flags" member, because KV
  * flags can exceed jansson's signed 64-bit integers. A plain text search for `"Flags":` is safe,
  * because quotes inside JSON strings are escaped. */
-static void client_quote_flags(const struct buffer *answer, struct buffer *out)
+static void client_quote_flags(const struct buffer *response, struct buffer *out)
 {
     static const char mark[] = "\"Flags\":";
-    const char *at = answer->data;
-    const char *const end = answer->data + answer->size;
+    const char *at = response->data;
+    const char *const end = response->data + response->size;
 
     while (at < end) {
         const char *found = memmem(at, (size_t)(end - at), mark, sizeof(mark) - 1);
@@ -348,33 +348,33 @@ static void client_quote_flags(const struct buffer *answer, struct buffer *out)
 }
 
 json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
-                       struct cli_answer *answer, struct errmsg *err)
+                       struct cli_response *response, struct errmsg *err)
 {
     const struct cli_request request = {
-        .method = "GET", .path = path, .body_fd = -1, .answer_fd = -1, .silence_s = silence_s};
+        .method = "GET", .path = path, .body_fd = -1, .response_fd = -1, .silence_s = silence_s};
     struct buffer quoted = {0};
     json_t *root = NULL;
 
-    if (cli_send(call, &request, answer, err) == 0) {
-        client_quote_flags(&answer->body, &quoted);
+    if (cli_send(call, &request, response, err) == 0) {
+        client_quote_flags(&response->body, &quoted);
         root = json_loadb(quoted.data, quoted.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
         if (root == NULL) {
             (void)errmsg_set(err, -1, "the response is not valid JSON");
         }
-    } else if (answer->status == 404) {
+    } else if (response->status == 404) {
         root = json_array();
         err->text[0] = 0;
     }
     buffer_deinit(&quoted);
-    buffer_deinit(&answer->body);
+    buffer_deinit(&response->body);
     return root;
 }
 
 json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err)
 {
-    struct cli_answer answer;
+    struct cli_response response;
 
-    return cli_fetch_next(call, path, 0, &answer, err);
+    return cli_fetch_next(call, path, 0, &response, err);
 }
 
 /* --- tables --- */

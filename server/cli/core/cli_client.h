@@ -14,7 +14,7 @@
 
 enum {
     /* maximum size of a response that a command reads into memory */
-    CLI_ANSWER_BYTES_MAX = 256 * 1024 * 1024,
+    CLI_RESPONSE_BYTES_MAX = 256 * 1024 * 1024,
     /* maximum size of a command's ACL token, including the terminating NUL */
     CLI_TOKEN_BYTES_MAX = 4096,
     /* default time without any data transfer after which a command's HTTP request fails */
@@ -35,14 +35,14 @@ struct cli_request {
     const char *path;
     struct slice body; /* may be empty */
     int body_fd;       /* file to send as the body instead of `body`, or -1 */
-    int answer_fd; /* file that receives the body of a 200 response, or -1 to keep it in memory */
+    int response_fd; /* file that receives the body of a 200 response, or -1 to keep it in memory */
     /* label for cli_progress() while a file is transferred, or NULL to show no progress */
     const char *progress;
     unsigned silence_s; /* inactivity timeout in seconds; 0 means CLI_TIMEOUT_S */
     bool tokenless;     /* Send no ACL token, even if the command has one. */
 };
 
-struct cli_answer {
+struct cli_response {
     int status;
     uint64_t index; /* value of X-Consul-Index, or 0 if absent */
     struct buffer body;
@@ -50,11 +50,11 @@ struct cli_answer {
 
 /* Sends a GET request, which may be a blocking query, and parses the JSON response. `silence_s` is
  * the inactivity timeout in seconds (0 means CLI_TIMEOUT_S). Stores the status and index in
- * `answer`, but leaves answer->body empty. Returns a value to release with json_decref(), or NULL
- * with a message in `err`. A 404 response yields an empty array. The "Flags" of KV entries are
+ * `response`, but leaves response->body empty. Returns a value to release with json_decref(), or
+ * NULL with a message in `err`. A 404 response yields an empty array. The "Flags" of KV entries are
  * converted to strings, because they can exceed jansson's integer range. */
 json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
-                       struct cli_answer *answer, struct errmsg *err);
+                       struct cli_response *response, struct errmsg *err);
 
 /* Validates the agent address and TLS settings from the options and the environment, without
  * connecting. Returns false with a message in `err` if they are invalid. */
@@ -64,11 +64,11 @@ bool cli_client_check(const struct cli_call *call, struct errmsg *err);
  * the options or the environment. The caller must free `out->body`, even after a failure. Returns 0
  * if the status is 200. Otherwise returns -1 and fills `err` with the message that Consul's client
  * would give, such as "Unexpected response code: 500 (...)". */
-int cli_send(const struct cli_call *call, const struct cli_request *request, struct cli_answer *out,
-             struct errmsg *err);
+int cli_send(const struct cli_call *call, const struct cli_request *request,
+             struct cli_response *out, struct errmsg *err);
 /* Like cli_send(), for a request and a response whose bodies are both held in memory. */
-int cli_ask(const struct cli_call *call, const char *method, const char *path, struct slice body,
-            struct cli_answer *out, struct errmsg *err);
+int cli_send_buffered(const struct cli_call *call, const char *method, const char *path,
+                      struct slice body, struct cli_response *out, struct errmsg *err);
 /* Like cli_fetch_next() with the default timeout. Returns a value to release with json_decref(), or
  * NULL with a message in `err`. */
 json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err);

@@ -15,7 +15,7 @@
 #include "server/net/resolve.h"
 #include "server/net/stream.h"
 
-enum { EXCHANGE_PIECE_BYTES = 256 * 1024 };
+enum { EXCHANGE_CHUNK_BYTES = 256 * 1024 };
 
 struct exchange {
     uint64_t file_bytes; /* bytes transferred from or to a file, for the progress line */
@@ -23,17 +23,17 @@ struct exchange {
     uv_timer_t timer;
     struct stream stream;
     const struct cli_request *request;
-    struct cli_answer *answer;
-    struct answer parser;
+    struct cli_response *response;
+    struct http_response parser;
     struct stream_write write;
     bool connected;
     bool written;
-    bool answered;
+    bool responded;
     bool closed;
     int status; /* libuv error that ended the request, or 0 */
     struct errmsg *err;
-    char room[EXCHANGE_PIECE_BYTES];
-    char chunk[HTTP_CHUNK_BEFORE_BYTES + EXCHANGE_PIECE_BYTES + HTTP_CHUNK_AFTER_BYTES];
+    char read_buffer[EXCHANGE_CHUNK_BYTES];
+    char chunk[HTTP_CHUNK_BEFORE_BYTES + EXCHANGE_CHUNK_BYTES + HTTP_CHUNK_AFTER_BYTES];
 };
 
 /* --- event loop callbacks --- */
@@ -66,23 +66,24 @@ static uv_buf_t exchange_on_alloc(struct stream *stream)
 {
     struct exchange *exchange = stream->context;
 
-    return uv_buf_init(exchange->room, sizeof(exchange->room));
+    return uv_buf_init(exchange->read_buffer, sizeof(exchange->read_buffer));
 }
 
 /* Moves the received body bytes from the parser to the output file or the response buffer. Only the
  * body of a 200 response goes to the file, because any other body is an error message. */
 static int exchange_take_body(struct exchange *exchange)
 {
-    struct slice body = answer_body(&exchange->parser);
-    const int fd = exchange->request->answer_fd;
+    struct slice body = http_response_body(&exchange->parser);
+    const int fd = exchange->request->response_fd;
 
-    if (!answer_has_status(&exchange->parser) || body.size == 0) {
+    if (!http_response_has_status(&exchange->parser) || body.size == 0) {
         return 0;
     }
-    if (fd < 0 || answer_status(&exchange->parser) != 200) {
-        buffer_append_slice(&exchange->answer->body, body);
-        answer_drop_body(&exchange->parser);
-        return exchange->answer->body.failed || exchange->answer->body.size > CLI_ANSWER_BYTES_MAX
+    if (fd < 0 || http_response_status(&exchange->parser) != 200) {
+        buffer_append_slice(&exchange->response->body, body);
+        http_response_drop_body(&exchange->parser);
+        return exchange->response->body.failed ||
+                       exchange->response->body.size > CLI_RESPONSE_BYTES_MAX
                    ? errmsg_set(exchange->err, -1, "the response is too large")
                    : 0;
     }
@@ -97,7 +98,7 @@ static int exchange_take_body(struct exchange *exchange)
             body = slice_from(body.data + count, body.size - (size_t)count);
         }
     }
-    answer_drop_body(&exchange->parser);
+    http_response_drop_body(&exchange->parser);
     return 0;
 }
 
@@ -106,17 +107,17 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
     struct exchange *exchange = stream->context;
     const char *problem = NULL;
 
-    if (exchange->answered || exchange->status != 0) {
+    if (exchange->responded || exchange->status != 0) {
         return;
     }
     if (count < 0) {
-        exchange->answered = count == UV_EOF && answer_end(&exchange->parser);
-        exchange->status = exchange->answered ? 0 : (int)count;
+        exchange->responded = count == UV_EOF && http_response_end(&exchange->parser);
+        exchange->status = exchange->responded ? 0 : (int)count;
         return;
     }
     exchange_moved(exchange);
-    exchange->answered =
-        answer_feed(&exchange->parser, slice_from(exchange->room, (size_t)count), &problem);
+    exchange->responded = http_response_feed(
+        &exchange->parser, slice_from(exchange->read_buffer, (size_t)count), &problem);
     if (problem != NULL || exchange_take_body(exchange) != 0) {
         exchange->status = UV_ECANCELED;
         if (problem != NULL) {
@@ -175,32 +176,32 @@ static void exchange_close(struct exchange *exchange)
     }
 }
 
-static int exchange_connect_local(struct exchange *exchange, const struct cli_place *place)
+static int exchange_connect_local(struct exchange *exchange, const struct cli_endpoint *endpoint)
 {
     struct sockaddr_un name = {.sun_family = AF_UNIX};
     int rc = UV_ENAMETOOLONG;
 
-    if (strlen(place->text) < sizeof(name.sun_path)) {
-        memcpy(name.sun_path, place->text, strlen(place->text));
+    if (strlen(endpoint->text) < sizeof(name.sun_path)) {
+        memcpy(name.sun_path, endpoint->text, strlen(endpoint->text));
         rc = exchange_try(exchange, (const struct sockaddr *)&name);
     }
     return rc == 0 ? 0
-                   : errmsg_set(exchange->err, -1, "dial unix %.120s: connect: %s", place->text,
+                   : errmsg_set(exchange->err, -1, "dial unix %.120s: connect: %s", endpoint->text,
                                 uv_strerror(rc));
 }
 
-static int exchange_connect_tcp(struct exchange *exchange, const struct cli_place *place)
+static int exchange_connect_tcp(struct exchange *exchange, const struct cli_endpoint *endpoint)
 {
     struct resolve_result found;
     uint64_t port;
 
-    if (!decimal_parse(slice_from_text(place->port), UINT16_MAX, &port)) {
-        return errmsg_set(exchange->err, -1, "dial tcp: address %s: invalid port", place->port);
+    if (!decimal_parse(slice_from_text(endpoint->port), UINT16_MAX, &port)) {
+        return errmsg_set(exchange->err, -1, "dial tcp: address %s: invalid port", endpoint->port);
     }
-    int rc = resolve_blocking(place->host, (uint16_t)port, &found);
+    int rc = resolve_blocking(endpoint->host, (uint16_t)port, &found);
 
     if (rc != 0) {
-        return errmsg_set(exchange->err, -1, "dial tcp: lookup %.200s: %s", place->host,
+        return errmsg_set(exchange->err, -1, "dial tcp: lookup %.200s: %s", endpoint->host,
                           resolve_strerror(rc));
     }
     uv_update_time(&exchange->loop); /* The lookup does not count against the request's timeout. */
@@ -211,13 +212,13 @@ static int exchange_connect_tcp(struct exchange *exchange, const struct cli_plac
         rc = exchange_try(exchange, &found.addresses[i].any);
     }
     return rc == 0 ? 0
-                   : errmsg_set(exchange->err, -1, "dial tcp %.200s: connect: %s", place->text,
+                   : errmsg_set(exchange->err, -1, "dial tcp %.200s: connect: %s", endpoint->text,
                                 uv_strerror(rc));
 }
 
-static int exchange_secure(struct exchange *exchange, const struct cli_place *place)
+static int exchange_secure(struct exchange *exchange, const struct cli_endpoint *endpoint)
 {
-    struct tls *tls = tls_client_new(place->tls, place->server_name, place->skip_verify);
+    struct tls *tls = tls_client_new(endpoint->tls, endpoint->server_name, endpoint->skip_verify);
 
     exchange->connected = false;
     exchange->status = tls == NULL ? UV_ENOMEM : stream_secure(&exchange->stream, tls);
@@ -232,7 +233,7 @@ static void exchange_write(struct exchange *exchange, struct slice bytes)
 {
     const uv_buf_t part = stream_part(bytes);
 
-    if (bytes.size == 0 || exchange->status != 0 || exchange->answered) {
+    if (bytes.size == 0 || exchange->status != 0 || exchange->responded) {
         return;
     }
     exchange->written = false;
@@ -242,18 +243,18 @@ static void exchange_write(struct exchange *exchange, struct slice bytes)
          * response first, so let the read callback report the outcome. */
         exchange->written = true;
     }
-    exchange_await(exchange, exchange->written || exchange->answered);
+    exchange_await(exchange, exchange->written || exchange->responded);
 }
 
 /* Sends the file with chunked encoding, so that its size need not be known in advance. */
 static int exchange_write_file(struct exchange *exchange, int fd)
 {
-    char *piece = exchange->chunk + HTTP_CHUNK_BEFORE_BYTES;
+    char *chunk = exchange->chunk + HTTP_CHUNK_BEFORE_BYTES;
     ssize_t count = 1;
 
-    while (count > 0 && exchange->status == 0 && !exchange->answered) {
+    while (count > 0 && exchange->status == 0 && !exchange->responded) {
         do {
-            count = read(fd, piece, EXCHANGE_PIECE_BYTES);
+            count = read(fd, chunk, EXCHANGE_CHUNK_BYTES);
         } while (count < 0 && errno == EINTR);
         if (count < 0) {
             return errmsg_set_errno(exchange->err, -1, "read");
@@ -264,15 +265,16 @@ static int exchange_write_file(struct exchange *exchange, int fd)
     return 0;
 }
 
-static int exchange_run(struct exchange *exchange, const struct cli_place *place, struct slice head)
+static int exchange_run(struct exchange *exchange, const struct cli_endpoint *endpoint,
+                        struct slice head)
 {
-    const int rc = place->local ? exchange_connect_local(exchange, place)
-                                : exchange_connect_tcp(exchange, place);
+    const int rc = endpoint->local ? exchange_connect_local(exchange, endpoint)
+                                   : exchange_connect_tcp(exchange, endpoint);
 
-    if (rc != 0 || (place->tls != NULL && exchange_secure(exchange, place) != 0)) {
+    if (rc != 0 || (endpoint->tls != NULL && exchange_secure(exchange, endpoint) != 0)) {
         return -1;
     }
-    answer_begin(&exchange->parser, false, SIZE_MAX / 2, UINT64_MAX);
+    http_response_begin(&exchange->parser, false, SIZE_MAX / 2, UINT64_MAX);
     exchange->status = stream_read_start(&exchange->stream);
     exchange_write(exchange, head);
     exchange_write(exchange, exchange->request->body);
@@ -280,7 +282,7 @@ static int exchange_run(struct exchange *exchange, const struct cli_place *place
         exchange_write_file(exchange, exchange->request->body_fd) != 0) {
         return -1;
     }
-    exchange_await(exchange, exchange->answered);
+    exchange_await(exchange, exchange->responded);
     if (exchange->status != 0) {
         /* UV_ECANCELED means that the read callback has already set `err`. */
         return exchange->status == UV_ECANCELED ? -1
@@ -289,13 +291,14 @@ static int exchange_run(struct exchange *exchange, const struct cli_place *place
                    : errmsg_set(exchange->err, -1, "%s",
                                 stream_strerror(&exchange->stream, exchange->status));
     }
-    exchange->answer->status = (int)answer_status(&exchange->parser);
-    exchange->answer->index = answer_index(&exchange->parser);
+    exchange->response->status = (int)http_response_status(&exchange->parser);
+    exchange->response->index = http_response_index(&exchange->parser);
     return 0;
 }
 
-int cli_exchange(const struct cli_place *place, struct slice head,
-                 const struct cli_request *request, struct cli_answer *answer, struct errmsg *err)
+int cli_exchange(const struct cli_endpoint *endpoint, struct slice head,
+                 const struct cli_request *request, struct cli_response *response,
+                 struct errmsg *err)
 {
     struct exchange *exchange = calloc(1, sizeof(*exchange));
     void (*const on_broken_pipe)(int) = signal(SIGPIPE, SIG_IGN);
@@ -305,17 +308,17 @@ int cli_exchange(const struct cli_place *place, struct slice head,
         (void)errmsg_set(err, -1, "dial: %s", uv_strerror(rc));
     } else {
         exchange->request = request;
-        exchange->answer = answer;
+        exchange->response = response;
         exchange->err = err;
         exchange->closed = true;
         (void)uv_timer_init(&exchange->loop, &exchange->timer); /* cannot fail */
         exchange->timer.data = exchange;
-        rc = exchange_run(exchange, place, head);
+        rc = exchange_run(exchange, endpoint, head);
         exchange_close(exchange);
         uv_close((uv_handle_t *)&exchange->timer, NULL);
         (void)uv_run(&exchange->loop, UV_RUN_DEFAULT);
         (void)uv_loop_close(&exchange->loop); /* All handles are closed, so this cannot fail. */
-        answer_deinit(&exchange->parser);
+        http_response_deinit(&exchange->parser);
     }
     free(exchange);
     if (request->progress != NULL) {

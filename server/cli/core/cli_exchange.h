@@ -9,7 +9,7 @@
 #include "server/cli/core/cli_client.h"
 #include "server/net/tls.h"
 
-struct cli_place {
+struct cli_endpoint {
     char text[300]; /* the address as given: "host:port" or a socket path */
     char host[256];
     char port[32];
@@ -19,13 +19,14 @@ struct cli_place {
     bool skip_verify;
 };
 
-/* Connects to `place`, sends `head` and the request's body, and blocks until the response is
- * complete. `head` holds the request line and all headers, including the final blank line. `answer`
- * must be zeroed, and the caller must free its body.
+/* Connects to `endpoint`, sends `head` and the request's body, and blocks until the response is
+ * complete. `head` holds the request line and all headers, including the final blank line.
+ * `response` must be zeroed, and the caller must free its body.
  *
  * Returns 0 for a response with any status. Otherwise returns -1 with a message in Go's wording in
  * `err`, such as "dial tcp 127.0.0.1:8500: connect: connection refused". */
-int cli_exchange(const struct cli_place *place, struct slice head,
-                 const struct cli_request *request, struct cli_answer *answer, struct errmsg *err);
+int cli_exchange(const struct cli_endpoint *endpoint, struct slice head,
+                 const struct cli_request *request, struct cli_response *response,
+                 struct errmsg *err);
 
 #endif

@@ -42,29 +42,29 @@ enum {
 
 /* Sends a request to one cluster and returns the HTTP status, or 0 if there is no response within
  * `seconds`. */
-static int ask(struct migration *migration, const struct cli_call *side, const char *method,
-               const char *path, unsigned seconds)
+static int send_request(struct migration *migration, const struct cli_call *side,
+                        const char *method, const char *path, unsigned seconds)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
 
     (void)cli_send(
         side,
         &(struct cli_request){
-            .method = method, .path = path, .body_fd = -1, .answer_fd = -1, .silence_s = seconds},
-        &answer, &migration->err);
-    buffer_deinit(&answer.body);
-    return answer.status;
+            .method = method, .path = path, .body_fd = -1, .response_fd = -1, .silence_s = seconds},
+        &response, &migration->err);
+    buffer_deinit(&response.body);
+    return response.status;
 }
 
 /* Replaces `*value` with the response. Returns false if the request fails. */
 static bool refetch(struct migration *migration, const struct cli_call *side, const char *path,
                     json_t **value)
 {
-    struct cli_answer answer;
+    struct cli_response response;
 
     json_decref(*value);
-    *value = cli_fetch_next(side, path, side == &migration->consul ? MIGRATE_SILENCE_S : 0, &answer,
-                            &migration->err);
+    *value = cli_fetch_next(side, path, side == &migration->consul ? MIGRATE_SILENCE_S : 0,
+                            &response, &migration->err);
     return *value != NULL;
 }
 
@@ -198,19 +198,19 @@ static int fail(struct migration *migration)
  * run then fails at its next step. */
 static bool set_phase(struct migration *migration, const char *phase)
 {
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     char path[96];
 
     (void)snprintf(path, sizeof(path), "/v1/operator/takeover?phase=%s&cas=%" PRIu64, phase,
                    migration->serial);
-    const bool ok =
-        cli_ask(migration->proconsul, "PUT", path, SLICE_EMPTY, &answer, &migration->err) == 0 &&
-        (slice_starts_with(buffer_slice(&answer.body), SLICE_LITERAL("true")) ||
-         errmsg_set(&migration->err, false,
-                    "another `proconsul migrate` has started since this one"));
+    const bool ok = cli_send_buffered(migration->proconsul, "PUT", path, SLICE_EMPTY, &response,
+                                      &migration->err) == 0 &&
+                    (slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ||
+                     errmsg_set(&migration->err, false,
+                                "another `proconsul migrate` has started since this one"));
 
     migration->serial += ok;
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
     return ok;
 }
 
@@ -345,7 +345,7 @@ static bool dismiss(struct migration *migration)
     migration_say(migration, "Asking the last Consul server to leave");
     /* Consul responds to this request only after the server has left, so wait for just one second
      * and accept a timeout. */
-    const int status = ask(migration, &migration->consul, "PUT", "/v1/agent/leave", 1);
+    const int status = send_request(migration, &migration->consul, "PUT", "/v1/agent/leave", 1);
 
     return status == 0 || status == 200;
 }
@@ -384,7 +384,7 @@ static bool await_freeze(struct migration *migration)
 
     do {
         (void)usleep(MIGRATE_POLL_US);
-        status = ask(migration, &migration->consul, "GET", "/v1/session/node/-", 1);
+        status = send_request(migration, &migration->consul, "GET", "/v1/session/node/-", 1);
         if (status == 0 && strstr(migration->err.text, "connection refused") != NULL) {
             return false;
         }
@@ -447,7 +447,8 @@ static int finish(struct migration *migration)
         cli_put_escaped(&path, name);
         buffer_append(&path, "?prune", sizeof("?prune"));
         /* A member that has left does no harm if it stays in the lists. */
-        if (path.failed || ask(migration, migration->proconsul, "PUT", path.data, 0) != 200) {
+        if (path.failed ||
+            send_request(migration, migration->proconsul, "PUT", path.data, 0) != 200) {
             migration_say(migration, "Next: run `proconsul force-leave -prune %s`", name);
         }
     }
@@ -589,7 +590,7 @@ static bool join_member(struct migration *migration, const struct cli_call *side
 
     (void)snprintf(path, sizeof(path), "/v1/agent/join/%s%s%s:%d", ipv6 ? "%5B" : "", address,
                    ipv6 ? "%5D" : "", (int)json_integer_value(migration_at(member, "Port")));
-    return ask(migration, side, "PUT", path, 0) == 200;
+    return send_request(migration, side, "PUT", path, 0) == 200;
 }
 
 static bool back_join(struct migration *migration)

@@ -344,23 +344,23 @@ static void default_token_of(const struct cli_call *side, char *out, size_t out_
     const struct cli_request request = {.method = "GET",
                                         .path = "/v1/acl/token/self",
                                         .body_fd = -1,
-                                        .answer_fd = -1,
+                                        .response_fd = -1,
                                         .tokenless = true};
-    struct cli_answer answer;
+    struct cli_response response;
     struct errmsg err;
-    json_t *token = cli_send(side, &request, &answer, &err) == 0
-                        ? json_loadb(answer.body.data, answer.body.size, 0, NULL)
+    json_t *token = cli_send(side, &request, &response, &err) == 0
+                        ? json_loadb(response.body.data, response.body.size, 0, NULL)
                         : NULL;
     const char *id = migration_text(token, "AccessorID");
 
     /* Depending on its version, a server without a default token reports the anonymous one or 403.
      */
     const bool none =
-        answer.status == 403 || strcmp(id, "00000000-0000-0000-0000-000000000002") == 0;
+        response.status == 403 || strcmp(id, "00000000-0000-0000-0000-000000000002") == 0;
 
     (void)snprintf(out, out_bytes, "%s", none ? "none" : id[0] == '\0' ? "unknown" : id);
     json_decref(token);
-    buffer_deinit(&answer.body);
+    buffer_deinit(&response.body);
 }
 
 /* DebugConfig hides the tokens, so this asks each server which token it uses. */

@@ -16,7 +16,7 @@ bool migration_copy(struct migration *migration, bool back)
 {
     /* The snapshot contains secrets, so it is kept in memory instead of on disk. */
     const int fd = memfd_create("snapshot", MFD_CLOEXEC);
-    struct cli_answer saved = {0}, restored = {0};
+    struct cli_response saved = {0}, restored = {0};
     char path[64], *rest = NULL;
 
     if (fd < 0) {
@@ -28,12 +28,12 @@ bool migration_copy(struct migration *migration, bool back)
                                      .path =
                                          back ? "/v1/snapshot?format=consul" : "/v1/snapshot?stale",
                                      .body_fd = -1,
-                                     .answer_fd = fd,
+                                     .response_fd = fd,
                                      .progress = "KiB received"};
     const struct cli_request restore = {.method = "PUT",
                                         .path = back ? "/v1/snapshot" : path,
                                         .body_fd = fd,
-                                        .answer_fd = -1,
+                                        .response_fd = -1,
                                         .progress = "KiB sent"};
     const struct cli_call *source = back ? migration->proconsul : &migration->consul;
     const struct cli_call *target = back ? &migration->consul : migration->proconsul;
@@ -125,11 +125,11 @@ static bool record_survives(struct migration *migration, const json_t *record, c
 static bool compare_list(struct migration *migration, const char *path, const char *name,
                          unsigned *same)
 {
-    struct cli_answer answer;
-    json_t *consul = cli_fetch_next(&migration->consul, path, 0, &answer, &migration->err);
+    struct cli_response response;
+    json_t *consul = cli_fetch_next(&migration->consul, path, 0, &response, &migration->err);
     json_t *proconsul =
         consul == NULL ? NULL
-                       : cli_fetch_next(migration->proconsul, path, 0, &answer, &migration->err);
+                       : cli_fetch_next(migration->proconsul, path, 0, &response, &migration->err);
     json_t *known = json_object(), *record;
     const bool ok = proconsul != NULL;
     size_t i;

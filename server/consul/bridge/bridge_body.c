@@ -154,7 +154,7 @@ bool bridge_prepare_session(struct bridge_call *call, json_t **body)
     if (!session_json_lock_delay(delay, &ns, &err)) {
         return bridge_fail(call, 400, "Request decode failed: %s", err.text);
     }
-    /* An empty Checks list also removes the default of NodeChecks (session_request_settle_checks).
+    /* An empty Checks list also removes the default of NodeChecks (session_request_resolve_checks).
      */
     const bool unchecked = checks != NULL && json_array_size(checks) == 0;
 

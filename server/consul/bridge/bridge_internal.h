@@ -46,7 +46,7 @@ struct bridge_route {
     /* The member of the call that receives the request's JSON object. With "", the object's members
      * become members of the call. */
     const char *body;
-    const char *answer; /* If set, the response to a successful call is this JSON. */
+    const char *response; /* If set, the response to a successful call is this JSON. */
     unsigned flags;
     /* Adjusts the JSON body before it is sent, and returns false after bridge_fail. May be NULL. */
     bool (*prepare)(struct bridge_call *call, json_t **body);
@@ -85,9 +85,9 @@ struct bridge_call {
     uint64_t delay_ms;  /* How long the caller must withhold the response. */
 
     struct buffer reply;
-    size_t scanned;      /* Bytes of `reply` that are known to be complete values. */
-    uint64_t values;     /* MessagePack values that are missing from `reply`. */
-    struct slice answer; /* The reply's body, while the response is built. */
+    size_t scanned;        /* Bytes of `reply` that are known to be complete values. */
+    uint64_t values;       /* MessagePack values that are missing from `reply`. */
+    struct slice response; /* The reply's body, while the response is built. */
     int status;
     bool binary; /* The response body is not JSON. */
     bool no_leader;

@@ -148,8 +148,8 @@ static void put_result(struct bridge_call *call, struct slice result, struct buf
     } else if (empty && (route->flags & BRIDGE_ACL_FOUND) != 0) {
         call->status = 403;
         buffer_append_text(out, "ACL not found");
-    } else if (route->answer != NULL) {
-        buffer_append_text(out, route->answer);
+    } else if (route->response != NULL) {
+        buffer_append_text(out, route->response);
     } else if (empty && (route->flags & BRIDGE_LIST) != 0) {
         buffer_append_text(out, "[]");
     } else if (route->respond != NULL) {
@@ -168,7 +168,7 @@ static void respond_result(struct bridge_call *call)
     struct buffer body = {0}, pretty = {0};
 
     call->status = 200;
-    put_result(call, pack_find(call->answer, member == NULL ? "" : member), &body);
+    put_result(call, pack_find(call->response, member == NULL ? "" : member), &body);
     const bool json = !call->binary && body.size > 0 && call->status != 403 &&
                       call->status != 404 && call->status != 500;
 
@@ -184,7 +184,7 @@ static void respond_result(struct bridge_call *call)
                           call->datacenter);
     } else {
         respond(call, call->status, json ? "application/json" : "text/plain; charset=utf-8",
-                call->answer, buffer_slice(pretty.size > 0 ? &pretty : &body));
+                call->response, buffer_slice(pretty.size > 0 ? &pretty : &body));
     }
     buffer_deinit(&body);
     buffer_deinit(&pretty);
@@ -211,7 +211,7 @@ static void take_reply(struct bridge_call *call)
     if (error.size > 0) {
         respond_error(call, error);
     } else if ((call->route->flags & BRIDGE_SNAPSHOT) == 0) {
-        call->answer = pack_read_encoded(&it);
+        call->response = pack_read_encoded(&it);
         respond_result(call);
     } else if (slice_starts_with(buffer_slice(&call->path), SLICE_LITERAL("PUT "))) {
         respond(call, 200, "text/plain; charset=utf-8", SLICE_EMPTY, SLICE_EMPTY);

@@ -12,7 +12,7 @@
 #define LOCATED(more) .flags = (BRIDGE_ADDRESSES | (more))
 #define INSTANCES LOCATED(BRIDGE_NAMED | BRIDGE_LIST)
 #define ACL_READ .flags = BRIDGE_NAMED | BRIDGE_ACL_FOUND
-#define DONE .answer = "true"
+#define DONE .response = "true"
 #define HEALTH(more) "Health.ServiceNodes", "ServiceName=* " more, "Nodes", INSTANCES, .respond = bridge_respond_health
 #define SESSION "SessionID=* Session=*" /* Consul before 1.7 reads the second member. */
 #define EXECUTE "QueryIDOrName=* Limit=#limit Connect=!connect"
@@ -63,15 +63,15 @@ static const struct bridge_route routes[] = {
     {"GET query/*/execute", "PreparedQuery.Execute", EXECUTE, LOCATED(BRIDGE_NAMED)},
     {"GET query/*/explain", "PreparedQuery.Explain", EXECUTE, NAMED},
     {"GET query/*", "PreparedQuery.Get", "QueryID=*", "Queries", NAMED},
-    {"PUT query/*", "PreparedQuery.Apply", "Op='update", .body = "Query", NAMED, .answer = "", .prepare = bridge_prepare_id},
-    {"DELETE query/*", "PreparedQuery.Apply", "Op='delete Query{ ID=* }", NAMED, .answer = ""},
+    {"PUT query/*", "PreparedQuery.Apply", "Op='update", .body = "Query", NAMED, .response = "", .prepare = bridge_prepare_id},
+    {"DELETE query/*", "PreparedQuery.Apply", "Op='delete Query{ ID=* }", NAMED, .response = ""},
     {"POST internal/query/remote", "PreparedQuery.ExecuteRemote", "Limit=#limit Connect=!connect", .body = "Query", LOCATED(BRIDGE_READ)},
 
     {"GET status/leader", "Status.Leader", .members = ""},
     {"GET status/peers", "Status.Peers", "", LIST},
     {"GET operator/raft/configuration", "Operator.RaftGetConfiguration", .members = ""},
-    {"DELETE operator/raft/peer?id", "Operator.RaftRemovePeerByID", "ID=?id", .answer = ""},
-    {"DELETE operator/raft/peer?address", "Operator.RaftRemovePeerByAddress", "Address=?address", .answer = ""},
+    {"DELETE operator/raft/peer?id", "Operator.RaftRemovePeerByID", "ID=?id", .response = ""},
+    {"DELETE operator/raft/peer?address", "Operator.RaftRemovePeerByAddress", "Address=?address", .response = ""},
     {"GET operator/autopilot/configuration", "Operator.AutopilotGetConfiguration", .members = ""},
     {"GET operator/autopilot/health", "Operator.ServerHealth", "", .respond = bridge_respond_autopilot},
     {"GET operator/keyring", KEYRING("list")},

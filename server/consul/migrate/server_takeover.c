@@ -472,7 +472,7 @@ static void takeover_advertise(struct server_takeover *takeover)
     delayed_joins_resume(&admission->joins, NULL);
 }
 
-void server_takeover_turn(struct server_takeover *takeover)
+void server_takeover_tick(struct server_takeover *takeover)
 {
     if (takeover->watch.on_wake == NULL) {
         return;
@@ -518,7 +518,7 @@ static void takeover_on_wake(struct watch *watch)
                                       ? uv_now(takeover->options.loop) + TAKEOVER_SWITCH_MS
                                       : 0;
     }
-    server_takeover_turn(takeover);
+    server_takeover_tick(takeover);
 }
 
 void server_takeover_start(struct server_takeover *takeover,
@@ -528,7 +528,7 @@ void server_takeover_start(struct server_takeover *takeover,
     takeover->watch.on_wake = takeover_on_wake;
     takeover->started_ms = uv_now(takeover->options.loop);
     takeover_read(takeover);
-    server_takeover_turn(takeover);
+    server_takeover_tick(takeover);
 }
 
 void server_takeover_stop(struct server_takeover *takeover)

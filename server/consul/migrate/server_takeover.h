@@ -66,7 +66,7 @@ struct server_takeover {
 void server_takeover_start(struct server_takeover *takeover,
                            const struct server_takeover_options *options);
 /* Brings the state up to date. Call it periodically. */
-void server_takeover_turn(struct server_takeover *takeover);
+void server_takeover_tick(struct server_takeover *takeover);
 /* Notes that the members of the LAN or WAN pool have changed. */
 void server_takeover_members_changed(struct server_takeover *takeover);
 /* Returns whether the server is in standby, taking the latest changes of members into account. */

@@ -30,14 +30,14 @@ struct call {
     uint64_t sequence;
     char name[48];
     const struct rpc_method *method;
-    struct buffer error;   /* the error to reply with; empty if there is none */
-    struct answer *answer; /* the HTTP response, or NULL before its first byte */
+    struct buffer error;            /* the error to reply with; empty if there is none */
+    struct http_response *response; /* the HTTP response, or NULL before its first byte */
     uint16_t matches;
     /* The call has been translated into an HTTP request, and its reply has not been sent yet. */
-    bool asked;
+    bool requested;
     bool uploads; /* The call restores a snapshot, so the input after it is the snapshot archive. */
     /* For a snapshot call, the reply header, which precedes any archive data, has been sent. */
-    bool told;
+    bool reported;
     /* The peer is not authenticated, so it may call only methods with the flag RPC_ANONYMOUS. */
     bool anonymous;
 };
@@ -47,15 +47,17 @@ static size_t call_cost(const void *state)
     const struct call *call = state;
 
     return call->in.size + call->error.size +
-           (call->answer != NULL ? sizeof(*call->answer) + answer_body(call->answer).size : 0);
+           (call->response != NULL
+                ? sizeof(*call->response) + http_response_body(call->response).size
+                : 0);
 }
 
-static void call_drop_answer(struct call *call)
+static void call_drop_response(struct call *call)
 {
-    if (call->answer != NULL) {
-        answer_deinit(call->answer);
-        free(call->answer);
-        call->answer = NULL;
+    if (call->response != NULL) {
+        http_response_deinit(call->response);
+        free(call->response);
+        call->response = NULL;
     }
     buffer_deinit(&call->error);
 }
@@ -67,7 +69,7 @@ static void call_forget(void *context, void *state, bool all)
     (void)context;
     if (all) {
         buffer_deinit(&call->in);
-        call_drop_answer(call);
+        call_drop_response(call);
     }
 }
 
@@ -160,7 +162,7 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
     if (bytes.size == 0) {
         return true;
     }
-    if (call->asked || !call_gather(call, bytes, 2)) {
+    if (call->requested || !call_gather(call, bytes, 2)) {
         return false;
     }
     if (call->values > 0) {
@@ -176,7 +178,7 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
     }
     const struct slice name = pack_text(header, "ServiceMethod");
 
-    call->asked = true;
+    call->requested = true;
     call->sequence = pack_number(header, "Seq");
     call->name[0] = '\0';
     /* A name that is too long to copy cannot be that of a known method, so the failure is
@@ -201,24 +203,25 @@ static bool call_feed(struct call *call, struct slice bytes)
 {
     const char *problem = NULL;
 
-    if (call->answer == NULL) {
-        if ((call->answer = calloc(1, sizeof(*call->answer))) == NULL) {
+    if (call->response == NULL) {
+        if ((call->response = calloc(1, sizeof(*call->response))) == NULL) {
             return false;
         }
-        answer_begin(call->answer, false, SIZE_MAX / 2, UINT64_MAX);
+        http_response_begin(call->response, false, SIZE_MAX / 2, UINT64_MAX);
     }
-    (void)answer_feed(call->answer, bytes, &problem);
-    return problem == NULL && !call->answer->body.failed;
+    (void)http_response_feed(call->response, bytes, &problem);
+    return problem == NULL && !call->response->body.failed;
 }
 
 /* Uses the body or reason phrase of a failed response as the call's error, unless the call already
  * has one. */
 static void call_fail(struct call *call)
 {
-    const struct slice text = answer_body(call->answer);
+    const struct slice text = http_response_body(call->response);
 
     if (call->error.size == 0) {
-        buffer_append_slice(&call->error, text.size > 0 ? text : answer_reason(call->answer));
+        buffer_append_slice(&call->error,
+                            text.size > 0 ? text : http_response_reason(call->response));
     }
 }
 
@@ -254,8 +257,8 @@ static void put_error(const struct call *call, struct buffer *out)
 static struct slice call_outcome(struct call *call)
 {
     const struct rpc_method *method = call->method;
-    const unsigned status = answer_status(call->answer);
-    const struct slice json = answer_body(call->answer);
+    const unsigned status = http_response_status(call->response);
+    const struct slice json = http_response_body(call->response);
 
     if ((status == 404 && method->member != NULL) ||
         ((method->flags & RPC_OPTIONAL) != 0 &&
@@ -267,8 +270,8 @@ static struct slice call_outcome(struct call *call)
     if (status != 200 &&
         !((status == 409 || status == 429) && slice_starts_with(json, SLICE_LITERAL("{")))) {
         call_fail(call);
-    } else if (method->answer != NULL) {
-        return slice_from_text(method->answer);
+    } else if (method->response != NULL) {
+        return slice_from_text(method->response);
     } else if ((method->flags & RPC_ID) != 0 &&
                slice_starts_with(json, SLICE_LITERAL("{\"ID\":"))) {
         return slice_from(json.data + strlen("{\"ID\":"), json.size - strlen("{\"ID\":"));
@@ -296,7 +299,7 @@ static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *o
         struct buffer entries = {0};
 
         buffer_put_u8(&entries, 0);
-        put_query_meta(rpc, answer_index(call->answer), 0, &entries);
+        put_query_meta(rpc, http_response_index(call->response), 0, &entries);
         pack_raw(&packer, buffer_slice(&entries));
         out->failed |= entries.failed;
         buffer_deinit(&entries);
@@ -305,8 +308,9 @@ static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *o
     if (call->method->member != NULL) {
         const bool source = (call->method->flags & RPC_SOURCE) != 0;
 
-        put_query_meta(rpc, answer_index(call->answer), 1U + source + call->answer->filtered, out);
-        if (call->answer->filtered) {
+        put_query_meta(rpc, http_response_index(call->response),
+                       1U + source + call->response->filtered, out);
+        if (call->response->filtered) {
             pack_put_text(out, "ResultsFilteredByACLs");
             msgpack_pack_true(&packer);
         }
@@ -330,25 +334,25 @@ static bool call_say(void *context, void *state, struct slice bytes, struct buff
 {
     struct call *call = state;
 
-    if (!call->asked || !call_feed(call, bytes)) {
+    if (!call->requested || !call_feed(call, bytes)) {
         return false;
     }
-    const size_t size = answer_body(call->answer).size;
+    const size_t size = http_response_body(call->response).size;
 
-    if (size > RPC_ANSWER_BYTES_MAX && call->error.size == 0) {
+    if (size > RPC_RESPONSE_BYTES_MAX && call->error.size == 0) {
         buffer_append_text(
             &call->error, "Result too large: narrow the query, or send it to a server's HTTP port");
     }
     if (call->error.size > 0) {
-        buffer_deinit(&call->answer->body);
+        buffer_deinit(&call->response->body);
     }
-    if (!call->answer->complete) {
+    if (!call->response->complete) {
         return true;
     }
     const bool ok = put_reply(context, call, reply);
 
-    call_drop_answer(call);
-    call->asked = false;
+    call_drop_response(call);
+    call->requested = false;
     return ok;
 }
 
@@ -387,7 +391,7 @@ static bool snapshot_hear(void *context, void *state, struct slice bytes, struct
     if (call->uploads) {
         http_put_chunk(request, bytes);
     }
-    if (call->asked || bytes.size == 0) {
+    if (call->requested || bytes.size == 0) {
         return true;
     }
     if (!call_gather(call, bytes, 1)) {
@@ -399,7 +403,7 @@ static bool snapshot_hear(void *context, void *state, struct slice bytes, struct
     struct rpc_body body;
     bool ok = true;
 
-    call->asked = true;
+    call->requested = true;
     if (rpc_body_index(&body, slice_from(call->in.data, call->scanned), RPC_ARGUMENTS_BYTES_MAX,
                        &call->error) &&
         call_admit(context, call, &body, false)) {
@@ -428,20 +432,20 @@ static bool snapshot_say(void *context, void *state, struct slice bytes, struct 
     if (!call_feed(call, bytes)) {
         return false;
     }
-    const bool good = answer_has_status(call->answer) && answer_status(call->answer) == 200 &&
-                      call->error.size == 0;
+    const bool good = http_response_has_status(call->response) &&
+                      http_response_status(call->response) == 200 && call->error.size == 0;
 
-    if (!call->told && (good || call->answer->complete)) {
-        call->told = true;
+    if (!call->reported && (good || call->response->complete)) {
+        call->reported = true;
         if (!good) {
             call_fail(call);
         }
-        put_query_meta(context, answer_index(call->answer), 1, reply);
+        put_query_meta(context, http_response_index(call->response), 1, reply);
         put_error(call, reply);
     }
     if (good && !call->uploads) {
-        buffer_append_slice(reply, answer_body(call->answer));
-        answer_drop_body(call->answer);
+        buffer_append_slice(reply, http_response_body(call->response));
+        http_response_drop_body(call->response);
     }
     return true;
 }

@@ -16,7 +16,7 @@ enum {
     RPC_ARGUMENTS_BYTES_MAX = 128 * 1024,
     /* Maximum size of the JSON response from which one RPC reply is built. That response is
      * buffered in full. */
-    RPC_ANSWER_BYTES_MAX = 64 * 1024 * 1024,
+    RPC_RESPONSE_BYTES_MAX = 64 * 1024 * 1024,
 };
 
 /* Says which calls this server can currently serve. Other calls fail with "No cluster leader". That

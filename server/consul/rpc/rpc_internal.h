@@ -79,7 +79,7 @@ struct rpc_method {
     const char *body;
     /* If set, a successful call's reply is built from this fixed JSON instead of the HTTP response
      * body. */
-    const char *answer;
+    const char *response;
     const char *error; /* If set, the call fails with this error and no request is made. */
     unsigned flags;
 };

@@ -14,7 +14,7 @@
 #define DELETE(target) .request = "DELETE /v1/" target
 #define KV_PUT(more) PUT("kv/{DirEnt.Key}?flags={#DirEnt.Flags}" more, "DirEnt.Value"), .flags = RPC_RAW
 #define TOKENS(more) READ("acl/tokens?policy={Policy}&role={Role}&authmethod={AuthMethod}&servicename={ServiceName}" more, "Tokens")
-#define DONE .answer = "{}"
+#define DONE .response = "{}"
 /* Maps an RPC method to a read whose result is always empty. The read supports blocking queries, so
  * that agents that watch it do not poll in a tight loop. */
 #define NOTHING(name) READ("internal/nothing", name)
@@ -28,13 +28,13 @@ static const struct rpc_method methods[] = {
     {"KVS.Get", READ("kv/{Key}", "Entries")},
     {"KVS.List", READ("kv/{Key}?recurse", "Entries")},
     {"KVS.ListKeys", READ("kv/{Prefix}?keys&separator={Seperator}", "Keys")},
-    {"KVS.Apply", "Op=delete-tree", DELETE("kv/{DirEnt.Key}?recurse"), .answer = "false"},
+    {"KVS.Apply", "Op=delete-tree", DELETE("kv/{DirEnt.Key}?recurse"), .response = "false"},
     {"KVS.Apply", "DirEnt.Key=", .error = "Must provide key"},
-    {"KVS.Apply", "Op=set", KV_PUT(""), .answer = "false"},
+    {"KVS.Apply", "Op=set", KV_PUT(""), .response = "false"},
     {"KVS.Apply", "Op=cas", KV_PUT("&cas={#DirEnt.ModifyIndex}")},
     {"KVS.Apply", "Op=lock", KV_PUT("&acquire={DirEnt.Session}")},
     {"KVS.Apply", "Op=unlock", KV_PUT("&release={DirEnt.Session}")},
-    {"KVS.Apply", "Op=delete", DELETE("kv/{DirEnt.Key}"), .answer = "false"},
+    {"KVS.Apply", "Op=delete", DELETE("kv/{DirEnt.Key}"), .response = "false"},
     {"KVS.Apply", "Op=delete-cas", DELETE("kv/{DirEnt.Key}?cas={#DirEnt.ModifyIndex}")},
     {"KVS.Apply", .error = "Invalid KVS operation '{Op}'"},
     {"Txn.Apply", PUT("txn", "Ops"), .flags = RPC_TXN},
@@ -43,7 +43,7 @@ static const struct rpc_method methods[] = {
     {"Session.Renew", "SessionID", PUT("session/renew/{SessionID}", NULL), .member = "Sessions"},
     {"Session.Renew", PUT("session/renew/{Session}", NULL), .member = "Sessions"},
     {"Session.Apply", "Op=create", PUT("session/create", "Session"), .flags = RPC_ID},
-    {"Session.Apply", "Op=destroy", PUT("session/destroy/{Session.ID}", NULL), .answer = "\"\""},
+    {"Session.Apply", "Op=destroy", PUT("session/destroy/{Session.ID}", NULL), .response = "\"\""},
     {"Session.Apply", .error = "Invalid session operation \"{Op}\""},
     {"Session.Get", "SessionID", READ("session/info/{SessionID}", "Sessions")},
     {"Session.Get", READ("session/info/{Session}", "Sessions")},
@@ -70,7 +70,7 @@ static const struct rpc_method methods[] = {
     {"Internal.NodeInfo", READ("internal/dump/nodes/{Node}", "Dump")},
     {"Internal.ServiceDump", READ("internal/dump/services", "Nodes")},
     {"Internal.CatalogOverview", READ("internal/ui/catalog-overview", NULL)},
-    {"Internal.EventFire", PUT("event/fire/{Name}", "Payload"), .answer = "{\"KnownLeader\":true}", .flags = RPC_RAW},
+    {"Internal.EventFire", PUT("event/fire/{Name}", "Payload"), .response = "{\"KnownLeader\":true}", .flags = RPC_RAW},
     {"Internal.KeyringOperation", "Operation=list", KEYRING("GET"), .member = "Responses"},
     {"Internal.KeyringOperation", "Operation=install", KEYRING("POST"), .body = "", DONE},
     {"Internal.KeyringOperation", "Operation=use", KEYRING("PUT"), .body = "", DONE},
@@ -120,17 +120,17 @@ static const struct rpc_method methods[] = {
     {"ACL.TokenSet", "Create", PUT("acl/token", "ACLToken")},
     {"ACL.TokenSet", PUT("acl/token/{ACLToken.AccessorID}", "ACLToken")},
     {"ACL.TokenClone", PUT("acl/token/{ACLToken.AccessorID}/clone", "ACLToken")},
-    {"ACL.TokenDelete", DELETE("acl/token/{TokenID}"), .answer = "\"\""},
+    {"ACL.TokenDelete", DELETE("acl/token/{TokenID}"), .response = "\"\""},
     {"ACL.PolicyList", READ("acl/policies", "Policies")},
     {"ACL.PolicyRead", "PolicyID", READ("acl/policy/{PolicyID}", "Policy"), .flags = RPC_OPTIONAL},
     {"ACL.PolicyRead", READ("acl/policy/name/{PolicyName}", "Policy"), .flags = RPC_OPTIONAL},
     {"ACL.PolicySet", PUT("acl/policy/{Policy.ID}", "Policy")},
-    {"ACL.PolicyDelete", DELETE("acl/policy/{PolicyID}"), .answer = "\"\""},
+    {"ACL.PolicyDelete", DELETE("acl/policy/{PolicyID}"), .response = "\"\""},
     {"ACL.RoleList", READ("acl/roles?policy={Policy}", "Roles")},
     {"ACL.RoleRead", "RoleID", READ("acl/role/{RoleID}", "Role")},
     {"ACL.RoleRead", READ("acl/role/name/{RoleName}", "Role")},
     {"ACL.RoleSet", PUT("acl/role/{Role.ID}", "Role")},
-    {"ACL.RoleDelete", DELETE("acl/role/{RoleID}"), .answer = "\"\""},
+    {"ACL.RoleDelete", DELETE("acl/role/{RoleID}"), .response = "\"\""},
     {"ACL.ReplicationStatus", READ("acl/replication", NULL)},
 
     {"AutoEncrypt.Sign", PUT("internal/ca/sign/", "CSR"), .flags = RPC_RAW | RPC_LOCAL | RPC_ANONYMOUS},
@@ -153,7 +153,7 @@ static const struct rpc_method methods[] = {
     {"DiscoveryChain.", NO_CONNECT},
     {"Intention.List", NOTHING("Intentions"), .flags = RPC_LIST},
     {"Intention.Match", NOTHING("Matches"), .flags = RPC_MATCHES},
-    {"Intention.Check", NOTHING(NULL), .answer = "{\"Allowed\":true}"},
+    {"Intention.Check", NOTHING(NULL), .response = "{\"Allowed\":true}"},
     {"Intention.", MISSING("Connect")},
     {"Catalog.GatewayServices", NOTHING("Services")},
     {"Internal.GatewayServiceDump", NOTHING("Dump")},

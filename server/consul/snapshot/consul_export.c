@@ -17,12 +17,12 @@
 #include "server/json/record_json.h"
 #include "server/json/session_json.h"
 
-enum { EXPORT_PIECE_BYTES = 256 * 1024 };
+enum { EXPORT_CHUNK_BYTES = 256 * 1024 };
 
 struct exporter {
     struct store_txn txn;
     struct buffer json, out;
-    const char *folder;
+    const char *directory;
     int fd;
     struct snapshot_meta *meta;
     struct errmsg *err;
@@ -200,7 +200,7 @@ static bool put_entry(struct exporter *exporter, enum store_table table, struct 
 static int exporter_flush(struct exporter *exporter)
 {
     const int rc = exporter->out.failed ? SNAPSHOT_ENOMEM
-                                        : archive_file_write(exporter->folder, exporter->fd,
+                                        : archive_file_write(exporter->directory, exporter->fd,
                                                              buffer_slice(&exporter->out),
                                                              exporter->meta->bytes, exporter->err);
 
@@ -223,7 +223,7 @@ static int put_table(struct exporter *exporter, enum store_table table, struct s
     }
     while (rc == SNAPSHOT_OK && (found = store_scan_next(&scan, &key, &value)) != STORE_ENOTFOUND) {
         rc = found != STORE_OK || !put_entry(exporter, table, key, value) ? SNAPSHOT_EIO
-             : exporter->out.size >= EXPORT_PIECE_BYTES                   ? exporter_flush(exporter)
+             : exporter->out.size >= EXPORT_CHUNK_BYTES                   ? exporter_flush(exporter)
                                                                           : SNAPSHOT_OK;
         if (rc == SNAPSHOT_OK && table == STORE_NODE && slice_copy_text(key, node, sizeof(node))) {
             rc = put_table(exporter, STORE_SERVICE, slice_from(node, key.size + 1));
@@ -266,10 +266,10 @@ static int put_state(struct exporter *exporter)
     return rc != SNAPSHOT_OK ? rc : exporter_flush(exporter);
 }
 
-int consul_export(struct store *store, const char *folder, int fd, struct snapshot_meta *meta,
+int consul_export(struct store *store, const char *directory, int fd, struct snapshot_meta *meta,
                   struct errmsg *err)
 {
-    struct exporter exporter = {.folder = folder, .fd = fd, .meta = meta, .err = err};
+    struct exporter exporter = {.directory = directory, .fd = fd, .meta = meta, .err = err};
     int rc = errmsg_set(err, SNAPSHOT_EIO, "cannot export the state: read error or out of memory");
 
     if (store_read_begin(store, &exporter.txn) == STORE_OK) {

@@ -22,7 +22,7 @@ struct record {
     struct consul_import *import;
     struct slice packed;
     json_t *json; /* the record as JSON; NULL for KV entries */
-    struct buffer *piece;
+    struct buffer *chunk;
     struct buffer bytes, lists[3];
     struct errmsg err;
 };
@@ -50,10 +50,10 @@ static bool put(struct record *record, enum store_table table, struct slice key,
     bool ok = !record->bytes.failed;
 
     if (table == STORE_KV || table == STORE_SESSION || table == STORE_QUERY) {
-        restore_record_put(record->piece, table, key, buffer_slice(&record->bytes));
+        restore_record_put(record->chunk, table, key, buffer_slice(&record->bytes));
     } else {
         ok = ok &&
-             restore_record_put_named(record->piece, table, key, id, buffer_slice(&record->bytes));
+             restore_record_put_named(record->chunk, table, key, id, buffer_slice(&record->bytes));
     }
     record->import->taken[table] += ok;
     buffer_clear(&record->bytes);
@@ -293,7 +293,7 @@ static bool take_agent_ca(struct record *record)
         agent_cas_merge(all, &one);
     }
     agent_cas_encode(&record->bytes, all);
-    restore_record_put(record->piece, STORE_SETTING, AGENT_CA_KEY, buffer_slice(&record->bytes));
+    restore_record_put(record->chunk, STORE_SETTING, AGENT_CA_KEY, buffer_slice(&record->bytes));
     return !record->bytes.failed;
 }
 
@@ -341,7 +341,7 @@ static bool take_acl(struct record *record, enum acl_kind kind)
         acl_form_pack(&form, &record->err) == 0;
 
     if (ok) {
-        acl_put_entries(record->piece, &form.record);
+        acl_put_entries(record->chunk, &form.record);
     }
     acl_form_deinit(&form);
     return ok;
@@ -414,7 +414,7 @@ static bool take(struct record *record, uint8_t type)
     case CONSUL_INDEX:
         if (slice_equal(pack_text(record->packed, "Key"), SLICE_LITERAL(CONSUL_BOOTSTRAP_INDEX))) {
             buffer_put_u64(&record->bytes, pack_number(record->packed, "Value"));
-            restore_record_put(record->piece, STORE_ACL, ACL_BOOTSTRAP_KEY,
+            restore_record_put(record->chunk, STORE_ACL, ACL_BOOTSTRAP_KEY,
                                buffer_slice(&record->bytes));
         }
         return true;
@@ -426,13 +426,13 @@ static bool take(struct record *record, uint8_t type)
 }
 
 static bool import_next(struct archive_import *archive, struct reader *state, bool first,
-                        struct buffer *piece, struct errmsg *err)
+                        struct buffer *chunk, struct errmsg *err)
 {
     struct consul_import *import = (struct consul_import *)(void *)archive;
     const uint8_t type = first ? 0 : reader_u8(state);
     struct record record = {.import = import,
                             .packed = pack_read_encoded(state),
-                            .piece = piece,
+                            .chunk = chunk,
                             .err = {"it is malformed"}};
 
     if (first) {

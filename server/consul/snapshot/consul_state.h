@@ -64,7 +64,7 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
 /* Writes the store as a Consul state.bin. See the archive_export type for the parameters and
  * errors. Nodes are written without their ID and serfHealth check. This makes Consul keep the
  * restored nodes and their sessions while it waits for the nodes' agents to join. */
-int consul_export(struct store *store, const char *folder, int fd, struct snapshot_meta *meta,
+int consul_export(struct store *store, const char *directory, int fd, struct snapshot_meta *meta,
                   struct errmsg *err);
 
 #endif

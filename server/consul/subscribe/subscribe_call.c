@@ -27,7 +27,7 @@ enum {
      * only 4 MiB. */
     SUBSCRIBE_CHANGE_BYTES_MAX = 3 * 1024 * 1024,
     /* Time budget per event loop iteration for serving subscriptions, in nanoseconds. */
-    SUBSCRIBE_TURN_NS = 2 * 1000 * 1000,
+    SUBSCRIBE_ITERATION_NS = 2 * 1000 * 1000,
     /* The memory that is charged for an idle subscription, including that of libnghttp2. */
     SUBSCRIBE_CALL_BYTES = 2048,
     SUBSCRIBE_REMOTE_BYTES = 2048, /* What a request to another datacenter adds to that. */
@@ -48,9 +48,10 @@ struct topic {
 struct grant {
     LIST_ENTRY(grant) entry; /* In use unless `revoked` is set. */
     size_t references;
-    struct rights *rights;
-    uint64_t acl_changes; /* The value of subscribe->acl_changes at which `rights` was verified. */
-    bool revoked;         /* The token is gone, or its permissions differ from `rights`. */
+    struct permissions *permissions;
+    uint64_t
+        acl_changes; /* The value of subscribe->acl_changes at which `permissions` was verified. */
+    bool revoked;    /* The token is gone, or its permissions differ from `permissions`. */
     size_t size;
     char secret[];
 };
@@ -200,7 +201,7 @@ static int topic_update(const struct subscribe_options *options, struct topic *t
 
 /* --- grants --- */
 
-static int grant_resolve(struct subscribe *subscribe, struct slice secret, struct rights **out)
+static int grant_resolve(struct subscribe *subscribe, struct slice secret, struct permissions **out)
 {
     const struct subscribe_options *options = &subscribe->options;
     struct store_txn txn;
@@ -221,17 +222,17 @@ static int grant_resolve(struct subscribe *subscribe, struct slice secret, struc
 /* Returns true if the token still has the grant's permissions. */
 static bool grant_holds(struct subscribe *subscribe, struct grant *grant)
 {
-    struct rights *rights = NULL;
+    struct permissions *permissions = NULL;
 
     if (!grant->revoked && grant->acl_changes != subscribe->acl_changes) {
         grant->acl_changes = subscribe->acl_changes;
-        grant->revoked =
-            grant_resolve(subscribe, slice_from(grant->secret, grant->size), &rights) != STORE_OK ||
-            !slice_equal(rights->bytes, grant->rights->bytes);
+        grant->revoked = grant_resolve(subscribe, slice_from(grant->secret, grant->size),
+                                       &permissions) != STORE_OK ||
+                         !slice_equal(permissions->bytes, grant->permissions->bytes);
         if (grant->revoked) {
             LIST_REMOVE(grant, entry);
         }
-        free(rights);
+        free(permissions);
     }
     return !grant->revoked;
 }
@@ -252,7 +253,7 @@ static int grant_get(struct subscribe *subscribe, struct slice secret, struct gr
     if (grant == NULL || !grant_holds(subscribe, grant)) {
         grant = calloc(1, sizeof(*grant) + secret.size);
         const int rc =
-            grant == NULL ? STORE_ENOMEM : grant_resolve(subscribe, secret, &grant->rights);
+            grant == NULL ? STORE_ENOMEM : grant_resolve(subscribe, secret, &grant->permissions);
 
         if (rc == STORE_ENOTFOUND && subscribe->options.on_unknown_token != NULL) {
             subscribe->options.on_unknown_token(subscribe->options.context, secret);
@@ -277,7 +278,7 @@ static void grant_unref(struct grant *grant)
         if (!grant->revoked) {
             LIST_REMOVE(grant, entry);
         }
-        free(grant->rights);
+        free(grant->permissions);
         free(grant);
     }
 }
@@ -433,7 +434,8 @@ static bool call_start(struct call *call)
 /* Appends the call's next messages to `out`. */
 static void call_put_next(struct call *call, struct buffer *out)
 {
-    const struct caller caller = {.rights = call->grant == NULL ? NULL : call->grant->rights,
+    const struct caller caller = {.permissions =
+                                      call->grant == NULL ? NULL : call->grant->permissions,
                                   .unrestricted = call->grant == NULL};
 
     if (call->state == CALL_STARTING) {
@@ -504,7 +506,7 @@ static void call_step(struct call *call)
 static void calls_on_idle(uv_idle_t *idle)
 {
     struct subscribe *subscribe = idle->data;
-    const uint64_t until_ns = uv_hrtime() + SUBSCRIBE_TURN_NS;
+    const uint64_t until_ns = uv_hrtime() + SUBSCRIBE_ITERATION_NS;
 
     for (struct call *call = TAILQ_FIRST(&subscribe->due), *next; call != NULL; call = next) {
         next = TAILQ_NEXT(call, due_entry); /* A step frees no other call than its own. */

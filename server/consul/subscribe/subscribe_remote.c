@@ -36,23 +36,23 @@ static void watch_destroy(void *context)
     free(watch);
 }
 
-static void watch_on_answer(void *context, const struct upstream_answer *answer)
+static void watch_on_response(void *context, const struct upstream_response *response)
 {
     struct remote_watch *watch = context;
     char problem[256] = "the other datacenter sent an invalid response, or memory ran out";
     struct view *view;
 
-    if (answer->status == 200 &&
-        view_decode(answer->body, answer->index, watch->datacenter, watch->view, &view) == 0) {
+    if (response->status == 200 &&
+        view_decode(response->body, response->index, watch->datacenter, watch->view, &view) == 0) {
         view_unref(watch->view);
         watch->view = view;
-        watch->on_change(watch->context, view, answer->body.size, NULL);
+        watch->on_change(watch->context, view, response->body.size, NULL);
         return;
     }
-    if (answer->status != 200 && answer->body.size > 0) {
-        const size_t size = answer->body.size < sizeof(problem) ? answer->body.size : 0;
+    if (response->status != 200 && response->body.size > 0) {
+        const size_t size = response->body.size < sizeof(problem) ? response->body.size : 0;
 
-        (void)slice_copy_text(slice_from(answer->body.data, size), problem, sizeof(problem));
+        (void)slice_copy_text(slice_from(response->body.data, size), problem, sizeof(problem));
     }
     watch->on_change(watch->context, NULL, 0, problem);
 }
@@ -86,7 +86,7 @@ struct remote_watch *remote_watch_new(const struct subscribe_options *options,
                                                  .wait_ms = REMOTE_WAIT_MS,
                                                  .context = watch,
                                                  .prepare = watch_prepare,
-                                                 .on_response = watch_on_answer,
+                                                 .on_response = watch_on_response,
                                                  .on_stopped = watch_destroy};
 
     blocking_query_start(&watch->query, &query);

@@ -44,13 +44,13 @@ void gossip_wake(struct gossip *gossip, enum timer timer, uint64_t due_us)
     }
 }
 
-void gossip_tell(struct gossip *gossip, enum gossip_event_type type,
-                 const struct gossip_peer *member)
+void gossip_notify(struct gossip *gossip, enum gossip_event_type type,
+                   const struct gossip_peer *member)
 {
     const struct gossip_event event = {.type = type,
                                        .member = member == NULL ? NULL : &member->shown};
 
-    gossip->callbacks.tell(gossip->callbacks.context, &event);
+    gossip->callbacks.notify(gossip->callbacks.context, &event);
 }
 
 bool gossip_address_from(struct slice ip, uint32_t port, struct gossip_address *out)

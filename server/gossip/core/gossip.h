@@ -107,7 +107,7 @@ enum gossip_event_type {
     GOSSIP_EVENT_PEEKED,   /* `member` is alive in another pool, according to gossip_peeked(). */
 };
 
-/* An event passed to gossip_callbacks.tell. It is valid only during that call. */
+/* An event passed to gossip_callbacks.notify. It is valid only during that call. */
 struct gossip_event {
     enum gossip_event_type type;
     const struct gossip_member *member;
@@ -123,11 +123,11 @@ struct gossip_callbacks {
     /* Sends a datagram. Errors need not be reported, because the protocol tolerates lost
      * datagrams. */
     void (*send)(void *context, const struct gossip_address *to, struct slice packet);
-    /* Connects to `to`, writes `request` and passes the response to gossip_answer(). Errors need
-     * not be reported. */
+    /* Connects to `to`, writes `request` and passes the response to gossip_receive_response().
+     * Errors need not be reported. */
     void (*call)(void *context, const struct gossip_address *to, struct slice request);
     /* Reports an event. */
-    void (*tell)(void *context, const struct gossip_event *event);
+    void (*notify)(void *context, const struct gossip_event *event);
     /* Decides whether a node that announces itself as alive may be a member. Returns NULL to accept
      * the node, or the reason for refusing it, which must stay valid until the next call. This
      * callback may be NULL. */
@@ -222,14 +222,14 @@ struct gossip_scan {
  * complete message. Scanning is necessary because an unencrypted message does not state its length.
  * Each call resumes where the previous one stopped. */
 bool gossip_scan_stream(struct gossip_scan *scan, struct slice received);
-/* Processes a request received over TCP and appends the response to `answer`. A malformed or
+/* Processes a request received over TCP and appends the response to `response`. A malformed or
  * refused request gets an error message as its response. Nothing is appended if no response is
  * due. */
 void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_address *from,
-                  struct slice request, struct buffer *answer);
+                  struct slice request, struct buffer *response);
 
 /* Appends a join request to `request`. The caller sends it over TCP to any member of the pool and
- * passes the response to gossip_answer(). Sets `request->failed` if memory runs out. */
+ * passes the response to gossip_receive_response(). Sets `request->failed` if memory runs out. */
 void gossip_join(struct gossip *gossip, struct buffer *request);
 /* Appends a request for another pool's members that reveals none of this pool's. A join cannot be
  * refused afterwards, because the other side merges the request without waiting for a reply. */
@@ -237,10 +237,12 @@ void gossip_peek(struct gossip *gossip, struct buffer *request);
 /* Checks the response to gossip_peek() without merging it, and reports its live members with
  * GOSSIP_EVENT_PEEKED. Returns false with a message in `err` if the pool must not be joined because
  * it belongs to an outcast, or if the response is an error. */
-bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err);
+bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response,
+                   struct errmsg *err);
 /* Processes the response to a request sent over TCP. Returns false and fills `err` if either side
  * refused the other or the response is malformed. */
-bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err);
+bool gossip_receive_response(struct gossip *gossip, uint64_t now_us, struct slice response,
+                             struct errmsg *err);
 
 /* Starts a graceful leave. The caller must keep running the core until GOSSIP_EVENT_GONE, which
  * takes 3 to 13 s unless this member is alone. Repeated calls have no effect. */

@@ -43,7 +43,7 @@ enum {
     QUEUE_MAX = 16384, /* Maximum number of queued broadcasts. */
     /* A datagram is filled up to this many bytes, including the encryption overhead. A datagram of
      * this size fits into an Ethernet frame. */
-    PACKET_ROOM = 1400,
+    PACKET_CAPACITY = 1400,
     PART_BYTES = 2, /* bytes that a compound message spends on the length of each message in it */
     /* Maximum number of parts in a compound message. memberlist 0.2 misreads messages with more
      * parts. */
@@ -84,15 +84,15 @@ struct gossip_peer {
     enum state state;
     uint64_t ltime; /* Lamport time of the newest join or leave intent for this member */
     /* the queued alive, suspect or dead broadcast about this member, or NULL */
-    struct broadcast *news;
+    struct broadcast *broadcast;
     struct suspicion suspicion;
     /* This node pings suspected and failed members directly (gossip_reach.c). This is when the
      * member last responded to such a ping, or when the pings began. */
-    uint64_t answered_us;
+    uint64_t responded_us;
     /* when this node next pings the suspected or failed member directly, or 0 if it is not pinging
      * the member */
-    uint64_t ask_us;
-    uint32_t asked;             /* number of direct pings since answered_us */
+    uint64_t ping_us;
+    uint32_t ping_count;        /* number of direct pings since responded_us */
     uint32_t round_trips_us[3]; /* round-trip times of the last three acks; 0 if unused */
     uint64_t response_ltime;    /* Lamport time of our newest query to which the member responded */
     /* Bit n is set if the member responded to the query with Lamport time response_ltime - n. */
@@ -116,7 +116,8 @@ enum topic { TOPIC_MEMBER, TOPIC_INTENT, TOPIC_QUERY, TOPIC_EVENT, TOPICS };
 struct broadcast {
     TAILQ_ENTRY(broadcast) entry;
     /* Points to the variable through which another struct refers to this broadcast, such as
-     * gossip_peer.news, or is NULL. That variable is set to NULL when the broadcast is freed. */
+     * gossip_peer.broadcast, or is NULL. That variable is set to NULL when the broadcast is freed.
+     */
     struct broadcast **owner;
     enum topic topic;
     uint32_t sent; /* number of transmissions so far */
@@ -158,8 +159,8 @@ struct probe {
 /* An indirect ping that this member performs for another member. */
 struct relay {
     uint32_t number; /* sequence number of our ping, or 0 if the slot is free */
-    uint32_t asker_number;
-    struct gossip_address asker;
+    uint32_t requester_number;
+    struct gossip_address requester;
     uint64_t due_us;
     bool nack;
 };
@@ -236,7 +237,7 @@ struct gossip {
     } refused[REFUSED_MAX];
     uint64_t grown_us; /* start of the current one-minute period of the rate limit on new members */
     uint32_t grown;    /* number of new members since grown_us */
-    bool sealed;       /* The message being processed was encrypted with a key in our keyring. */
+    bool encrypted;    /* The message being processed was encrypted with a key in our keyring. */
 
     /* A node at another address has claimed this member's name, and this member has refuted that
      * once. It does not refute further claims of this kind. */
@@ -278,8 +279,8 @@ struct gossip {
 uint64_t gossip_random(struct gossip *gossip, uint64_t below);
 /* Schedules `timer` for `due_us`, unless it is already due earlier. */
 void gossip_wake(struct gossip *gossip, enum timer timer, uint64_t due_us);
-void gossip_tell(struct gossip *gossip, enum gossip_event_type type,
-                 const struct gossip_peer *member);
+void gossip_notify(struct gossip *gossip, enum gossip_event_type type,
+                   const struct gossip_peer *member);
 uint64_t gossip_hash(struct slice text);
 bool gossip_address_from(struct slice ip, uint32_t port, struct gossip_address *out);
 struct slice gossip_address_ip(const struct gossip_address *address);
@@ -289,13 +290,15 @@ struct slice gossip_address_ip(const struct gossip_address *address);
 void gossip_put(struct gossip *gossip, enum message_type type, const struct message *message);
 /* Like gossip_put(), but for a Serf message that is already encoded. */
 void gossip_put_serf(struct gossip *gossip, struct slice message);
-/* Sends the datagram that was assembled with gossip_put(). If `news` is set, queued broadcasts fill
- * the remaining space. `news` must be false if the recipient might not be a member. Otherwise a
- * small request with a forged sender address could be used for an amplification attack. */
-void gossip_send(struct gossip *gossip, const struct gossip_address *to, bool news);
+/* Sends the datagram that was assembled with gossip_put(). If `with_broadcasts` is set, queued
+ * broadcasts fill the remaining space. `with_broadcasts` must be false if the recipient might not
+ * be a member. Otherwise a small request with a forged sender address could be used for an
+ * amplification attack. */
+void gossip_send(struct gossip *gossip, const struct gossip_address *to, bool with_broadcasts);
 /* Encrypts `plain` with the next nonce and appends the result to `out`. `extra` is additional data
  * that is authenticated but not included in the result. */
-void gossip_seal(struct gossip *gossip, struct slice plain, struct slice extra, struct buffer *out);
+void gossip_encrypt(struct gossip *gossip, struct slice plain, struct slice extra,
+                    struct buffer *out);
 /* Removes the CRC and compression layers. The result points into `message` or `inflated`. */
 bool gossip_unwrap(struct slice message, size_t bytes_max, struct buffer *inflated,
                    struct slice *out);
@@ -335,12 +338,12 @@ void gossip_queue_clear(struct gossip *gossip);
 /* gossip_probe.c */
 /* Sends a ping together with a suspect message about the recipient, so that the recipient can
  * refute it. */
-void gossip_ask(struct gossip *gossip, const struct message *about, const struct gossip_address *to,
-                uint32_t number);
+void gossip_ping_with(struct gossip *gossip, const struct message *about,
+                      const struct gossip_address *to, uint32_t number);
 /* Pings a member. If this node considers the member suspected, dead or leaving, the datagram also
  * informs the member of that. */
-void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
-void gossip_ask_stream(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
+void gossip_ping_member(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
+void gossip_ping_stream(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
 void gossip_probe_tick(struct gossip *gossip);
 void gossip_relay_tick(struct gossip *gossip);
 void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
@@ -385,7 +388,7 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive);
 /* Returns whether the node in an `alive` message is an outcast (gossip_callbacks.is_outcast). */
 bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive);
 /* Reports the node in an `alive` message with GOSSIP_EVENT_PEEKED. */
-void gossip_tell_peeked(struct gossip *gossip, const struct message *alive);
+void gossip_notify_peeked(struct gossip *gossip, const struct message *alive);
 void gossip_hear_alive(struct gossip *gossip, const struct message *alive);
 /* Marks a member as alive again after this node wrongly considered it suspected or dead. Nothing is
  * broadcast. */

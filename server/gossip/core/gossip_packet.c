@@ -202,9 +202,9 @@ void gossip_receive(struct gossip *gossip, uint64_t now_us, const struct gossip_
 
     gossip->now_us = now_us;
     gossip->counters.received++;
-    gossip->sealed =
-        gossip->keyring.count > 0 && keyring_open(&gossip->keyring, packet, SLICE_EMPTY, &plain);
-    if (gossip->sealed) {
+    gossip->encrypted =
+        gossip->keyring.count > 0 && keyring_decrypt(&gossip->keyring, packet, SLICE_EMPTY, &plain);
+    if (gossip->encrypted) {
         packet = buffer_slice(&plain);
     } else if (gossip->keyring.count > 0 && !gossip->accept_plain) {
         packet = SLICE_EMPTY;
@@ -253,19 +253,20 @@ void gossip_put_serf(struct gossip *gossip, struct slice message)
     put_end(&gossip->out, begin);
 }
 
-void gossip_seal(struct gossip *gossip, struct slice plain, struct slice extra, struct buffer *out)
+void gossip_encrypt(struct gossip *gossip, struct slice plain, struct slice extra,
+                    struct buffer *out)
 {
     for (size_t i = 0; i < KEYRING_NONCE_BYTES && ++gossip->nonce[i] == 0; i++) {
     }
-    keyring_seal(&gossip->keyring, gossip->nonce, plain, extra, out);
+    keyring_encrypt(&gossip->keyring, gossip->nonce, plain, extra, out);
 }
 
-void gossip_send(struct gossip *gossip, const struct gossip_address *to, bool news)
+void gossip_send(struct gossip *gossip, const struct gossip_address *to, bool with_broadcasts)
 {
     struct outgoing *out = &gossip->out;
     struct buffer *packet = &gossip->packet;
 
-    if (news) {
+    if (with_broadcasts) {
         gossip_queue_fill(gossip);
     }
     buffer_clear(packet);
@@ -281,7 +282,7 @@ void gossip_send(struct gossip *gossip, const struct gossip_address *to, bool ne
     struct slice bytes = buffer_slice(packet);
     if (gossip->keyring.count > 0 && !gossip->send_plain) {
         buffer_clear(&out->messages);
-        gossip_seal(gossip, bytes, SLICE_EMPTY, &out->messages);
+        gossip_encrypt(gossip, bytes, SLICE_EMPTY, &out->messages);
         bytes = buffer_slice(&out->messages);
     }
     if (out->count > 0 && !packet->failed && !out->messages.failed) {

@@ -55,8 +55,8 @@ static void put_doubts(struct gossip *gossip, const struct gossip_peer *member)
     }
 }
 
-void gossip_ask(struct gossip *gossip, const struct message *about, const struct gossip_address *to,
-                uint32_t number)
+void gossip_ping_with(struct gossip *gossip, const struct message *about,
+                      const struct gossip_address *to, uint32_t number)
 {
     const struct message ping = ping_of(gossip, about->node, number);
 
@@ -65,7 +65,7 @@ void gossip_ask(struct gossip *gossip, const struct message *about, const struct
     gossip_send(gossip, to, false);
 }
 
-void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, uint32_t number)
+void gossip_ping_member(struct gossip *gossip, const struct gossip_peer *member, uint32_t number)
 {
     const struct message ping = ping_of(gossip, member->shown.name, number);
 
@@ -76,7 +76,7 @@ void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, 
     gossip_send(gossip, &member->shown.address, member->state == STATE_ALIVE);
 }
 
-void gossip_ask_stream(struct gossip *gossip, const struct gossip_peer *member, uint32_t number)
+void gossip_ping_stream(struct gossip *gossip, const struct gossip_peer *member, uint32_t number)
 {
     const struct message ping = ping_of(gossip, member->shown.name, number);
 
@@ -113,7 +113,7 @@ static void probe_begin(struct gossip *gossip)
         return;
     }
     gossip->probe.number = ++gossip->number;
-    gossip_ask_member(gossip, target, gossip->probe.number);
+    gossip_ping_member(gossip, target, gossip->probe.number);
     gossip_wake(gossip, TIMER_PROBE,
                 gossip->now_us + gossip->timing.probe_timeout_ms * (uint64_t)MS);
 }
@@ -121,7 +121,7 @@ static void probe_begin(struct gossip *gossip)
 /* Called when the target of the current probe has not acked in time. Asks other members to ping the
  * target, and pings it over TCP. The target may still be alive, because the network may be dropping
  * only UDP, or only the packets between this member and the target. */
-static void probe_ask_others(struct gossip *gossip)
+static void probe_indirect(struct gossip *gossip)
 {
     struct probe *probe = &gossip->probe;
     const struct gossip_address *address = &probe->target->shown.address;
@@ -169,7 +169,7 @@ static void probe_fail(struct gossip *gossip)
 void gossip_probe_tick(struct gossip *gossip)
 {
     if (gossip->probe.target != NULL && !gossip->probe.helped) {
-        probe_ask_others(gossip);
+        probe_indirect(gossip);
         return;
     }
     if (gossip->probe.target != NULL) {
@@ -206,8 +206,8 @@ void gossip_hear_ack(struct gossip *gossip, const struct message *ack)
 
         if (relay->number != 0 && relay->number == ack->seq_no) {
             relay->number = 0;
-            gossip_put(gossip, MESSAGE_ACK, &(struct message){.seq_no = relay->asker_number});
-            gossip_send(gossip, &relay->asker, false);
+            gossip_put(gossip, MESSAGE_ACK, &(struct message){.seq_no = relay->requester_number});
+            gossip_send(gossip, &relay->requester, false);
             return;
         }
     }
@@ -228,7 +228,7 @@ void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
                       const struct message *ping)
 {
     const struct gossip_address source = source_of(ping, from);
-    const struct gossip_peer *asker = gossip_member_find(gossip, ping->source_node);
+    const struct gossip_peer *requester = gossip_member_find(gossip, ping->source_node);
     struct buffer coordinate = {0};
 
     if (ping->node.size > 0 && !slice_equal(ping->node, gossip->self->shown.name)) {
@@ -238,8 +238,8 @@ void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
     gossip_put(gossip, MESSAGE_ACK,
                &(struct message){.seq_no = ping->seq_no, .payload = buffer_slice(&coordinate)});
     buffer_deinit(&coordinate);
-    if (asker != NULL && asker->state != STATE_UNKNOWN) {
-        put_doubts(gossip, asker);
+    if (requester != NULL && requester->state != STATE_UNKNOWN) {
+        put_doubts(gossip, requester);
     } else if (ping->source_node.size > 0) {
         /* The sender is unknown, so we must have missed the broadcast about its join. */
         gossip_sync_missed(gossip);
@@ -262,8 +262,8 @@ void gossip_hear_indirect_ping(struct gossip *gossip, const struct gossip_addres
     }
     *relay = (struct relay){
         .number = ++gossip->number,
-        .asker_number = ping->seq_no,
-        .asker = source_of(ping, from),
+        .requester_number = ping->seq_no,
+        .requester = source_of(ping, from),
         /* If the target does not ack by this time, we send the requester a nack. The requester
          * asked us after one probe timeout and gives up after two, so we wait a little less than
          * one. A nack that came too late would make the requester consider itself unhealthy. */
@@ -290,8 +290,8 @@ void gossip_relay_tick(struct gossip *gossip)
         }
         relay->number = 0;
         if (relay->nack) {
-            gossip_put(gossip, MESSAGE_NACK, &(struct message){.seq_no = relay->asker_number});
-            gossip_send(gossip, &relay->asker, false);
+            gossip_put(gossip, MESSAGE_NACK, &(struct message){.seq_no = relay->requester_number});
+            gossip_send(gossip, &relay->requester, false);
         }
     }
 }

@@ -26,7 +26,7 @@ static uint32_t query_id(const struct gossip *gossip, uint64_t ltime)
 
 /* Returns whether the query's filters select this member. Consul's own queries have no filters.
  * Only the filter by node names is supported, and any other filter excludes this member. */
-static bool is_asked(const struct gossip *gossip, struct slice filters)
+static bool is_selected(const struct gossip *gossip, struct slice filters)
 {
     struct reader reader = reader_from(filters);
     const uint64_t count = filters.size > 0 ? pack_read_head(&reader, PACK_LIST) : 0;
@@ -51,7 +51,7 @@ static bool is_asked(const struct gossip *gossip, struct slice filters)
 
 /* --- responses --- */
 
-static void answer_conflict(const struct gossip *gossip, struct slice name, struct buffer *out)
+static void respond_conflict(const struct gossip *gossip, struct slice name, struct buffer *out)
 {
     const struct gossip_peer *member = gossip_member_find(gossip, name);
 
@@ -60,14 +60,14 @@ static void answer_conflict(const struct gossip *gossip, struct slice name, stru
         buffer_append_char(out, (char)0xc0); /* MessagePack nil */
         return;
     }
-    struct message answer = gossip_message_about(member);
-    answer.status = member->shown.status;
-    answer.tags = slice_from(answer.meta.data + 1, answer.meta.size - 1);
+    struct message response = gossip_message_about(member);
+    response.status = member->shown.status;
+    response.tags = slice_from(response.meta.data + 1, response.meta.size - 1);
     for (size_t i = 0; i < 3; i++) {
-        answer.protocol[i] = member->shown.versions[2 - i];
-        answer.delegate[i] = member->shown.versions[5 - i];
+        response.protocol[i] = member->shown.versions[2 - i];
+        response.delegate[i] = member->shown.versions[5 - i];
     }
-    message_write(out, MESSAGE_MEMBER, &answer);
+    message_write(out, MESSAGE_MEMBER, &response);
 }
 
 static struct slice key_text(const struct gossip_key *key, char out[KEY_TEXT_BYTES])
@@ -78,7 +78,7 @@ static struct slice key_text(const struct gossip_key *key, char out[KEY_TEXT_BYT
     return slice_from(out, (size_t)size);
 }
 
-static void answer_failure(const char *failure, struct buffer *out)
+static void respond_failure(const char *failure, struct buffer *out)
 {
     message_write(out, MESSAGE_KEY_RESPONSE,
                   &(struct message){.result = failure == NULL,
@@ -86,28 +86,28 @@ static void answer_failure(const char *failure, struct buffer *out)
                                     .primary_key = SLICE_EMPTY});
 }
 
-static void answer_list_keys(const struct gossip_keyring *keyring, struct buffer *out)
+static void respond_list_keys(const struct gossip_keyring *keyring, struct buffer *out)
 {
     struct buffer keys = {0};
     msgpack_packer packer = pack_into(&keys);
     char text[KEY_TEXT_BYTES];
-    struct message answer = {.result = keyring->count > 0, .text = SLICE_EMPTY};
+    struct message response = {.result = keyring->count > 0, .text = SLICE_EMPTY};
 
     msgpack_pack_array(&packer, keyring->count);
     for (size_t i = 0; i < keyring->count; i++) {
         pack_raw(&packer, key_text(&keyring->keys[i], text));
     }
-    answer.keys = buffer_slice(&keys);
-    answer.primary_key = keyring->count > 0 ? key_text(&keyring->keys[0], text) : SLICE_EMPTY;
-    if (!answer.result) {
-        answer.text = SLICE_LITERAL("Keyring is empty (encryption not enabled)");
+    response.keys = buffer_slice(&keys);
+    response.primary_key = keyring->count > 0 ? key_text(&keyring->keys[0], text) : SLICE_EMPTY;
+    if (!response.result) {
+        response.text = SLICE_LITERAL("Keyring is empty (encryption not enabled)");
     }
-    message_write(out, MESSAGE_KEY_RESPONSE, &answer);
+    message_write(out, MESSAGE_KEY_RESPONSE, &response);
     buffer_deinit(&keys);
 }
 
-static void answer_change_keys(struct gossip *gossip, struct slice request, struct buffer *out,
-                               const char *(*change)(struct gossip_keyring *, struct slice))
+static void respond_change_keys(struct gossip *gossip, struct slice request, struct buffer *out,
+                                const char *(*change)(struct gossip_keyring *, struct slice))
 {
     struct reader reader = reader_from(request);
     struct message read;
@@ -118,12 +118,12 @@ static void answer_change_keys(struct gossip *gossip, struct slice request, stru
                                              : change(&gossip->keyring, read.key);
     }
     if (failure == NULL) {
-        gossip_tell(gossip, GOSSIP_EVENT_KEYRING, NULL);
+        gossip_notify(gossip, GOSSIP_EVENT_KEYRING, NULL);
     }
-    answer_failure(failure, out);
+    respond_failure(failure, out);
 }
 
-static void answer_keys(struct gossip *gossip, const struct message *query, struct buffer *out)
+static void respond_keys(struct gossip *gossip, const struct message *query, struct buffer *out)
 {
     static const struct {
         const char *name;
@@ -137,31 +137,32 @@ static void answer_keys(struct gossip *gossip, const struct message *query, stru
         if (!slice_equal(query->name, slice_from_text(queries[i].name))) {
             continue;
         }
-        if (gossip->keyring.count > 0 && !gossip->sealed) {
+        if (gossip->keyring.count > 0 && !gossip->encrypted) {
             /* Unencrypted packets are accepted while a pool is being switched to encryption.
              * However, an unencrypted request must never read or change the keys. */
-            answer_failure("the request was not encrypted", out);
+            respond_failure("the request was not encrypted", out);
         } else if (queries[i].change == NULL) {
-            answer_list_keys(&gossip->keyring, out);
+            respond_list_keys(&gossip->keyring, out);
         } else {
-            answer_change_keys(gossip, query->payload, out, queries[i].change);
+            respond_change_keys(gossip, query->payload, out, queries[i].change);
         }
     }
 }
 
 /* Appends the payload of our response to `out`, or nothing if the query needs no response. */
-static void answer(struct gossip *gossip, const struct message *query, struct buffer *out)
+static void respond_to_query(struct gossip *gossip, const struct message *query, struct buffer *out)
 {
     if (!slice_equal(query->name, SLICE_LITERAL("_serf_conflict"))) {
-        answer_keys(gossip, query, out);
+        respond_keys(gossip, query, out);
     } else if (!slice_equal(query->payload, gossip->self->shown.name)) {
-        answer_conflict(gossip, query->payload, out);
+        respond_conflict(gossip, query->payload, out);
     }
 }
 
 /* Asks a few other members to relay the response, in case the direct copy is lost. */
 static void respond_by_others(struct gossip *gossip, const struct message *query,
-                              const struct gossip_address *asker, const struct message *response)
+                              const struct gossip_address *requester,
+                              const struct message *response)
 {
     struct gossip_peer *helpers[RELAY_FACTOR_MAX];
     struct buffer address = {0};
@@ -173,9 +174,9 @@ static void respond_by_others(struct gossip *gossip, const struct message *query
 
     msgpack_pack_map(&packer, 3);
     pack_raw(&packer, SLICE_LITERAL("IP"));
-    pack_raw(&packer, gossip_address_ip(asker));
+    pack_raw(&packer, gossip_address_ip(requester));
     pack_raw(&packer, SLICE_LITERAL("Port"));
-    msgpack_pack_uint32(&packer, asker->port);
+    msgpack_pack_uint32(&packer, requester->port);
     pack_raw(&packer, SLICE_LITERAL("Zone"));
     pack_raw(&packer, SLICE_EMPTY);
     message_write(
@@ -193,18 +194,18 @@ static void respond_by_others(struct gossip *gossip, const struct message *query
 static void respond(struct gossip *gossip, const struct message *query, uint32_t flags,
                     struct slice payload)
 {
-    struct gossip_address asker;
+    struct gossip_address requester;
     const struct message response = {.ltime = query->ltime,
                                      .id = query->id,
                                      .from = gossip->self->shown.name,
                                      .flags = flags,
                                      .payload = payload};
 
-    if (gossip_address_from(query->addr, query->port, &asker)) {
+    if (gossip_address_from(query->addr, query->port, &requester)) {
         gossip_put(gossip, MESSAGE_RESPONSE, &response);
-        gossip_send(gossip, &asker, false);
+        gossip_send(gossip, &requester, false);
         if (query->relay_factor > 0) {
-            respond_by_others(gossip, query, &asker, &response);
+            respond_by_others(gossip, query, &requester, &response);
         }
     }
 }
@@ -222,13 +223,13 @@ void gossip_hear_query(struct gossip *gossip, const struct message *query)
     if ((query->flags & FLAG_NO_SPREAD) == 0) {
         gossip_spread_message(gossip, TOPIC_QUERY, MESSAGE_QUERY, query, NULL);
     }
-    if (!is_asked(gossip, query->filters)) {
+    if (!is_selected(gossip, query->filters)) {
         return;
     }
     if ((query->flags & FLAG_ACK) != 0) {
         respond(gossip, query, FLAG_ACK, (struct slice){0});
     }
-    answer(gossip, query, &payload);
+    respond_to_query(gossip, query, &payload);
     if (payload.size > 0) {
         respond(gossip, query, 0, buffer_slice(&payload));
     }
@@ -260,11 +261,11 @@ void gossip_hear_response(struct gossip *gossip, const struct message *response)
 
     if (response->id == query_id(gossip, response->ltime) && (response->flags & FLAG_ACK) == 0 &&
         member != NULL && is_first_response(member, response->ltime)) {
-        gossip->callbacks.tell(gossip->callbacks.context,
-                               &(struct gossip_event){.type = GOSSIP_EVENT_RESPONSE,
-                                                      .name = response->from,
-                                                      .payload = response->payload,
-                                                      .ltime = response->ltime});
+        gossip->callbacks.notify(gossip->callbacks.context,
+                                 &(struct gossip_event){.type = GOSSIP_EVENT_RESPONSE,
+                                                        .name = response->from,
+                                                        .payload = response->payload,
+                                                        .ltime = response->ltime});
     }
 }
 
@@ -274,7 +275,7 @@ void gossip_hear_relay(struct gossip *gossip, const struct message *relay, struc
 
     /* Relay only to members, and only messages that fit into a datagram. This prevents an attacker
      * from directing traffic at an arbitrary address. */
-    if (target == NULL || target->state > STATE_SUSPECT || message.size > PACKET_ROOM) {
+    if (target == NULL || target->state > STATE_SUSPECT || message.size > PACKET_CAPACITY) {
         gossip->counters.dropped++;
         return;
     }
@@ -299,7 +300,7 @@ uint64_t gossip_query(struct gossip *gossip, uint64_t now_us, struct slice name,
     };
 
     gossip->now_us = now_us;
-    gossip->sealed = true;
+    gossip->encrypted = true;
     gossip_hear_query(gossip, &query);
     return query.ltime;
 }

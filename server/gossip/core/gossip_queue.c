@@ -11,9 +11,9 @@ enum {
     MISFITS_MAX = 16,
     NODES_MAX = 16, /* Upper limit of gossip_lan.gossip_nodes. */
     BURST_MAX = 8,  /* Maximum number of datagrams sent to one member in one gossip round. */
-    /* For every BURST_NEWS broadcasts in the queue, a gossip round sends one extra datagram to each
-     * member that it has chosen. */
-    BURST_NEWS = 32,
+    /* For every BURST_BROADCASTS broadcasts in the queue, a gossip round sends one extra datagram
+     * to each member that it has chosen. */
+    BURST_BROADCASTS = 32,
     /* While fewer than QUEUE_SHORT broadcasts are queued, each is sent SENT_MORE extra times. This
      * costs little and makes losses much rarer. In a pool of 300 members, 1 in 500 broadcasts fails
      * to reach every member if it is sent 12 times. If it is sent 16 times, only 1 in 25,000
@@ -85,7 +85,7 @@ void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
     if (owner != NULL) {
         gossip_queue_drop(gossip, *owner);
     }
-    if (bytes.size + PART_BYTES * 2 > PACKET_ROOM - KEYRING_OVERHEAD_BYTES) {
+    if (bytes.size + PART_BYTES * 2 > PACKET_CAPACITY - KEYRING_OVERHEAD_BYTES) {
         gossip->counters.dropped++;
         return;
     }
@@ -133,9 +133,9 @@ void gossip_spread_message(struct gossip *gossip, enum topic topic, enum message
 static bool queue_take(struct gossip *gossip, struct broadcast *broadcast, struct broadcasts *taken)
 {
     struct outgoing *out = &gossip->out;
-    const size_t room = PACKET_ROOM - (gossip->keyring.count > 0 ? KEYRING_OVERHEAD_BYTES : 0);
+    const size_t space = PACKET_CAPACITY - (gossip->keyring.count > 0 ? KEYRING_OVERHEAD_BYTES : 0);
 
-    if (PART_BYTES * (out->count + 2) + out->messages.size + broadcast->size > room ||
+    if (PART_BYTES * (out->count + 2) + out->messages.size + broadcast->size > space ||
         out->count == PARTS_MAX) {
         return false;
     }
@@ -184,7 +184,7 @@ void gossip_queue_tick(struct gossip *gossip)
         gossip_member_pick(gossip, wanted < NODES_MAX ? wanted : NODES_MAX, NULL, chosen);
 
     gossip->spread_us = gossip->now_us;
-    const size_t burst = 1 + gossip->queue_count / BURST_NEWS;
+    const size_t burst = 1 + gossip->queue_count / BURST_BROADCASTS;
     for (size_t i = 0; i < count * (burst < BURST_MAX ? burst : BURST_MAX); i++) {
         gossip_send(gossip, &chosen[i % count]->shown.address, true);
     }

@@ -9,19 +9,19 @@ enum {
     /* A member counts as silent after this long without an ack. This time is shorter than the
      * shortest suspicion timeout, so the result is known before the member is declared dead. */
     SILENT_MS = 2500,
-    ASK_MS = 500,
+    PING_MS = 500,
     /* If gossip_options.observe is false, a failed member gets only one direct ping. The ping is
      * sent after a random delay between this value and twice this value. */
-    ASK_ONCE_MS = 2000,
+    PING_ONCE_MS = 2000,
     /* Maximum interval between direct pings to a silent member. */
-    ASK_MS_MAX = 30000,
+    PING_MS_MAX = 30000,
     /* The interval between direct pings to a suspected or failed member is the time since its last
      * ack, divided by this number. */
-    ASK_AGE_SHARE = 8,
+    PING_AGE_SHARE = 8,
     /* Maximum number of direct pings to suspected or failed members sent in one burst. More would
      * overflow the socket buffer. */
-    ASKS_MAX = 64,
-    ASKS_PAUSE_MS = 10,
+    PINGS_MAX = 64,
+    PINGS_PAUSE_MS = 10,
     /* This node considers itself cut off from the network after receiving nothing from any member
      * for this long. */
     ALONE_MS = 3000,
@@ -30,7 +30,7 @@ enum {
      * have corrected the wrong ones. */
     DOUBT_MS = 10000,
     SEEK_MS = 250,
-    SEEK_ASKS = 3,
+    SEEK_PINGS = 3,
 };
 
 /* Returns the sequence number for direct pings to a member. The number depends only on the member's
@@ -51,7 +51,7 @@ static void observe_set(struct gossip *gossip, struct gossip_peer *member, bool 
 {
     if (member->shown.silent != silent) {
         member->shown.silent = silent;
-        gossip_tell(gossip, GOSSIP_EVENT_OBSERVED, member);
+        gossip_notify(gossip, GOSSIP_EVENT_OBSERVED, member);
     }
 }
 
@@ -61,18 +61,18 @@ void gossip_observe(struct gossip *gossip, struct gossip_peer *member)
         gossip_wake(gossip, TIMER_RECONNECT, gossip->now_us + (uint64_t)FAILED_PING_MS * MS);
     }
     if (!is_doubted(member)) {
-        member->ask_us = 0;
+        member->ping_us = 0;
         observe_set(gossip, member, false);
-    } else if (gossip->observe && member->ask_us == 0) {
-        member->answered_us = member->ask_us = gossip->now_us;
-        member->asked = 0;
-        gossip_wake(gossip, TIMER_OBSERVE, member->ask_us);
-    } else if (member->shown.status == GOSSIP_FAILED && !gossip->observe && member->ask_us == 0) {
+    } else if (gossip->observe && member->ping_us == 0) {
+        member->responded_us = member->ping_us = gossip->now_us;
+        member->ping_count = 0;
+        gossip_wake(gossip, TIMER_OBSERVE, member->ping_us);
+    } else if (member->shown.status == GOSSIP_FAILED && !gossip->observe && member->ping_us == 0) {
         /* Schedule a single ping to the failed member. The member may be alive and may have refuted
          * its failure in a message that we missed. The ping makes it repeat the refutation. */
-        member->ask_us = gossip->now_us + (uint64_t)ASK_ONCE_MS * MS +
-                         gossip_random(gossip, (uint64_t)ASK_ONCE_MS * MS);
-        gossip_wake(gossip, TIMER_OBSERVE, member->ask_us);
+        member->ping_us = gossip->now_us + (uint64_t)PING_ONCE_MS * MS +
+                          gossip_random(gossip, (uint64_t)PING_ONCE_MS * MS);
+        gossip_wake(gossip, TIMER_OBSERVE, member->ping_us);
     }
 }
 
@@ -80,49 +80,49 @@ void gossip_observe(struct gossip *gossip, struct gossip_peer *member)
  * member has not responded, the longer the delay. */
 static uint64_t observe_pause_us(const struct gossip *gossip, const struct gossip_peer *member)
 {
-    const uint64_t pause_us = (gossip->now_us - member->answered_us) / ASK_AGE_SHARE;
+    const uint64_t pause_us = (gossip->now_us - member->responded_us) / PING_AGE_SHARE;
 
-    if (pause_us < (uint64_t)ASK_MS * MS) {
-        return (uint64_t)ASK_MS * MS;
+    if (pause_us < (uint64_t)PING_MS * MS) {
+        return (uint64_t)PING_MS * MS;
     }
-    return pause_us < (uint64_t)ASK_MS_MAX * MS ? pause_us : (uint64_t)ASK_MS_MAX * MS;
+    return pause_us < (uint64_t)PING_MS_MAX * MS ? pause_us : (uint64_t)PING_MS_MAX * MS;
 }
 
-static void observe_ask(struct gossip *gossip, struct gossip_peer *member)
+static void observe_ping(struct gossip *gossip, struct gossip_peer *member)
 {
     const uint32_t number = reach_number(gossip, member);
 
-    gossip_ask_member(gossip, member, number);
+    gossip_ping_member(gossip, member, number);
     /* Add a TCP ping to the second unanswered UDP ping only. A connection attempt to a dead host
      * stays open for a long time, so repeated attempts would pile up. */
-    if (++member->asked == 2) {
-        gossip_ask_stream(gossip, member, number);
+    if (++member->ping_count == 2) {
+        gossip_ping_stream(gossip, member, number);
     }
-    member->ask_us =
+    member->ping_us =
         gossip->observe ? gossip->now_us + observe_pause_us(gossip, member) : GOSSIP_NEVER;
 }
 
 void gossip_observe_tick(struct gossip *gossip)
 {
-    size_t asks = 0;
+    size_t pings = 0;
 
     for (size_t i = 0; i < gossip->member_count; i++) {
         struct gossip_peer *member = gossip->members[i];
 
-        if (member->ask_us == 0) {
+        if (member->ping_us == 0) {
             continue;
         }
-        if (gossip->observe && gossip->now_us - member->answered_us >= (uint64_t)SILENT_MS * MS) {
+        if (gossip->observe && gossip->now_us - member->responded_us >= (uint64_t)SILENT_MS * MS) {
             observe_set(gossip, member, true);
         }
-        if (member->ask_us <= gossip->now_us && asks < ASKS_MAX) {
-            observe_ask(gossip, member);
-            asks++;
+        if (member->ping_us <= gossip->now_us && pings < PINGS_MAX) {
+            observe_ping(gossip, member);
+            pings++;
         }
         gossip_wake(gossip, TIMER_OBSERVE,
-                    member->ask_us > gossip->now_us
-                        ? member->ask_us
-                        : gossip->now_us + (uint64_t)ASKS_PAUSE_MS * MS);
+                    member->ping_us > gossip->now_us
+                        ? member->ping_us
+                        : gossip->now_us + (uint64_t)PINGS_PAUSE_MS * MS);
     }
 }
 
@@ -145,7 +145,7 @@ void gossip_reconnect_tick(struct gossip *gossip)
         struct gossip_peer *member = gossip->members[(start + i) % gossip->member_count];
 
         if (member->shown.status == GOSSIP_FAILED) {
-            gossip_ask_member(gossip, member, reach_number(gossip, member));
+            gossip_ping_member(gossip, member, reach_number(gossip, member));
             return;
         }
     }
@@ -184,20 +184,20 @@ void gossip_seek(struct gossip *gossip)
  * recipient that this node is still alive. */
 void gossip_seek_tick(struct gossip *gossip)
 {
-    size_t asks = 0;
+    size_t pings = 0;
 
     if (gossip->now_us - gossip->heard_us < paced_us(gossip, SEEK_MS) && gossip->alive_count > 1) {
         return;
     }
-    for (size_t i = 0; i < 3 * gossip->member_count && asks < SEEK_ASKS; i++) {
+    for (size_t i = 0; i < 3 * gossip->member_count && pings < SEEK_PINGS; i++) {
         struct gossip_peer *member = gossip->members[gossip_random(gossip, gossip->member_count)];
 
         if (member != gossip->self && member->state <= STATE_DEAD) {
-            gossip_ask_member(gossip, member, reach_number(gossip, member));
-            asks++;
+            gossip_ping_member(gossip, member, reach_number(gossip, member));
+            pings++;
         }
     }
-    if (asks > 0) {
+    if (pings > 0) {
         gossip_wake(gossip, TIMER_SEEK, gossip->now_us + paced_us(gossip, SEEK_MS));
     }
 }
@@ -232,9 +232,9 @@ void gossip_reach_ack(struct gossip *gossip, uint32_t number)
     if (member == NULL) {
         return;
     }
-    if (member->ask_us != 0) {
-        member->answered_us = gossip->now_us;
-        member->asked = 0;
+    if (member->ping_us != 0) {
+        member->responded_us = gossip->now_us;
+        member->ping_count = 0;
         observe_set(gossip, member, false);
     }
     if (gossip_is_mistaken(gossip, member)) {

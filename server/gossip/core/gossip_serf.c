@@ -46,11 +46,11 @@ static void member_leaves(struct gossip *gossip, struct gossip_peer *member, boo
     member->prune |= prune;
     if (member->shown.status == GOSSIP_FAILED) {
         gossip_member_become(gossip, member, member->state, GOSSIP_LEFT);
-        gossip_tell(gossip, GOSSIP_EVENT_LEFT, member);
+        gossip_notify(gossip, GOSSIP_EVENT_LEFT, member);
     } else if (member->shown.status != GOSSIP_LEFT) {
         gossip_member_become(gossip, member, member->state, GOSSIP_LEAVING);
         if (member->state != STATE_UNKNOWN) {
-            gossip_tell(gossip, GOSSIP_EVENT_UPDATED, member);
+            gossip_notify(gossip, GOSSIP_EVENT_UPDATED, member);
         }
     }
     if (member->prune) {
@@ -93,7 +93,7 @@ static bool hear_intent(struct gossip *gossip, enum message_type type, const str
         member->prune = false;
         gossip_member_become(gossip, member, member->state, GOSSIP_ALIVE);
         if (member->state != STATE_UNKNOWN) {
-            gossip_tell(gossip, GOSSIP_EVENT_UPDATED, member);
+            gossip_notify(gossip, GOSSIP_EVENT_UPDATED, member);
         }
     }
     return true;
@@ -168,13 +168,14 @@ void gossip_leave_tick(struct gossip *gossip)
 
         gossip->leave = LEAVE_DEAD;
         gossip->leave_us = gossip->now_us + (uint64_t)LEAVE_STAGE_MS * MS;
-        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, &dead, &gossip->self->news);
-    } else if (gossip->leave == LEAVE_DEAD && (alone || is_over || gossip->self->news == NULL)) {
+        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, &dead, &gossip->self->broadcast);
+    } else if (gossip->leave == LEAVE_DEAD &&
+               (alone || is_over || gossip->self->broadcast == NULL)) {
         gossip->leave = LEAVE_LINGER;
         gossip->leave_us = gossip->now_us + (alone ? 0 : (uint64_t)LEAVE_LINGER_MS * MS);
     } else if (gossip->leave == LEAVE_LINGER && is_over) {
         gossip->leave = LEAVE_GONE;
-        gossip_tell(gossip, GOSSIP_EVENT_GONE, gossip->self);
+        gossip_notify(gossip, GOSSIP_EVENT_GONE, gossip->self);
     }
     if (gossip->leave != LEAVE_GONE) {
         gossip_wake(gossip, TIMER_LEAVE, gossip->now_us + (uint64_t)LEAVE_CHECK_MS * MS);
@@ -198,10 +199,10 @@ static bool is_forgotten(const struct gossip *gossip, const struct gossip_peer *
                age_us > (uint64_t)FORGET_LEFT_S * SECOND;
     }
     /* A member may ask for a time of its own (Consul's advertise_reconnect_timeout). */
-    const struct slice asked = gossip_tag(&member->shown, GOSSIP_TAG_RECONNECT);
+    const struct slice configured = gossip_tag(&member->shown, GOSSIP_TAG_RECONNECT);
     int64_t ns;
 
-    if (asked.size > 0 && duration_parse(asked, &ns, NULL) && ns > 0) {
+    if (configured.size > 0 && duration_parse(configured, &ns, NULL) && ns > 0) {
         return age_us > (uint64_t)ns / 1000;
     }
     return age_us > gossip->forget_failed_us;
@@ -214,7 +215,7 @@ void gossip_reap_tick(struct gossip *gossip)
 
         if (is_forgotten(gossip, member)) {
             if (member->state != STATE_UNKNOWN) {
-                gossip_tell(gossip, GOSSIP_EVENT_REAPED, member);
+                gossip_notify(gossip, GOSSIP_EVENT_REAPED, member);
             }
             gossip_member_remove(gossip, member);
         }
@@ -273,14 +274,14 @@ static void hear_event(struct gossip *gossip, const struct message *event)
      * push/pull. */
     msgpack_pack_array(&packer, 1);
     message_write(&bytes, MESSAGE_EVENTS_ONE, event);
-    if (gossip_clock_see(&gossip->event_clock, event->ltime) && bytes.size <= PACKET_ROOM &&
+    if (gossip_clock_see(&gossip->event_clock, event->ltime) && bytes.size <= PACKET_CAPACITY &&
         gossip_recent_add(&gossip->events, event->ltime, gossip_hash(buffer_slice(&bytes)),
                           buffer_slice(&bytes))) {
-        gossip->callbacks.tell(gossip->callbacks.context,
-                               &(struct gossip_event){.type = GOSSIP_EVENT_USER,
-                                                      .name = event->name,
-                                                      .payload = event->payload,
-                                                      .ltime = event->ltime});
+        gossip->callbacks.notify(gossip->callbacks.context,
+                                 &(struct gossip_event){.type = GOSSIP_EVENT_USER,
+                                                        .name = event->name,
+                                                        .payload = event->payload,
+                                                        .ltime = event->ltime});
         gossip_spread_message(gossip, TOPIC_EVENT, MESSAGE_EVENT, event, NULL);
     }
     buffer_deinit(&bytes);
@@ -341,7 +342,7 @@ void gossip_hear_serf(struct gossip *gossip, struct slice message)
 
 /* Returns how many members a push/pull lists. If `left` is set, counts only those that have
  * left. */
-static size_t told_count(const struct gossip *gossip, bool left)
+static size_t listed_count(const struct gossip *gossip, bool left)
 {
     size_t count = 0;
 
@@ -360,7 +361,7 @@ static void write_status_ltimes(const struct gossip *gossip, struct buffer *out)
 {
     msgpack_packer packer = pack_into(out);
 
-    msgpack_pack_map(&packer, told_count(gossip, false));
+    msgpack_pack_map(&packer, listed_count(gossip, false));
     for (size_t i = 0; i < gossip->member_count; i++) {
         const struct gossip_peer *member = gossip->members[i];
         const bool leaving = member == gossip->self ? gossip->leave != LEAVE_NONE
@@ -377,7 +378,7 @@ static void write_left_members(const struct gossip *gossip, struct buffer *out)
 {
     msgpack_packer packer = pack_into(out);
 
-    msgpack_pack_array(&packer, told_count(gossip, true));
+    msgpack_pack_array(&packer, listed_count(gossip, true));
     for (size_t i = 0; i < gossip->member_count; i++) {
         if (gossip->members[i]->shown.status == GOSSIP_LEFT) {
             pack_raw(&packer, gossip->members[i]->shown.name);
@@ -456,19 +457,20 @@ static void merge_intents(struct gossip *gossip, const struct message *state)
     }
 }
 
-static void merge_events(struct gossip *gossip, struct slice places)
+static void merge_events(struct gossip *gossip, struct slice buckets)
 {
-    struct reader reader = reader_from(places);
+    struct reader reader = reader_from(buckets);
     const uint64_t count = pack_read_head(&reader, PACK_LIST);
-    struct message place;
+    struct message bucket;
     struct message event;
 
-    for (uint64_t i = 0; i < count && message_read(&reader, &place); i++) {
-        struct reader events = reader_from(place.events);
-        const uint64_t event_count = place.events.size > 0 ? pack_read_head(&events, PACK_LIST) : 0;
+    for (uint64_t i = 0; i < count && message_read(&reader, &bucket); i++) {
+        struct reader events = reader_from(bucket.events);
+        const uint64_t event_count =
+            bucket.events.size > 0 ? pack_read_head(&events, PACK_LIST) : 0;
 
         for (uint64_t k = 0; k < event_count && message_read(&events, &event); k++) {
-            event.ltime = place.ltime;
+            event.ltime = bucket.ltime;
             hear_event(gossip, &event);
         }
     }

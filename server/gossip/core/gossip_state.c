@@ -70,7 +70,7 @@ void gossip_announce(struct gossip *gossip)
 {
     const struct message alive = gossip_message_about(gossip->self);
 
-    gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_ALIVE, &alive, &gossip->self->news);
+    gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_ALIVE, &alive, &gossip->self->broadcast);
 }
 
 /* Returns whether a claimed incarnation number is plausible. A member refutes a claim by announcing
@@ -95,7 +95,7 @@ static void refute(struct gossip *gossip, uint32_t claimed)
         self->incarnation = claimed + 1;
         gossip_health_change(gossip, 1);
         gossip_announce(gossip);
-    } else if (gossip->self->news == NULL) {
+    } else if (gossip->self->broadcast == NULL) {
         /* The claim has an old incarnation, so we have refuted it before, but its sender has not
          * seen that. Repeat the `alive` broadcast. */
         gossip_announce(gossip);
@@ -139,29 +139,29 @@ void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip
         .type = GOSSIP_EVENT_REFUSED, .name = name, .address = *address, .reason = reason};
     const uint64_t hash = gossip_hash(name) ^ gossip_hash(gossip_address_ip(address)) * 3 ^
                           gossip_hash(slice_from_text(reason)) * 5;
-    size_t place = REFUSED_MAX;
+    size_t slot = REFUSED_MAX;
 
     for (size_t i = 0; i < REFUSED_MAX; i++) {
         if (gossip->refused[i].until_us <= gossip->now_us) {
-            place = i;
+            slot = i;
         } else if (gossip->refused[i].hash == hash) {
             return;
         }
     }
-    if (place == REFUSED_MAX) {
+    if (slot == REFUSED_MAX) {
         return;
     }
-    gossip->refused[place].hash = hash;
-    gossip->refused[place].until_us = gossip->now_us + (uint64_t)REFUSED_MS * MS;
-    gossip->callbacks.tell(gossip->callbacks.context, &event);
+    gossip->refused[slot].hash = hash;
+    gossip->refused[slot].until_us = gossip->now_us + (uint64_t)REFUSED_MS * MS;
+    gossip->callbacks.notify(gossip->callbacks.context, &event);
 }
 
 /* Returns whether a known member name may be announced from a different address. If the node id is
  * unchanged, the same node has moved. */
 static bool may_move(const struct gossip *gossip, const struct gossip_peer *member,
-                     const struct gossip_member *said)
+                     const struct gossip_member *claimed)
 {
-    const struct slice id = gossip_tag(said, "id");
+    const struct slice id = gossip_tag(claimed, "id");
 
     return (id.size > 0 && slice_equal(id, gossip_tag(&member->shown, "id"))) ||
            member->state == STATE_LEFT || member->state == STATE_UNKNOWN ||
@@ -170,22 +170,22 @@ static bool may_move(const struct gossip *gossip, const struct gossip_peer *memb
 }
 
 /* Copies the contents of an `alive` message into the member. Returns false if memory runs out. */
-static bool member_update(struct gossip_peer *member, const struct gossip_member *said)
+static bool member_update(struct gossip_peer *member, const struct gossip_member *claimed)
 {
     struct gossip_member *shown = &member->shown;
 
-    if (!slice_equal(shown->meta, said->meta)) {
-        char *meta = malloc(said->meta.size + 1); /* The extra byte avoids malloc(0). */
+    if (!slice_equal(shown->meta, claimed->meta)) {
+        char *meta = malloc(claimed->meta.size + 1); /* The extra byte avoids malloc(0). */
         if (meta == NULL) {
             return false;
         }
-        memcpy(meta, said->meta.data, said->meta.size);
+        memcpy(meta, claimed->meta.data, claimed->meta.size);
         free((char *)(uintptr_t)shown->meta.data);
-        shown->meta = slice_from(meta, said->meta.size);
+        shown->meta = slice_from(meta, claimed->meta.size);
     }
-    shown->address = said->address;
-    memcpy(shown->versions, said->versions, sizeof(shown->versions));
-    shown->incarnation = said->incarnation;
+    shown->address = claimed->address;
+    memcpy(shown->versions, claimed->versions, sizeof(shown->versions));
+    shown->incarnation = claimed->incarnation;
     return true;
 }
 
@@ -243,7 +243,8 @@ static void expel(struct gossip *gossip, const struct gossip_member *node)
     }
     if ((member == NULL &&
          (!may_grow(gossip) || (member = gossip_member_add(gossip, node->name)) == NULL)) ||
-        (!known && !member_update(member, node)) || (member->expelled && member->news != NULL)) {
+        (!known && !member_update(member, node)) ||
+        (member->expelled && member->broadcast != NULL)) {
         return;
     }
     const struct message dead = {
@@ -254,29 +255,29 @@ static void expel(struct gossip *gossip, const struct gossip_member *node)
     gossip->expelled_us = gossip->now_us;
     member->shown.incarnation = UINT32_MAX;
     gossip_member_become(gossip, member, STATE_LEFT, GOSSIP_LEFT);
-    gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, &dead, &member->news);
+    gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, &dead, &member->broadcast);
     /* Without a leave intent, Serf would count the node as failed and keep reconnecting to it. */
     gossip_intend(gossip, MESSAGE_LEAVE, member, false);
     if (shown) {
-        gossip_tell(gossip, GOSSIP_EVENT_LEFT, member);
+        gossip_notify(gossip, GOSSIP_EVENT_LEFT, member);
     }
 }
 
 bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive)
 {
-    struct gossip_member said;
+    struct gossip_member claimed;
 
-    return alive_read(alive, &said) && is_outcast(gossip, &said);
+    return alive_read(alive, &claimed) && is_outcast(gossip, &claimed);
 }
 
-void gossip_tell_peeked(struct gossip *gossip, const struct message *alive)
+void gossip_notify_peeked(struct gossip *gossip, const struct message *alive)
 {
-    struct gossip_member said;
+    struct gossip_member claimed;
 
-    if (alive_read(alive, &said)) {
-        gossip->callbacks.tell(
+    if (alive_read(alive, &claimed)) {
+        gossip->callbacks.notify(
             gossip->callbacks.context,
-            &(struct gossip_event){.type = GOSSIP_EVENT_PEEKED, .member = &said});
+            &(struct gossip_event){.type = GOSSIP_EVENT_PEEKED, .member = &claimed});
     }
 }
 
@@ -310,62 +311,62 @@ void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us)
 const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
 {
     const struct gossip_peer *known = gossip_member_find(gossip, alive->node);
-    struct gossip_member said;
+    struct gossip_member claimed;
 
-    if (!alive_read(alive, &said)) {
+    if (!alive_read(alive, &claimed)) {
         return NULL;
     }
     /* Skip the check of the tags if they are unchanged. They were checked when the member first
      * announced them. */
-    const char *reason = known != NULL && slice_equal(known->shown.meta, said.meta)
+    const char *reason = known != NULL && slice_equal(known->shown.meta, claimed.meta)
                              ? NULL
-                             : tags_refusal(gossip, &said);
+                             : tags_refusal(gossip, &claimed);
     if (reason == NULL && gossip->callbacks.refuse != NULL) {
-        reason = gossip->callbacks.refuse(gossip->callbacks.context, &said);
+        reason = gossip->callbacks.refuse(gossip->callbacks.context, &claimed);
     }
     if (reason != NULL) {
-        gossip_refuse(gossip, said.name, &said.address, reason);
+        gossip_refuse(gossip, claimed.name, &claimed.address, reason);
     }
     return reason;
 }
 
-static void hear_alive_self(struct gossip *gossip, const struct gossip_member *said)
+static void hear_alive_self(struct gossip *gossip, const struct gossip_member *claimed)
 {
     const struct gossip_member *self = &gossip->self->shown;
-    const bool elsewhere = !gossip_address_equal(&said->address, &self->address);
+    const bool elsewhere = !gossip_address_equal(&claimed->address, &self->address);
 
-    if (said->incarnation < self->incarnation || gossip->leave != LEAVE_NONE) {
+    if (claimed->incarnation < self->incarnation || gossip->leave != LEAVE_NONE) {
         return;
     }
     if (elsewhere && gossip->claimed) {
-        gossip_refuse(gossip, said->name, &said->address, "it has this member's name");
+        gossip_refuse(gossip, claimed->name, &claimed->address, "it has this member's name");
         return;
     }
     /* The message describes either this member before a restart, or another host with the same
      * name. Refute the claim of another host only once, because two hosts that kept refuting each
      * other would flood the pool. */
     gossip->claimed |= elsewhere;
-    if (elsewhere || said->incarnation > self->incarnation ||
-        !slice_equal(said->meta, self->meta)) {
-        refute(gossip, said->incarnation);
+    if (elsewhere || claimed->incarnation > self->incarnation ||
+        !slice_equal(claimed->meta, self->meta)) {
+        refute(gossip, claimed->incarnation);
     }
 }
 
 void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
 {
-    struct gossip_member said;
+    struct gossip_member claimed;
 
-    if (!alive_read(alive, &said)) {
+    if (!alive_read(alive, &claimed)) {
         gossip->counters.dropped++;
         return;
     }
-    struct gossip_peer *member = gossip_member_find(gossip, said.name);
+    struct gossip_peer *member = gossip_member_find(gossip, claimed.name);
     if (member == gossip->self) {
-        hear_alive_self(gossip, &said);
+        hear_alive_self(gossip, &claimed);
         return;
     }
-    if (!gossip->spares_outcasts && is_outcast(gossip, &said)) {
-        expel(gossip, &said);
+    if (!gossip->spares_outcasts && is_outcast(gossip, &claimed)) {
+        expel(gossip, &claimed);
         return;
     }
     if (gossip_refusal(gossip, alive) != NULL) {
@@ -376,40 +377,40 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         member = NULL;
     }
     if (member == NULL &&
-        (!may_grow(gossip) || (member = gossip_member_add(gossip, said.name)) == NULL)) {
+        (!may_grow(gossip) || (member = gossip_member_add(gossip, claimed.name)) == NULL)) {
         gossip->counters.dropped++;
         return;
     }
     if (member->state != STATE_UNKNOWN &&
-        !is_possible(member->shown.incarnation, said.incarnation)) {
+        !is_possible(member->shown.incarnation, claimed.incarnation)) {
         gossip->counters.dropped++;
         return;
     }
-    const bool moved = !gossip_address_equal(&said.address, &member->shown.address);
-    if (moved && !may_move(gossip, member, &said)) {
-        gossip_refuse(gossip, said.name, &said.address,
+    const bool moved = !gossip_address_equal(&claimed.address, &member->shown.address);
+    if (moved && !may_move(gossip, member, &claimed)) {
+        gossip_refuse(gossip, claimed.name, &claimed.address,
                       "its name is taken: another host uses this node name, or used it recently");
         return;
     }
     if (gossip_is_mistaken(gossip, member) && !moved &&
-        said.incarnation == member->shown.incarnation) {
+        claimed.incarnation == member->shown.incarnation) {
         gossip_member_revive(gossip, member);
         return;
     }
-    if (member->state != STATE_UNKNOWN && said.incarnation <= member->shown.incarnation) {
+    if (member->state != STATE_UNKNOWN && claimed.incarnation <= member->shown.incarnation) {
         /* The incarnation is not newer than the one we know, so the message changes nothing.
          * However, if we consider the member dead or left, it may have restarted with a low
          * incarnation. Send it a suspect message. If it is running, it refutes that with a higher
          * incarnation, which we accept. */
         if (member->state >= STATE_DEAD) {
             const struct message about = gossip_message_about(member);
-            gossip_ask(gossip, &about, &said.address, ++gossip->number);
+            gossip_ping_with(gossip, &about, &claimed.address, ++gossip->number);
         }
         return;
     }
     const bool joined = member->state > STATE_SUSPECT;
-    const bool updated = moved || !slice_equal(said.meta, member->shown.meta);
-    if (!member_update(member, &said)) {
+    const bool updated = moved || !slice_equal(claimed.meta, member->shown.meta);
+    if (!member_update(member, &claimed)) {
         return;
     }
     const bool leaving = member->state == STATE_UNKNOWN && member->shown.status == GOSSIP_LEAVING;
@@ -417,14 +418,14 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
     gossip_member_become(gossip, member, STATE_ALIVE,
                          joined && !leaving ? GOSSIP_ALIVE : member->shown.status);
     if (!gossip->newcomer) {
-        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_ALIVE, alive, &member->news);
+        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_ALIVE, alive, &member->broadcast);
     }
     gossip->came += joined && !gossip->newcomer;
     if (joined && gossip->came == CAME_MANY) {
         gossip_sync_missed(gossip);
     }
     if (joined || updated) {
-        gossip_tell(gossip, joined ? GOSSIP_EVENT_JOINED : GOSSIP_EVENT_UPDATED, member);
+        gossip_notify(gossip, joined ? GOSSIP_EVENT_JOINED : GOSSIP_EVENT_UPDATED, member);
     }
     /* A member that we considered failed is back. If most members still appear failed, it was
      * probably this node that was cut off from the network. A push/pull quickly marks the others as
@@ -439,9 +440,9 @@ void gossip_member_revive(struct gossip *gossip, struct gossip_peer *member)
     const bool joined = member->shown.status == GOSSIP_FAILED;
 
     gossip_member_become(gossip, member, STATE_ALIVE, joined ? GOSSIP_ALIVE : member->shown.status);
-    gossip_queue_drop(gossip, member->news);
+    gossip_queue_drop(gossip, member->broadcast);
     if (joined) {
-        gossip_tell(gossip, GOSSIP_EVENT_JOINED, member);
+        gossip_notify(gossip, GOSSIP_EVENT_JOINED, member);
     }
 }
 
@@ -516,7 +517,7 @@ void gossip_hear_suspect(struct gossip *gossip, const struct message *suspect)
         };
     }
     if (suspicion_confirm(gossip, member, suspect->from)) {
-        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_SUSPECT, suspect, &member->news);
+        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_SUSPECT, suspect, &member->broadcast);
     }
 }
 
@@ -525,7 +526,7 @@ void gossip_suspicion_extend(struct gossip *gossip, uint64_t us)
     for (size_t i = 0; i < gossip->member_count; i++) {
         gossip->members[i]->suspicion.start_us += us;
         gossip->members[i]->suspicion.due_us += us;
-        gossip->members[i]->answered_us += us;
+        gossip->members[i]->responded_us += us;
     }
 }
 
@@ -573,11 +574,11 @@ void gossip_hear_dead(struct gossip *gossip, const struct message *dead)
                          slice_equal(dead->from, dead->node) ? STATE_LEFT : STATE_DEAD,
                          left ? GOSSIP_LEFT : GOSSIP_FAILED);
     if (member->doubtful) {
-        gossip_queue_drop(gossip, member->news);
+        gossip_queue_drop(gossip, member->broadcast);
     } else {
-        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, dead, &member->news);
+        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, dead, &member->broadcast);
     }
-    gossip_tell(gossip, left ? GOSSIP_EVENT_LEFT : GOSSIP_EVENT_FAILED, member);
+    gossip_notify(gossip, left ? GOSSIP_EVENT_LEFT : GOSSIP_EVENT_FAILED, member);
     if (left && member->prune) {
         gossip_wake(gossip, TIMER_REAP, gossip->now_us);
     }

@@ -16,7 +16,7 @@ enum {
     MISSED_MS = 4000, /* time within which the broadcast about a new member normally arrives */
     /* Above this many members, each doubling of the pool adds SYNC_MS to the push/pull interval. */
     SYNC_SCALE_NODES = 32,
-    SEALED_HEAD_BYTES = 5,
+    ENCRYPTED_HEAD_BYTES = 5,
     /* A push/pull may list suspected members that we do not know, and we ping them to find out
      * whether they are alive. This is the maximum number of such pings per push/pull, because its
      * addresses may be forged. */
@@ -31,12 +31,12 @@ static const char unreadable[] = "the gossip message is malformed";
 /* --- framing --- */
 
 /* Returns the length of the encrypted part, as stated in the header. */
-static size_t sealed_size(struct slice received)
+static size_t encrypted_size(struct slice received)
 {
     size_t size = 0;
 
-    assert(received.size >= SEALED_HEAD_BYTES);
-    for (size_t i = 1; i < SEALED_HEAD_BYTES; i++) {
+    assert(received.size >= ENCRYPTED_HEAD_BYTES);
+    for (size_t i = 1; i < ENCRYPTED_HEAD_BYTES; i++) {
         size = size << 8 | (uint8_t)received.data[i];
     }
     return size;
@@ -46,11 +46,11 @@ bool gossip_scan_stream(struct gossip_scan *scan, struct slice received)
 {
     struct message head;
 
-    if (received.size < SEALED_HEAD_BYTES) {
+    if (received.size < ENCRYPTED_HEAD_BYTES) {
         return false;
     }
     if (received.data[0] == MESSAGE_ENCRYPT) {
-        return received.size - SEALED_HEAD_BYTES >= sealed_size(received);
+        return received.size - ENCRYPTED_HEAD_BYTES >= encrypted_size(received);
     }
     if (scan->at == 0) {
         *scan = (struct gossip_scan){.at = 1, .values = 1};
@@ -77,18 +77,18 @@ bool gossip_scan_stream(struct gossip_scan *scan, struct slice received)
 /* Appends a message in its TCP form, encrypting it if the configuration requires that. */
 static void stream_write(struct gossip *gossip, struct slice plain, struct buffer *out)
 {
-    char head[SEALED_HEAD_BYTES] = {MESSAGE_ENCRYPT};
+    char head[ENCRYPTED_HEAD_BYTES] = {MESSAGE_ENCRYPT};
     const size_t size = plain.size + KEYRING_OVERHEAD_BYTES;
 
     if (gossip->keyring.count == 0 || gossip->send_plain) {
         buffer_append_slice(out, plain);
         return;
     }
-    for (size_t i = 1; i < SEALED_HEAD_BYTES; i++) {
-        head[i] = (char)(size >> (8 * (SEALED_HEAD_BYTES - 1 - i)));
+    for (size_t i = 1; i < ENCRYPTED_HEAD_BYTES; i++) {
+        head[i] = (char)(size >> (8 * (ENCRYPTED_HEAD_BYTES - 1 - i)));
     }
     buffer_append(out, head, sizeof(head));
-    gossip_seal(gossip, plain, slice_from(head, sizeof(head)), out);
+    gossip_encrypt(gossip, plain, slice_from(head, sizeof(head)), out);
 }
 
 static void stream_write_message(struct gossip *gossip, enum message_type type,
@@ -123,20 +123,21 @@ struct stream {
 static const char *stream_read(const struct gossip *gossip, struct slice received,
                                struct stream *stream)
 {
-    const bool sealed = received.size > SEALED_HEAD_BYTES && received.data[0] == MESSAGE_ENCRYPT;
+    const bool encrypted =
+        received.size > ENCRYPTED_HEAD_BYTES && received.data[0] == MESSAGE_ENCRYPT;
 
-    if (sealed && gossip->keyring.count == 0) {
+    if (encrypted && gossip->keyring.count == 0) {
         return "Remote state is encrypted and encryption is not configured";
     }
-    if (!sealed && gossip->keyring.count > 0 && !gossip->accept_plain) {
+    if (!encrypted && gossip->keyring.count > 0 && !gossip->accept_plain) {
         return "Encryption is configured but remote state is not encrypted";
     }
-    if (sealed) {
-        const struct slice head = slice_from(received.data, SEALED_HEAD_BYTES);
+    if (encrypted) {
+        const struct slice head = slice_from(received.data, ENCRYPTED_HEAD_BYTES);
         const struct slice body =
-            slice_from(received.data + SEALED_HEAD_BYTES, received.size - SEALED_HEAD_BYTES);
+            slice_from(received.data + ENCRYPTED_HEAD_BYTES, received.size - ENCRYPTED_HEAD_BYTES);
 
-        if (!keyring_open(&gossip->keyring, body, head, &stream->opened)) {
+        if (!keyring_decrypt(&gossip->keyring, body, head, &stream->opened)) {
             return "No installed keys could decrypt the message";
         }
         received = buffer_slice(&stream->opened);
@@ -206,7 +207,7 @@ static void sync_merge_node(struct gossip *gossip, struct message *node)
         gossip_hear_suspect(gossip, node);
     } else if (node->state == STATE_SUSPECT && gossip->newcomers++ < NEWCOMERS_MAX &&
                gossip_address_from(node->addr, node->port, &address)) {
-        gossip_ask(gossip, node, &address, ++gossip->number);
+        gossip_ping_with(gossip, node, &address, ++gossip->number);
     }
 }
 
@@ -256,7 +257,7 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
             const char *reason = NULL;
 
             if (use == SYNC_PEEK) {
-                gossip_tell_peeked(gossip, &node);
+                gossip_notify_peeked(gossip, &node);
             } else if (!sync_is_hearsay(gossip, &node, from) &&
                        (reason = gossip_refusal(gossip, &node)) != NULL) {
                 return reason;
@@ -292,7 +293,7 @@ static bool sync_is_join(struct slice sync)
 }
 
 void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_address *from,
-                  struct slice request, struct buffer *answer)
+                  struct slice request, struct buffer *response)
 {
     struct stream stream = {0};
     struct message ping;
@@ -309,7 +310,7 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
             /* Write the response before merging the requester's state. The response then shows
              * whether the pool considered the requester dead or left until now, so that the
              * requester can refute that. */
-            sync_write(gossip, sync_is_join(stream.message), answer);
+            sync_write(gossip, sync_is_join(stream.message), response);
             (void)sync_read(gossip, stream.message, from, SYNC_MERGE);
         }
     } else if (stream.message.data[0] == MESSAGE_PING) {
@@ -318,7 +319,7 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
         (void)reader_u8(&reader);
         if (message_read(&reader, &ping) && slice_equal(ping.node, gossip->self->shown.name)) {
             ping = (struct message){.seq_no = ping.seq_no};
-            stream_write_message(gossip, MESSAGE_ACK, &ping, answer);
+            stream_write_message(gossip, MESSAGE_ACK, &ping, response);
         }
     } else {
         reason = unreadable;
@@ -327,7 +328,7 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
         const struct message error = {.error = slice_from_text(reason)};
 
         gossip->counters.dropped++;
-        stream_write_message(gossip, MESSAGE_ERROR, &error, answer);
+        stream_write_message(gossip, MESSAGE_ERROR, &error, response);
     }
     stream_deinit(&stream);
 }
@@ -339,9 +340,9 @@ void gossip_join(struct gossip *gossip, struct buffer *request)
 
 /* Processes a response that is not a push/pull. Returns NULL for an ack, or an error text
  * otherwise. */
-static const char *answer_read(struct gossip *gossip, struct slice answer, struct errmsg *err)
+static const char *response_read(struct gossip *gossip, struct slice response, struct errmsg *err)
 {
-    struct reader reader = reader_from(answer);
+    struct reader reader = reader_from(response);
     const uint8_t type = reader_u8(&reader);
     struct message read;
 
@@ -358,8 +359,8 @@ static const char *answer_read(struct gossip *gossip, struct slice answer, struc
     return err->text;
 }
 
-static bool answer_take(struct gossip *gossip, uint64_t now_us, struct slice answer, bool peek,
-                        struct errmsg *err)
+static bool take_response(struct gossip *gossip, uint64_t now_us, struct slice response, bool peek,
+                          struct errmsg *err)
 {
     struct stream stream = {0};
     struct errmsg refusal;
@@ -367,9 +368,9 @@ static bool answer_take(struct gossip *gossip, uint64_t now_us, struct slice ans
     gossip->now_us = now_us;
     gossip->counters.received++;
     gossip_heard(gossip);
-    const char *reason = stream_read(gossip, answer, &stream);
+    const char *reason = stream_read(gossip, response, &stream);
     if (reason == NULL && stream.message.data[0] != MESSAGE_PUSH_PULL) {
-        reason = answer_read(gossip, stream.message, &refusal);
+        reason = response_read(gossip, stream.message, &refusal);
     } else if (reason == NULL) {
         reason = sync_read(gossip, stream.message, NULL, peek ? SYNC_PEEK : SYNC_CHECK);
         if (reason == NULL && !peek) {
@@ -387,9 +388,10 @@ static bool answer_take(struct gossip *gossip, uint64_t now_us, struct slice ans
     return reason == NULL;
 }
 
-bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err)
+bool gossip_receive_response(struct gossip *gossip, uint64_t now_us, struct slice response,
+                             struct errmsg *err)
 {
-    return answer_take(gossip, now_us, answer, false, err);
+    return take_response(gossip, now_us, response, false, err);
 }
 
 void gossip_peek(struct gossip *gossip, struct buffer *request)
@@ -397,9 +399,10 @@ void gossip_peek(struct gossip *gossip, struct buffer *request)
     stream_write_message(gossip, MESSAGE_PUSH_PULL, &(struct message){.nodes = 0}, request);
 }
 
-bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err)
+bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response,
+                   struct errmsg *err)
 {
-    return answer_take(gossip, now_us, answer, true, err);
+    return take_response(gossip, now_us, response, true, err);
 }
 
 /* --- scheduling --- */

@@ -112,7 +112,7 @@ void gossip_member_remove(struct gossip *gossip, struct gossip_peer *member)
     gossip->member_count--;
     gossip->unknown_count -= member->state == STATE_UNKNOWN;
     gossip->failed_count -= member->shown.status == GOSSIP_FAILED;
-    gossip_queue_drop(gossip, member->news);
+    gossip_queue_drop(gossip, member->broadcast);
     if (gossip->probe.target == member) {
         gossip->probe.target = NULL;
     }

@@ -5,7 +5,7 @@
 #include <assert.h>
 #include <openssl/evp.h>
 
-enum { SEALED_VERSION = 1, TAG_BYTES = 16 };
+enum { ENCRYPTION_VERSION = 1, TAG_BYTES = 16 };
 
 static const EVP_CIPHER *cipher_of(size_t key_bytes)
 {
@@ -79,8 +79,8 @@ const char *keyring_remove(struct gossip_keyring *keyring, struct slice key)
     return NULL;
 }
 
-void keyring_seal(const struct gossip_keyring *keyring, const uint8_t nonce[KEYRING_NONCE_BYTES],
-                  struct slice plain, struct slice extra, struct buffer *out)
+void keyring_encrypt(const struct gossip_keyring *keyring, const uint8_t nonce[KEYRING_NONCE_BYTES],
+                     struct slice plain, struct slice extra, struct buffer *out)
 {
     const struct gossip_key *key = &keyring->keys[0];
     int size = 0;
@@ -95,9 +95,9 @@ void keyring_seal(const struct gossip_keyring *keyring, const uint8_t nonce[KEYR
         return;
     }
     unsigned char *body = (unsigned char *)at + 1 + KEYRING_NONCE_BYTES;
-    at[0] = SEALED_VERSION;
+    at[0] = ENCRYPTION_VERSION;
     memcpy(at + 1, nonce, KEYRING_NONCE_BYTES);
-    const bool sealed =
+    const bool encrypted =
         EVP_EncryptInit_ex(context, cipher_of(key->size), NULL, (const unsigned char *)key->bytes,
                            nonce) == 1 &&
         EVP_EncryptUpdate(context, NULL, &size, (const unsigned char *)extra.data,
@@ -107,25 +107,25 @@ void keyring_seal(const struct gossip_keyring *keyring, const uint8_t nonce[KEYR
         EVP_EncryptFinal_ex(context, body + plain.size, &size) == 1 &&
         EVP_CIPHER_CTX_ctrl(context, EVP_CTRL_GCM_GET_TAG, TAG_BYTES, body + plain.size) == 1;
     EVP_CIPHER_CTX_free(context);
-    if (sealed) {
+    if (encrypted) {
         out->size += plain.size + KEYRING_OVERHEAD_BYTES;
     } else {
         out->failed = true;
     }
 }
 
-bool keyring_open(const struct gossip_keyring *keyring, struct slice sealed, struct slice extra,
-                  struct buffer *out)
+bool keyring_decrypt(const struct gossip_keyring *keyring, struct slice encrypted,
+                     struct slice extra, struct buffer *out)
 {
     bool opened = false;
     int size = 0;
 
-    if (sealed.size < KEYRING_OVERHEAD_BYTES || sealed.size > INT32_MAX ||
-        sealed.data[0] != SEALED_VERSION) {
+    if (encrypted.size < KEYRING_OVERHEAD_BYTES || encrypted.size > INT32_MAX ||
+        encrypted.data[0] != ENCRYPTION_VERSION) {
         return false;
     }
-    const size_t plain_bytes = sealed.size - KEYRING_OVERHEAD_BYTES;
-    const unsigned char *nonce = (const unsigned char *)sealed.data + 1;
+    const size_t plain_bytes = encrypted.size - KEYRING_OVERHEAD_BYTES;
+    const unsigned char *nonce = (const unsigned char *)encrypted.data + 1;
     const unsigned char *body = nonce + KEYRING_NONCE_BYTES;
     char tag[TAG_BYTES];
     memcpy(tag, body + plain_bytes, TAG_BYTES);

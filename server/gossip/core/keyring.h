@@ -49,11 +49,11 @@ const char *keyring_remove(struct gossip_keyring *keyring, struct slice key);
  * longer than `plain`. `extra` is additional authenticated data. It is not included in the result,
  * but the receiver must supply the same bytes to decrypt. The keyring must not be empty, and a
  * nonce must never be reused. Sets `out->failed` on error. */
-void keyring_seal(const struct gossip_keyring *keyring, const uint8_t nonce[KEYRING_NONCE_BYTES],
-                  struct slice plain, struct slice extra, struct buffer *out);
-/* Decrypts `sealed` by trying each key, and appends the plaintext. Returns false and appends
+void keyring_encrypt(const struct gossip_keyring *keyring, const uint8_t nonce[KEYRING_NONCE_BYTES],
+                     struct slice plain, struct slice extra, struct buffer *out);
+/* Decrypts `encrypted` by trying each key, and appends the plaintext. Returns false and appends
  * nothing if no key matches, the data was altered, or memory runs out. */
-bool keyring_open(const struct gossip_keyring *keyring, struct slice sealed, struct slice extra,
-                  struct buffer *out);
+bool keyring_decrypt(const struct gossip_keyring *keyring, struct slice encrypted,
+                     struct slice extra, struct buffer *out);
 
 #endif

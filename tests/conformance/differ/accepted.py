@@ -36,7 +36,7 @@ def last(found):
 
 # --- parts of the API that Proconsul omits or simplifies ---
 
-def coordinates_are_told_not_measured(step, found, ours, theirs):
+def coordinates_are_reported_not_measured(step, found, ours, theirs):
     return step["path"] in ("/v1/coordinate/datacenters", "/v1/coordinate/nodes")
 
 
@@ -52,11 +52,11 @@ def own_words_of_join(step, found, ours, theirs):
     return step["path"].startswith("/v1/agent/join") and ours["status"] == theirs["status"]
 
 
-def no_answer_of_the_own_cache(step, found, ours, theirs):
+def no_response_from_the_agent_cache(step, found, ours, theirs):
     return "response type not correct" in str(theirs["body"])
 
 
-def own_place_is_not_measured(step, found, ours, theirs):
+def own_coordinate_is_not_measured(step, found, ours, theirs):
     return "_agent" in param(step, "near")
 
 
@@ -130,7 +130,7 @@ def own_words_for_bad_filters(step, found, ours, theirs):
 
 # --- bugs in Consul 1.8 that Proconsul does not reproduce ---
 
-def two_answers_in_one(step, found, ours, theirs):
+def two_responses_in_one(step, found, ours, theirs):
     return step["path"].startswith("/v1/catalog/datacenters") and ours["status"] == theirs["status"] == 400
 
 
@@ -144,9 +144,9 @@ def kinds_of_checks_are_looked_at_first(step, found, ours, theirs):
          ours["status"] == theirs["status"] and "Scripts are disabled" in str(ours["body"]))
 
 
-def aliases_are_judged_at_once_and_not_by_themselves(step, found, ours, theirs):
-    said = json.dumps([ours["body"], theirs["body"]]).lower()
-    return "alias" in said and last(found) in ("Output", "Status")
+def aliases_are_evaluated_at_once_and_not_periodically(step, found, ours, theirs):
+    output = json.dumps([ours["body"], theirs["body"]]).lower()
+    return "alias" in output and last(found) in ("Output", "Status")
 
 
 def no_keyring(step, found, ours, theirs):
@@ -197,16 +197,16 @@ def no_gzip_of_no_bytes(step, found, ours, theirs):
     return found[0] == ".headers.Content-Encoding" and theirs["body"] == ""
 
 
-RULES = [no_gzip_of_no_bytes, coordinates_are_told_not_measured,
+RULES = [no_gzip_of_no_bytes, coordinates_are_reported_not_measured,
          ids_are_checked_before_the_lock_delay, events_stay_where_they_are_fired, own_description,
-         own_words_of_join, own_place_is_not_measured, content_hash, default_namespace, filtered_names,
+         own_words_of_join, own_coordinate_is_not_measured, content_hash, default_namespace, filtered_names,
          filters_are_checked_even_when_nothing_is_there, own_words_for_bad_filters, lost_error_of_a_check,
          kinds_of_checks_are_looked_at_first, no_keyring, members_of_later_releases,
          the_last_of_several_members_counts, numbers_beyond_64_bits, durations_beyond_64_bits,
-         names_without_nul, durations_of_checks_in_transactions, no_answer_of_the_own_cache,
+         names_without_nul, durations_of_checks_in_transactions, no_response_from_the_agent_cache,
          ports_and_tags_in_bounds, values_as_lists_of_numbers, members_without_effect_of_any_type,
-         aliases_are_judged_at_once_and_not_by_themselves, bytes_that_are_no_unicode_in_errors,
-         two_answers_in_one, checks_follow_their_service, order_of_an_instance_s_checks,
+         aliases_are_evaluated_at_once_and_not_periodically, bytes_that_are_no_unicode_in_errors,
+         two_responses_in_one, checks_follow_their_service, order_of_an_instance_s_checks,
          order_of_passing_instances, maintenance_outlives_a_registration, outputs_that_the_catalog_hears_of_late,
          listings_keep_the_index_of_a_deletion_by_a_shorter_prefix]
 

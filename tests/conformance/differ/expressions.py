@@ -86,9 +86,9 @@ class Expressions:
         if self.chance(0.08):
             return "\"/%s\"" % "/".join(path)
         text = path[0]
-        for piece in path[1:]:
-            dotted = piece.replace("_", "").isalnum() and self.chance(0.85)
-            text += "." + piece if dotted else "[\"%s\"]" % piece
+        for component in path[1:]:
+            dotted = component.replace("_", "").isalnum() and self.chance(0.85)
+            text += "." + component if dotted else "[\"%s\"]" % component
         return text
 
     def value(self, kind):

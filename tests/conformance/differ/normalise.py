@@ -95,7 +95,7 @@ def body(raw, content_type, names):
     return names.text(parser_text(text))
 
 
-def answer(status, headers, raw, names, index_counts=False):
+def response(status, headers, raw, names, index_counts=False):
     """Returns one normalized response. X-Consul-Index is compared only if `index_counts` is set,
     which is the case for KV reads and for sequences that test indexes. Background activity changes
     the indexes of the other tables."""
@@ -137,13 +137,13 @@ def histories(ours, theirs):
     Ranks preserve equality and order, and hide the gaps between indexes. Steps in which the two
     status codes differ are ignored when the ranks are computed."""
     both = []
-    for answers in (ours, theirs):
+    for responses in (ours, theirs):
         seen = set()
-        for number, one in enumerate(answers):
+        for number, one in enumerate(responses):
             if ours[number]["status"] == theirs[number]["status"]:
                 collect(one, seen)
         ranks = {index: rank for rank, index in enumerate(sorted(seen))}
-        both.append([ranked(one, ranks) for one in answers])
+        both.append([ranked(one, ranks) for one in responses])
     return both
 
 

@@ -17,7 +17,7 @@ import normalise
 import sequences
 
 DNS_PORT = 8600
-ANSWER_SECONDS = 10
+RESPONSE_SECONDS = 10
 JOIN_SECONDS = 0.3  # time allowed for a woken blocking query to respond
 WAITING_MAX = 64
 
@@ -26,10 +26,10 @@ def is_consul(path):
     """Returns whether the binary is HashiCorp Consul. Proconsul can be installed under the same
     name."""
     try:
-        said = subprocess.run([path, "version"], stdout=subprocess.PIPE, timeout=20, check=True).stdout
+        output = subprocess.run([path, "version"], stdout=subprocess.PIPE, timeout=20, check=True).stdout
     except (OSError, subprocess.SubprocessError):
         return False
-    return said.startswith(b"Consul v") and b"Proconsul" not in said
+    return output.startswith(b"Consul v") and b"Proconsul" not in output
 
 
 def quoted(text):
@@ -50,7 +50,7 @@ class Server(launcher.Agent):
         self.base_config = self.config
         self.configure(settings)
 
-    def anew(self):
+    def rebuild(self):
         """Starts the server again with an empty data directory and log."""
         shutil.rmtree(self.config["data_dir"], ignore_errors=True)
         os.remove(self.log_path)
@@ -65,10 +65,10 @@ class Server(launcher.Agent):
         self.config = {**self.base_config, **settings}
         self.reconfigure({})
 
-    def ask(self, method, target, data, headers=()):
+    def send(self, method, target, data, headers=()):
         try:
             status, received, raw = self.request(method, target, data, {name: value.encode() for name, value in headers},
-                                                 ANSWER_SECONDS)
+                                                 RESPONSE_SECONDS)
             if raw and received["Content-Encoding"] == "gzip":
                 raw = gzip.decompress(raw)
             return status, received, raw
@@ -93,7 +93,7 @@ class Server(launcher.Agent):
             text = text.replace("${p}", prefix)
             return re.sub(r"\{([si]\d+)\}", lambda found: captured.get(found.group(1), "0"), text)
 
-        def asked(step):
+        def request_of(step):
             query = "&".join(name if value is None else "%s=%s" % (name, quoted(filled(value)))
                              for name, value in step.get("params", []))
             path = filled(step["path"]).replace(" ", "%20")
@@ -102,9 +102,9 @@ class Server(launcher.Agent):
             data = filled(data).encode() if data is not None else None
             return step["method"], target, data, step.get("headers", ())
 
-        def answered(step, status, headers, raw):
-            return normalise.answer(status, headers, raw, names, step["path"].startswith("/v1/kv") or
-                                    step.get("indexes", False))
+        def response_of(step, status, headers, raw):
+            return normalise.response(status, headers, raw, names, step["path"].startswith("/v1/kv") or
+                                      step.get("indexes", False))
 
         def remember(name, where, value):
             captured[name] = value
@@ -112,48 +112,48 @@ class Server(launcher.Agent):
             if len(value) > 1 and not where.startswith("header:"):
                 names.replaced.append((value, "CAPTURED"))
 
-        answers = []
+        responses = []
         for step in steps:
             if "sleep" in step:
                 time.sleep(step["sleep"])
-                answers.append(normalise.answer(200, {}, b"", names))
+                responses.append(normalise.response(200, {}, b"", names))
             elif "start" in step:
-                waiting[step["start"]] = (before.get(step["path"]), pool.submit(self.ask, *asked(step)))
-                answers.append(normalise.answer(200, {}, b"", names))
+                waiting[step["start"]] = (before.get(step["path"]), pool.submit(self.send, *request_of(step)))
+                responses.append(normalise.response(200, {}, b"", names))
             elif "join" in step:
                 found = woken(*waiting.pop(step["join"], (None, None)), written + JOIN_SECONDS)
-                answers.append(answered(step, *found) if found else
-                               normalise.answer(200, {}, b"nothing new", names))
+                responses.append(response_of(step, *found) if found else
+                                 normalise.response(200, {}, b"nothing new", names))
             else:
-                status, headers, raw = self.ask(*asked(step))
+                status, headers, raw = self.send(*request_of(step))
                 for name, where in step.get("capture", {}).items():
                     remember(name, where, capture(raw, headers, where))
                 written = time.monotonic()
                 before[step["path"]] = raw
-                answers.append(answered(step, status, headers, raw))
+                responses.append(response_of(step, status, headers, raw))
         self.clean(prefix)
         pool.shutdown(wait=False)
-        return answers
+        return responses
 
     def clean(self, prefix):
         """Removes the data that the steps created."""
-        self.ask("DELETE", "/v1/kv/%s?recurse" % prefix, None)
-        self.ask("DELETE", "/v1/kv/?recurse", None)
-        self.ask("PUT", "/v1/operator/autopilot/configuration", b"{}")
+        self.send("DELETE", "/v1/kv/%s?recurse" % prefix, None)
+        self.send("DELETE", "/v1/kv/?recurse", None)
+        self.send("PUT", "/v1/operator/autopilot/configuration", b"{}")
         for session in self.listed("/v1/session/list"):
-            self.ask("PUT", "/v1/session/destroy/" + session["ID"], None)
+            self.send("PUT", "/v1/session/destroy/" + session["ID"], None)
         for one in self.listed("/v1/agent/services"):
-            self.ask("PUT", "/v1/agent/service/deregister/" + quoted(one), None)
+            self.send("PUT", "/v1/agent/service/deregister/" + quoted(one), None)
         for one in self.listed("/v1/agent/checks"):
-            self.ask("PUT", "/v1/agent/check/deregister/" + quoted(one), None)
+            self.send("PUT", "/v1/agent/check/deregister/" + quoted(one), None)
         for node in self.listed("/v1/catalog/nodes"):
             if node["Node"] != "node1":
-                self.ask("PUT", "/v1/catalog/deregister", json.dumps({"Node": node["Node"]}))
+                self.send("PUT", "/v1/catalog/deregister", json.dumps({"Node": node["Node"]}))
         for query in self.listed("/v1/query"):
-            self.ask("DELETE", "/v1/query/" + query["ID"], None)
+            self.send("DELETE", "/v1/query/" + query["ID"], None)
 
     def listed(self, target):
-        status, _, raw = self.ask("GET", target, None)
+        status, _, raw = self.send("GET", target, None)
         return json.loads(raw) or [] if status == 200 else []
 
 

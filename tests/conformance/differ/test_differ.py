@@ -20,9 +20,9 @@ FIRST = "11111111-1111-1111-1111-111111111111"
 SECOND = "22222222-2222-2222-2222-222222222222"
 
 
-def answers(*bodies, address="10.0.0.1", headers=None):
+def responses(*bodies, address="10.0.0.1", headers=None):
     names = normalise.Names([(address, "ADDR")])
-    return [normalise.answer(200, headers or JSON, body.encode(), names, True) for body in bodies]
+    return [normalise.response(200, headers or JSON, body.encode(), names, True) for body in bodies]
 
 
 def differ(ours, theirs):
@@ -36,58 +36,58 @@ def differ(ours, theirs):
 
 class Normalising(unittest.TestCase):
     def test_identifiers_are_equal_by_order_of_appearance(self):
-        ours = answers('{"ID": "%s"}' % FIRST, '[{"ID": "%s"}]' % FIRST)
-        same = answers('{"ID": "%s"}' % SECOND, '[{"ID": "%s"}]' % SECOND)
-        other = answers('{"ID": "%s"}' % SECOND, '[{"ID": "%s"}]' % FIRST)
+        ours = responses('{"ID": "%s"}' % FIRST, '[{"ID": "%s"}]' % FIRST)
+        same = responses('{"ID": "%s"}' % SECOND, '[{"ID": "%s"}]' % SECOND)
+        other = responses('{"ID": "%s"}' % SECOND, '[{"ID": "%s"}]' % FIRST)
         self.assertIsNone(differ(ours, same))
         self.assertEqual(differ(ours, other)[0], ".body[0].ID")
 
     def test_indexes_are_equal_by_rank(self):
-        ours = answers('{"CreateIndex": 5, "ModifyIndex": 9}', '{"ModifyIndex": 9}')
-        self.assertIsNone(differ(ours, answers('{"CreateIndex": 50, "ModifyIndex": 51}',
-                                               '{"ModifyIndex": 51}')))
-        self.assertIsNotNone(differ(ours, answers('{"CreateIndex": 50, "ModifyIndex": 50}',
-                                                  '{"ModifyIndex": 50}')))
-        self.assertIsNotNone(differ(ours, answers('{"CreateIndex": 50, "ModifyIndex": 51}',
-                                                  '{"ModifyIndex": 52}')))
+        ours = responses('{"CreateIndex": 5, "ModifyIndex": 9}', '{"ModifyIndex": 9}')
+        self.assertIsNone(differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 51}',
+                                                 '{"ModifyIndex": 51}')))
+        self.assertIsNotNone(differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 50}',
+                                                    '{"ModifyIndex": 50}')))
+        self.assertIsNotNone(differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 51}',
+                                                    '{"ModifyIndex": 52}')))
 
     def test_the_index_header_of_a_key_is_ranked_with_the_indexes_in_bodies(self):
-        one = answers('{"ModifyIndex": 7}', headers=dict(JSON, **{"X-Consul-Index": "7"}))
-        other = answers('{"ModifyIndex": 8}', headers=dict(JSON, **{"X-Consul-Index": "9"}))
+        one = responses('{"ModifyIndex": 7}', headers=dict(JSON, **{"X-Consul-Index": "7"}))
+        other = responses('{"ModifyIndex": 8}', headers=dict(JSON, **{"X-Consul-Index": "9"}))
         self.assertIsNotNone(differ(one, other))
 
     def test_null_empty_missing_and_types_are_distinguished(self):
         for one, other in (("null", "[]"), ("[]", "{}"), ('{"a": null}', "{}"), ("1", "true"),
                            ('"1"', "1"), ('["a"]', '["a", "b"]'), ('["a", "b"]', '["b", "a"]')):
-            self.assertIsNotNone(differ(answers(one), answers(other)), (one, other))
+            self.assertIsNotNone(differ(responses(one), responses(other)), (one, other))
 
     def test_the_order_of_members_is_ignored(self):
-        self.assertIsNone(differ(answers('{"a": 1, "b": 2}'), answers('{"b": 2, "a": 1}')))
+        self.assertIsNone(differ(responses('{"a": 1, "b": 2}'), responses('{"b": 2, "a": 1}')))
 
     def test_statuses_headers_and_texts_are_compared(self):
         names = normalise.Names()
         text = {"Content-Type": "text/plain"}
-        base = normalise.answer(500, text, b"No path", names)
-        for other in (normalise.answer(400, text, b"No path", names),
-                      normalise.answer(500, {}, b"No path", names),
-                      normalise.answer(500, text, b"no path", names)):
+        base = normalise.response(500, text, b"No path", names)
+        for other in (normalise.response(400, text, b"No path", names),
+                      normalise.response(500, {}, b"No path", names),
+                      normalise.response(500, text, b"no path", names)):
             self.assertIsNotNone(differ([base], [other]))
 
     def test_the_wording_of_parser_errors_is_ignored(self):
         names = normalise.Names()
         texts = [b"Request decode failed: x", b"Request decode failed: y", b"Invalid index"]
-        one, same, other = [normalise.answer(400, {}, text, names) for text in texts]
+        one, same, other = [normalise.response(400, {}, text, names) for text in texts]
         self.assertIsNone(differ([one], [same]))
         self.assertIsNotNone(differ([one], [other]))
 
     def test_own_addresses_are_normalised(self):
-        self.assertIsNone(differ(answers('"10.0.0.1:1"'), answers('"10.0.0.2:1"', address="10.0.0.2")))
+        self.assertIsNone(differ(responses('"10.0.0.1:1"'), responses('"10.0.0.2:1"', address="10.0.0.2")))
 
     def test_sessions_are_compared_by_age_not_by_id(self):
         session = '{"ID": "%s", "Name": "%s", "LockDelay": 1, "CreateIndex": %d}'
         ours = "[%s, %s]" % (session % (FIRST, "a", 1), session % (SECOND, "b", 2))
         theirs = "[%s, %s]" % (session % (FIRST, "b", 2), session % (SECOND, "a", 1))
-        self.assertIsNone(differ(answers(ours), answers(theirs)))
+        self.assertIsNone(differ(responses(ours), responses(theirs)))
 
 
 class Shrinking(unittest.TestCase):

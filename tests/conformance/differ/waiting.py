@@ -143,7 +143,7 @@ EXPIRED_SECONDS = 1.7  # time for a 1 s TTL to expire and reach the catalog
 class Expiry(Maker):
     CHECKS = ["${p}c1", "${p}c2"]
 
-    def told(self):
+    def reported(self):
         """Returns a request that changes one of the agent's services or checks."""
         check = self.pick(self.CHECKS)
         register = {"ID": check, "Name": "c", "TTL": self.pick(["1s", "1s", "1h"])}
@@ -189,7 +189,7 @@ def expiry(random, length):
     maker = Expiry(random)
     steps = []
     for _ in range(length // 8):
-        steps += [maker.told() for _ in range(maker.pick([1, 2, 3]))] + [{"sleep": SYNCED_SECONDS}]
+        steps += [maker.reported() for _ in range(maker.pick([1, 2, 3]))] + [{"sleep": SYNCED_SECONDS}]
         steps += [maker.locked() for _ in range(maker.pick([0, 2, 4]))]
         if maker.chance(0.6):
             steps.append({"sleep": EXPIRED_SECONDS})

@@ -76,8 +76,8 @@ def summary(data, masks=()):
     # Additional address records must be in the same order as the SRV records that point to them.
     targets = [target_of(text) for text in records["answer"]]
     owners = [text.split(" ")[0] for text in records["additional"] if " A" in text]
-    places = [targets.index(owner) if owner in targets else -1 for owner in owners]
-    shape["in order"] = places == sorted(places) or -1 in places
+    positions = [targets.index(owner) if owner in targets else -1 for owner in owners]
+    shape["in order"] = positions == sorted(positions) or -1 in positions
     return {"shape": shape, "records": records, "size": len(data)}
 
 
@@ -150,30 +150,30 @@ SILENCE = repr([("silence", True)])
 ROUNDS = (1, 4, 16, 64, 120)
 
 
-def compare(ask_ours, ask_theirs, masks_ours=(), masks_theirs=(), sizes=True):
+def compare(query_ours, query_theirs, masks_ours=(), masks_theirs=(), sizes=True):
     """Repeats a query on both servers. The two `ask_` functions send it and return bytes or None.
 
     Returns (difference, number of times the query was sent). The difference is None or (path,
     Proconsul's value, Consul's value, size of Consul's largest response)."""
     ours, theirs = Profile(), Profile()
-    asked = 0
+    query_count = 0
     found = None
     for round_count in ROUNDS:
-        news = False
+        changed = False
         for _ in range(round_count):
-            one, other = summary(ask_ours(), masks_ours), summary(ask_theirs(), masks_theirs)
-            asked += 1
-            news = ours.add(one) or news
-            news = theirs.add(other) or news
-            if asked == 1 and same_at_once(one, other) and (one["size"] == other["size"] or not sizes):
-                return None, asked
+            one, other = summary(query_ours(), masks_ours), summary(query_theirs(), masks_theirs)
+            query_count += 1
+            changed = ours.add(one) or changed
+            changed = theirs.add(other) or changed
+            if query_count == 1 and same_at_once(one, other) and (one["size"] == other["size"] or not sizes):
+                return None, query_count
         if SILENCE in ours.shapes or SILENCE in theirs.shapes:
             found = ours.differs(theirs)
             if found is not None and SILENCE in theirs.shapes and len(theirs.shapes) > 1:
                 found = (".silence", sorted(ours.shapes)[:1], None)
-            if found is None or asked > 1:
+            if found is None or query_count > 1:
                 break  # Stop early, because each unanswered query costs a full timeout.
         found = ours.differs(theirs) or (ours.sizes_differ(theirs) if sizes else None)
-        if found is None or (asked > (30 if found[0].startswith(".records") else 1) and not news):
+        if found is None or (query_count > (30 if found[0].startswith(".records") else 1) and not changed):
             break  # The profiles are equal, or more queries reveal nothing new.
-    return found and found + (max(theirs.sizes),), asked
+    return found and found + (max(theirs.sizes),), query_count

@@ -25,7 +25,7 @@ def below(question, word):
     return ".%s." % word in ".%s." % question.get("name", "").lower()
 
 
-def answers_that_it_cannot_pack(question, steps, found, settings):
+def responses_that_consul_cannot_encode(question, steps, found, settings):
     """Consul sends no response if it would contain metadata over 255 bytes, a label over 63 bytes,
     or the SOA of the root domain."""
     return found[2] is None and \
@@ -65,7 +65,7 @@ def addresses_in_any_spelling(question, steps, found, settings):
     return below(question, "arpa") and found[2] in ("", 2, 3) and (found[1] in ("PTR", 0))
 
 
-def answers_that_nobody_can_read(question, steps, found, settings):
+def undecodable_responses(question, steps, found, settings):
     """Consul sends invalid names, which Proconsul omits: targets with empty labels, which end the
     message early, and PTR targets over 255 bytes when the domain is long."""
     return found[0] == ".records.bytes" and not found[1] or \
@@ -77,7 +77,7 @@ def pointers_forwards(question, steps, found, settings):
     return found[:2] == (".rcode", 1) and "c0" in question.get("raw", "")
 
 
-def names_that_recursors_tell(question, steps, found, settings):
+def names_from_recursors(question, steps, found, settings):
     """Proconsul compresses names from recursors only as a whole, not by suffix."""
     return found[0] == ".size" and bool(settings.get("recursors")) and ".example" in json.dumps(steps)
 
@@ -115,7 +115,7 @@ def metadata_instead_of_an_address(question, steps, found, settings):
         all(" TXT " in text for text in found[2])
 
 
-def answers_larger_than_the_client_takes(question, steps, found, settings):
+def responses_larger_than_the_client_accepts(question, steps, found, settings):
     """Consul truncates only service responses, so its other responses can exceed the client's UDP
     size."""
     size = (question.get("edns") or {}).get("size", 0)
@@ -134,7 +134,7 @@ def nodes_without_an_address(question, steps, found, settings):
     return "" in addresses.values() and "CNAME" in json.dumps(found[:3])
 
 
-def one_answer_at_least(question, steps, found, settings):
+def at_least_one_record(question, steps, found, settings):
     """If not even one record fits into 512 bytes, Consul sometimes returns none. Proconsul returns
     one."""
     long_names = any(len(word) > 80 for word in json.dumps(steps).split('"'))
@@ -172,21 +172,21 @@ RULES = [
     names_that_lead_to_themselves,
     spelling_of_addresses_behind_names,
     lies_are_passed_on,
-    one_answer_at_least,
-    answers_larger_than_the_client_takes,
+    at_least_one_record,
+    responses_larger_than_the_client_accepts,
     nodes_without_an_address,
     metadata_instead_of_an_address,
     own_names_are_never_forwarded,
     records_in_a_question,
-    answers_that_it_cannot_pack,
+    responses_that_consul_cannot_encode,
     addresses_below_the_alternative_domain,
     flags_of_errors,
     datacenter_written_as_later,
     backslashes,
     addresses_in_any_spelling,
-    answers_that_nobody_can_read,
+    undecodable_responses,
     pointers_forwards,
-    names_that_recursors_tell,
+    names_from_recursors,
     reverse_names_with_leading_zeros,
     spaces_in_names,
 ]

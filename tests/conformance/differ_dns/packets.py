@@ -53,8 +53,8 @@ def opt_record(edns):
 def encode(question):
     if "raw" in question:
         return bytes.fromhex(question["raw"])
-    asked = [[question.get("name", ""), question.get("type", 1), question.get("class", 1)]]
-    asked += question.get("more", [])
+    questions = [[question.get("name", ""), question.get("type", 1), question.get("class", 1)]]
+    questions += question.get("more", [])
     extra = b""
     extra_count = 0
     if question.get("edns") is not None:
@@ -62,11 +62,11 @@ def encode(question):
         records += [question["edns"]["other"]] if "other" in question["edns"] else []
         extra_count = len(records)
         extra = b"".join(opt_record(record) for record in records)
-    counts = question.get("counts") or [len(asked), 0, 0, extra_count]
+    counts = question.get("counts") or [len(questions), 0, 0, extra_count]
     flags = question.get("flags", 0) | question.get("opcode", 0) << 11
     head = number(question.get("id", QUERY_ID)) + number(flags)
     return head + b"".join(number(count) for count in (counts + [0] * 4)[:4]) + \
-        b"".join(name(one) + number(kind) + number(family) for one, kind, family in asked) + \
+        b"".join(name(one) + number(kind) + number(family) for one, kind, family in questions) + \
         extra + bytes.fromhex(question.get("tail", ""))
 
 

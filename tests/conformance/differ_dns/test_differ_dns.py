@@ -20,7 +20,7 @@ import upstream  # noqa: E402
 import worlds  # noqa: E402
 
 
-def answer(*records, name="web.service.consul.", flags=dns.flags.AA, rcode=0, additional=(), size=None):
+def response(*records, name="web.service.consul.", flags=dns.flags.AA, rcode=0, additional=(), size=None):
     """Encodes a DNS response. Each record is (type, data) or (type, data, TTL)."""
     message = dns.message.make_response(dns.message.make_query(name, "A", use_edns=size is not None, payload=size))
     message.id = packets.QUERY_ID
@@ -35,8 +35,8 @@ def answer(*records, name="web.service.consul.", flags=dns.flags.AA, rcode=0, ad
 
 def same(ours, theirs):
     """Returns whether two servers that cycle through these responses are considered equal."""
-    turns = [iter(side * 500) for side in (ours, theirs)]
-    found, _ = compare.compare(*[lambda turn=turn: next(turn) for turn in turns])
+    iterations = [iter(side * 500) for side in (ours, theirs)]
+    found, _ = compare.compare(*[lambda iteration=iteration: next(iteration) for iteration in iterations])
     return found is None
 
 
@@ -46,38 +46,38 @@ SOA = "ns.consul. hostmaster.consul. %d 3600 600 86400 0"
 
 class Compare(unittest.TestCase):
     def test_the_order_of_records_is_ignored(self):
-        self.assertTrue(same([answer(ONE, TWO)], [answer(TWO, ONE)]))
+        self.assertTrue(same([response(ONE, TWO)], [response(TWO, ONE)]))
 
     def test_all_other_differences_are_detected(self):
-        other = [answer(ONE), answer(ONE, THREE), answer(ONE, TWO, flags=0), answer(ONE, TWO, rcode=3),
-                 answer(ONE, ("A", "10.0.0.2", 5)), answer(ONE, TWO, additional=[ONE]), answer(ONE, TWO, size=512),
-                 answer(ONE, TWO, flags=dns.flags.AA | dns.flags.TC), answer(ONE, TWO, name="WEB.service.consul."),
-                 None, b"short", answer(ONE, TWO)[:-1]]
+        other = [response(ONE), response(ONE, THREE), response(ONE, TWO, flags=0), response(ONE, TWO, rcode=3),
+                 response(ONE, ("A", "10.0.0.2", 5)), response(ONE, TWO, additional=[ONE]), response(ONE, TWO, size=512),
+                 response(ONE, TWO, flags=dns.flags.AA | dns.flags.TC), response(ONE, TWO, name="WEB.service.consul."),
+                 None, b"short", response(ONE, TWO)[:-1]]
         for one in other:
-            self.assertFalse(same([answer(ONE, TWO)], [one]), one)
-            self.assertFalse(same([one], [answer(ONE, TWO)]), one)
+            self.assertFalse(same([response(ONE, TWO)], [one]), one)
+            self.assertFalse(same([one], [response(ONE, TWO)]), one)
 
     def test_response_sizes_are_compared(self):
-        packed = answer(ONE)
+        packed = response(ONE)
         owner = dns.message.from_wire(packed).question[0].name.to_wire()
         self.assertIn(b"\xc0\x0c", packed)
         self.assertFalse(same([packed], [packed.replace(b"\xc0\x0c", owner)]))
 
     def test_subsets_of_one_record_set_are_equal(self):
-        parts = [answer(ONE, TWO), answer(TWO, THREE), answer(THREE, ONE)]
+        parts = [response(ONE, TWO), response(TWO, THREE), response(THREE, ONE)]
         self.assertTrue(same(parts, list(reversed(parts))))
         self.assertFalse(same(parts[1:], parts[:1]))
-        self.assertFalse(same(parts, [answer(ONE), answer(TWO), answer(THREE)]))
+        self.assertFalse(same(parts, [response(ONE), response(TWO), response(THREE)]))
 
     def test_serial_numbers_are_compared_as_times(self):
-        self.assertTrue(same([answer(("SOA", SOA % 1))], [answer(("SOA", SOA % 2))]))
+        self.assertTrue(same([response(("SOA", SOA % 1))], [response(("SOA", SOA % 2))]))
 
     def test_a_cname_must_come_first(self):
         alias = ("CNAME", "x.example.")
-        self.assertFalse(same([answer(alias, ONE)], [answer(ONE, alias)]))
+        self.assertFalse(same([response(alias, ONE)], [response(ONE, alias)]))
 
     def test_own_addresses_are_normalised(self):
-        sides = [compare.summary(answer(("A", address)), [(address, "<own>")])
+        sides = [compare.summary(response(("A", address)), [(address, "<own>")])
                  for address in ("127.1.1.1", "127.2.2.2")]
         self.assertTrue(compare.same_at_once(*sides))
 
@@ -108,14 +108,14 @@ class Packets(unittest.TestCase):
 
 class Upstream(unittest.TestCase):
     def test_equal_queries_get_equal_responses_of_all_kinds(self):
-        said = set()
+        reported = set()
         for number in range(200):
             query = packets.encode({"name": "n%d.example" % number})
-            self.assertEqual(upstream.answer(query), upstream.answer(query))
-            message = dns.message.from_wire(upstream.answer(query))
-            said.add((message.rcode(), len(message.answer)))
-        self.assertGreater(len(said), 4)
-        self.assertIsNone(upstream.answer(b"rubbish"))
+            self.assertEqual(upstream.respond(query), upstream.respond(query))
+            message = dns.message.from_wire(upstream.respond(query))
+            reported.add((message.rcode(), len(message.answer)))
+        self.assertGreater(len(reported), 4)
+        self.assertIsNone(upstream.respond(b"rubbish"))
 
 
 class Worlds(unittest.TestCase):
@@ -135,11 +135,11 @@ class Worlds(unittest.TestCase):
                 self.assertLessEqual(len(packets.encode(json.loads(json.dumps(question)))), 65535)
 
     def test_all_kinds_of_query_are_generated(self):
-        asked = [question for seed in range(60) for question in self.world(seed)[3:]]
+        questions = [question for seed in range(60) for question in self.world(seed)[3:]]
         for member in ("tcp", "edns", "raw", "counts", "tail", "opcode", "class", "more"):
-            self.assertTrue(any(member in question for question in asked), member)
+            self.assertTrue(any(member in question for question in questions), member)
         for word in (".node.", ".service.", ".addr.", "in-addr", "ip6", "_tcp"):
-            self.assertTrue(any(word in question.get("name", "").lower() for question in asked), word)
+            self.assertTrue(any(word in question.get("name", "").lower() for question in questions), word)
 
 
     def test_generated_names_reach_and_exceed_the_length_limit(self):

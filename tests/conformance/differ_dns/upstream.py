@@ -12,7 +12,7 @@ import dns.rrset
 import launcher
 
 PORT = 5300
-ANSWERS = [
+RECORDS = [
     [],
     [("A", "192.0.2.1")],
     [("A", "192.0.2.%d" % number) for number in range(1, 8)],
@@ -24,7 +24,7 @@ ANSWERS = [
 RCODES = [dns.rcode.NOERROR] * 6 + [dns.rcode.NXDOMAIN, dns.rcode.SERVFAIL]
 
 
-def answer(data):
+def respond(data):
     """Returns the response to a query, or None if the query is malformed."""
     try:
         question = dns.message.from_wire(data, ignore_trailing=True)
@@ -34,7 +34,7 @@ def answer(data):
     name = question.question[0].name if question.question else dns.name.root
     choice = zlib.crc32(name.to_text().lower().encode())
     response.set_rcode(RCODES[choice % len(RCODES)])
-    for kind, text in ANSWERS[choice // 16 % len(ANSWERS)] if response.rcode() == dns.rcode.NOERROR else []:
+    for kind, text in RECORDS[choice // 16 % len(RECORDS)] if response.rcode() == dns.rcode.NOERROR else []:
         response.answer.append(dns.rrset.from_text(name, 30, "IN", kind, text))
         if kind == "CNAME":
             name = dns.name.from_text(text)
@@ -60,10 +60,10 @@ class Upstream:
     def datagrams(self):
         while True:
             try:
-                data, asker = self.socket.recvfrom(65535)
-                said = answer(data)
-                if said is not None:
-                    self.socket.sendto(said, asker)
+                data, client = self.socket.recvfrom(65535)
+                reply = respond(data)
+                if reply is not None:
+                    self.socket.sendto(reply, client)
             except OSError:
                 return
 
@@ -77,8 +77,8 @@ class Upstream:
                 stream.settimeout(2)
                 try:
                     size = int.from_bytes(stream.recv(2, socket.MSG_WAITALL), "big")
-                    said = answer(stream.recv(size, socket.MSG_WAITALL))
-                    if said is not None:
-                        stream.sendall(len(said).to_bytes(2, "big") + said)
+                    reply = respond(stream.recv(size, socket.MSG_WAITALL))
+                    if reply is not None:
+                        stream.sendall(len(reply).to_bytes(2, "big") + reply)
                 except OSError:
                     pass

@@ -282,7 +282,7 @@ def padded(source, name):
     return name
 
 
-def asked_name(source, catalog):
+def queried_name(source, catalog):
     draw = source.random()
     if draw < 0.05:
         return source.choice(["example.com", "a.example", "B.example", "d.example", "", "com",
@@ -290,8 +290,8 @@ def asked_name(source, catalog):
     if draw < 0.13:
         return mixed_case(source, reverse(source, catalog))
     name = subject(source, catalog)
-    place = datacenter(source, catalog)
-    parts = [part for part in (name, place, source.choice(catalog["domains"])) if part]
+    where = datacenter(source, catalog)
+    parts = [part for part in (name, where, source.choice(catalog["domains"])) if part]
     whole = ".".join(parts)
     return mixed_case(source, padded(source, whole) if chance(source, 0.03) else whole)
 
@@ -327,7 +327,7 @@ def edns(source):
 
 
 def question(source, catalog):
-    out = {"name": asked_name(source, catalog),
+    out = {"name": queried_name(source, catalog),
            "type": source.choice(TYPES) if chance(source, 0.95) else source.choice(RARE_TYPES)}
     if chance(source, 0.05):
         out["class"] = source.choice([3, 4, 254, 255, 0, 65535])
@@ -343,7 +343,7 @@ def question(source, catalog):
     if chance(source, 0.3):
         out["tcp"] = True
     if chance(source, 0.01):
-        out["more"] = [[asked_name(source, catalog), A, 1]]
+        out["more"] = [[queried_name(source, catalog), A, 1]]
     if chance(source, 0.02):
         out["counts"] = source.choice([[0, 0, 0, 0], [2, 0, 0, 0], [1, 1, 0, 0], [1, 0, 1, 0], [1, 0, 0, 1],
                                        [1, 0, 0, 3], [1, 2, 0, 0], [1, 0, 2, 0], [1, 0, 0, 2], [1, 0, 0, 65535],

@@ -9,7 +9,7 @@ const port = Number(process.argv[3]);
 const addresses = process.argv.slice(4);
 const HOLD_MS = 100;
 let over = false;
-let turn = 0;
+let attempt = 0;
 
 process.stdin.on("end", () => {
   over = true;
@@ -19,8 +19,8 @@ process.stdin.resume();
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 function next() {
-  turn += 1;
-  return new Consul({ host: addresses[turn % addresses.length], port, defaults: { timeout: 5000 } });
+  attempt += 1;
+  return new Consul({ host: addresses[attempt % addresses.length], port, defaults: { timeout: 5000 } });
 }
 
 async function hold(client, session) {

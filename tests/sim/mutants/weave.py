@@ -21,7 +21,7 @@ def replacement(name, change, old):
     return "(MUTANT(%s) ? (%s) : (%s))" % (name, change["new"], old)
 
 
-def place_of(name, path, text, change):
+def position_of(name, path, text, change):
     """Returns the offset of the text to replace. That text, or its `within` context, must be unique."""
     within = change.get("within", change["old"])
     for part, whole in ((within, text), (change["old"], within)):
@@ -32,16 +32,16 @@ def place_of(name, path, text, change):
 
 def woven(path, text, changes):
     """Applies a list of (mutant name, change) to `text`. Changes to the same text are nested."""
-    places = {}
+    positions = {}
     for name, change in changes:
-        place = place_of(name, path, text, change), change["old"]
-        places[place] = replacement(name, change, places.get(place, change["old"]))
+        position = position_of(name, path, text, change), change["old"]
+        positions[position] = replacement(name, change, positions.get(position, change["old"]))
     # Replace from the end, so that the earlier offsets stay valid.
     end = len(text)
-    for start, old in sorted(places, reverse=True):
+    for start, old in sorted(positions, reverse=True):
         if start + len(old) > end:
             raise table.Fault("%s: two mutants change overlapping text: %s" % (path, old))
-        text = text[:start] + places[start, old] + text[start + len(old):]
+        text = text[:start] + positions[start, old] + text[start + len(old):]
         end = start
     return '#include "tests/sim/mutants/mutant.h"\n#line 1 "%s"\n%s' % (path, text)
 

@@ -27,7 +27,7 @@ struct patroni {
     uint64_t registered_at;
     /* Its latest response to the agent's health check for the registered role. */
     enum health reported;
-    bool asked_to_yield; /* A switchover has been requested. */
+    bool switchover_requested; /* A switchover has been requested. */
     uint64_t yields_until;
     uint64_t renewed_at;
     uint64_t
@@ -57,7 +57,7 @@ struct site {
     const char *directory;
     /* Restrict the run to the fault or the check of this name. NULL selects all. */
     const char *only_fault, *only_check;
-    bool verbose, survey;
+    bool verbose, summary;
     /* Parameters that the seed determines. */
     /* State of the scenario's random generator. It is separate from the simulated kernel's, so that
      * the agents cannot influence the choice of faults. */
@@ -85,7 +85,7 @@ extern struct site site;
 
 /* Adds a line to the trace, which is printed with -v. */
 void trace(const char *format, ...) __attribute__((format(printf, 1, 2)));
-/* Reports a violated check and ends the run. With --survey, the run continues instead. */
+/* Reports a violated check and ends the run. With --summary, the run continues instead. */
 void fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* --- site_node.c --- */
@@ -158,7 +158,7 @@ void check_read(const struct node *node, const char *key);
 /* Reports a violation if two servers have applied the same entries but have different states. */
 void check_states(void);
 /* Prints the longest time for which each check was violated. */
-void check_print_survey(void);
+void check_print_summary(void);
 /* Returns whether `name` is a check. */
 bool check_exists(const char *name);
 

@@ -24,9 +24,9 @@ enum {
     START_QUERIES = 20,
     /* A DNS answer is represented as a bit mask of the hosts whose addresses it contains. Two extra
      * bits stand for an address outside the simulated hosts and for a failed query. */
-    ANSWER_ELSEWHERE = 1 << HOSTS_MAX,
-    ANSWER_FAILURE = 2 << HOSTS_MAX,
-    ANSWER_TEXT_BYTES = 64,
+    RESPONSE_ELSEWHERE = 1 << HOSTS_MAX,
+    RESPONSE_FAILURE = 2 << HOSTS_MAX,
+    RESPONSE_TEXT_BYTES = 64,
 };
 
 enum name { NAME_MASTER, NAME_REPLICA, NAMES };
@@ -93,7 +93,7 @@ struct view {
      * server. Such an agent has no reason to depend on a server that cannot serve. */
     uint64_t free_since;
     uint64_t stuck_since[NAMES];
-    unsigned answers[NAMES];
+    unsigned responses[NAMES];
     uint64_t wrong_since[NAMES];
     /* The node's health and role according to the leader's catalog. */
     enum health serf, health;
@@ -105,8 +105,8 @@ static struct view views[HOSTS_MAX];
 static struct node *leader;
 /* Bit mask of `leader` and its healthy followers, or 0 if they do not form a majority. */
 static unsigned healthy;
-static unsigned catalog_answers[NAMES];
-static uint64_t catalog_answered_at[NAMES]; /* when the leader's DNS answer last changed */
+static unsigned catalog_responses[NAMES];
+static uint64_t catalog_changed_at[NAMES]; /* when the leader's DNS answer last changed */
 static const struct node *holder;
 static uint64_t holder_since, writes_failing_since;
 
@@ -154,7 +154,7 @@ bool check_exists(const char *name)
     return false;
 }
 
-void check_print_survey(void)
+void check_print_summary(void)
 {
     (void)fprintf(stderr, "longest violations in ms:");
     for (size_t i = 0; i < CHECKS; i++) {
@@ -428,7 +428,7 @@ static void query(int socket, uint16_t id, const char *name)
 }
 
 /* Takes the next response from `socket`. Returns false if there is none. */
-static bool receive(int socket, uint16_t *id, unsigned *answer)
+static bool receive(int socket, uint16_t *id, unsigned *response)
 {
     uint8_t message[DNS_UDP_BYTES_DEFAULT];
     struct sockaddr_in from;
@@ -446,31 +446,31 @@ static bool receive(int socket, uint16_t *id, unsigned *answer)
     (void)dns_reader_u32(&reader); /* skip the authority and additional record counts */
     dns_reader_skip_name(&reader);
     (void)dns_reader_u32(&reader); /* type and class */
-    *answer = 0;
+    *response = 0;
     for (unsigned i = 0; i < count; i++) {
         dns_reader_skip_name(&reader);
         (void)dns_reader_bytes(&reader, 10); /* type, class, TTL and size */
         const uint32_t host =
             dns_reader_u32(&reader) - ntohl(net_address(hosts, 0).sin_addr.s_addr);
 
-        *answer |= host < HOSTS_MAX ? 1U << host : ANSWER_ELSEWHERE;
+        *response |= host < HOSTS_MAX ? 1U << host : RESPONSE_ELSEWHERE;
     }
     if (reader.failed || (rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN)) {
-        *answer = ANSWER_FAILURE;
+        *response = RESPONSE_FAILURE;
     }
     return true;
 }
 
-static const char *answer_text(unsigned answer, char out[ANSWER_TEXT_BYTES])
+static const char *response_text(unsigned response, char out[RESPONSE_TEXT_BYTES])
 {
     size_t size = 0;
 
     for (size_t i = 0; i < site.node_count; i++) {
-        if ((answer >> i & 1) != 0) {
-            size += (size_t)snprintf(out + size, ANSWER_TEXT_BYTES - size, "+%s", hosts[i].name);
+        if ((response >> i & 1) != 0) {
+            size += (size_t)snprintf(out + size, RESPONSE_TEXT_BYTES - size, "+%s", hosts[i].name);
         }
     }
-    return answer == ANSWER_FAILURE ? "a failure" : size == 0 ? "nobody" : out + 1;
+    return response == RESPONSE_FAILURE ? "a failure" : size == 0 ? "nobody" : out + 1;
 }
 
 static void query_node(const struct node *node)
@@ -480,51 +480,52 @@ static void query_node(const struct node *node)
     }
 }
 
-static void check_answer(const struct node *node, enum name name)
+static void check_response(const struct node *node, enum name name)
 {
     struct view *view = view_of(node);
-    const unsigned answer = view->answers[name];
-    char text[ANSWER_TEXT_BYTES], other[ANSWER_TEXT_BYTES];
+    const unsigned response = view->responses[name];
+    char text[RESPONSE_TEXT_BYTES], other[RESPONSE_TEXT_BYTES];
 
-    if (leader != NULL && view_of(leader)->answers[name] != catalog_answers[name]) {
-        catalog_answers[name] = view_of(leader)->answers[name];
-        catalog_answered_at[name] = now;
+    if (leader != NULL && view_of(leader)->responses[name] != catalog_responses[name]) {
+        catalog_responses[name] = view_of(leader)->responses[name];
+        catalog_changed_at[name] = now;
     }
-    const bool wrong = answer != catalog_answers[name];
+    const bool wrong = response != catalog_responses[name];
 
-    if (view->wrong_since[name] < catalog_answered_at[name]) {
+    if (view->wrong_since[name] < catalog_changed_at[name]) {
         view->wrong_since[name] = 0;
     }
-    if (view->stuck_since[name] < catalog_answered_at[name]) {
+    if (view->stuck_since[name] < catalog_changed_at[name]) {
         view->stuck_since[name] = 0;
     }
     if (exceeds(CHECK_MOVE, lasting(wrong && view->free_since != 0, &view->stuck_since[name]))) {
         fail("move: %s answers %s with %s, although it can reach a healthy server",
-             node->host->name, names[name], answer_text(answer, text));
+             node->host->name, names[name], response_text(response, text));
     }
     if (exceeds(CHECK_DNS, lasting(wrong && view->contact_since != 0, &view->wrong_since[name]))) {
         fail("dns: %s answers %s with %s, and the leader with %s", node->host->name, names[name],
-             answer_text(answer, text), answer_text(catalog_answers[name], other));
+             response_text(response, text), response_text(catalog_responses[name], other));
     }
-    if (wrong && answer != ANSWER_FAILURE && !node->server && view->started_in_reach &&
-        catalog_answered_at[name] + CONVERGENCE < node->started_at && exceeds(CHECK_START, 1)) {
+    if (wrong && response != RESPONSE_FAILURE && !node->server && view->started_in_reach &&
+        catalog_changed_at[name] + CONVERGENCE < node->started_at && exceeds(CHECK_START, 1)) {
         fail("start: %s answers %s with %s from its saved data, although the servers are reachable",
-             node->host->name, names[name], answer_text(answer, text));
+             node->host->name, names[name], response_text(response, text));
     }
     /* A node that has only just regained contact is covered by the check above. During a restore,
      * a follower may have the restored lock before the leader does. */
     if (name == NAME_MASTER && site.rule && site.restored_at != NEVER && holder != NULL &&
-        answer != ANSWER_FAILURE && (answer & ~bit_of(holder)) != 0 && view->contact_since != 0 &&
-        now - view->contact_since > CONVERGENCE && exceeds(CHECK_GUARANTEE, now - holder_since)) {
+        response != RESPONSE_FAILURE && (response & ~bit_of(holder)) != 0 &&
+        view->contact_since != 0 && now - view->contact_since > CONVERGENCE &&
+        exceeds(CHECK_GUARANTEE, now - holder_since)) {
         fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,
-             answer_text(answer, text), holder->host->name);
+             response_text(response, text), holder->host->name);
     }
 }
 
 void check_burst(const struct node *node, unsigned first)
 {
     const int socket = net_open(node->agent, SOCK_DGRAM);
-    unsigned answer, answered = 0;
+    unsigned response, responded = 0;
     uint16_t id;
     char name[16];
 
@@ -533,12 +534,12 @@ void check_burst(const struct node *node, unsigned first)
         query(socket, (uint16_t)i, name);
     }
     thread_sleep(CONVERGENCE);
-    while (receive(socket, &id, &answer)) {
-        answered += answer == ANSWER_ELSEWHERE;
+    while (receive(socket, &id, &response)) {
+        responded += response == RESPONSE_ELSEWHERE;
     }
     net_close(socket);
-    if (exceeds(CHECK_BURST, BURST_NAMES - answered)) {
-        fail("burst: %s has resolved only %u of %d new names", node->host->name, answered,
+    if (exceeds(CHECK_BURST, BURST_NAMES - responded)) {
+        fail("burst: %s has resolved only %u of %d new names", node->host->name, responded,
              BURST_NAMES);
     }
 }
@@ -567,15 +568,15 @@ const char *check_unsettled(void)
         return "not all servers are healthy";
     }
     if (holder == NULL || now < site.paused_until || holder->patroni->role != ROLE_PRIMARY ||
-        holder->patroni->asked_to_yield) {
+        holder->patroni->switchover_requested) {
         return "there is no primary";
     }
     for (const struct view *view = views; view < views + site.node_count; view++) {
         if (view->serf != HEALTH_PASSING) {
             return "a node is not passing";
         }
-        if (view->answers[NAME_MASTER] != bit_of(holder) ||
-            view->answers[NAME_REPLICA] != (databases & ~bit_of(holder))) {
+        if (view->responses[NAME_MASTER] != bit_of(holder) ||
+            view->responses[NAME_REPLICA] != (databases & ~bit_of(holder))) {
             return "DNS does not name the primary and both replicas";
         }
     }
@@ -679,8 +680,8 @@ static void check_tick(void *context)
     find_contacts();
     for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
         check_catalog(node);
-        check_answer(node, NAME_MASTER);
-        check_answer(node, NAME_REPLICA);
+        check_response(node, NAME_MASTER);
+        check_response(node, NAME_REPLICA);
         if (queries) {
             query_node(node);
         }
@@ -707,7 +708,7 @@ void check_started(const struct node *node)
 {
     struct view *view = view_of(node);
 
-    view->answers[NAME_MASTER] = view->answers[NAME_REPLICA] = ANSWER_FAILURE;
+    view->responses[NAME_MASTER] = view->responses[NAME_REPLICA] = RESPONSE_FAILURE;
     view->contact_since = view->reachable_since = 0;
     view->started_in_reach = true;
     view->start_queries = 0;
@@ -733,8 +734,8 @@ void check_step(const struct process *process)
     }
     const struct node *node = &site.nodes[process->host->index];
     struct view *view = view_of(node);
-    char text[ANSWER_TEXT_BYTES];
-    unsigned answer;
+    char text[RESPONSE_TEXT_BYTES];
+    unsigned response;
     uint16_t name;
 
     if (process->dead && node->wanted && !node->host->disk_full && !node->host->disk_hangs &&
@@ -749,13 +750,13 @@ void check_step(const struct process *process)
         }
         query_node(node);
     }
-    while (receive(view->socket, &name, &answer)) {
-        if (view->answers[name] != answer) {
+    while (receive(view->socket, &name, &response)) {
+        if (view->responses[name] != response) {
             trace("%s answers %s with %s", node->host->name, names[name],
-                  answer_text(answer, text));
-            view->answers[name] = answer;
+                  response_text(response, text));
+            view->responses[name] = response;
             find_contacts();
-            check_answer(node, name);
+            check_response(node, name);
         }
     }
 }

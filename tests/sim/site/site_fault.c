@@ -76,7 +76,7 @@ static void switch_over(void *context)
 
     (void)context;
     trace("%s is asked to switch over", node->host->name);
-    node->patroni->asked_to_yield = true;
+    node->patroni->switchover_requested = true;
 }
 
 /* Waits for `duration` while a fault is in effect. Usually also requests a Patroni switchover at a

@@ -18,7 +18,7 @@
 enum { RUN_CPU_S_MAX = 60, EXIT_USAGE = 2, LINE_BYTES = 1024, OPEN_DIRECTORIES_MAX = 16 };
 
 static const char USAGE[] =
-    "usage: site_sim [--seeds COUNT] [--first SEED] [--seed SEED] [-v] [--keep-going] [--survey]\n"
+    "usage: site_sim [--seeds COUNT] [--first SEED] [--seed SEED] [-v] [--keep-going] [--summary]\n"
     "                [--fault NAME] [--check NAME] [--rule on|off]\n"
     "See docs/internals/site-simulator.md.\n";
 
@@ -55,7 +55,7 @@ void fail(const char *format, ...)
     (void)fprintf(stderr, "seed %" PRIu64 " at %" PRIu64 " ms: %s\n", site.seed, (now - began) / MS,
                   line);
     failed = true;
-    if (!site.survey) {
+    if (!site.summary) {
         exit(EXIT_FAILURE);
     }
 }
@@ -96,8 +96,8 @@ static int run(const char *rule)
     for (; !site.finished; steps++) {
         check_step(kernel_step());
     }
-    if (site.survey) {
-        check_print_survey();
+    if (site.summary) {
+        check_print_summary();
     }
     (void)fprintf(output,
                   "seed %" PRIu64 ": %" PRIu64 " s, %" PRIu64 " steps, digest %016" PRIx64 "\n",
@@ -153,7 +153,7 @@ int main(int argc, char **argv)
                                             {"check", required_argument, NULL, 'c'},
                                             {"rule", required_argument, NULL, 'r'},
                                             {"keep-going", no_argument, NULL, 'k'},
-                                            {"survey", no_argument, NULL, 'a'},
+                                            {"summary", no_argument, NULL, 'a'},
                                             {NULL, 0, NULL, 0}};
     uint64_t first = 1, count = 1, failures = 0;
     const char *rule = NULL;
@@ -171,7 +171,7 @@ int main(int argc, char **argv)
             valid = strcmp(rule, "on") == 0 || strcmp(rule, "off") == 0;
         } else {
             keep_going |= option == 'k' || option == 'a';
-            site.survey |= option == 'a';
+            site.summary |= option == 'a';
             site.verbose |= option == 'v';
             valid = option != '?';
         }

@@ -25,13 +25,13 @@ enum owner { OWNER_NOBODY, OWNER_SESSION, OWNER_FORMER_SESSION, OWNER_OTHER };
 static int patroni_on_check(void *context, struct slice request)
 {
     struct patroni *patroni = context;
-    const enum role asked =
+    const enum role requested =
         slice_starts_with(request, SLICE_LITERAL("GET /primary")) ? ROLE_PRIMARY : ROLE_REPLICA;
 
-    if (asked == patroni->registered) {
-        patroni->reported = asked == patroni->role ? HEALTH_PASSING : HEALTH_CRITICAL;
+    if (requested == patroni->registered) {
+        patroni->reported = requested == patroni->role ? HEALTH_PASSING : HEALTH_CRITICAL;
     }
-    return asked == patroni->role ? 200 : 503;
+    return requested == patroni->role ? 200 : 503;
 }
 
 static void patroni_serve(void *context)
@@ -202,7 +202,7 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
             (void)patroni_acquire(node, LEADER_KEY, owner, node->host->name, response);
         }
         holds = before == ROLE_PRIMARY;
-    } else if (holds && patroni->asked_to_yield) {
+    } else if (holds && patroni->switchover_requested) {
         patroni_become(node, ROLE_REPLICA);
         patroni->yields_until = now + YIELD_TIME;
         (void)patroni_delete(LEADER_KEY);
@@ -210,7 +210,7 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
     } else if (!holds && owner != OWNER_OTHER && now >= patroni->yields_until) {
         holds = patroni_acquire(node, LEADER_KEY, owner, node->host->name, response);
     }
-    patroni->asked_to_yield = false;
+    patroni->switchover_requested = false;
     patroni_become(node, holds ? ROLE_PRIMARY : ROLE_REPLICA);
     patroni_touch_member(node, before, response);
     return true;

@@ -26,7 +26,7 @@ enum { TEST_BYTES_MAX = 1024 };
 
 /* Parses a heap copy of exactly the message's size, so that a sanitizer detects any read past the
  * end. */
-static enum dns_verdict parse(struct slice message, struct dns_query *query)
+static enum dns_parse_result parse(struct slice message, struct dns_query *query)
 {
     uint8_t *copy = malloc(message.size + 1);
     uint8_t *exact = copy == NULL ? NULL : realloc(copy, message.size == 0 ? 1 : message.size);
@@ -34,10 +34,10 @@ static enum dns_verdict parse(struct slice message, struct dns_query *query)
     assert_non_null(exact);
     memcpy(exact, message.data, message.size);
     memset(query, 0, sizeof(*query));
-    const enum dns_verdict verdict = dns_query_parse(exact, message.size, query);
+    const enum dns_parse_result result = dns_query_parse(exact, message.size, query);
 
     free(exact);
-    return verdict;
+    return result;
 }
 
 static void queries_get_the_recorded_result(void **state)
@@ -45,7 +45,7 @@ static void queries_get_the_recorded_result(void **state)
     static const struct {
         const char *name;
         struct slice message;
-        enum dns_verdict verdict;
+        enum dns_parse_result result;
     } cases[] = {
         {"empty", BYTES(""), DNS_QUERY_IGNORE},
         {"eleven bytes", BYTES("\x12\x34\1\0\0\0\0\0\0\0\0"), DNS_QUERY_IGNORE},
@@ -104,10 +104,10 @@ static void queries_get_the_recorded_result(void **state)
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const enum dns_verdict verdict = parse(cases[i].message, &query);
+        const enum dns_parse_result result = parse(cases[i].message, &query);
 
-        if (verdict != cases[i].verdict) {
-            fail_msg("%s: verdict %d, want %d", cases[i].name, verdict, cases[i].verdict);
+        if (result != cases[i].result) {
+            fail_msg("%s: verdict %d, want %d", cases[i].name, result, cases[i].result);
         }
     }
 }
@@ -120,7 +120,7 @@ static void edns_is_read_and_echoed(void **state)
     static const struct {
         const char *name;
         struct slice message;
-        enum dns_verdict verdict;
+        enum dns_parse_result result;
         uint16_t size;
         struct slice echo; /* the expected OPT record of the response; empty if there is none */
     } cases[] = {
@@ -173,10 +173,10 @@ static void edns_is_read_and_echoed(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         uint8_t out[TEST_BYTES_MAX];
         struct dns_writer writer = {.data = out, .limit = sizeof(out)};
-        const enum dns_verdict verdict = parse(cases[i].message, &query);
+        const enum dns_parse_result result = parse(cases[i].message, &query);
 
-        if (verdict != cases[i].verdict) {
-            fail_msg("%s: verdict %d, want %d", cases[i].name, verdict, cases[i].verdict);
+        if (result != cases[i].result) {
+            fail_msg("%s: verdict %d, want %d", cases[i].name, result, cases[i].result);
         }
         if (query.edns) {
             dns_writer_opt(&writer, &query);

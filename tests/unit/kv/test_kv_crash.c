@@ -75,7 +75,7 @@ static uint64_t run_and_kill(const char *dir, uint64_t number, long life_us)
 {
     int fds[2];
     uint64_t last = number;
-    uint64_t told;
+    uint64_t reported;
 
     assert_int_equal(pipe(fds), 0);
     const pid_t pid = fork();
@@ -86,12 +86,12 @@ static uint64_t run_and_kill(const char *dir, uint64_t number, long life_us)
     }
     close(fds[1]);
     /* Wait for the first commit, so that there is data to check even on a slow machine. */
-    assert_int_equal(read(fds[0], &told, sizeof(told)), sizeof(told));
-    last = told;
+    assert_int_equal(read(fds[0], &reported, sizeof(reported)), sizeof(reported));
+    last = reported;
     (void)usleep((useconds_t)life_us);
     assert_int_equal(kill(pid, SIGKILL), 0);
-    while (read(fds[0], &told, sizeof(told)) == (ssize_t)sizeof(told)) {
-        last = told;
+    while (read(fds[0], &reported, sizeof(reported)) == (ssize_t)sizeof(reported)) {
+        last = reported;
     }
     close(fds[0]);
     assert_int_equal(waitpid(pid, NULL, 0), pid);
@@ -134,13 +134,13 @@ static void a_killed_process_loses_no_commit(void **state)
     (void)state;
     fixture_make_dir(&fixture);
     for (int round = 0; round < CRASH_ROUNDS; round++) {
-        const uint64_t told =
+        const uint64_t reported =
             run_and_kill(fixture.dir, number, (long)(fixture_random(&seed) % 15000));
         fixture_open(&fixture, FIXTURE_BOOT, (size_t)64 << 20);
         assert_false(fixture.wiped);
         number = check_consistent(fixture.store);
         /* The child may have been killed between its last commit and reporting it. */
-        assert_true(number == told || number == told + 1);
+        assert_true(number == reported || number == reported + 1);
         store_close(fixture.store);
     }
     fixture_remove_dir(&fixture);
@@ -239,8 +239,8 @@ static void opening_clears_the_clean_flag(void **state)
     (void)state;
     fixture_init(&fixture);
     store_close(fixture.store);
-    const uint64_t told = run_and_kill(fixture.dir, 0, 0);
-    assert_true(told > 0);
+    const uint64_t reported = run_and_kill(fixture.dir, 0, 0);
+    assert_true(reported > 0);
     fixture_open(&fixture, OTHER_BOOT, (size_t)64 << 20);
     assert_true(fixture.wiped);
     fixture_deinit(&fixture);

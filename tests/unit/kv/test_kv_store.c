@@ -100,12 +100,14 @@ static struct slice draw_key(uint64_t *seed, char out[MODEL_KEY_BYTES_MAX])
     memset(out, 'm', size);
     for (uint64_t changes = fixture_random(seed) % 3; size > 0 && changes > 0; changes--) {
         static const char bytes[] = {'\0', 'a', 'm', 'z', '\xff'};
-        static const size_t places[] = {0, 1, 9, 470, 479, 480, 481, 510, 958, 959, 960, 961, 1439};
-        size_t place = places[fixture_random(seed) % (sizeof(places) / sizeof(places[0]))];
-        if (place >= size) {
-            place = size - 1;
+        static const size_t positions[] = {0,   1,   9,   470, 479, 480, 481,
+                                           510, 958, 959, 960, 961, 1439};
+        size_t position =
+            positions[fixture_random(seed) % (sizeof(positions) / sizeof(positions[0]))];
+        if (position >= size) {
+            position = size - 1;
         }
-        out[place] = bytes[fixture_random(seed) % sizeof(bytes)];
+        out[position] = bytes[fixture_random(seed) % sizeof(bytes)];
     }
     return slice_from(out, size);
 }

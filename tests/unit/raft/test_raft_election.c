@@ -86,10 +86,10 @@ static void test_pre_vote_never_changes_term_or_vote(void **state)
     struct raft_message request = vote_request(2, 5, 1, 1);
     request.type = RAFT_PRE_VOTE_REQUEST;
     core_receive(&core, request);
-    const struct raft_message *answer = core_sent(&core, RAFT_PRE_VOTE_RESPONSE, 2);
-    assert_non_null(answer);
-    assert_true(answer->granted);
-    assert_int_equal(answer->term, 5);
+    const struct raft_message *response = core_sent(&core, RAFT_PRE_VOTE_RESPONSE, 2);
+    assert_non_null(response);
+    assert_true(response->granted);
+    assert_int_equal(response->term, 5);
     assert_int_equal(core.update.term, 1);
     assert_int_equal(core.update.vote, 3);
     assert_int_equal(core.update.sequence, 0);
@@ -108,9 +108,9 @@ static void test_pre_vote_refusal_carries_the_higher_term_which_is_adopted(void 
     struct raft_message request = vote_request(2, 2, 1, 1);
     request.type = RAFT_PRE_VOTE_REQUEST;
     core_receive(&core, request);
-    const struct raft_message *answer = core_sent(&core, RAFT_PRE_VOTE_RESPONSE, 2);
-    assert_false(answer->granted);
-    assert_int_equal(answer->term, 7);
+    const struct raft_message *response = core_sent(&core, RAFT_PRE_VOTE_RESPONSE, 2);
+    assert_false(response->granted);
+    assert_int_equal(response->term, 7);
     core_deinit(&core);
 
     core_init(&core, &three);
@@ -348,13 +348,13 @@ static void test_leader_adopts_a_higher_term_from_a_response(void **state)
 
     core_init(&core, &(struct core_start){.servers = 3, .term = 9, .log = {1}});
     core_append(&core, (struct raft_message){.from = 2, .term = 2, .round = 5}, NULL);
-    const struct raft_message *answer = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
-    assert_false(answer->granted);
-    assert_int_equal(answer->term, 9);
+    const struct raft_message *response = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
+    assert_false(response->granted);
+    assert_int_equal(response->term, 9);
     /* The server has rejected a heartbeat from an older term. Its response must not echo that
      * heartbeat's round number. If the sender has since become leader of term 9, it could mistake
      * the number for one of its current rounds. */
-    assert_int_equal(answer->round, 0);
+    assert_int_equal(response->round, 0);
     core_deinit(&core);
 }
 

@@ -35,9 +35,9 @@ static struct raft_message pre_vote_request(raft_id from, raft_term term)
 static bool pre_vote_granted(struct core *core, raft_id from, raft_term term)
 {
     core_receive(core, pre_vote_request(from, term));
-    const struct raft_message *answer = core_sent(core, RAFT_PRE_VOTE_RESPONSE, from);
-    assert_non_null(answer);
-    return answer->granted;
+    const struct raft_message *response = core_sent(core, RAFT_PRE_VOTE_RESPONSE, from);
+    assert_non_null(response);
+    return response->granted;
 }
 
 /* --- losing the connection to the leader --- */
@@ -168,15 +168,15 @@ static void test_a_refused_candidate_retries_soon_after_a_lost_leader(void **sta
     lose(&core, 2);
     core_deadline(&core);
     assert_int_equal(core.update.role, RAFT_PRE_CANDIDATE);
-    const uint64_t asked_ms = core.now_ms;
+    const uint64_t requested_ms = core.now_ms;
     core_receive(&core,
                  (struct raft_message){.type = RAFT_PRE_VOTE_RESPONSE, .from = 3, .term = 1});
     core_deadline(&core);
-    assert_true(core.now_ms <= asked_ms + CORE_ELECTION_MS / 5);
+    assert_true(core.now_ms <= requested_ms + CORE_ELECTION_MS / 5);
     assert_non_null(core_sent(&core, RAFT_PRE_VOTE_REQUEST, 3));
     /* The fast retries must end eventually, because on slow disks an election takes longer than the
      * interval between them. */
-    while (core.now_ms < asked_ms + 2 * CORE_ELECTION_MS) {
+    while (core.now_ms < requested_ms + 2 * CORE_ELECTION_MS) {
         core_deadline(&core);
     }
     assert_true(core.update.deadline_ms >= core.now_ms + CORE_ELECTION_MS);

@@ -85,7 +85,7 @@ static void the_first_read_after_a_quiet_period_takes_one_round_trip(void **stat
 
 /* Followers with slow disks do not respond to entries. Without heartbeats, the leader would step
  * down although they are alive. */
-static void entries_replace_only_one_unanswered_heartbeat(void **state)
+static void entries_replace_only_one_unacknowledged_heartbeat(void **state)
 {
     struct core core;
 
@@ -124,7 +124,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_late_follower_brings_back_the_short_interval_for_a_while),
         cmocka_unit_test(a_read_renews_the_lease_that_it_uses),
         cmocka_unit_test(the_first_read_after_a_quiet_period_takes_one_round_trip),
-        cmocka_unit_test(entries_replace_only_one_unanswered_heartbeat),
+        cmocka_unit_test(entries_replace_only_one_unacknowledged_heartbeat),
         cmocka_unit_test(a_postponed_heartbeat_does_not_count_as_silence),
     };
 

@@ -6,7 +6,7 @@
 
 static const struct core_start three = {.servers = 3, .term = 1, .log = {1}};
 
-static void expect_answer(const struct core *core, uint64_t token, int status, raft_index index)
+static void expect_response(const struct core *core, uint64_t token, int status, raft_index index)
 {
     assert_int_equal(core->update.read_count, 1);
     assert_int_equal(core->update.reads[0].token, token);
@@ -32,7 +32,7 @@ static void test_reads_wait_for_the_terms_first_commit(void **state)
     assert_int_equal(core.update.read_count, 0);
     assert_false(raft_lease_valid(core.raft, core.now_ms));
     core_acknowledge(&core, 3, 2, round);
-    expect_answer(&core, 5, RAFT_OK, 2);
+    expect_response(&core, 5, RAFT_OK, 2);
     core_deinit(&core);
 }
 
@@ -56,7 +56,7 @@ static void test_quorum_read_waits_for_a_round_started_after_it(void **state)
     core_acknowledge(&core, 3, 2, before);
     assert_int_equal(core.update.read_count, 0);
     core_acknowledge(&core, 3, 2, after);
-    expect_answer(&core, 6, RAFT_OK, 2);
+    expect_response(&core, 6, RAFT_OK, 2);
     core_deinit(&core);
 }
 
@@ -78,7 +78,7 @@ static void test_refusal_confirms_leadership(void **state)
                                               .match_index = 2,
                                               .hint_index = 1,
                                               .hint_term = 1});
-    expect_answer(&core, 6, RAFT_OK, 2);
+    expect_response(&core, 6, RAFT_OK, 2);
     core_deinit(&core);
 }
 
@@ -95,7 +95,7 @@ static void test_reads_that_come_during_a_round_share_the_next(void **state)
     core_read(&core, 3, true);
     assert_int_equal(core.update.message_count, 0);
     core_acknowledge(&core, 2, 2, first);
-    expect_answer(&core, 1, RAFT_OK, 2);
+    expect_response(&core, 1, RAFT_OK, 2);
     const uint64_t second = core_sent(&core, RAFT_APPEND_REQUEST, 2)->round;
     assert_true(second > first);
     core_acknowledge(&core, 2, 2, second);
@@ -121,7 +121,7 @@ static void test_lease_counts_from_the_start_of_the_round(void **state)
     assert_false(raft_lease_valid(core.raft, sent_ms + CORE_LEASE_MS));
     core.now_ms = sent_ms + CORE_LEASE_MS - 1;
     core_read(&core, 1, false);
-    expect_answer(&core, 1, RAFT_OK, 2);
+    expect_response(&core, 1, RAFT_OK, 2);
     core.now_ms++;
     core_read(&core, 2, false);
     assert_int_equal(core.update.read_count, 0);
@@ -154,12 +154,12 @@ static void test_reads_fail_when_leadership_is_lost_or_absent(void **state)
     (void)state;
     core_init(&core, &three);
     core_read(&core, 1, false);
-    expect_answer(&core, 1, RAFT_ENOTLEADER, 0);
+    expect_response(&core, 1, RAFT_ENOTLEADER, 0);
     core_lead(&core);
     core_read(&core, 2, true);
     assert_int_equal(core.update.read_count, 0);
     core_receive(&core, (struct raft_message){.type = RAFT_APPEND_RESPONSE, .from = 3, .term = 9});
-    expect_answer(&core, 2, RAFT_ENOTLEADER, 0);
+    expect_response(&core, 2, RAFT_ENOTLEADER, 0);
     core_deinit(&core);
 }
 
@@ -173,7 +173,7 @@ static void test_paused_leader_serves_no_reads(void **state)
     core_init_leader(&core, &three);
     core.now_ms += 10 * CORE_ELECTION_MS;
     core_read(&core, 1, false);
-    expect_answer(&core, 1, RAFT_ENOTLEADER, 0);
+    expect_response(&core, 1, RAFT_ENOTLEADER, 0);
     assert_int_equal(core.update.role, RAFT_FOLLOWER);
     core_deinit(&core);
 }
@@ -204,9 +204,9 @@ static void test_cluster_of_one_reads_at_once(void **state)
     core_persist(&core, core.update.sequence);
     core_persist(&core, core.update.sequence);
     core_read(&core, 1, false);
-    expect_answer(&core, 1, RAFT_OK, 2);
+    expect_response(&core, 1, RAFT_OK, 2);
     core_read(&core, 2, true);
-    expect_answer(&core, 2, RAFT_OK, 2);
+    expect_response(&core, 2, RAFT_OK, 2);
     core_deinit(&core);
 }
 

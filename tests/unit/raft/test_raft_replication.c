@@ -192,11 +192,11 @@ static void test_whole_terms_are_skipped_on_both_sides(void **state)
     core_init(&core,
               &(struct core_start){.servers = 3, .term = 5, .log = {1, 2, 2, 4, 4, 5, 5, 5, 5}});
     core_append(&core, from_leader(2, 6, 8, 3, 0), NULL);
-    const struct raft_message *answer = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
-    assert_false(answer->granted);
-    assert_int_equal(answer->match_index, 8);
-    assert_int_equal(answer->hint_index, 3);
-    assert_int_equal(answer->hint_term, 2);
+    const struct raft_message *response = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
+    assert_false(response->granted);
+    assert_int_equal(response->match_index, 8);
+    assert_int_equal(response->hint_index, 3);
+    assert_int_equal(response->hint_term, 2);
     core_deinit(&core);
 }
 
@@ -359,8 +359,8 @@ static void test_old_writes_do_not_acknowledge_entries_truncated_since(void **st
         core_persist(&core, writes[i]);
         assert_int_equal(raft_durable_index(core.raft), 1);
         assert_null(core_sent_nth(&core, RAFT_APPEND_RESPONSE, 2, 1));
-        const struct raft_message *answer = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
-        assert_true(answer == NULL || answer->match_index == 1);
+        const struct raft_message *response = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
+        assert_true(response == NULL || response->match_index == 1);
     }
     core_persist(&core, writes[2]);
     assert_int_equal(core_sent(&core, RAFT_APPEND_RESPONSE, 2)->match_index, 2);

@@ -79,11 +79,11 @@ static void need_snapshot(struct core *core)
                                      .size = raft_configuration_encode(&next, bytes)};
     core_step(core, &(struct raft_event){
                         .type = RAFT_EVENT_PROPOSE, .entries = &entry, .entry_count = 1});
-    raft_index asked = core_sent(core, RAFT_APPEND_REQUEST, 4)->prev_index;
-    refuse(core, 4, asked, 0);
-    asked = core_sent(core, RAFT_APPEND_REQUEST, 4)->prev_index;
-    assert_int_equal(asked, raft_first_index(core->raft) - 1);
-    refuse(core, 4, asked, 0);
+    raft_index requested = core_sent(core, RAFT_APPEND_REQUEST, 4)->prev_index;
+    refuse(core, 4, requested, 0);
+    requested = core_sent(core, RAFT_APPEND_REQUEST, 4)->prev_index;
+    assert_int_equal(requested, raft_first_index(core->raft) - 1);
+    refuse(core, 4, requested, 0);
 }
 
 static void test_compaction_keeps_the_term_before_the_log(void **state)
@@ -296,9 +296,9 @@ static void test_a_snapshot_ahead_of_the_log_replaces_it(void **state)
     assert_int_equal(raft_last_term(core.raft), 3);
     assert_int_equal(raft_configuration(core.raft)->count, 5);
     assert_int_equal(raft_configuration(core.raft)->index, 7);
-    const struct raft_message *answer = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
-    assert_true(answer->granted);
-    assert_int_equal(answer->match_index, 9);
+    const struct raft_message *response = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
+    assert_true(response->granted);
+    assert_int_equal(response->match_index, 9);
     append(&core, 4, 9, 3, 10, (raft_term[]){4, 0});
     assert_int_equal(raft_last_index(core.raft), 10);
     assert_int_equal(core.update.apply_index, 9);

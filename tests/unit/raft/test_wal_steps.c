@@ -16,9 +16,9 @@ static struct {
     uint64_t sync_us; /* how long a sync takes */
     bool dirty[1024]; /* per file descriptor: written but not yet synced */
     unsigned dir_syncs;
-    bool named_early; /* a segment was renamed while some file had unsynced writes */
-    uint64_t told_us; /* last duration reported to on_synced */
-    size_t told_entries;
+    bool named_early;     /* a segment was renamed while some file had unsynced writes */
+    uint64_t reported_us; /* last duration reported to on_synced */
+    size_t reported_entries;
 } world;
 
 static uint64_t world_now_us(void *context)
@@ -51,18 +51,18 @@ static ssize_t world_pwritev(void *context, int file, const struct iovec *iov, i
     return wal_files_default.pwritev(context, file, iov, count, offset);
 }
 
-static int world_rename(void *context, int folder, const char *from, const char *to)
+static int world_rename(void *context, int directory, const char *from, const char *to)
 {
     for (size_t i = 0; i < sizeof(world.dirty) / sizeof(world.dirty[0]); i++) {
         world.named_early = world.named_early || world.dirty[i];
     }
-    return wal_files_default.rename(context, folder, from, to);
+    return wal_files_default.rename(context, directory, from, to);
 }
 
-static int world_dir_sync(void *context, int folder)
+static int world_dir_sync(void *context, int directory)
 {
     (void)context;
-    (void)folder;
+    (void)directory;
     world.dir_syncs++;
     return 0;
 }
@@ -332,8 +332,8 @@ static void on_synced(void *context, uint64_t sync_us, size_t entries, size_t by
 {
     (void)context;
     assert_true(bytes > entries * WAL_RECORD_BYTES);
-    world.told_us = sync_us;
-    world.told_entries = entries;
+    world.reported_us = sync_us;
+    world.reported_entries = entries;
 }
 
 static void test_syncs_and_batches_are_counted(void **state)
@@ -361,8 +361,8 @@ static void test_syncs_and_batches_are_counted(void **state)
     assert_int_equal(stats.sync_us_histogram[17], 1); /* the bucket for 65536..131071 us */
     assert_int_equal(stats.batch_entries_histogram[3], 1);
     assert_int_equal(stats.batch_entries_histogram[2], 1);
-    assert_int_equal(world.told_us, 100000);
-    assert_int_equal(world.told_entries, 2);
+    assert_int_equal(world.reported_us, 100000);
+    assert_int_equal(world.reported_entries, 2);
     test_log_close(&log);
 }
 

@@ -23,7 +23,7 @@ struct step {
     char what;
     char name;
     struct sim_linear_call call;
-    struct sim_linear_answer answer;
+    struct sim_linear_response response;
 };
 
 #define KEY 7
@@ -44,16 +44,16 @@ struct step {
 #define DELETE_CAS(operation, if_) CALL(operation, SIM_LINEAR_DELETE_CAS, .expected = (if_))
 #define OK(operation)                                                                              \
     {                                                                                              \
-        .what = 'r', .name = (operation), .answer = {.done = true }                                \
+        .what = 'r', .name = (operation), .response = {.done = true }                              \
     }
 #define OK_AT(operation, index_)                                                                   \
     {                                                                                              \
-        .what = 'r', .name = (operation), .answer = {.done = true, .index = (index_) }             \
+        .what = 'r', .name = (operation), .response = {.done = true, .index = (index_) }           \
     }
 #define REFUSED(operation) {.what = 'r', .name = (operation)}
 #define SAW(operation, value_, index_)                                                             \
     {                                                                                              \
-        .what = 'r', .name = (operation), .answer = {                                              \
+        .what = 'r', .name = (operation), .response = {                                            \
             .found = true,                                                                         \
             .value = (value_),                                                                     \
             .index = (index_)                                                                      \
@@ -64,7 +64,7 @@ struct step {
 
 struct written {
     const char *name;
-    enum sim_linear_verdict verdict;
+    enum sim_linear_outcome result;
     struct step steps[24];
 };
 
@@ -189,7 +189,7 @@ static void step_make(struct sim_linear *history, const struct step *step, size_
         *number = sim_linear_call(history, &step->call);
         assert_int_not_equal(*number, SIZE_MAX);
     } else if (step->what == 'r') {
-        sim_linear_return(history, *number, &step->answer);
+        sim_linear_return(history, *number, &step->response);
     } else {
         sim_linear_drop(history, *number);
     }
@@ -205,11 +205,11 @@ static void known_histories_get_the_expected_result(void **state)
             step_make(history, step, numbers);
         }
         const struct sim_linear_result result = sim_linear_check(history, STATES_MAX);
-        if (result.verdict != histories[i].verdict) {
+        if (result.result != histories[i].result) {
             sim_linear_print(history, KEY, stderr);
-            fail_msg("%s: verdict %d", histories[i].name, (int)result.verdict);
+            fail_msg("%s: verdict %d", histories[i].name, (int)result.result);
         }
-        if (result.verdict == SIM_LINEAR_NO) {
+        if (result.result == SIM_LINEAR_NO) {
             assert_int_equal(result.key, KEY);
         }
         sim_linear_free(history);
@@ -222,16 +222,16 @@ static void keys_are_checked_separately(void **state)
     struct sim_linear *history = sim_linear_new();
     size_t first =
         sim_linear_call(history, &(struct sim_linear_call){SIM_LINEAR_WRITE, 1, 0, 5, 0});
-    sim_linear_return(history, first, &(struct sim_linear_answer){.done = true});
+    sim_linear_return(history, first, &(struct sim_linear_response){.done = true});
     const size_t other =
         sim_linear_call(history, &(struct sim_linear_call){SIM_LINEAR_READ, 2, 0, 0, 0});
-    sim_linear_return(history, other, &(struct sim_linear_answer){.found = false});
-    assert_int_equal(sim_linear_check(history, STATES_MAX).verdict, SIM_LINEAR_YES);
+    sim_linear_return(history, other, &(struct sim_linear_response){.found = false});
+    assert_int_equal(sim_linear_check(history, STATES_MAX).result, SIM_LINEAR_YES);
 
     first = sim_linear_call(history, &(struct sim_linear_call){SIM_LINEAR_READ, 2, 0, 0, 0});
-    sim_linear_return(history, first, &(struct sim_linear_answer){.found = true, .value = 5});
+    sim_linear_return(history, first, &(struct sim_linear_response){.found = true, .value = 5});
     const struct sim_linear_result result = sim_linear_check(history, STATES_MAX);
-    assert_int_equal(result.verdict, SIM_LINEAR_NO);
+    assert_int_equal(result.result, SIM_LINEAR_NO);
     assert_int_equal(result.key, 2);
     sim_linear_free(history);
 }
@@ -252,30 +252,31 @@ struct shadow {
     uint64_t last_index;
 };
 
-static struct sim_linear_answer shadow_do(struct shadow *shadow, const struct sim_linear_call *call)
+static struct sim_linear_response shadow_do(struct shadow *shadow,
+                                            const struct sim_linear_call *call)
 {
-    struct sim_linear_answer answer = {.done = true};
+    struct sim_linear_response response = {.done = true};
     const bool same_index = shadow->present ? shadow->index == call->expected : call->expected == 0;
 
     switch (call->kind) {
     case SIM_LINEAR_READ:
-        return (struct sim_linear_answer){
+        return (struct sim_linear_response){
             .found = shadow->present, .value = shadow->value, .index = shadow->index};
     case SIM_LINEAR_CAS_INDEX:
-        answer.done = same_index;
+        response.done = same_index;
         break;
     case SIM_LINEAR_CAS_VALUE:
-        answer.done = shadow->present && shadow->value == call->expected;
+        response.done = shadow->present && shadow->value == call->expected;
         break;
     case SIM_LINEAR_DELETE_CAS:
-        answer.done = !shadow->present || same_index;
+        response.done = !shadow->present || same_index;
         break;
     case SIM_LINEAR_WRITE:
     case SIM_LINEAR_DELETE:
         break;
     }
-    if (!answer.done) {
-        return answer;
+    if (!response.done) {
+        return response;
     }
     if (call->kind == SIM_LINEAR_DELETE || call->kind == SIM_LINEAR_DELETE_CAS) {
         shadow->present = false;
@@ -283,9 +284,9 @@ static struct sim_linear_answer shadow_do(struct shadow *shadow, const struct si
         shadow->index = ++shadow->last_index;
         shadow->value = call->value;
         shadow->present = true;
-        answer.index = shadow->last_index % 3 == 0 ? shadow->last_index : 0;
+        response.index = shadow->last_index % 3 == 0 ? shadow->last_index : 0;
     }
-    return answer;
+    return response;
 }
 
 enum { CLIENTS = 4, RANDOM_OPERATIONS_MAX = 400 };
@@ -295,7 +296,7 @@ struct client {
     bool busy;
     bool done; /* the server has executed the call */
     struct sim_linear_call call;
-    struct sim_linear_answer answer;
+    struct sim_linear_response response;
 };
 
 static void client_call(struct sim_linear *history, struct client *client, uint64_t *random,
@@ -341,21 +342,21 @@ static struct sim_linear *history_random(uint64_t seed, size_t operations, unsig
             /* The call never gets a response. It may or may not have been executed. */
             client->busy = false;
         } else if (!client->done) {
-            client->answer = shadow_do(&shadow, &client->call);
+            client->response = shadow_do(&shadow, &client->call);
             client->done = true;
         } else {
-            if (client->call.kind == SIM_LINEAR_READ && client->answer.found) {
+            if (client->call.kind == SIM_LINEAR_READ && client->response.found) {
                 /* To plant a stale read, make this read return the first value that was ever read.
                  * That value was overwritten long ago, so no valid order can explain the result. */
                 if (lie && !*lied && first_seen != 0 && called > operations / 2 &&
-                    client->answer.value > first_seen + 20) {
-                    client->answer.value = first_seen;
-                    client->answer.index = 0;
+                    client->response.value > first_seen + 20) {
+                    client->response.value = first_seen;
+                    client->response.index = 0;
                     *lied = true;
                 }
-                first_seen = first_seen == 0 ? client->answer.value : first_seen;
+                first_seen = first_seen == 0 ? client->response.value : first_seen;
             }
-            sim_linear_return(history, client->number, &client->answer);
+            sim_linear_return(history, client->number, &client->response);
             client->busy = false;
         }
     }
@@ -370,9 +371,9 @@ static void histories_of_a_register_are_accepted(void **state)
         struct sim_linear *history =
             history_random(seed, RANDOM_OPERATIONS_MAX, seed % 5 == 0 ? 8 : 1, false, &lied);
         const struct sim_linear_result result = sim_linear_check(history, STATES_MAX);
-        if (result.verdict != SIM_LINEAR_YES) {
+        if (result.result != SIM_LINEAR_YES) {
             sim_linear_print(history, KEY, stderr);
-            fail_msg("seed %d: verdict %d after %d states", (int)seed, (int)result.verdict,
+            fail_msg("seed %d: verdict %d after %d states", (int)seed, (int)result.result,
                      (int)result.states);
         }
         sim_linear_free(history);
@@ -387,7 +388,7 @@ static void a_stale_read_among_hundreds_of_operations_is_rejected(void **state)
         bool lied = false;
         struct sim_linear *history = history_random(seed, RANDOM_OPERATIONS_MAX, 0, true, &lied);
         const struct sim_linear_result result = sim_linear_check(history, STATES_MAX);
-        assert_int_equal(result.verdict, lied ? SIM_LINEAR_NO : SIM_LINEAR_YES);
+        assert_int_equal(result.result, lied ? SIM_LINEAR_NO : SIM_LINEAR_YES);
         lies += lied ? 1 : 0;
         sim_linear_free(history);
     }
@@ -406,15 +407,15 @@ static void an_overlong_search_is_aborted(void **state)
         const size_t read =
             sim_linear_call(history, &(struct sim_linear_call){SIM_LINEAR_READ, KEY, 30, 0, 0});
         sim_linear_return(history, read,
-                          &(struct sim_linear_answer){.found = true, .value = value});
+                          &(struct sim_linear_response){.found = true, .value = value});
     }
-    assert_int_equal(sim_linear_check(history, STATES_MAX).verdict, SIM_LINEAR_YES);
+    assert_int_equal(sim_linear_check(history, STATES_MAX).result, SIM_LINEAR_YES);
     const size_t read =
         sim_linear_call(history, &(struct sim_linear_call){SIM_LINEAR_READ, KEY, 30, 0, 0});
-    sim_linear_return(history, read, &(struct sim_linear_answer){.found = true, .value = 1});
-    assert_int_equal(sim_linear_check(history, STATES_MAX).verdict, SIM_LINEAR_NO);
+    sim_linear_return(history, read, &(struct sim_linear_response){.found = true, .value = 1});
+    assert_int_equal(sim_linear_check(history, STATES_MAX).result, SIM_LINEAR_NO);
     const struct sim_linear_result result = sim_linear_check(history, 10);
-    assert_int_equal(result.verdict, SIM_LINEAR_UNDECIDED);
+    assert_int_equal(result.result, SIM_LINEAR_UNDECIDED);
     assert_int_equal(result.key, KEY);
     assert_int_equal(result.states, 10);
     sim_linear_free(history);
@@ -426,7 +427,7 @@ enum { FEW = 5 };
 
 struct few {
     struct sim_linear_call call[FEW];
-    struct sim_linear_answer answer[FEW];
+    struct sim_linear_response response[FEW];
     size_t start[FEW];
     size_t end[FEW]; /* SIZE_MAX if the operation never returned */
     size_t count;
@@ -443,16 +444,16 @@ static bool few_fits(const struct few *few, const size_t *order, size_t count)
             }
         }
         const size_t at = order[i];
-        const struct sim_linear_answer answer = shadow_do(&shadow, &few->call[at]);
+        const struct sim_linear_response response = shadow_do(&shadow, &few->call[at]);
         if (few->end[at] == SIZE_MAX) {
             continue;
         }
-        const struct sim_linear_answer *seen = &few->answer[at];
+        const struct sim_linear_response *seen = &few->response[at];
         if (few->call[at].kind == SIM_LINEAR_READ) {
-            if (seen->found != answer.found || (seen->found && seen->value != answer.value)) {
+            if (seen->found != response.found || (seen->found && seen->value != response.value)) {
                 return false;
             }
-        } else if (seen->done != answer.done) {
+        } else if (seen->done != response.done) {
             return false;
         }
     }
@@ -513,14 +514,14 @@ static struct sim_linear *few_draw(struct few *few, uint64_t *random)
         const size_t which = random_next(random) % open_count;
         const size_t at = open[which];
         open[which] = open[--open_count];
-        few->answer[at] = (struct sim_linear_answer){.found = random_next(random) % 3 != 0,
-                                                     .value = 1 + random_next(random) % FEW,
-                                                     .done = random_next(random) % 2 == 0};
+        few->response[at] = (struct sim_linear_response){.found = random_next(random) % 3 != 0,
+                                                         .value = 1 + random_next(random) % FEW,
+                                                         .done = random_next(random) % 2 == 0};
         if (few->call[at].kind == SIM_LINEAR_WRITE || few->call[at].kind == SIM_LINEAR_DELETE) {
-            few->answer[at].done = true;
+            few->response[at].done = true;
         }
         few->end[at] = moment++;
-        sim_linear_return(history, at, &few->answer[at]);
+        sim_linear_return(history, at, &few->response[at]);
     }
     return history;
 }
@@ -538,9 +539,9 @@ static void results_agree_with_exhaustive_search(void **state)
         struct sim_linear *history = few_draw(&few, &random);
         const bool expected = few_has_order(&few, order, 0, 0);
         const struct sim_linear_result result = sim_linear_check(history, STATES_MAX);
-        if (result.verdict != (expected ? SIM_LINEAR_YES : SIM_LINEAR_NO)) {
+        if (result.result != (expected ? SIM_LINEAR_YES : SIM_LINEAR_NO)) {
             sim_linear_print(history, KEY, stderr);
-            fail_msg("round %zu: verdict %d", round, (int)result.verdict);
+            fail_msg("round %zu: verdict %d", round, (int)result.result);
         }
         accepted += expected ? 1 : 0;
         rejected += expected ? 0 : 1;

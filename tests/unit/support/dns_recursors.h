@@ -80,7 +80,7 @@ static inline int client_open(int type)
 }
 
 /* Sends a query over UDP, and returns the client socket to pass to expect(). */
-static inline int ask(const char *question, uint16_t edns_size)
+static inline int send_query(const char *question, uint16_t edns_size)
 {
     const int fd = client_open(SOCK_DGRAM);
     const size_t size = dns_fixture_query(question, edns_size, message, sizeof(message));
@@ -147,8 +147,8 @@ static inline void upstream_send(int fd, const struct upstream_query *query, con
         size);
 }
 
-static inline void upstream_answer(size_t index, unsigned flags, unsigned answer_count,
-                                   struct slice answer)
+static inline void upstream_response(size_t index, unsigned flags, unsigned answer_count,
+                                     struct slice answer)
 {
     static uint8_t out[MESSAGE_BYTES];
     struct upstream_query query;
@@ -162,8 +162,8 @@ static inline void upstream_answer(size_t index, unsigned flags, unsigned answer
  * question. */
 #define A_RECORD "\xc0\x0c\0\1\0\1\0\0\1\x2c\0\4\xc0\0\2\x0a"
 #define WWW "www.example.org A"
-#define WWW_ANSWER "NOERROR rd ra|an www.example.org 300 A 192.0.2.10"
-#define SERVFAIL_ANSWER "SERVFAIL rd ra"
+#define WWW_RESPONSE "NOERROR rd ra|an www.example.org 300 A 192.0.2.10"
+#define SERVFAIL_RESPONSE "SERVFAIL rd ra"
 
 /* Starts the DNS server. Returns false if it cannot start, for example if `address` is
  * unavailable. */

@@ -74,7 +74,7 @@ HELPER void client_read(struct client *client)
     }
 }
 
-HELPER void loop_turn(struct http_fixture *fixture)
+HELPER void loop_step(struct http_fixture *fixture)
 {
     (void)uv_run(&fixture->loop, UV_RUN_NOWAIT);
     (void)usleep(500);
@@ -92,7 +92,7 @@ HELPER void client_send_bytes(struct http_fixture *fixture, struct client *clien
         } else if (sent < 0 && (errno == EPIPE || errno == ECONNRESET)) {
             return;
         }
-        loop_turn(fixture);
+        loop_step(fixture);
     }
 }
 
@@ -124,7 +124,7 @@ HELPER void client_expect(struct http_fixture *fixture, struct client *client, c
         if (client->closed) {
             break;
         }
-        loop_turn(fixture);
+        loop_step(fixture);
     }
     fail_msg("no \"%s\" in \"%s\"%s", text, client->data == NULL ? "" : client->data,
              client->closed ? ", closed" : "");
@@ -133,27 +133,27 @@ HELPER void client_expect(struct http_fixture *fixture, struct client *client, c
 HELPER void client_expect_close(struct http_fixture *fixture, struct client *client)
 {
     for (int i = 0; i < CLIENT_WAIT_MS_MAX * 2 && !client->closed; i++) {
-        loop_turn(fixture);
+        loop_step(fixture);
         client_read(client);
     }
     assert_true(client->closed);
 }
 
 /* Runs the event loop until the condition holds. Fails the test on timeout. */
-#define turn_until(fixture, condition)                                                             \
+#define step_until(fixture, condition)                                                             \
     do {                                                                                           \
-        for (int turn_ = 0; turn_ < CLIENT_WAIT_MS_MAX * 2 && !(condition); turn_++) {             \
-            loop_turn(fixture);                                                                    \
+        for (int step_ = 0; step_ < CLIENT_WAIT_MS_MAX * 2 && !(condition); step_++) {             \
+            loop_step(fixture);                                                                    \
         }                                                                                          \
         assert_true(condition);                                                                    \
     } while (0)
 
 /* Runs `count` event loop iterations. Use this to check that something does not happen, and use
- * turn_until to wait for something that must happen. */
-HELPER void turns(struct http_fixture *fixture, int count)
+ * step_until to wait for something that must happen. */
+HELPER void loop_steps(struct http_fixture *fixture, int count)
 {
     for (int i = 0; i < count; i++) {
-        loop_turn(fixture);
+        loop_step(fixture);
     }
 }
 

@@ -52,7 +52,7 @@ struct replica {
     struct fake_server *server;
     uint64_t index;
     struct fake_proposal *first, **last;
-    uv_timer_t turn;
+    uv_timer_t step_timer;
     uv_timer_t expiry;
     struct session_timers *timers;
     enum replica_error failure; /* if not REPLICA_OK, requests fail with this error */
@@ -63,7 +63,7 @@ struct replica {
     struct uuid leader_id; /* if set, replica_peers reports a leader with this node ID */
     struct replica_health health;
     bool health_is_garbled;
-    /* If set, proposals stay pending until the test calls fake_turn, and reads are queued in
+    /* If set, proposals stay pending until the test calls fake_step, and reads are queued in
      * `reads`. */
     bool hold;
     TAILQ_HEAD(, replica_read) reads;
@@ -183,7 +183,7 @@ static void fake_apply(struct replica *replica, struct buffer *command,
     }
 }
 
-static void fake_turn(uv_timer_t *timer)
+static void fake_step(uv_timer_t *timer)
 {
     struct replica *replica = timer->data;
     struct fake_proposal *proposal = replica->first;
@@ -226,7 +226,7 @@ static void fake_queue(struct replica *replica, struct fake_proposal *proposal)
     *replica->last = proposal;
     replica->last = &proposal->next;
     if (!replica->hold) {
-        (void)uv_timer_start(&replica->turn, fake_turn, 0, 0);
+        (void)uv_timer_start(&replica->step_timer, fake_step, 0, 0);
     }
 }
 
@@ -569,9 +569,9 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
     TAILQ_INIT(&fixture->replica.reads);
     rc = session_timers_new(&fixture->replica.timers);
     assert(rc == 0);
-    (void)uv_timer_init(&fixture->loop, &fixture->replica.turn);
+    (void)uv_timer_init(&fixture->loop, &fixture->replica.step_timer);
     (void)uv_timer_init(&fixture->loop, &fixture->replica.expiry);
-    fixture->replica.turn.data = &fixture->replica;
+    fixture->replica.step_timer.data = &fixture->replica;
     fixture->replica.expiry.data = &fixture->replica;
     /* Registers "node1", the node on which tests create sessions, with a passing serfHealth
      * check. */
@@ -588,14 +588,14 @@ static void http_fixture_close(struct http_fixture *fixture)
     coordinate_batch_free(fixture->server.v1.coordinates);
     events_free(fixture->server.v1.events);
     /* Complete the pending proposals, renewals and leader operations. */
-    fake_turn(&fixture->replica.turn);
+    fake_step(&fixture->replica.step_timer);
     while (!TAILQ_EMPTY(&fixture->replica.reads)) { /* Fail the reads that are still pending. */
         struct replica_read *read = TAILQ_FIRST(&fixture->replica.reads);
 
         TAILQ_REMOVE(&fixture->replica.reads, read, entry);
         read->done(read->context, REPLICA_ESTOPPED, NULL);
     }
-    uv_close((uv_handle_t *)&fixture->replica.turn, NULL);
+    uv_close((uv_handle_t *)&fixture->replica.step_timer, NULL);
     uv_close((uv_handle_t *)&fixture->replica.expiry, NULL);
     (void)uv_run(&fixture->loop, UV_RUN_DEFAULT);
     const int rc = uv_loop_close(&fixture->loop);
@@ -619,8 +619,8 @@ static void http_fixture_close(struct http_fixture *fixture)
 
 /* Returns a service in the catalog as "id name tag,tag port", or "" if it is not registered. The
  * text is valid until the next call. */
-static inline const char *fake_service_says(struct replica *replica, const char *node,
-                                            const char *id)
+static inline const char *fake_service_has(struct replica *replica, const char *node,
+                                           const char *id)
 {
     static char text[512];
     struct buffer out = {0};
@@ -651,7 +651,7 @@ static inline const char *fake_service_says(struct replica *replica, const char 
 
 /* Returns a check in the catalog as "status: output", or "" if it is not registered. The text is
  * valid until the next call. */
-static inline const char *fake_check_says(struct replica *replica, const char *node, const char *id)
+static inline const char *fake_check_has(struct replica *replica, const char *node, const char *id)
 {
     static char text[512];
     struct store_txn txn;

@@ -43,8 +43,8 @@ static void records_open(struct http_fixture *fixture)
 }
 
 /* Sends one request. Returns the status, and stores the response body in `out`. */
-static unsigned records_ask(struct http_fixture *fixture, const char *line, struct slice body,
-                            struct buffer *out)
+static unsigned records_query(struct http_fixture *fixture, const char *line, struct slice body,
+                              struct buffer *out)
 {
     struct buffer request = {0};
     struct client client;
@@ -138,16 +138,16 @@ static unsigned records_write(struct http_fixture *fixture, enum records_way way
 
     if (way == RECORDS_AGENT) {
         records_encode(input, &body);
-        status = records_ask(fixture, "PUT /v1/internal/catalog", buffer_slice(&body), &out);
+        status = records_query(fixture, "PUT /v1/internal/catalog", buffer_slice(&body), &out);
     } else if (way == RECORDS_OLD_LEADER) {
         records_encode(input, &body);
         fake_apply(&fixture->replica, &body, &result);
         status = result.status == COMMAND_DONE ? 200 : 500;
     } else if (way != RECORDS_CONSUL_AGENT) {
-        status = records_ask(
+        status = records_query(
             fixture, way == RECORDS_TXN ? "PUT /v1/txn" : "PUT /v1/catalog/register", input, &out);
     } else if (record_to_json(&body, input)) {
-        status = records_ask(fixture, "PUT /v1/catalog/register", buffer_slice(&body), &out);
+        status = records_query(fixture, "PUT /v1/catalog/register", buffer_slice(&body), &out);
     }
     buffer_deinit(&body);
     buffer_deinit(&out);
@@ -204,7 +204,7 @@ static bool records_restore(struct http_fixture *fixture, bool consul_format, st
 /* Returns the number of answers to a DNS question such as "web.service.consul SRV". */
 static unsigned records_lookup(struct http_fixture *fixture, const char *question, bool tcp)
 {
-    static uint8_t answer[DNS_MESSAGE_BYTES_MAX];
+    static uint8_t response[DNS_MESSAGE_BYTES_MAX];
     const struct dns_config config = {
         .domain = "consul", .datacenter = "dc1", .udp_answer_limit = 3, .node_meta_txt = true};
     struct store_txn txn;
@@ -214,12 +214,12 @@ static unsigned records_lookup(struct http_fixture *fixture, const char *questio
 
     assert(rc == 0);
     const size_t size =
-        dns_answer(&txn, &config, query, dns_fixture_query(question, 0, query, sizeof(query)), tcp,
-                   1, &random, answer, sizeof(answer));
+        dns_respond(&txn, &config, query, dns_fixture_query(question, 0, query, sizeof(query)), tcp,
+                    1, &random, response, sizeof(response));
 
     store_read_end(&txn);
     assert(size >= DNS_HEADER_BYTES);
-    return (unsigned)answer[6] << 8 | answer[7];
+    return (unsigned)response[6] << 8 | response[7];
 }
 
 /* Reads the node "n" and the service "web" in every way, and everything else in listings. Each
@@ -241,7 +241,7 @@ static void records_read_all(struct http_fixture *fixture)
     struct buffer out = {0}, packed = {0};
 
     for (size_t i = 0; i < sizeof(listings) / sizeof(listings[0]); i++) {
-        const unsigned status = records_ask(fixture, listings[i], SLICE_EMPTY, &out);
+        const unsigned status = records_query(fixture, listings[i], SLICE_EMPTY, &out);
         json_error_t error;
         json_t *json = json_loadb(out.data, out.size, JSON_ALLOW_NUL | JSON_DECODE_ANY, &error);
 
@@ -254,7 +254,7 @@ static void records_read_all(struct http_fixture *fixture)
         assert(converted);
     }
     for (size_t i = 0; i < sizeof(for_agents) / sizeof(for_agents[0]); i++) {
-        const unsigned status = records_ask(fixture, for_agents[i], SLICE_EMPTY, &out);
+        const unsigned status = records_query(fixture, for_agents[i], SLICE_EMPTY, &out);
 
         assert(status == 200);
     }

@@ -45,7 +45,7 @@ HELPER void relay_know(struct relay *relay, size_t first, size_t count)
 /* Waits until the agent has chosen a server, and returns that server. */
 HELPER struct relay_server *relay_used(struct relay *relay)
 {
-    turn_until(&relay->fixture, upstream_server_name(relay->upstream) != NULL);
+    step_until(&relay->fixture, upstream_server_name(relay->upstream) != NULL);
     return strcmp(upstream_server_name(relay->upstream), "server1") == 0 ? &relay->servers[0]
                                                                          : &relay->servers[1];
 }

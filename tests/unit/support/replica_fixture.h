@@ -370,7 +370,7 @@ static inline bool all_stores_equal(struct cluster *cluster)
     return true;
 }
 
-static inline bool all_is_answered(struct cluster *cluster)
+static inline bool all_have_responses(struct cluster *cluster)
 {
     return cluster->open == 0;
 }
@@ -456,7 +456,7 @@ static inline void cluster_put(struct cluster *cluster, int which, const char *k
 /* Waits until all pending writes have completed. Fails the test if any of them failed. */
 static inline void cluster_written(struct cluster *cluster)
 {
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     if (cluster->writes_failed > 0) {
         fail_msg("%d writes failed, the last one: \"%s\"", cluster->writes_failed,
                  cluster->write_failure);
@@ -483,7 +483,8 @@ static inline void cluster_fill(struct cluster *cluster)
 
 /* Returns the entry for server `which` in the Raft configuration of server `by`, or NULL if there
  * is no such entry. */
-static inline const struct raft_server *place_of(struct cluster *cluster, int by, int which)
+static inline const struct raft_server *configured_server(struct cluster *cluster, int by,
+                                                          int which)
 {
     const struct raft_configuration *configuration =
         raft_configuration(cluster->servers[by].replica->raft);
@@ -514,9 +515,9 @@ static inline size_t voters_of(struct cluster *cluster, int which, raft_id ids[R
 /* Returns whether a server is a voter according to its own configuration. */
 static inline bool has_vote(struct cluster *cluster, int which)
 {
-    const struct raft_server *place = place_of(cluster, which, which);
+    const struct raft_server *entry = configured_server(cluster, which, which);
 
-    return place != NULL && place->voter;
+    return entry != NULL && entry->voter;
 }
 
 /* Returns whether the server `cluster->target` is a voter in both the leader's configuration and
@@ -524,17 +525,17 @@ static inline bool has_vote(struct cluster *cluster, int which)
 static inline bool target_votes(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
-    const struct raft_server *place =
-        leader < 0 ? NULL : place_of(cluster, leader, cluster->target);
+    const struct raft_server *entry =
+        leader < 0 ? NULL : configured_server(cluster, leader, cluster->target);
 
-    return place != NULL && place->voter && has_vote(cluster, cluster->target);
+    return entry != NULL && entry->voter && has_vote(cluster, cluster->target);
 }
 
 static inline bool target_is_out(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
 
-    return leader >= 0 && place_of(cluster, leader, cluster->target) == NULL;
+    return leader >= 0 && configured_server(cluster, leader, cluster->target) == NULL;
 }
 
 static inline raft_id raft_id_of(const struct cluster *cluster, int which)

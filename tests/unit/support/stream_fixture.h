@@ -16,18 +16,18 @@
 /* Marks a helper function that some test programs do not use. */
 #define HELPER __attribute__((unused)) static
 
-enum { ROOM_BYTES = 64 * 1024 };
+enum { READ_BUFFER_BYTES = 64 * 1024 };
 
 /* One end of the connection, and the events that it has seen. */
 struct end {
     struct stream stream;
     struct buffer in;
-    size_t room_bytes; /* buffer size offered for each read */
-    bool stops;        /* if set, reading stops after each read until the test restarts it */
-    bool up;           /* connected, and the TLS handshake (if any) is complete */
-    unsigned closed;   /* number of on_close calls */
-    int status;        /* the last error, or UV_EOF */
-    struct tls *tls;   /* TLS session to start once connected */
+    size_t read_buffer_bytes; /* buffer size offered for each read */
+    bool stops;               /* if set, reading stops after each read until the test restarts it */
+    bool up;                  /* connected, and the TLS handshake (if any) is complete */
+    unsigned closed;          /* number of on_close calls */
+    int status;               /* the last error, or UV_EOF */
+    struct tls *tls;          /* TLS session to start once connected */
 };
 
 struct pair {
@@ -36,7 +36,7 @@ struct pair {
     bool listener_closed;
     struct end client, server;
     struct tls_context *context; /* NULL for a connection without TLS */
-    char folder[32];
+    char directory[32];
 };
 
 static struct end *end_of(struct stream *stream)
@@ -67,7 +67,8 @@ static uv_buf_t end_on_alloc(struct stream *stream)
 {
     struct end *end = end_of(stream);
 
-    return uv_buf_init(buffer_reserve(&end->in, end->room_bytes), (unsigned)end->room_bytes);
+    return uv_buf_init(buffer_reserve(&end->in, end->read_buffer_bytes),
+                       (unsigned)end->read_buffer_bytes);
 }
 
 static void end_on_read(struct stream *stream, ssize_t count)
@@ -129,8 +130,8 @@ HELPER struct tls_context *pair_context(struct pair *pair, const char *name)
     struct tls_peer peer;
     struct errmsg err = {""};
 
-    (void)snprintf(certificate, sizeof(certificate), "%s/certificate", pair->folder);
-    (void)snprintf(key, sizeof(key), "%s/key", pair->folder);
+    (void)snprintf(certificate, sizeof(certificate), "%s/certificate", pair->directory);
+    (void)snprintf(key, sizeof(key), "%s/key", pair->directory);
     tls_peer_open(&peer, name);
     FILE *file = fopen(certificate, "we");
     assert_int_equal(PEM_write_X509(file, peer.certificate), 1);
@@ -155,8 +156,8 @@ HELPER void pair_init(struct pair *pair)
     struct sockaddr_storage address;
 
     memset(pair, 0, sizeof(*pair));
-    (void)strcpy(pair->folder, "/tmp/stream-XXXXXX");
-    assert_non_null(mkdtemp(pair->folder));
+    (void)strcpy(pair->directory, "/tmp/stream-XXXXXX");
+    assert_non_null(mkdtemp(pair->directory));
     assert_int_equal(uv_loop_init(&pair->loop), 0);
     assert_int_equal(stream_address("127.0.0.1", 0, &address), 0);
     pair->listener.context = pair;
@@ -164,7 +165,7 @@ HELPER void pair_init(struct pair *pair)
     pair->listener.on_close = pair_on_listener_closed;
     assert_int_equal(
         stream_listen(&pair->listener, &pair->loop, (const struct sockaddr *)&address, 8), 0);
-    pair->client.room_bytes = pair->server.room_bytes = ROOM_BYTES;
+    pair->client.read_buffer_bytes = pair->server.read_buffer_bytes = READ_BUFFER_BYTES;
 }
 
 HELPER void pair_connect(struct pair *pair)
@@ -207,7 +208,7 @@ HELPER void pair_shut(struct pair *pair)
     tls_free(pair->server.tls);
     buffer_deinit(&pair->client.in);
     buffer_deinit(&pair->server.in);
-    assert_int_equal(rmdir(pair->folder), 0);
+    assert_int_equal(rmdir(pair->directory), 0);
 }
 
 #endif

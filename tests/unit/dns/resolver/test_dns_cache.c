@@ -14,7 +14,7 @@
 #include "tests/unit/support/unit.h"
 
 static struct dns_fixture fixture;
-static struct dns_resolver *kept, *plain;
+static struct dns_resolver *cached, *plain;
 static uint64_t choices = 7;
 
 static unsigned below(unsigned bound)
@@ -23,27 +23,27 @@ static unsigned below(unsigned bound)
     return (unsigned)((choices >> 33) % bound);
 }
 
-static size_t answer(struct dns_resolver *resolver, struct dns_zone *zone, const char *question,
-                     uint16_t edns_size, bool tcp, uint64_t seed, uint8_t *out)
+static size_t respond(struct dns_resolver *resolver, struct dns_zone *zone, const char *question,
+                      uint16_t edns_size, bool tcp, uint64_t seed, uint8_t *out)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     const size_t size = dns_fixture_query(question, edns_size, query, sizeof(query));
 
-    return dns_resolver_answer(resolver, zone, &fixture.txn, query, size, tcp, DNS_FIXTURE_NOW_S,
-                               &seed, out, DNS_MESSAGE_BYTES_MAX);
+    return dns_resolver_respond(resolver, zone, &fixture.txn, query, size, tcp, DNS_FIXTURE_NOW_S,
+                                &seed, out, DNS_MESSAGE_BYTES_MAX);
 }
 
-/* Checks that the resolver with the cache (`kept`) and the one without (`plain`) give the same
+/* Checks that the resolver with the cache (`cached`) and the one without (`plain`) give the same
  * response. Each resolver needs its own zone, because a zone's names remember their offsets in the
  * response for name compression. */
-static void expect_equal_answer(struct dns_zone *zone, struct dns_zone *other, const char *question,
-                                uint64_t seed)
+static void expect_equal_response(struct dns_zone *zone, struct dns_zone *other,
+                                  const char *question, uint64_t seed)
 {
     static uint8_t with[DNS_MESSAGE_BYTES_MAX], without[DNS_MESSAGE_BYTES_MAX];
     const uint16_t edns_size = (uint16_t)(below(2) * 1232);
     const bool tcp = below(3) == 0;
-    const size_t with_size = answer(kept, zone, question, edns_size, tcp, seed, with);
-    const size_t without_size = answer(plain, other, question, edns_size, tcp, seed, without);
+    const size_t with_size = respond(cached, zone, question, edns_size, tcp, seed, with);
+    const size_t without_size = respond(plain, other, question, edns_size, tcp, seed, without);
 
     if (with_size != without_size || memcmp(with, without, with_size) != 0) {
         struct buffer a = {0}, b = {0};
@@ -54,7 +54,7 @@ static void expect_equal_answer(struct dns_zone *zone, struct dns_zone *other, c
     }
 }
 
-static void expect_equal_answers(struct dns_zone *zone, struct dns_zone *other)
+static void expect_equal_responses(struct dns_zone *zone, struct dns_zone *other)
 {
     static const char *const questions[] = {
         "s0.service.consul A",
@@ -83,9 +83,9 @@ static void expect_equal_answers(struct dns_zone *zone, struct dns_zone *other)
     const size_t question_count = sizeof(questions) / sizeof(questions[0]);
 
     assert_int_equal(store_read_begin(fixture.store, &fixture.txn), 0);
-    dns_cache_renew(kept->cache, &fixture.txn);
+    dns_cache_renew(cached->cache, &fixture.txn);
     for (unsigned i = 0; i < 3 * question_count; i++) {
-        expect_equal_answer(zone, other, questions[i % question_count], i);
+        expect_equal_response(zone, other, questions[i % question_count], i);
     }
     store_read_end(&fixture.txn);
 }
@@ -158,14 +158,15 @@ static void responses_are_the_same_with_and_without_the_cache(void **state)
 
         assert_non_null(zone);
         assert_non_null(other);
-        dns_cache_flush(kept->cache); /* The cache must be flushed whenever the zone is replaced. */
-        expect_equal_answers(zone, other);
+        dns_cache_flush(
+            cached->cache); /* The cache must be flushed whenever the zone is replaced. */
+        expect_equal_responses(zone, other);
         if (below(2) == 0) {
             register_any();
         }
         /* Compare again without a flush. The catalog may have changed, and the cache must notice
          * that by itself. */
-        expect_equal_answers(zone, other);
+        expect_equal_responses(zone, other);
         dns_zone_free(zone);
         dns_zone_free(other);
     }
@@ -183,7 +184,7 @@ static void write_key(void)
 static void renew(void)
 {
     assert_int_equal(store_read_begin(fixture.store, &fixture.txn), 0);
-    dns_cache_renew(kept->cache, &fixture.txn);
+    dns_cache_renew(cached->cache, &fixture.txn);
 }
 
 /* A cached service must stay cached when it or anything else changes. Queries for unknown names
@@ -197,39 +198,39 @@ static void a_service_stays_cached(void **state)
     (void)state;
     dns_fixture_register(&fixture, &(struct dns_fixture_entry){
                                        .node = "n1", .address = "10.0.0.1", .service = "steady"});
-    dns_cache_flush(kept->cache);
+    dns_cache_flush(cached->cache);
     renew();
-    (void)answer(kept, zone, "steady.service.consul A", 0, false, 1, out);
-    assert_int_equal(kept->cache->slot_count, 1);
-    const size_t noted_bytes = kept->cache->arena_used;
+    (void)respond(cached, zone, "steady.service.consul A", 0, false, 1, out);
+    assert_int_equal(cached->cache->slot_count, 1);
+    const size_t noted_bytes = cached->cache->arena_used;
 
-    (void)answer(kept, zone, "steady.service.consul A", 0, false, 1, out);
-    const size_t used_bytes = kept->cache->arena_used;
+    (void)respond(cached, zone, "steady.service.consul A", 0, false, 1, out);
+    const size_t used_bytes = cached->cache->arena_used;
 
     assert_true(used_bytes > noted_bytes);
     for (unsigned i = 0; i < 2 * DNS_CACHE_SLOTS; i++) {
         (void)snprintf(question, sizeof(question), "x%u.service.consul A", i);
-        (void)answer(kept, zone, question, 0, false, 1, out);
+        (void)respond(cached, zone, question, 0, false, 1, out);
     }
     store_read_end(&fixture.txn);
     write_key();
     renew();
-    (void)answer(kept, zone, "steady.service.consul SRV", 0, false, 1, out);
-    assert_int_equal(kept->cache->slot_count, 1);
-    assert_int_equal(kept->cache->arena_used, used_bytes);
+    (void)respond(cached, zone, "steady.service.consul SRV", 0, false, 1, out);
+    assert_int_equal(cached->cache->slot_count, 1);
+    assert_int_equal(cached->cache->arena_used, used_bytes);
     store_read_end(&fixture.txn);
     dns_fixture_register(&fixture, &(struct dns_fixture_entry){
                                        .node = "far", .address = "10.0.0.3", .service = "other"});
     renew();
-    (void)answer(kept, zone, "steady.service.consul A", 0, false, 1, out);
-    assert_non_null(kept->list[0]->kept);
+    (void)respond(cached, zone, "steady.service.consul A", 0, false, 1, out);
+    assert_non_null(cached->list[0]->cached);
     store_read_end(&fixture.txn);
     dns_fixture_register(&fixture, &(struct dns_fixture_entry){
                                        .node = "n1", .address = "10.0.0.2", .service = "steady"});
     renew();
-    (void)answer(kept, zone, "steady.service.consul A", 0, false, 1, out);
-    assert_non_null(kept->list[0]->kept);
-    assert_true(slice_equal(kept->list[0]->node_address, SLICE_LITERAL("10.0.0.2")));
+    (void)respond(cached, zone, "steady.service.consul A", 0, false, 1, out);
+    assert_non_null(cached->list[0]->cached);
+    assert_true(slice_equal(cached->list[0]->node_address, SLICE_LITERAL("10.0.0.2")));
     store_read_end(&fixture.txn);
     dns_zone_free(zone);
 }
@@ -266,15 +267,15 @@ static void checks_are_followed_without_reading_the_service_again(void **state)
     for (unsigned i = 0; i < FLAPPING; i++) {
         flap(i);
     }
-    dns_cache_flush(kept->cache);
+    dns_cache_flush(cached->cache);
     for (unsigned round = 0; round <= 100; round++) {
         /* The last round makes more changes than the store's change history can hold. Only then may
          * the cache drop a service and read it again. */
         for (unsigned i = round < 100 ? below(5) : 400; i > 0; i--) {
             flap(below(FLAPPING));
         }
-        expect_equal_answers(zone, other);
-        assert_int_equal(kept->cache->arena_dropped > 0, round == 100);
+        expect_equal_responses(zone, other);
+        assert_int_equal(cached->cache->arena_dropped > 0, round == 100);
     }
     dns_zone_free(zone);
     dns_zone_free(other);
@@ -289,7 +290,7 @@ static void a_cached_service_is_correct_after_any_changes(void **state)
     char question[32];
 
     (void)state;
-    dns_cache_flush(kept->cache);
+    dns_cache_flush(cached->cache);
     for (unsigned round = 0; round < 3000; round++) {
         if (below(8) > 0) {
             flap(below(FLAPPING));
@@ -298,7 +299,7 @@ static void a_cached_service_is_correct_after_any_changes(void **state)
         }
         (void)snprintf(question, sizeof(question), "s%u.service.consul SRV", below(5));
         renew();
-        expect_equal_answer(zone, other, question, round);
+        expect_equal_response(zone, other, question, round);
         store_read_end(&fixture.txn);
     }
     dns_zone_free(zone);
@@ -341,15 +342,15 @@ static void large_services_are_cached(void **state)
 
     (void)state;
     register_huge_service();
-    dns_cache_flush(kept->cache);
+    dns_cache_flush(cached->cache);
     renew();
     for (unsigned i = 0; i < QUESTIONS; i++) {
-        expect_equal_answer(zone, other, questions[i % 4], i);
-        assert_true(kept->instance_count > DNS_INSTANCES_MAX / 6);
+        expect_equal_response(zone, other, questions[i % 4], i);
+        assert_true(cached->instance_count > DNS_INSTANCES_MAX / 6);
         /* Every query after the first uses the cache. */
-        assert_int_equal(kept->list[0]->kept != NULL, i > 0);
+        assert_int_equal(cached->list[0]->cached != NULL, i > 0);
     }
-    assert_int_equal(kept->instance_count, plain->instance_count);
+    assert_int_equal(cached->instance_count, plain->instance_count);
     store_read_end(&fixture.txn);
     dns_zone_free(zone);
     dns_zone_free(other);
@@ -367,24 +368,24 @@ static void reverse_lookups_are_cached(void **state)
                          &(struct dns_fixture_entry){.node = "no\\name..", .address = "10.0.4.1"});
     dns_fixture_register(&fixture,
                          &(struct dns_fixture_entry){.node = "rev", .address = "10.0.4.1"});
-    dns_cache_flush(kept->cache);
+    dns_cache_flush(cached->cache);
     renew();
     for (unsigned i = 0; i < 2; i++) {
-        (void)answer(kept, zone, "2.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
+        (void)respond(cached, zone, "2.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
         assert_int_equal(out[3] & 0xf, DNS_SERVFAIL);
     }
     store_read_end(&fixture.txn);
     dns_fixture_register(&fixture,
                          &(struct dns_fixture_entry){.node = "new", .address = "10.0.4.2"});
-    for (unsigned told = 0; told < 2; told++) {
+    for (unsigned renewed = 0; renewed < 2; renewed++) {
         assert_int_equal(store_read_begin(fixture.store, &fixture.txn), 0);
-        if (told == 1) {
-            dns_cache_renew(kept->cache, &fixture.txn);
+        if (renewed == 1) {
+            dns_cache_renew(cached->cache, &fixture.txn);
         }
         for (unsigned i = 0; i < 3; i++) {
-            (void)answer(kept, zone, "2.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
-            assert_int_equal(out[3] & 0xf, told == 1 ? DNS_NOERROR : DNS_SERVFAIL);
-            (void)answer(kept, zone, "1.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
+            (void)respond(cached, zone, "2.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
+            assert_int_equal(out[3] & 0xf, renewed == 1 ? DNS_NOERROR : DNS_SERVFAIL);
+            (void)respond(cached, zone, "1.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
             assert_int_equal(out[7], 1);
         }
         store_read_end(&fixture.txn);
@@ -414,17 +415,17 @@ static void cached_cname_targets_are_examined_within_a_bound(void **state)
                                                     .service_address = "huge.service.consul"});
     }
     dns_fixture_commit(&fixture);
-    dns_cache_flush(kept->cache);
+    dns_cache_flush(cached->cache);
     renew();
     for (unsigned i = 0; i < 2; i++) {
-        (void)answer(kept, zone, "huge.service.consul A", 0, false, 1, out);
+        (void)respond(cached, zone, "huge.service.consul A", 0, false, 1, out);
     }
-    const size_t healthy = kept->instance_count;
+    const size_t healthy = cached->instance_count;
     const size_t followed = (DNS_CHAIN_LOOKS_MAX + healthy - 1) / healthy;
 
     assert_in_range(followed, 1, LED - 1);
     for (unsigned i = 0; i < 2; i++) {
-        assert_true(answer(kept, zone, "led.service.consul SRV", 0, true, 1, out) > 0);
+        assert_true(respond(cached, zone, "led.service.consul SRV", 0, true, 1, out) > 0);
         assert_int_equal(out[7], LED);
         assert_int_equal(out[10] << 8 | out[11], dns_zone_udp_answers_max(zone) * followed);
     }
@@ -457,23 +458,23 @@ static void services_that_do_not_fit_are_read_from_the_store(void **state)
                             .node = node, .address = "10.0.0.1", .meta = meta, .service = "big"});
     }
     dns_fixture_commit(&fixture);
-    dns_cache_flush(kept->cache);
+    dns_cache_flush(cached->cache);
     renew();
     for (unsigned i = 0; i < 3; i++) {
-        (void)answer(kept, zone, "big.service.consul A", 0, false, 1, out);
+        (void)respond(cached, zone, "big.service.consul A", 0, false, 1, out);
         assert_int_equal(out[7], 1);
-        assert_null(kept->list[0]->kept);
+        assert_null(cached->list[0]->cached);
         /* The service is too large, so the cache holds only its name. */
-        assert_in_range(kept->cache->arena_used, 1, 64);
+        assert_in_range(cached->cache->arena_used, 1, 64);
     }
     for (unsigned i = 0; i < 2 * (DNS_CACHE_SERVICES_MAX + 20); i++) {
         (void)snprintf(question, sizeof(question), "many-%u.service.consul A", i / 2);
-        assert_true(answer(kept, zone, question, 0, false, 1, out) > 0);
+        assert_true(respond(cached, zone, question, 0, false, 1, out) > 0);
         assert_int_equal(out[7], 1);
-        assert_int_equal(kept->list[0]->kept != NULL,
+        assert_int_equal(cached->list[0]->cached != NULL,
                          i % 2 == 1 && i / 2 < DNS_CACHE_SERVICES_MAX - 1);
     }
-    assert_int_equal(kept->cache->slot_count, DNS_CACHE_SERVICES_MAX);
+    assert_int_equal(cached->cache->slot_count, DNS_CACHE_SERVICES_MAX);
     store_read_end(&fixture.txn);
     dns_zone_free(zone);
 }
@@ -482,17 +483,17 @@ static int setup(void **state)
 {
     (void)state;
     dns_fixture_open(&fixture);
-    kept = dns_resolver_new();
+    cached = dns_resolver_new();
     plain = dns_resolver_new();
-    kept->cache = dns_cache_new();
-    return kept->cache == NULL || plain == NULL;
+    cached->cache = dns_cache_new();
+    return cached->cache == NULL || plain == NULL;
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    dns_cache_free(kept->cache);
-    dns_resolver_free(kept);
+    dns_cache_free(cached->cache);
+    dns_resolver_free(cached);
     dns_resolver_free(plain);
     dns_fixture_close(&fixture);
     return 0;

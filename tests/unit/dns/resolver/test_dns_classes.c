@@ -27,21 +27,21 @@ static uint8_t out[DNS_MESSAGE_BYTES_MAX];
 
 /* Resolves a query into `out` and returns the size of the response. All tests share one resolver,
  * to check that no state leaks from one response into the next. */
-static size_t answer_raw(const struct dns_config *config, struct slice query, bool tcp)
+static size_t respond_raw(const struct dns_config *config, struct slice query, bool tcp)
 {
     struct dns_zone *zone = dns_zone_new(config);
     size_t size;
 
     DNS_REQUIRE(zone != NULL);
     DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
-    size = dns_resolver_answer(resolver, zone, &fixture.txn, query.data, query.size, tcp,
-                               DNS_FIXTURE_NOW_S, &random_state, out, sizeof(out));
+    size = dns_resolver_respond(resolver, zone, &fixture.txn, query.data, query.size, tcp,
+                                DNS_FIXTURE_NOW_S, &random_state, out, sizeof(out));
     store_read_end(&fixture.txn);
     dns_zone_free(zone);
     return size;
 }
 
-static const char *answer_text(size_t size)
+static const char *response_text(size_t size)
 {
     static struct buffer text;
 
@@ -50,12 +50,12 @@ static const char *answer_text(size_t size)
     return text.data;
 }
 
-static const char *ask(const struct dns_config *config, const char *question)
+static const char *resolve(const struct dns_config *config, const char *question)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     const size_t size = dns_fixture_query(question, 0, query, sizeof(query));
 
-    return answer_text(answer_raw(config, slice_from((const char *)query, size), false));
+    return response_text(respond_raw(config, slice_from((const char *)query, size), false));
 }
 
 /* --- names --- */
@@ -101,7 +101,7 @@ static void a_label_may_contain_any_byte(void **state)
     static const struct {
         const char *name;
         struct slice before, after;
-    } places[] = {
+    } positions[] = {
         {"node", BYTES(""), BYTES("\4node\6consul\0")},
         {"service", BYTES(""), BYTES("\7service\6consul\0")},
         {"tag", BYTES(""), BYTES("\7ordered\7service\6consul\0")},
@@ -114,34 +114,35 @@ static void a_label_may_contain_any_byte(void **state)
     };
 
     (void)state;
-    for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++) {
+    for (size_t i = 0; i < sizeof(positions) / sizeof(positions[0]); i++) {
         for (unsigned byte = 0; byte < 256; byte++) {
             uint8_t query[DNS_UDP_BYTES_DEFAULT];
             struct dns_writer writer = {.data = query, .limit = sizeof(query)};
 
             dns_writer_bytes(&writer, "\x12\x34\1\0\0\1\0\0\0\0\0\0", DNS_HEADER_BYTES);
-            dns_writer_bytes(&writer, places[i].before.data, places[i].before.size);
+            dns_writer_bytes(&writer, positions[i].before.data, positions[i].before.size);
             dns_writer_u8(&writer, 3);
             dns_writer_u8(&writer, '_');
             dns_writer_u8(&writer, (uint8_t)byte);
             dns_writer_u8(&writer, 'z');
-            dns_writer_bytes(&writer, places[i].after.data, places[i].after.size);
+            dns_writer_bytes(&writer, positions[i].after.data, positions[i].after.size);
             dns_writer_bytes(&writer, "\0\1\0\1", 4);
-            const size_t size = answer_raw(
+            const size_t size = respond_raw(
                 &fixture.config, slice_from((const char *)query, writer.size), byte % 2 == 0);
 
             if (size < writer.size || memcmp(out + DNS_HEADER_BYTES, query + DNS_HEADER_BYTES,
                                              writer.size - DNS_HEADER_BYTES) != 0) {
-                fail_msg("%s, byte %u: the question is not echoed", places[i].name, byte);
+                fail_msg("%s, byte %u: the question is not echoed", positions[i].name, byte);
             }
             const unsigned rcode = out[3] & 0xf;
 
             /* Consul returns an empty NOERROR response for a hexadecimal address of odd length. */
             if (rcode != DNS_NXDOMAIN && rcode != DNS_REFUSED && rcode != DNS_SERVFAIL &&
-                !(rcode == DNS_NOERROR && out[7] == 0 && strcmp(places[i].name, "digits") == 0)) {
-                fail_msg("%s, byte %u: rcode %u", places[i].name, byte, rcode);
+                !(rcode == DNS_NOERROR && out[7] == 0 &&
+                  strcmp(positions[i].name, "digits") == 0)) {
+                fail_msg("%s, byte %u: rcode %u", positions[i].name, byte, rcode);
             }
-            (void)answer_text(size); /* This aborts if the response is malformed. */
+            (void)response_text(size); /* This aborts if the response is malformed. */
         }
     }
 }
@@ -160,12 +161,12 @@ static void names_are_case_insensitive_and_their_case_is_echoed(void **state)
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        for (unsigned turn = 0; turn < 64; turn++) {
+        for (unsigned iteration = 0; iteration < 64; iteration++) {
             char name[128], question[160], wanted[320];
             const size_t size = strlen(cases[i].name);
 
             for (size_t j = 0; j <= size; j++) {
-                const bool upper = ((turn * 0x9e3779b1u) >> (j % 29)) & 1;
+                const bool upper = ((iteration * 0x9e3779b1u) >> (j % 29)) & 1;
                 const char c = cases[i].name[j];
 
                 name[j] = (char)(upper && c >= 'a' && c <= 'z' ? c - 32 : c);
@@ -181,7 +182,7 @@ static void names_are_case_insensitive_and_their_case_is_echoed(void **state)
             }
             (void)snprintf(wanted, sizeof(wanted), "NOERROR aa rd|an %s 0 A %s", owner,
                            cases[i].data);
-            assert_string_equal(ask(&fixture.config, question), wanted);
+            assert_string_equal(resolve(&fixture.config, question), wanted);
         }
     }
 }
@@ -190,24 +191,24 @@ static void names_are_case_insensitive_and_their_case_is_echoed(void **state)
  * name. */
 static void labels_have_63_bytes_at_most(void **state)
 {
-    const char *answer;
+    const char *response;
 
     (void)state;
-    assert_string_equal(ask(&fixture.config, SIXTY_THREE ".node.consul A"),
+    assert_string_equal(resolve(&fixture.config, SIXTY_THREE ".node.consul A"),
                         "NOERROR aa rd|an " SIXTY_THREE ".node.consul 0 A 10.0.1.63");
-    assert_string_equal(ask(&fixture.config, SIXTY_THREE ".service.consul A"),
+    assert_string_equal(resolve(&fixture.config, SIXTY_THREE ".service.consul A"),
                         "NOERROR aa rd|an " SIXTY_THREE ".service.consul 0 A 10.0.1.63");
-    assert_string_equal(ask(&fixture.config, SIXTY_THREE ".long.service.consul A"),
+    assert_string_equal(resolve(&fixture.config, SIXTY_THREE ".long.service.consul A"),
                         "NOERROR aa rd|an " SIXTY_THREE ".long.service.consul 0 A 10.0.1.63");
     /* One of the service's two nodes has a name that is too long. That node appears in A records
      * but not as an SRV target. */
-    answer = ask(&fixture.config, "long.service.consul A");
-    assert_non_null(strstr(answer, "10.0.1.63"));
-    assert_non_null(strstr(answer, "10.0.1.64"));
-    answer = ask(&fixture.config, "long.service.consul SRV");
-    assert_non_null(strstr(answer, SIXTY_THREE ".node.dc1.consul"));
-    assert_null(strstr(answer, "10.0.1.64"));
-    assert_null(strstr(answer, "|an long.service.consul 0 SRV 1 1 2 "));
+    response = resolve(&fixture.config, "long.service.consul A");
+    assert_non_null(strstr(response, "10.0.1.63"));
+    assert_non_null(strstr(response, "10.0.1.64"));
+    response = resolve(&fixture.config, "long.service.consul SRV");
+    assert_non_null(strstr(response, SIXTY_THREE ".node.dc1.consul"));
+    assert_null(strstr(response, "10.0.1.64"));
+    assert_null(strstr(response, "|an long.service.consul 0 SRV 1 1 2 "));
 }
 
 /* --- headers --- */
@@ -231,15 +232,16 @@ static void unusual_headers_are_handled(void **state)
         if (flags % 13 != 0 && opcode != DNS_OPCODE_QUERY) {
             continue; /* Other opcodes all behave alike, so a sample is enough. */
         }
-        const size_t answer =
-            answer_raw(&fixture.config, slice_from((const char *)query, size), false);
+        const size_t response =
+            respond_raw(&fixture.config, slice_from((const char *)query, size), false);
         const unsigned got = (unsigned)(out[2] << 8) | out[3];
 
         if ((flags & DNS_FLAG_QR) != 0) {
-            assert_int_equal(answer, 0); /* Responding to a response could start an endless loop. */
+            assert_int_equal(response,
+                             0); /* Responding to a response could start an endless loop. */
             continue;
         }
-        assert_true(answer >= DNS_HEADER_BYTES);
+        assert_true(response >= DNS_HEADER_BYTES);
         assert_true((got & DNS_FLAG_QR) != 0);
         assert_int_equal((got >> DNS_OPCODE_SHIFT) & 0xf, opcode);
         assert_int_equal(got & 0x60, 0); /* Z and AD are never set. */
@@ -289,7 +291,7 @@ static void unusual_counts_classes_and_trailing_bytes_are_handled(void **state)
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         for (int tcp = 0; tcp < 2; tcp++) {
-            const size_t size = answer_raw(&fixture.config, cases[i].query, tcp != 0);
+            const size_t size = respond_raw(&fixture.config, cases[i].query, tcp != 0);
             const int rcode = size == 0 ? -1 : out[3] & 0xf;
 
             if (rcode != cases[i].rcode) {
@@ -353,17 +355,17 @@ static void unusual_opt_records_are_handled(void **state)
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const size_t size = answer_raw(&fixture.config, cases[i].query, false);
+        const size_t size = respond_raw(&fixture.config, cases[i].query, false);
 
         assert_true(size >= DNS_HEADER_BYTES);
-        const char *answer = answer_text(size);
-        const char *edns = strstr(answer, "edns ");
+        const char *response = response_text(size);
+        const char *edns = strstr(response, "edns ");
         const size_t edns_bytes = edns == NULL ? 0 : strcspn(edns, "|");
 
         if ((out[3] & 0xf) != cases[i].rcode || (edns == NULL) != (cases[i].edns == NULL) ||
             (edns != NULL && (edns_bytes != strlen(cases[i].edns) ||
                               strncmp(edns, cases[i].edns, edns_bytes) != 0))) {
-            fail_msg("%s: %s", cases[i].name, answer);
+            fail_msg("%s: %s", cases[i].name, response);
         }
     }
 }
@@ -380,13 +382,13 @@ static size_t count_of(const char *text, const char *part)
     return count;
 }
 
-static size_t ask_sized(const struct dns_config *config, const char *question, bool tcp,
-                        uint16_t edns_size)
+static size_t query_sized(const struct dns_config *config, const char *question, bool tcp,
+                          uint16_t edns_size)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     const size_t size = dns_fixture_query(question, edns_size, query, sizeof(query));
 
-    return answer_raw(config, slice_from((const char *)query, size), tcp);
+    return respond_raw(config, slice_from((const char *)query, size), tcp);
 }
 
 /* Tries every EDNS buffer size from 513 bytes to just above the size of the full response. The
@@ -397,7 +399,7 @@ static void responses_fit_the_buffer_size_exactly(void **state)
 {
     static const struct {
         const char *question;
-        bool tells_always; /* TC is set even without enable_truncate */
+        bool always_sets_tc; /* TC is set even without enable_truncate */
     } cases[] = {
         {"sized.service.consul A", false},
         {"sized.service.consul SRV", false},
@@ -407,22 +409,22 @@ static void responses_fit_the_buffer_size_exactly(void **state)
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const size_t whole = ask_sized(&config, cases[i].question, true, 4096);
-        const size_t records = count_of(answer_text(whole), "|an ");
+        const size_t whole = query_sized(&config, cases[i].question, true, 4096);
+        const size_t records = count_of(response_text(whole), "|an ");
 
         assert_in_range(whole, 600, 4000);
         for (size_t limit = whole + 40; limit > 512; limit--) {
             config.enable_truncate = limit % 2 == 0;
-            const size_t size = ask_sized(&config, cases[i].question, false, (uint16_t)limit);
-            const size_t got = count_of(answer_text(size), "|an ");
+            const size_t size = query_sized(&config, cases[i].question, false, (uint16_t)limit);
+            const size_t got = count_of(response_text(size), "|an ");
             const bool fits = limit >= whole;
-            const bool tells = (out[2] & 2) != 0;
+            const bool sets_tc = (out[2] & 2) != 0;
 
             if (size > limit || got == 0 || (got == records && size == whole) != fits) {
                 fail_msg("%s, %zu: %zu bytes, %zu of %zu, whole %zu", cases[i].question, limit,
                          size, got, records, whole);
             }
-            if (tells != (got < records && (config.enable_truncate || cases[i].tells_always))) {
+            if (sets_tc != (got < records && (config.enable_truncate || cases[i].always_sets_tc))) {
                 fail_msg("%s, %zu: TC is wrong, %zu of %zu", cases[i].question, limit, got,
                          records);
             }
@@ -437,10 +439,10 @@ static void equal_names_from_different_sources_are_merged(void **state)
 {
     (void)state;
     for (int i = 0; i < 50; i++) {
-        const char *answer = ask(&fixture.config, "both.service.consul SRV");
+        const char *response = resolve(&fixture.config, "both.service.consul SRV");
 
-        assert_int_equal(count_of(answer, "|an "), 3);
-        assert_int_equal(count_of(answer, "|ar n1.node.dc1.consul 0 A 10.0.0.1"), 1);
+        assert_int_equal(count_of(response, "|an "), 3);
+        assert_int_equal(count_of(response, "|ar n1.node.dc1.consul 0 A 10.0.0.1"), 1);
     }
 }
 
@@ -452,19 +454,19 @@ static void tcp_responses_are_limited_only_by_the_length_field(void **state)
 
     (void)state;
     for (uint16_t edns_size = 0; edns_size <= 1024; edns_size = (uint16_t)(edns_size + 512)) {
-        for (int tells = 0; tells < 2; tells++) {
-            config.enable_truncate = tells != 0;
-            size_t size = ask_sized(&config, "wide.service.consul A", true, edns_size);
+        for (int sets_tc = 0; sets_tc < 2; sets_tc++) {
+            config.enable_truncate = sets_tc != 0;
+            size_t size = query_sized(&config, "wide.service.consul A", true, edns_size);
 
-            assert_int_equal(count_of(answer_text(size), "|an "), WIDE);
+            assert_int_equal(count_of(response_text(size), "|an "), WIDE);
             assert_int_equal(out[2] & 2, 0);
-            size = ask_sized(&config, "wide.service.consul SRV", true, edns_size);
-            const size_t records = count_of(answer_text(size), "|an ");
+            size = query_sized(&config, "wide.service.consul SRV", true, edns_size);
+            const size_t records = count_of(response_text(size), "|an ");
 
             assert_in_range(size, DNS_TCP_BYTES_MAX - 200, DNS_MESSAGE_BYTES_MAX);
             assert_in_range(records, WIDE / 2, WIDE - 1);
-            assert_int_equal(count_of(answer_text(size), " A 10.6."), records);
-            assert_int_equal((out[2] & 2) != 0, tells);
+            assert_int_equal(count_of(response_text(size), " A 10.6."), records);
+            assert_int_equal((out[2] & 2) != 0, sets_tc);
         }
     }
 }
@@ -485,9 +487,9 @@ static void cname_targets_are_read_within_a_bound(void **state)
     (void)state;
     assert_in_range(LED_TO_MAX, 1, LED - 1);
     /* Query twice, to check that each query gets the full allowance. */
-    for (unsigned turn = 0; turn < 2; turn++) {
+    for (unsigned iteration = 0; iteration < 2; iteration++) {
         const size_t size =
-            answer_raw(&fixture.config, slice_from((const char *)query, query_size), true);
+            respond_raw(&fixture.config, slice_from((const char *)query, query_size), true);
 
         assert_true(size > DNS_HEADER_BYTES);
         assert_int_equal(out[6] << 8 | out[7], LED);
@@ -549,11 +551,11 @@ static void overlapping_domains_are_resolved(void **state)
         config.domain = cases[i].domain;
         config.alt_domain = cases[i].alt_domain;
         config.datacenter = cases[i].datacenter;
-        const char *answer = ask(&config, cases[i].name);
+        const char *response = resolve(&config, cases[i].name);
 
-        if ((strstr(answer, " A 10.0.0.1") != NULL) != cases[i].found) {
+        if ((strstr(response, " A 10.0.0.1") != NULL) != cases[i].found) {
             fail_msg("%s, %s, %s: %s: %s", cases[i].domain, cases[i].alt_domain,
-                     cases[i].datacenter, cases[i].name, answer);
+                     cases[i].datacenter, cases[i].name, response);
         }
     }
 }
@@ -566,14 +568,14 @@ static void the_root_may_be_the_domain(void **state)
 
     (void)state;
     config.domain = ".";
-    assert_string_equal(ask(&config, "any.thing.example A"),
+    assert_string_equal(resolve(&config, "any.thing.example A"),
                         "NXDOMAIN aa rd|ns  0 SOA ns hostmaster 1700000000 3600 600 86400 0");
-    assert_string_equal(ask(&config, "consul.service SRV"),
+    assert_string_equal(resolve(&config, "consul.service SRV"),
                         "NOERROR aa rd|an consul.service 0 SRV 1 1 8300 n1.node.dc1"
                         "|ar n1.node.dc1 0 A 10.0.0.1");
-    assert_string_equal(ask(&config, "1.0.0.10.in-addr.arpa PTR"),
+    assert_string_equal(resolve(&config, "1.0.0.10.in-addr.arpa PTR"),
                         "NOERROR aa rd|an 1.0.0.10.in-addr.arpa 0 PTR n1.node.dc1");
-    assert_string_equal(ask(&config, "x.arpa A"), "SERVFAIL rd ra");
+    assert_string_equal(resolve(&config, "x.arpa A"), "SERVFAIL rd ra");
 }
 
 /* The domain must be short enough that the names derived from it, such as hostmaster.DOMAIN, stay
@@ -590,7 +592,7 @@ static void the_length_of_the_domain_is_limited(void **state)
                    SIXTY_THREE);
     config.domain = domain;
     (void)snprintf(question, sizeof(question), "%s SOA", domain);
-    assert_non_null(strstr(ask(&config, question), " SOA ns."));
+    assert_non_null(strstr(resolve(&config, question), " SOA ns."));
     domain[strlen(domain)] = 'x';
     domain[strlen(SIXTY_THREE) * 3 + 3 + 51] = '\0';
     assert_null(dns_zone_new(&config));
@@ -608,7 +610,7 @@ static void names_denied_by_acls_do_not_exist(void **state)
 {
 #define SOA "|ns consul 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"
     static const struct {
-        const char *question, *answer;
+        const char *question, *response;
     } cases[] = {
         {"n1.node.consul A", "NXDOMAIN aa rd" SOA},
         {"n1.node.consul TXT", "NXDOMAIN aa rd" SOA},
@@ -623,11 +625,11 @@ static void names_denied_by_acls_do_not_exist(void **state)
     (void)state;
     struct buffer none = {0};
 
-    rights_put_head(&none, SLICE_EMPTY, 0, false);
+    permissions_put_head(&none, SLICE_EMPTY, 0, false);
     config.restricted = true;
-    config.rights = buffer_slice(&none);
+    config.permissions = buffer_slice(&none);
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        assert_string_equal(ask(&config, cases[i].question), cases[i].answer);
+        assert_string_equal(resolve(&config, cases[i].question), cases[i].response);
     }
     buffer_deinit(&none);
 }
@@ -652,11 +654,11 @@ static double chi_square(const unsigned *counts, size_t count, unsigned total)
  * instances. The seed is fixed, so the test is deterministic. */
 static void the_order_is_uniform(void **state)
 {
-    enum { TURNS = 3600 };
+    enum { ITERATIONS = 3600 };
     static const struct {
         const char *question;
         bool tcp;
-        size_t told;
+        size_t returned;
     } cases[] = {{"ordered.service.consul A", false, 3},
                  {"ordered.service.consul A", true, SHUFFLED},
                  {"ordered.service.consul SRV", false, 3},
@@ -667,9 +669,9 @@ static void the_order_is_uniform(void **state)
     struct dns_zone *zone = dns_zone_new(&fixture.config);
 
     assert_non_null(zone);
-    for (int kept = 0; kept < 2; kept++) { /* Run without the cache first, then with it. */
+    for (int cached = 0; cached < 2; cached++) { /* Run without the cache first, then with it. */
         DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
-        if (kept != 0) {
+        if (cached != 0) {
             resolver->cache = dns_cache_new();
             dns_cache_renew(resolver->cache, &fixture.txn);
         }
@@ -678,24 +680,24 @@ static void the_order_is_uniform(void **state)
             uint8_t query[DNS_UDP_BYTES_DEFAULT];
             const size_t size = dns_fixture_query(cases[i].question, 0, query, sizeof(query));
 
-            for (unsigned turn = 0; turn < TURNS; turn++) {
-                (void)dns_resolver_answer(resolver, zone, &fixture.txn, query, size, cases[i].tcp,
-                                          DNS_FIXTURE_NOW_S, &random_state, out, sizeof(out));
-                assert_int_equal(resolver->answer_count >= cases[i].told, 1);
-                for (size_t place = 0; place < cases[i].told; place++) {
-                    const struct dns_record *record = &resolver->answers[place];
+            for (unsigned iteration = 0; iteration < ITERATIONS; iteration++) {
+                (void)dns_resolver_respond(resolver, zone, &fixture.txn, query, size, cases[i].tcp,
+                                           DNS_FIXTURE_NOW_S, &random_state, out, sizeof(out));
+                assert_int_equal(resolver->answer_count >= cases[i].returned, 1);
+                for (size_t position = 0; position < cases[i].returned; position++) {
+                    const struct dns_record *record = &resolver->answers[position];
                     const unsigned number =
                         record->type == DNS_SRV ? record->srv.port : record->address[3];
 
                     assert_in_range(number, 1, SHUFFLED);
-                    counts[place][number - 1]++;
+                    counts[position][number - 1]++;
                 }
             }
-            for (size_t place = 0; place < cases[i].told; place++) {
-                const double found = chi_square(counts[place], SHUFFLED, TURNS);
+            for (size_t position = 0; position < cases[i].returned; position++) {
+                const double found = chi_square(counts[position], SHUFFLED, ITERATIONS);
 
                 if (found > bound) {
-                    fail_msg("%s, place %zu: %f", cases[i].question, place, found);
+                    fail_msg("%s, place %zu: %f", cases[i].question, position, found);
                 }
             }
         }

@@ -433,8 +433,8 @@ static void resolve(struct dns_resolver *resolver, struct dns_zone *zone, struct
         dns_cache_renew(resolver->cache, &txn);
     }
     dns_fixture_print(response,
-                      dns_resolver_answer(resolver, zone, &txn, query, size, true,
-                                          DNS_FIXTURE_NOW_S, &seed, response, sizeof(response)),
+                      dns_resolver_respond(resolver, zone, &txn, query, size, true,
+                                           DNS_FIXTURE_NOW_S, &seed, response, sizeof(response)),
                       &text);
     store_read_end(&txn);
     assert_null(strstr(text.data, "SERVFAIL"));
@@ -446,7 +446,7 @@ static void resolve(struct dns_resolver *resolver, struct dns_zone *zone, struct
     buffer_deinit(&text);
 }
 
-static void run_ask(struct run *run)
+static void run_query(struct run *run)
 {
     char plain[16], cached[16], mirrored[16];
     struct store_txn txn;
@@ -532,7 +532,7 @@ static void run_step(struct run *run, char *step)
         run->words[i] = strtok_r(step, " ", &step);
     }
     if (is(run, "ask")) {
-        run_ask(run);
+        run_query(run);
     } else if (is(run, "flags")) {
         run_flags(run);
     } else if (is(run, "save")) {

@@ -19,23 +19,24 @@ static void a_response_is_passed_on_whole(void **state)
                               "what is this";
     static uint8_t sent[MESSAGE_BYTES];
     struct upstream_query query;
-    uint8_t asked[DNS_UDP_BYTES_DEFAULT];
+    uint8_t forwarded[DNS_UDP_BYTES_DEFAULT];
 
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
-    const size_t asked_size = dns_fixture_query("WwW.example.org MX", 1232, asked, sizeof(asked));
-    const int fd = ask("WwW.example.org MX", 1232);
+    const size_t forwarded_size =
+        dns_fixture_query("WwW.example.org MX", 1232, forwarded, sizeof(forwarded));
+    const int fd = send_query("WwW.example.org MX", 1232);
 
     upstream_receive(0, &query);
-    assert_int_equal(query.size, asked_size);
+    assert_int_equal(query.size, forwarded_size);
     /* The forwarded query may differ from the client's only in its ID. */
-    assert_memory_equal(query.bytes + 2, asked + 2, asked_size - 2);
+    assert_memory_equal(query.bytes + 2, forwarded + 2, forwarded_size - 2);
     const size_t size = upstream_compose(&query, 0x0470, 1, slice_from(odd, sizeof(odd) - 1), sent);
 
     upstream_send(recursors[0], &query, sent, size);
     wait_readable(fd);
     assert_int_equal(recv(fd, message, sizeof(message), 0), size);
-    assert_memory_equal(message, asked, 2);
+    assert_memory_equal(message, forwarded, 2);
     assert_memory_equal(message + 2, sent + 2, size - 2);
     (void)close(fd);
 }
@@ -53,7 +54,7 @@ static void ids_and_source_ports_are_random_for_each_query(void **state)
         char question[32];
 
         (void)snprintf(question, sizeof(question), "n%zu.example.org A", i);
-        (void)close(ask(question, 0));
+        (void)close(send_query(question, 0));
         upstream_receive(0, &queries[i]);
         equal_ids += i > 0 && memcmp(queries[i].bytes, queries[i - 1].bytes, 2) == 0;
         equal_ports += i > 0 && queries[i].from.sin_port == queries[i - 1].from.sin_port;
@@ -68,12 +69,12 @@ static void ids_and_source_ports_are_random_for_each_query(void **state)
  * second recursor. The DNS server learns of the closed port from an ICMP error. The kernel
  * rate-limits these errors across all processes, so this function repeats the query if
  * necessary. */
-static int ask_past_a_closed_port(void)
+static int query_past_a_closed_port(void)
 {
     struct pollfd next = {.fd = recursors[1], .events = POLLIN};
 
     for (int round = 0;; round++) {
-        const int fd = ask(WWW, 0);
+        const int fd = send_query(WWW, 0);
 
         if (poll(&next, 1, WAIT_MS / 20) == 1) {
             return fd;
@@ -91,24 +92,24 @@ static void errors_and_refused_ports_lead_to_the_next_recursor(void **state)
         if (rcode == DNS_NXDOMAIN) {
             continue;
         }
-        const int fd = ask(WWW, 0);
+        const int fd = send_query(WWW, 0);
 
-        upstream_answer(0, rcode, 0, SLICE_EMPTY);
-        upstream_answer(1, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
-        expect(fd, WWW_ANSWER);
+        upstream_response(0, rcode, 0, SLICE_EMPTY);
+        upstream_response(1, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
+        expect(fd, WWW_RESPONSE);
     }
-    int fd = ask(WWW, 0);
+    int fd = send_query(WWW, 0);
 
-    upstream_answer(0, DNS_NXDOMAIN, 0, SLICE_EMPTY);
+    upstream_response(0, DNS_NXDOMAIN, 0, SLICE_EMPTY);
     expect(fd, "NXDOMAIN rd ra");
     (void)close(recursors[0]);
     recursors[0] = -1;
-    fd = ask_past_a_closed_port();
-    upstream_answer(1, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
-    expect(fd, WWW_ANSWER);
-    fd = ask_past_a_closed_port();
-    upstream_answer(1, DNS_REFUSED, 0, SLICE_EMPTY);
-    expect(fd, SERVFAIL_ANSWER);
+    fd = query_past_a_closed_port();
+    upstream_response(1, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
+    expect(fd, WWW_RESPONSE);
+    fd = query_past_a_closed_port();
+    upstream_response(1, DNS_REFUSED, 0, SLICE_EMPTY);
+    expect(fd, SERVFAIL_RESPONSE);
 }
 
 /* recursor_strategy selects whether a query starts with the first recursor or with a random one. In
@@ -127,15 +128,15 @@ static void the_first_recursor_can_be_chosen_at_random(void **state)
         wait[i] = (struct pollfd){.fd = recursors[i], .events = POLLIN};
     }
     for (unsigned i = 0; i < QUESTIONS; i++) {
-        const int fd = ask(WWW, 0);
+        const int fd = send_query(WWW, 0);
 
         assert_int_equal(poll(wait, RECURSORS, WAIT_MS), 1);
         const size_t first = wait[0].revents != 0 ? 0 : 1;
 
         counts[first]++;
-        upstream_answer(first, DNS_SERVFAIL, 0, SLICE_EMPTY);
-        upstream_answer(1 - first, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
-        expect(fd, WWW_ANSWER);
+        upstream_response(first, DNS_SERVFAIL, 0, SLICE_EMPTY);
+        upstream_response(1 - first, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
+        expect(fd, WWW_RESPONSE);
     }
     /* Each recursor must have been tried first at least once. This fails by chance with probability
      * 2^-63. */
@@ -154,19 +155,19 @@ static void a_timeout_leads_to_the_next_recursor_and_then_to_failure(void **stat
 
     (void)state;
     start_with(2, TIMEOUT_MIDDLE_MS);
-    int fd = ask(WWW, 0);
+    int fd = send_query(WWW, 0);
 
     upstream_receive(0, &query);
-    upstream_answer(1, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
-    expect(fd, WWW_ANSWER);
+    upstream_response(1, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
+    expect(fd, WWW_RESPONSE);
     struct dns_config config = fixture.config;
 
     config.recursor_timeout_ms = TIMEOUT_SHORT_MS;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    fd = ask(WWW, 1232);
+    fd = send_query(WWW, 1232);
     upstream_receive(0, &query);
     upstream_receive(1, &query);
-    expect(fd, SERVFAIL_ANSWER "|ar edns 1232");
+    expect(fd, SERVFAIL_RESPONSE "|ar edns 1232");
 }
 
 static void a_response_that_does_not_match_the_query_is_ignored(void **state)
@@ -178,7 +179,7 @@ static void a_response_that_does_not_match_the_query_is_ignored(void **state)
 
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
     upstream_receive(0, &query);
     const size_t size = upstream_compose(&query, 0, 1, answer, out);
@@ -218,9 +219,9 @@ static void an_oversized_response_is_truncated_to_the_question(void **state)
         memcpy(many + i, A_RECORD, 16);
     }
     start_with(1, TIMEOUT_LONG_MS);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
-    upstream_answer(0, 0, 200, slice_from(many, sizeof(many)));
+    upstream_response(0, 0, 200, slice_from(many, sizeof(many)));
     expect(fd, "NOERROR tc rd ra");
 }
 
@@ -249,21 +250,21 @@ static void tcp_queries_are_forwarded_over_tcp(void **state)
     assert_int_equal(recv(upstream, head, 2, MSG_WAITALL), 2);
     assert_int_equal(head[1], size);
     assert_int_equal(recv(upstream, query.bytes, size, MSG_WAITALL), size);
-    const size_t answer_size =
+    const size_t response_size =
         upstream_compose(&query, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1), framed + 2);
 
     framed[0] = 0;
-    framed[1] = (uint8_t)answer_size;
-    for (size_t i = 0; i < answer_size + 2; i++) { /* Send the response one byte at a time. */
+    framed[1] = (uint8_t)response_size;
+    for (size_t i = 0; i < response_size + 2; i++) { /* Send the response one byte at a time. */
         assert_int_equal(send(upstream, framed + i, 1, 0), 1);
     }
     assert_int_equal(recv(fd, head, 2, MSG_WAITALL), 2);
-    assert_int_equal(head[1], answer_size);
-    assert_int_equal(recv(fd, message, answer_size, MSG_WAITALL), answer_size);
+    assert_int_equal(head[1], response_size);
+    assert_int_equal(recv(fd, message, response_size, MSG_WAITALL), response_size);
     struct buffer printed = {0};
 
-    dns_fixture_print(message, answer_size, &printed);
-    assert_string_equal(printed.data, WWW_ANSWER);
+    dns_fixture_print(message, response_size, &printed);
+    assert_string_equal(printed.data, WWW_RESPONSE);
     buffer_deinit(&printed);
     assert_int_equal(recv(fd, message, 1, 0), 0); /* The server then closes the connection. */
     (void)close(fd);
@@ -314,7 +315,7 @@ static void identical_queries_in_flight_are_limited(void **state)
     for (size_t i = 0; i < DNS_JOBS_SAME_MAX;) {
         uint8_t out[DNS_UDP_BYTES_DEFAULT];
 
-        fds[i] = ask(WWW, 0);
+        fds[i] = send_query(WWW, 0);
         upstream_receive(0, &query);
         if (query.bytes[0] != 0x12 || query.bytes[1] != 0x34) {
             i++;
@@ -327,8 +328,8 @@ static void identical_queries_in_flight_are_limited(void **state)
                       upstream_compose(&query, DNS_NXDOMAIN, 0, SLICE_EMPTY, out));
         expect(fds[i], "NXDOMAIN rd ra");
     }
-    expect(ask(WWW, 0), SERVFAIL_ANSWER);
-    const int other = ask("other.example.org A", 0);
+    expect(send_query(WWW, 0), SERVFAIL_RESPONSE);
+    const int other = send_query("other.example.org A", 0);
 
     upstream_receive(0, &query);
     (void)close(other);
@@ -348,10 +349,10 @@ static void queries_in_flight_are_limited_per_client(void **state)
         char question[64];
 
         (void)snprintf(question, sizeof(question), "n%zu.example.org A", i);
-        fds[i] = ask(question, 0);
+        fds[i] = send_query(question, 0);
         upstream_receive(0, &query);
     }
-    expect(ask(WWW, 0), SERVFAIL_ANSWER);
+    expect(send_query(WWW, 0), SERVFAIL_RESPONSE);
     for (size_t i = 0; i < DNS_JOBS_PER_CLIENT_MAX; i++) {
         (void)close(fds[i]);
     }
@@ -363,7 +364,7 @@ static void a_forwarding_loop_is_detected(void **state)
 
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
     upstream_receive(0, &query);
     const int loop = client_open(SOCK_DGRAM); /* The recursor sends the query back to the server. */
@@ -391,14 +392,14 @@ static void the_servers_own_address_is_not_used_as_a_recursor(void **state)
     assert_int_equal(dns_server_reload(server, &config), 0);
     /* The only recursor is the DNS server itself, so the query must fail immediately. If the server
      * forwarded it and waited, this test would give up long before the recursor timeout. */
-    expect(ask(WWW, 0), SERVFAIL_ANSWER);
+    expect(send_query(WWW, 0), SERVFAIL_RESPONSE);
     config.recursors[1] = recursor_texts[0];
     config.recursor_count = 2;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
-    upstream_answer(0, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
-    expect(fd, WWW_ANSWER);
+    upstream_response(0, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
+    expect(fd, WWW_RESPONSE);
 }
 
 /* A DNS server that listens on "::" also receives IPv4. It must therefore recognize a recursor at
@@ -418,7 +419,7 @@ static void an_ipv4_recursor_at_the_servers_ipv6_wildcard_is_not_used(void **sta
     config.recursors[0] = own;
     config.recursor_count = 1;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    expect(ask(WWW, 0), SERVFAIL_ANSWER);
+    expect(send_query(WWW, 0), SERVFAIL_RESPONSE);
     dns_server_stats(server, &stats);
     assert_int_equal(stats.forwarded, 0);
 }
@@ -432,16 +433,17 @@ static void a_reload_adds_and_removes_recursors(void **state)
     for (int i = 0; i < 3; i++) {
         config.recursor_count = 0;
         assert_int_equal(dns_server_reload(server, &config), 0);
-        expect(ask(WWW, 0), "REFUSED rd");
-        expect(ask("n1.node.consul A", 0), "NOERROR aa rd|an n1.node.consul 0 A 10.0.0.1");
+        expect(send_query(WWW, 0), "REFUSED rd");
+        expect(send_query("n1.node.consul A", 0), "NOERROR aa rd|an n1.node.consul 0 A 10.0.0.1");
         config.recursors[0] = recursor_texts[0];
         config.recursor_count = 1;
         assert_int_equal(dns_server_reload(server, &config), 0);
-        const int fd = ask(WWW, 0);
+        const int fd = send_query(WWW, 0);
 
-        upstream_answer(0, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
-        expect(fd, WWW_ANSWER);
-        expect(ask("n1.node.consul A", 0), "NOERROR aa rd ra|an n1.node.consul 0 A 10.0.0.1");
+        upstream_response(0, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
+        expect(fd, WWW_RESPONSE);
+        expect(send_query("n1.node.consul A", 0),
+               "NOERROR aa rd ra|an n1.node.consul 0 A 10.0.0.1");
     }
 }
 
@@ -452,12 +454,12 @@ static void a_query_in_flight_during_a_reload_gets_a_response(void **state)
     (void)state;
     start_with(2, TIMEOUT_LONG_MS);
     struct dns_config config = fixture.config;
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
     upstream_receive(0, &query);
     config.recursor_count = 0;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    expect(ask(WWW, 0), "REFUSED rd");
+    expect(send_query(WWW, 0), "REFUSED rd");
     uint8_t out[DNS_UDP_BYTES_DEFAULT];
 
     upstream_send(recursors[0], &query, out,
@@ -476,7 +478,7 @@ static void a_malformed_query_is_never_forwarded(void **state)
 
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
-    const int waiting = ask(WWW, 0);
+    const int waiting = send_query(WWW, 0);
     const int fd = client_open(SOCK_DGRAM);
 
     upstream_receive(0, &query);
@@ -498,8 +500,8 @@ static void recursion_may_be_advertised_without_recursors(void **state)
 
     config.advertise_ra = true;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    expect(ask("n1.node.consul A", 0), "NOERROR aa rd ra|an n1.node.consul 0 A 10.0.0.1");
-    expect(ask(WWW, 0), "REFUSED rd");
+    expect(send_query("n1.node.consul A", 0), "NOERROR aa rd ra|an n1.node.consul 0 A 10.0.0.1");
+    expect(send_query(WWW, 0), "REFUSED rd");
 }
 
 /* A recursor's answer of three records: a CNAME from alias.example.org to www.example.org
@@ -515,18 +517,18 @@ static void host_names_are_followed_through_recursors(void **state)
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
     const struct slice chain = slice_from(CHAIN, sizeof(CHAIN) - 1);
-    int fd = ask("ext.service.consul A", 0);
+    int fd = send_query("ext.service.consul A", 0);
 
-    upstream_answer(0, 0, 3, chain);
+    upstream_response(0, 0, 3, chain);
     expect(fd, "NOERROR aa rd ra|an alias.example.org 0 CNAME www.example.org"
                "|an ext.service.consul 0 CNAME alias.example.org"
                "|an www.example.org 0 A 192.0.2.10");
-    fd = ask("ext.service.consul SRV", 0);
-    upstream_answer(0, 0, 3, chain);
+    fd = send_query("ext.service.consul SRV", 0);
+    upstream_response(0, 0, 3, chain);
     expect(fd, "NOERROR aa rd ra|an ext.service.consul 0 SRV 1 1 443 alias.example.org"
                "|ar alias.example.org 0 CNAME www.example.org|ar www.example.org 0 A 192.0.2.10");
-    fd = ask("ext.node.consul AAAA", 0);
-    upstream_answer(0, 0, 2, chain);
+    fd = send_query("ext.node.consul AAAA", 0);
+    upstream_response(0, 0, 2, chain);
     expect(fd, "NOERROR aa rd ra|an alias.example.org 60 CNAME www.example.org"
                "|an ext.node.consul 0 CNAME alias.example.org"
                "|an www.example.org 300 A 192.0.2.10");
@@ -553,20 +555,20 @@ static void a_failed_host_name_lookup_returns_only_the_cname(void **state)
     (void)state;
     start_with(2, TIMEOUT_LONG_MS);
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const int fd = ask("ext.node.consul A", 0);
+        const int fd = send_query("ext.node.consul A", 0);
 
         print_message("%s\n", cases[i].name);
-        upstream_answer(0, cases[i].flags, cases[i].answer_count, cases[i].answer);
+        upstream_response(0, cases[i].flags, cases[i].answer_count, cases[i].answer);
         expect(fd, "NOERROR aa rd ra|an ext.node.consul 0 CNAME alias.example.org");
     }
 }
 
 /* A service has many instances whose addresses are external host names. The server must look up
- * each name at the recursor once, and at most DNS_CHASED_MAX names in total. The remaining names
+ * each name at the recursor once, and at most DNS_EXTERNAL_MAX names in total. The remaining names
  * get no address record. */
 static void host_name_lookups_are_bounded(void **state)
 {
-    enum { HOSTS = DNS_CHASED_MAX + 4 };
+    enum { HOSTS = DNS_EXTERNAL_MAX + 4 };
 
     (void)state;
     for (unsigned i = 0; i < HOSTS; i++) {
@@ -580,16 +582,16 @@ static void host_name_lookups_are_bounded(void **state)
                 .node = node, .address = host, .service = "hosts", .id = node, .port = 1});
     }
     start_with(1, TIMEOUT_LONG_MS);
-    const int fd = ask("hosts.service.consul SRV", 4096);
+    const int fd = send_query("hosts.service.consul SRV", 4096);
 
-    for (size_t i = 0; i < DNS_CHASED_MAX; i++) {
-        upstream_answer(0, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
+    for (size_t i = 0; i < DNS_EXTERNAL_MAX; i++) {
+        upstream_response(0, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
     }
     wait_readable(fd);
     assert_true(recv(fd, message, sizeof(message), 0) > DNS_HEADER_BYTES);
     assert_int_equal(message[7], HOSTS);
     /* the additional section also holds the OPT record */
-    assert_int_equal(message[11], DNS_CHASED_MAX + 1);
+    assert_int_equal(message[11], DNS_EXTERNAL_MAX + 1);
     assert_true(is_silent(recursors[0]));
     (void)close(fd);
 }
@@ -600,8 +602,8 @@ static void the_server_stops_while_queries_wait(void **state)
 
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
-    const int first = ask(WWW, 0);
-    const int second = ask("ext.node.consul A", 0);
+    const int first = send_query(WWW, 0);
+    const int second = send_query("ext.node.consul A", 0);
 
     upstream_receive(0, &query);
     upstream_receive(0, &query);

@@ -23,7 +23,7 @@ extern int __sanitizer_install_malloc_and_free_hooks(void (*malloc_hook)(const v
                                                      void (*free_hook)(const volatile void *data));
 #endif
 
-enum { TURNS = 200, ANSWER_WAIT_S = 60 };
+enum { ITERATIONS = 200, RESPONSE_WAIT_S = 60 };
 
 static atomic_ulong allocations;
 
@@ -89,7 +89,7 @@ static int client_open(int type)
     const struct sockaddr_in address = {.sin_family = AF_INET,
                                         .sin_port = htons(dns_server_port(server)),
                                         .sin_addr = {htonl(INADDR_LOOPBACK)}};
-    const struct timeval wait = {.tv_sec = ANSWER_WAIT_S};
+    const struct timeval wait = {.tv_sec = RESPONSE_WAIT_S};
     const int fd = socket(AF_INET, type | SOCK_CLOEXEC, 0);
 
     assert_true(fd >= 0);
@@ -98,25 +98,25 @@ static int client_open(int type)
     return fd;
 }
 
-static void ask_udp(int fd, const uint8_t *query, size_t size)
+static void query_udp(int fd, const uint8_t *query, size_t size)
 {
-    static uint8_t answer[DNS_MESSAGE_BYTES_MAX];
+    static uint8_t response[DNS_MESSAGE_BYTES_MAX];
 
     assert_int_equal(send(fd, query, size, 0), size);
-    assert_true(recv(fd, answer, sizeof(answer), 0) >= DNS_HEADER_BYTES);
+    assert_true(recv(fd, response, sizeof(response), 0) >= DNS_HEADER_BYTES);
 }
 
-static void ask_tcp(int fd, const uint8_t *query, size_t size)
+static void query_tcp(int fd, const uint8_t *query, size_t size)
 {
-    static uint8_t framed[2 + DNS_UDP_BYTES_DEFAULT], answer[2 + DNS_MESSAGE_BYTES_MAX];
+    static uint8_t framed[2 + DNS_UDP_BYTES_DEFAULT], response[2 + DNS_MESSAGE_BYTES_MAX];
     size_t got = 0;
 
     framed[0] = (uint8_t)(size >> 8);
     framed[1] = (uint8_t)size;
     memcpy(framed + 2, query, size);
     assert_int_equal(send(fd, framed, 2 + size, MSG_NOSIGNAL), 2 + size);
-    while (got < 2 || got < 2 + ((size_t)answer[0] << 8 | answer[1])) {
-        const ssize_t rc = recv(fd, answer + got, sizeof(answer) - got, 0);
+    while (got < 2 || got < 2 + ((size_t)response[0] << 8 | response[1])) {
+        const ssize_t rc = recv(fd, response + got, sizeof(response) - got, 0);
 
         assert_true(rc > 0);
         got += (size_t)rc;
@@ -169,22 +169,22 @@ static void responses_from_the_store_allocate_no_memory(void **state)
                                      sizeof(queries[i]));
     }
     /* Warm up. The first queries allocate resources that later ones reuse. */
-    for (int turn = 0; turn < 2; turn++) {
+    for (int iteration = 0; iteration < 2; iteration++) {
         for (size_t i = 0; i < QUESTIONS; i++) {
-            ask_udp(udp, queries[i], sizes[i]);
-            ask_tcp(tcp, queries[i], sizes[i]);
+            query_udp(udp, queries[i], sizes[i]);
+            query_tcp(tcp, queries[i], sizes[i]);
         }
     }
     for (size_t i = 0; i < QUESTIONS; i++) {
         const unsigned long before = atomic_load(&allocations);
 
-        for (int turn = 0; turn < TURNS; turn++) {
-            ask_udp(udp, queries[i], sizes[i]);
-            ask_tcp(tcp, queries[i], sizes[i]);
+        for (int iteration = 0; iteration < ITERATIONS; iteration++) {
+            query_udp(udp, queries[i], sizes[i]);
+            query_tcp(tcp, queries[i], sizes[i]);
         }
         if (atomic_load(&allocations) != before) {
             fail_msg("%s: %lu allocations in %d questions", questions[i].question,
-                     atomic_load(&allocations) - before, 2 * TURNS);
+                     atomic_load(&allocations) - before, 2 * ITERATIONS);
         }
     }
     (void)close(udp);

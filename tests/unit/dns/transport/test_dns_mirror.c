@@ -146,7 +146,7 @@ static int client_open(int type)
     return fd;
 }
 
-static void ask(int fd, int type, const char *question)
+static void send_query(int fd, int type, const char *question)
 {
     uint8_t query[2 + DNS_UDP_BYTES_DEFAULT];
     const size_t size = dns_fixture_query(question, 0, query + 2, sizeof(query) - 2);
@@ -159,16 +159,16 @@ static void ask(int fd, int type, const char *question)
 
 static void expect(int fd, int type, const char *expected)
 {
-    static uint8_t answer[DNS_MESSAGE_BYTES_MAX];
+    static uint8_t response[DNS_MESSAGE_BYTES_MAX];
     struct buffer text = {0};
 
     if (type == SOCK_STREAM) {
-        assert_int_equal(recv(fd, answer, 2, MSG_WAITALL), 2);
+        assert_int_equal(recv(fd, response, 2, MSG_WAITALL), 2);
     }
-    const ssize_t size = recv(fd, answer, sizeof(answer), 0);
+    const ssize_t size = recv(fd, response, sizeof(response), 0);
 
     assert_true(size > 0);
-    dns_fixture_print(answer, (size_t)size, &text);
+    dns_fixture_print(response, (size_t)size, &text);
     if (strcmp(expected, NXDOMAIN) == 0) {
         text.data[strlen(NXDOMAIN)] = '\0';
     }
@@ -202,7 +202,7 @@ static void the_first_query_waits_for_its_service(void **state)
         (void)snprintf(expected, sizeof(expected),
                        "NOERROR aa rd|an %s.service.consul 0 A 10.0.0.7", services[i]);
         (void)snprintf(all, sizeof(all), i == 0 ? "service udp, " : "service udp, service tcp, ");
-        ask(fd, types[i], question);
+        send_query(fd, types[i], question);
         expect_wants(i + 1, all);
         dns_fixture_register(&fixture, &(struct dns_fixture_entry){.node = "n7",
                                                                    .address = "10.0.0.7",
@@ -212,7 +212,7 @@ static void the_first_query_waits_for_its_service(void **state)
         assert_true(is_silent(fd));
         mirror_fill(DNS_MIRROR_SERVICE, services[i], "");
         expect(fd, types[i], expected);
-        ask(fd, types[i], question);
+        send_query(fd, types[i], question);
         expect(fd, types[i], expected);
         expect_wants(i + 1, all);
         (void)close(fd);
@@ -229,9 +229,9 @@ static void a_missing_name_is_mirrored_too(void **state)
     mirror_fill(DNS_MIRROR_NODE, "nobody", "");
     const int fd = client_open(SOCK_DGRAM);
 
-    ask(fd, SOCK_DGRAM, "nobody.service.consul A");
+    send_query(fd, SOCK_DGRAM, "nobody.service.consul A");
     expect(fd, SOCK_DGRAM, NXDOMAIN);
-    ask(fd, SOCK_DGRAM, "nobody.node.consul A");
+    send_query(fd, SOCK_DGRAM, "nobody.node.consul A");
     expect(fd, SOCK_DGRAM, NXDOMAIN);
     expect_wants(0, "");
     (void)close(fd);
@@ -255,7 +255,7 @@ static void every_name_in_a_cname_chain_is_requested(void **state)
                                        .node = "far", .address = "10.0.0.9", .service = "end"});
     const int fd = client_open(SOCK_DGRAM);
 
-    ask(fd, SOCK_DGRAM, "chain.service.consul A");
+    send_query(fd, SOCK_DGRAM, "chain.service.consul A");
     expect_wants(1, "service chain, ");
     mirror_fill(DNS_MIRROR_SERVICE, "chain", "");
     expect_wants(2, "service chain, node alias, ");
@@ -267,7 +267,7 @@ static void every_name_in_a_cname_chain_is_requested(void **state)
            "|an chain.service.consul 0 CNAME alias.node.consul"
            "|an end.service.consul 0 A 10.0.0.9");
     /* An NS query needs the entry for the "consul" service. */
-    ask(fd, SOCK_DGRAM, "consul NS");
+    send_query(fd, SOCK_DGRAM, "consul NS");
     expect_wants(4, "service chain, node alias, service end, service consul, ");
     mirror_fill(DNS_MIRROR_SERVICE, "consul", "");
     expect(fd, SOCK_DGRAM, "NOERROR aa rd");
@@ -285,7 +285,7 @@ static void a_node_is_found_by_its_id(void **state)
     mirror_fill(DNS_MIRROR_NODE, "ab12", "n1");
     const int fd = client_open(SOCK_DGRAM);
 
-    ask(fd, SOCK_DGRAM, "ab12.node.consul A");
+    send_query(fd, SOCK_DGRAM, "ab12.node.consul A");
     expect(fd, SOCK_DGRAM, "NOERROR aa rd|an ab12.node.consul 0 A 10.0.0.1");
     (void)close(fd);
 }
@@ -296,12 +296,12 @@ static void reverse_lookups_use_the_names_in_the_mirror(void **state)
     start(WAIT_MS);
     const int fd = client_open(SOCK_DGRAM);
 
-    ask(fd, SOCK_DGRAM, "1.2.0.10.in-addr.arpa PTR");
+    send_query(fd, SOCK_DGRAM, "1.2.0.10.in-addr.arpa PTR");
     expect_wants(1, "address 10.0.2.1, ");
     mirror_fill(DNS_MIRROR_ADDRESS, "10.0.2.1", "n21");
     expect(fd, SOCK_DGRAM, "NOERROR aa rd|an 1.2.0.10.in-addr.arpa 0 PTR n21.node.dc1.consul");
     mirror_fill(DNS_MIRROR_ADDRESS, "10.0.2.2", "");
-    ask(fd, SOCK_DGRAM, "2.2.0.10.in-addr.arpa PTR");
+    send_query(fd, SOCK_DGRAM, "2.2.0.10.in-addr.arpa PTR");
     expect(fd, SOCK_DGRAM, "SERVFAIL rd ra");
     (void)close(fd);
 }
@@ -313,7 +313,7 @@ static void a_waiting_query_times_out(void **state)
     start(50);
     const int fd = client_open(SOCK_DGRAM);
 
-    ask(fd, SOCK_DGRAM, "never.service.consul A");
+    send_query(fd, SOCK_DGRAM, "never.service.consul A");
     expect(fd, SOCK_DGRAM, "SERVFAIL aa rd");
     expect_wants(1, "service never, ");
     (void)close(fd);
@@ -329,7 +329,7 @@ static void a_waiting_query_repeats_its_request(void **state)
     start(WAIT_MS);
     const int fd = client_open(SOCK_DGRAM);
 
-    ask(fd, SOCK_DGRAM, "late.service.consul A");
+    send_query(fd, SOCK_DGRAM, "late.service.consul A");
     for (int i = 0; i < WAIT_MS / 10 && repeats < 2; i++) {
         (void)poll(NULL, 0, 1);
         pthread_mutex_lock(&lock);
@@ -354,10 +354,10 @@ static void waiting_queries_are_limited_per_client(void **state)
 
     for (unsigned i = 0; i < DNS_WAITERS_PER_CLIENT_MAX; i++) {
         (void)snprintf(question, sizeof(question), "random%u.service.consul A", i);
-        ask(fd, SOCK_DGRAM, question);
+        send_query(fd, SOCK_DGRAM, question);
         expect_wants(i + 1, NULL);
     }
-    ask(fd, SOCK_DGRAM, "toomany.service.consul A");
+    send_query(fd, SOCK_DGRAM, "toomany.service.consul A");
     expect(fd, SOCK_DGRAM, "SERVFAIL aa rd");
     (void)close(fd);
 }
@@ -370,11 +370,11 @@ static void a_disconnect_drops_the_waiting_queries(void **state)
     const int fd = client_open(SOCK_DGRAM);
     const struct linger reset = {.l_onoff = 1};
 
-    ask(leaver, SOCK_STREAM, "left.service.consul A");
+    send_query(leaver, SOCK_STREAM, "left.service.consul A");
     expect_wants(1, "service left, ");
     assert_int_equal(setsockopt(leaver, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
     (void)close(leaver);
-    ask(fd, SOCK_DGRAM, "left.service.consul A");
+    send_query(fd, SOCK_DGRAM, "left.service.consul A");
     assert_true(is_silent(fd));
     mirror_fill(DNS_MIRROR_SERVICE, "left", "");
     expect(fd, SOCK_DGRAM, NXDOMAIN);
@@ -392,16 +392,16 @@ static void each_query_updates_the_time_of_last_use(void **state)
     mirror_fill(DNS_MIRROR_SERVICE, "busy", "");
     const int fd = client_open(SOCK_DGRAM);
 
-    assert_int_equal(dns_server_asked_s(server, DNS_MIRROR_SERVICE, SLICE_LITERAL("busy")), 0);
+    assert_int_equal(dns_server_queried_s(server, DNS_MIRROR_SERVICE, SLICE_LITERAL("busy")), 0);
     for (int i = 0; i < 3; i++) {
-        atomic_store(&server->asked[0], 0);
-        for (size_t slot = 0; slot < DNS_ASKED_SLOTS; slot++) {
-            atomic_store(&server->asked[slot], 0);
+        atomic_store(&server->queried[0], 0);
+        for (size_t slot = 0; slot < DNS_QUERIED_SLOTS; slot++) {
+            atomic_store(&server->queried[slot], 0);
         }
-        ask(fd, SOCK_DGRAM, "busy.service.consul A");
+        send_query(fd, SOCK_DGRAM, "busy.service.consul A");
         expect(fd, SOCK_DGRAM, "NOERROR aa rd|an busy.service.consul 0 A 10.0.0.1");
-        assert_int_not_equal(dns_server_asked_s(server, DNS_MIRROR_SERVICE, SLICE_LITERAL("busy")),
-                             0);
+        assert_int_not_equal(
+            dns_server_queried_s(server, DNS_MIRROR_SERVICE, SLICE_LITERAL("busy")), 0);
     }
     (void)close(fd);
 }

@@ -19,7 +19,10 @@
 #include "tests/unit/support/dns_fixture.h"
 #include "tests/unit/support/unit.h"
 
-enum { ANSWER_WAIT_MS = 60000, IDLE_MS = 3600 * 1000 /* idle timeout; never reached in a test */ };
+enum {
+    RESPONSE_WAIT_MS = 60000,
+    IDLE_MS = 3600 * 1000 /* idle timeout; never reached in a test */
+};
 
 enum { START_TRIES = 20 };
 
@@ -31,7 +34,7 @@ static int client_open(int type)
     const struct sockaddr_in address = {.sin_family = AF_INET,
                                         .sin_port = htons(dns_server_port(server)),
                                         .sin_addr = {htonl(INADDR_LOOPBACK)}};
-    const struct timeval wait = {.tv_sec = ANSWER_WAIT_MS / 1000};
+    const struct timeval wait = {.tv_sec = RESPONSE_WAIT_MS / 1000};
     const int fd = socket(AF_INET, type | SOCK_CLOEXEC, 0);
 
     assert_true(fd >= 0);
@@ -48,7 +51,7 @@ static int client_open_from(unsigned host)
     const struct sockaddr_in address = {.sin_family = AF_INET,
                                         .sin_port = htons(dns_server_port(server)),
                                         .sin_addr = {htonl(INADDR_LOOPBACK)}};
-    const struct timeval wait = {.tv_sec = ANSWER_WAIT_MS / 1000};
+    const struct timeval wait = {.tv_sec = RESPONSE_WAIT_MS / 1000};
     const int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
     assert_true(fd >= 0);
@@ -97,7 +100,7 @@ static bool receive_all(int fd, uint8_t *data, size_t size)
 
 static bool tcp_receive(int fd, struct buffer *text)
 {
-    static uint8_t answer[DNS_MESSAGE_BYTES_MAX];
+    static uint8_t response[DNS_MESSAGE_BYTES_MAX];
     uint8_t head[2];
 
     if (!receive_all(fd, head, sizeof(head))) {
@@ -105,9 +108,9 @@ static bool tcp_receive(int fd, struct buffer *text)
     }
     const size_t size = (size_t)((head[0] << 8) | head[1]);
 
-    assert_true(receive_all(fd, answer, size));
+    assert_true(receive_all(fd, response, size));
     buffer_clear(text);
-    dns_fixture_print(answer, size, text);
+    dns_fixture_print(response, size, text);
     return true;
 }
 
@@ -138,7 +141,7 @@ static void udp_expect(const char *question, const char *expected)
 }
 
 #define N1_QUESTION "n1.node.consul A"
-#define N1_ANSWER "NOERROR aa rd|an n1.node.consul 0 A 10.0.0.1"
+#define N1_RESPONSE "NOERROR aa rd|an n1.node.consul 0 A 10.0.0.1"
 
 static int start_threads(unsigned threads)
 {
@@ -183,9 +186,9 @@ static void udp_and_tcp_share_one_port(void **state)
 
     (void)state;
     assert_int_not_equal(dns_server_port(server), 0);
-    udp_expect(N1_QUESTION, N1_ANSWER);
+    udp_expect(N1_QUESTION, N1_RESPONSE);
     send_all(fd, query, size);
-    tcp_expect(fd, N1_ANSWER);
+    tcp_expect(fd, N1_RESPONSE);
     (void)close(fd);
 }
 
@@ -204,12 +207,12 @@ static void queries_may_arrive_whole_or_byte_by_byte(void **state)
     }
     send_all(fd, many, used);
     for (int i = 0; i < 100; i++) {
-        tcp_expect(fd, N1_ANSWER);
+        tcp_expect(fd, N1_RESPONSE);
     }
     for (size_t i = 0; i < size; i++) {
         send_all(fd, query + i, 1);
     }
-    tcp_expect(fd, N1_ANSWER);
+    tcp_expect(fd, N1_RESPONSE);
     (void)close(fd);
 }
 
@@ -242,7 +245,7 @@ static void a_malformed_query_closes_the_connection(void **state)
 /* Sends a query cut or padded to many sizes, including sizes that need IP fragmentation. Every
  * datagram with a full header must get a response. The server ignores any bytes after the
  * question. */
-static void datagrams_of_all_sizes_are_answered(void **state)
+static void datagrams_of_all_sizes_get_a_response(void **state)
 {
     enum { DATAGRAM_BYTES_MAX = 65507 };
     static const size_t sizes[] = {
@@ -256,24 +259,24 @@ static void datagrams_of_all_sizes_are_answered(void **state)
     for (size_t i = 0; i < sizeof(sizes) / sizeof(sizes[0]); i++) {
         assert_int_equal(send(fd, message, sizes[i], 0), sizes[i]);
         if (sizes[i] >= DNS_HEADER_BYTES) {
-            uint8_t answer[DNS_UDP_BYTES_DEFAULT];
-            const ssize_t got = recv(fd, answer, sizeof(answer), 0);
+            uint8_t response[DNS_UDP_BYTES_DEFAULT];
+            const ssize_t got = recv(fd, response, sizeof(response), 0);
 
-            if (got < DNS_HEADER_BYTES || (answer[3] & 0xf) > DNS_REFUSED ||
-                (sizes[i] >= size && (answer[3] & 0xf) != DNS_NOERROR)) {
+            if (got < DNS_HEADER_BYTES || (response[3] & 0xf) > DNS_REFUSED ||
+                (sizes[i] >= size && (response[3] & 0xf) != DNS_NOERROR)) {
                 fail_msg("%zu bytes: %zd", sizes[i], got);
             }
         }
     }
     (void)close(fd);
-    udp_expect(N1_QUESTION, N1_ANSWER);
+    udp_expect(N1_QUESTION, N1_RESPONSE);
 }
 
 /* A client sends queries with large responses and does not read them. That client must be blocked
  * without delaying others, and must get every response once it starts reading. */
 static void a_slow_reader_delays_only_itself(void **state)
 {
-    enum { QUERIES = 3000, ANSWER_BYTES_MAX = 4096 };
+    enum { QUERIES = 3000, RESPONSE_BYTES_MAX = 4096 };
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     const size_t size = tcp_query("many.service.consul A", query, sizeof(query));
     const int fd = client_open(SOCK_STREAM);
@@ -296,16 +299,16 @@ static void a_slow_reader_delays_only_itself(void **state)
             }
         }
     }
-    udp_expect(N1_QUESTION, N1_ANSWER);
+    udp_expect(N1_QUESTION, N1_RESPONSE);
     for (size_t i = 0; i < sent / size; i++) {
-        uint8_t head[2], answer[ANSWER_BYTES_MAX];
+        uint8_t head[2], response[RESPONSE_BYTES_MAX];
 
         assert_true(receive_all(fd, head, sizeof(head)));
-        const size_t answer_size = (size_t)((head[0] << 8) | head[1]);
+        const size_t response_size = (size_t)((head[0] << 8) | head[1]);
 
-        assert_in_range(answer_size, 200 * 16, sizeof(answer));
-        assert_true(receive_all(fd, answer, answer_size));
-        assert_int_equal(answer[7], 200); /* the answer count */
+        assert_in_range(response_size, 200 * 16, sizeof(response));
+        assert_true(receive_all(fd, response, response_size));
+        assert_int_equal(response[7], 200); /* the answer count */
     }
     (void)close(fd);
 }
@@ -321,14 +324,14 @@ static void connections_are_limited_per_client(void **state)
     for (size_t i = 0; i < DNS_TCP_CONNS_PER_CLIENT; i++) {
         fds[i] = client_open(SOCK_STREAM);
         send_all(fds[i], query, size);
-        tcp_expect(fds[i], N1_ANSWER);
+        tcp_expect(fds[i], N1_RESPONSE);
     }
     const int refused = client_open(SOCK_STREAM);
 
     assert_false(receive_all(refused, &byte, 1));
     (void)close(refused);
     send_all(fds[0], query, size);
-    tcp_expect(fds[0], N1_ANSWER);
+    tcp_expect(fds[0], N1_RESPONSE);
     for (size_t i = 0; i < DNS_TCP_CONNS_PER_CLIENT; i++) {
         (void)close(fds[i]);
     }
@@ -355,18 +358,18 @@ static void a_new_connection_replaces_the_longest_idle_one(void **state)
     for (size_t i = 0; i < DNS_TCP_CONNS_MAX; i++) {
         fds[i] = client_open_from((unsigned)(2 + i / DNS_TCP_CONNS_PER_CLIENT));
         send_all(fds[i], query, size);
-        tcp_expect(fds[i], N1_ANSWER);
+        tcp_expect(fds[i], N1_RESPONSE);
     }
     /* Use the first connection, so that the second is now idle longest. */
     send_all(fds[0], query, size);
-    tcp_expect(fds[0], N1_ANSWER);
+    tcp_expect(fds[0], N1_RESPONSE);
     const int newcomer = client_open_from(2 + CLIENTS);
 
     send_all(newcomer, query, size);
-    tcp_expect(newcomer, N1_ANSWER);
+    tcp_expect(newcomer, N1_RESPONSE);
     assert_false(receive_all(fds[1], &byte, 1));
     send_all(fds[0], query, size);
-    tcp_expect(fds[0], N1_ANSWER);
+    tcp_expect(fds[0], N1_RESPONSE);
     (void)close(newcomer);
     for (size_t i = 0; i < DNS_TCP_CONNS_MAX; i++) {
         (void)close(fds[i]);
@@ -403,7 +406,7 @@ static void without_descriptors_a_new_connection_is_closed(void **state)
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &none), 0);
     const int rc = connect(other, (const struct sockaddr *)&address, sizeof(address));
     struct pollfd ready = {.fd = other, .events = POLLIN};
-    const int closed = poll(&ready, 1, ANSWER_WAIT_MS);
+    const int closed = poll(&ready, 1, RESPONSE_WAIT_MS);
 
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
     assert_int_equal(rc, 0);
@@ -414,7 +417,7 @@ static void without_descriptors_a_new_connection_is_closed(void **state)
     const int third = client_open(SOCK_STREAM);
 
     send_all(third, query, size);
-    tcp_expect(third, N1_ANSWER);
+    tcp_expect(third, N1_RESPONSE);
     (void)close(third);
 }
 
@@ -426,7 +429,7 @@ static void without_descriptors_a_new_connection_replaces_one_idle_connection(vo
     const struct sockaddr_in address = {.sin_family = AF_INET,
                                         .sin_port = htons(dns_server_port(server)),
                                         .sin_addr = {htonl(INADDR_LOOPBACK)}};
-    const struct timeval wait = {.tv_sec = ANSWER_WAIT_MS / 1000};
+    const struct timeval wait = {.tv_sec = RESPONSE_WAIT_MS / 1000};
     const int newcomer = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     struct rlimit limit, none;
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
@@ -439,7 +442,7 @@ static void without_descriptors_a_new_connection_replaces_one_idle_connection(vo
     for (size_t i = 0; i < 3; i++) {
         idle[i] = client_open(SOCK_STREAM);
         send_all(idle[i], query, size);
-        tcp_expect(idle[i], N1_ANSWER);
+        tcp_expect(idle[i], N1_RESPONSE);
     }
     const int lowest = dup(newcomer); /* the lowest free descriptor */
 
@@ -450,15 +453,15 @@ static void without_descriptors_a_new_connection_replaces_one_idle_connection(vo
     none.rlim_cur = (rlim_t)lowest;
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &none), 0);
     const int rc = connect(newcomer, (const struct sockaddr *)&address, sizeof(address));
-    const bool answered = rc == 0 && send(newcomer, query, size, MSG_NOSIGNAL) == (ssize_t)size &&
-                          recv(newcomer, &byte, 1, 0) == 1;
+    const bool responded = rc == 0 && send(newcomer, query, size, MSG_NOSIGNAL) == (ssize_t)size &&
+                           recv(newcomer, &byte, 1, 0) == 1;
 
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
-    assert_true(answered);
+    assert_true(responded);
     assert_false(receive_all(idle[0], &byte, 1));
     for (size_t i = 1; i < 3; i++) {
         send_all(idle[i], query, size);
-        tcp_expect(idle[i], N1_ANSWER);
+        tcp_expect(idle[i], N1_RESPONSE);
         (void)close(idle[i]);
     }
     (void)close(idle[0]);
@@ -470,7 +473,7 @@ static void a_reload_applies_to_the_next_query(void **state)
     struct dns_config config = fixture.config;
 
     (void)state;
-    udp_expect(N1_QUESTION, N1_ANSWER);
+    udp_expect(N1_QUESTION, N1_RESPONSE);
     for (uint32_t ttl_s = 1; ttl_s < 20; ttl_s++) {
         char expected[128];
 
@@ -532,7 +535,7 @@ static void a_flood_blocks_neither_tcp_nor_shutdown(void **state)
         const int tcp = client_open(SOCK_STREAM);
 
         send_all(tcp, query, size);
-        tcp_expect(tcp, N1_ANSWER);
+        tcp_expect(tcp, N1_RESPONSE);
         (void)close(tcp);
     }
     dns_server_stop(server);
@@ -566,9 +569,9 @@ static void the_ipv6_wildcard_accepts_ipv4_too(void **state)
         const int fd = client_open(SOCK_STREAM);
 
         send_all(fd, query, size);
-        tcp_expect(fd, N1_ANSWER);
+        tcp_expect(fd, N1_RESPONSE);
         (void)close(fd);
-        udp_expect(N1_QUESTION, N1_ANSWER);
+        udp_expect(N1_QUESTION, N1_RESPONSE);
         (void)stop(NULL);
     }
 }
@@ -657,7 +660,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup_teardown(udp_and_tcp_share_one_port, start, stop),
         cmocka_unit_test_setup_teardown(queries_may_arrive_whole_or_byte_by_byte, start, stop),
         cmocka_unit_test_setup_teardown(a_malformed_query_closes_the_connection, start, stop),
-        cmocka_unit_test_setup_teardown(datagrams_of_all_sizes_are_answered, start, stop),
+        cmocka_unit_test_setup_teardown(datagrams_of_all_sizes_get_a_response, start, stop),
         cmocka_unit_test_setup_teardown(a_slow_reader_delays_only_itself, start, stop),
         cmocka_unit_test_setup_teardown(connections_are_limited_per_client, start, stop),
         cmocka_unit_test_setup_teardown(a_new_connection_replaces_the_longest_idle_one, start,

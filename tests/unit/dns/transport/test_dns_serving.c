@@ -22,7 +22,7 @@
 enum { WAIT_MS = 60000, SILENCE_MS = 60, IDLE_MS = 250, START_TRIES = 20 };
 
 #define N1_QUESTION "n1.node.consul A"
-#define N1_ANSWER "NOERROR aa rd|an n1.node.consul 0 A 10.0.0.1"
+#define N1_RESPONSE "NOERROR aa rd|an n1.node.consul 0 A 10.0.0.1"
 #define FAILURE "SERVFAIL aa rd"
 
 static struct dns_fixture fixture;
@@ -121,7 +121,7 @@ static int client_open_to(int type, const char *text)
 }
 
 /* Sends a query, with a length prefix if `type` is SOCK_STREAM. */
-static void ask(int fd, int type, const char *question)
+static void send_query(int fd, int type, const char *question)
 {
     uint8_t query[2 + DNS_UDP_BYTES_DEFAULT];
     const size_t size = dns_fixture_query(question, 0, query + 2, sizeof(query) - 2);
@@ -134,18 +134,18 @@ static void ask(int fd, int type, const char *question)
 
 static void expect(int fd, int type, const char *expected)
 {
-    static uint8_t answer[DNS_MESSAGE_BYTES_MAX];
+    static uint8_t response[DNS_MESSAGE_BYTES_MAX];
     struct buffer text = {0};
     ssize_t size;
 
     if (type == SOCK_STREAM) {
-        assert_int_equal(recv(fd, answer, 2, MSG_WAITALL), 2);
-        size = recv(fd, answer, (size_t)((answer[0] << 8) | answer[1]), MSG_WAITALL);
+        assert_int_equal(recv(fd, response, 2, MSG_WAITALL), 2);
+        size = recv(fd, response, (size_t)((response[0] << 8) | response[1]), MSG_WAITALL);
     } else {
-        size = recv(fd, answer, sizeof(answer), 0);
+        size = recv(fd, response, sizeof(response), 0);
     }
     assert_true(size > 0);
-    dns_fixture_print(answer, (size_t)size, &text);
+    dns_fixture_print(response, (size_t)size, &text);
     assert_string_equal(text.data, expected);
     buffer_deinit(&text);
 }
@@ -154,7 +154,7 @@ static void exchange(const char *address, int type, const char *question, const 
 {
     const int fd = client_open_to(type, address);
 
-    ask(fd, type, question);
+    send_query(fd, type, question);
     expect(fd, type, expected);
     (void)close(fd);
 }
@@ -190,19 +190,19 @@ static void queries_wait_for_their_own_confirmation(void **state)
     config.confirm_always = true;
     start(&config, true, 0, "127.0.0.1", NULL);
     for (size_t i = 0; i < 2; i++) {
-        const unsigned asked = atomic_load(&confirmations);
+        const unsigned requested = atomic_load(&confirmations);
         const int first = client_open_to(types[i], "127.0.0.1");
         const int second = client_open_to(types[i], "127.0.0.1");
 
-        ask(first, types[i], N1_QUESTION);
-        wait_for_confirmations(asked + 1);
+        send_query(first, types[i], N1_QUESTION);
+        wait_for_confirmations(requested + 1);
         const uint64_t wanted = dns_server_confirm_wanted(server);
 
-        ask(second, types[i], "m001.node.consul A");
-        wait_for_confirmations(asked + 2);
+        send_query(second, types[i], "m001.node.consul A");
+        wait_for_confirmations(requested + 2);
         assert_true(is_silent(first));
         dns_server_confirm(server, wanted, true);
-        expect(first, types[i], N1_ANSWER);
+        expect(first, types[i], N1_RESPONSE);
         assert_true(is_silent(second));
         dns_server_confirm(server, dns_server_confirm_wanted(server), true);
         expect(second, types[i], "NOERROR aa rd|an m001.node.consul 0 A 10.5.1.1");
@@ -222,12 +222,12 @@ static void ready_responses_overtake_waiting_queries_on_a_connection(void **stat
     start(&config, true, 0, "127.0.0.1", NULL);
     const int fd = client_open_to(SOCK_STREAM, "127.0.0.1");
 
-    ask(fd, SOCK_STREAM, N1_QUESTION);
-    ask(fd, SOCK_STREAM, "www.example.org A");
+    send_query(fd, SOCK_STREAM, N1_QUESTION);
+    send_query(fd, SOCK_STREAM, "www.example.org A");
     expect(fd, SOCK_STREAM, "REFUSED rd");
     wait_for_confirmations(1);
     dns_server_confirm(server, dns_server_confirm_wanted(server), true);
-    expect(fd, SOCK_STREAM, N1_ANSWER);
+    expect(fd, SOCK_STREAM, N1_RESPONSE);
     (void)close(fd);
 }
 
@@ -241,13 +241,13 @@ static void queries_fail_without_a_confirmation(void **state)
     start(&config, true, 0, "127.0.0.1", NULL);
     const int fd = client_open_to(SOCK_DGRAM, "127.0.0.1");
 
-    ask(fd, SOCK_DGRAM, N1_QUESTION);
+    send_query(fd, SOCK_DGRAM, N1_QUESTION);
     wait_for_confirmations(1);
     dns_server_confirm(server, dns_server_confirm_wanted(server), false);
     expect(fd, SOCK_DGRAM, FAILURE);
     /* A query that does not use the store does not wait for the store to be confirmed as up to
      * date. */
-    ask(fd, SOCK_DGRAM, "www.example.org A");
+    send_query(fd, SOCK_DGRAM, "www.example.org A");
     expect(fd, SOCK_DGRAM, "REFUSED rd");
     (void)close(fd);
     dns_server_stats(server, &stats);
@@ -276,21 +276,21 @@ static void waiting_queries_are_limited(void **state)
     for (unsigned client = 0; client < CLIENTS; client++) {
         fds[client] = client_open_from(addresses[client], SOCK_STREAM, "127.0.0.1");
         for (unsigned i = 0; i < DNS_PARKED_PER_CLIENT_MAX; i++) {
-            ask(fds[client], SOCK_STREAM, N1_QUESTION);
+            send_query(fds[client], SOCK_STREAM, N1_QUESTION);
         }
         wait_for_confirmations((client + 1) * DNS_PARKED_PER_CLIENT_MAX);
-        ask(fds[client], SOCK_STREAM, N1_QUESTION);
+        send_query(fds[client], SOCK_STREAM, N1_QUESTION);
         expect(fds[client], SOCK_STREAM, FAILURE);
         exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, FAILURE);
     }
     const int late = client_open_from(addresses[CLIENTS], SOCK_STREAM, "127.0.0.1");
 
-    ask(late, SOCK_STREAM, N1_QUESTION);
+    send_query(late, SOCK_STREAM, N1_QUESTION);
     expect(late, SOCK_STREAM, FAILURE);
     dns_server_confirm(server, dns_server_confirm_wanted(server), true);
     for (unsigned client = 0; client < CLIENTS; client++) {
         for (unsigned i = 0; i < DNS_PARKED_PER_CLIENT_MAX; i++) {
-            expect(fds[client], SOCK_STREAM, N1_ANSWER);
+            expect(fds[client], SOCK_STREAM, N1_RESPONSE);
         }
         (void)close(fds[client]);
     }
@@ -311,9 +311,9 @@ static void a_disconnect_drops_the_waiting_queries(void **state)
     const int staying = client_open_to(SOCK_STREAM, "127.0.0.1");
     const struct linger reset = {.l_onoff = 1};
 
-    ask(leaving, SOCK_STREAM, N1_QUESTION);
+    send_query(leaving, SOCK_STREAM, N1_QUESTION);
     wait_for_confirmations(1);
-    ask(staying, SOCK_STREAM, N1_QUESTION);
+    send_query(staying, SOCK_STREAM, N1_QUESTION);
     wait_for_confirmations(2);
     assert_int_equal(setsockopt(leaving, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
     (void)close(leaving);
@@ -323,8 +323,8 @@ static void a_disconnect_drops_the_waiting_queries(void **state)
     }
     assert_int_equal(stats.tcp_open, 1);
     dns_server_confirm(server, dns_server_confirm_wanted(server), true);
-    expect(staying, SOCK_STREAM, N1_ANSWER);
-    ask(staying, SOCK_STREAM, N1_QUESTION);
+    expect(staying, SOCK_STREAM, N1_RESPONSE);
+    send_query(staying, SOCK_STREAM, N1_QUESTION);
     wait_for_confirmations(3);
     (void)stop(NULL);
     (void)close(staying);
@@ -349,13 +349,13 @@ static void only_a_store_that_is_too_old_is_confirmed(void **state)
      * unknown. */
     const int fd = client_open_to(SOCK_DGRAM, "127.0.0.1");
 
-    ask(fd, SOCK_DGRAM, N1_QUESTION);
+    send_query(fd, SOCK_DGRAM, N1_QUESTION);
     wait_for_confirmations(1);
     dns_server_set_fresh(server, now_ms());
     dns_server_confirm(server, dns_server_confirm_wanted(server), true);
-    expect(fd, SOCK_DGRAM, N1_ANSWER);
+    expect(fd, SOCK_DGRAM, N1_RESPONSE);
     (void)close(fd);
-    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
+    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
     assert_int_equal(atomic_load(&confirmations), 1);
     (void)stop(NULL);
 
@@ -376,7 +376,7 @@ static void only_a_store_that_is_too_old_is_confirmed(void **state)
     assert_in_range(stats.age_ms, 2, WAIT_MS);
     config.stale_bounded = false;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
+    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
 }
 
 /* --- counters --- */
@@ -390,14 +390,14 @@ static void all_queries_are_counted(void **state)
     start(&fixture.config, false, 0, "127.0.0.1", NULL);
     /* Make the store stale: claim that it was last up to date when the machine booted. */
     dns_server_set_fresh(server, 1);
-    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
-    exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
+    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
+    exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_RESPONSE);
     exchange("127.0.0.1", SOCK_DGRAM, "www.example.org A", "REFUSED rd");
     exchange("127.0.0.1", SOCK_DGRAM, "9.9.9.9.in-addr.arpa PTR", "SERVFAIL rd ra");
     const int fd = client_open_to(SOCK_DGRAM, "127.0.0.1");
 
     assert_int_equal(send(fd, &byte, 1, 0), 1);
-    ask(fd, SOCK_DGRAM, "consul AXFR");
+    send_query(fd, SOCK_DGRAM, "consul AXFR");
     expect(fd, SOCK_DGRAM, "NOTIMP aa rd");
     (void)close(fd);
     dns_server_stats(server, &stats);
@@ -422,7 +422,7 @@ static void all_queries_are_counted(void **state)
  * part of one. */
 static void idle_connections_are_closed(void **state)
 {
-    static const char *const pieces[] = {"", "\0", "\0\40half a question"};
+    static const char *const chunks[] = {"", "\0", "\0\40half a question"};
     static const size_t sizes[] = {0, 1, 17};
     struct dns_stats stats;
     uint8_t byte;
@@ -433,7 +433,7 @@ static void idle_connections_are_closed(void **state)
         const uint64_t began_ms = now_ms();
         const int fd = client_open_to(SOCK_STREAM, "127.0.0.1");
 
-        assert_int_equal(send(fd, pieces[i], sizes[i], MSG_NOSIGNAL), sizes[i]);
+        assert_int_equal(send(fd, chunks[i], sizes[i], MSG_NOSIGNAL), sizes[i]);
         const ssize_t rc = recv(fd, &byte, 1, 0);
 
         assert_true(rc == 0 || (rc < 0 && errno == ECONNRESET));
@@ -455,18 +455,18 @@ static void a_client_may_disconnect_during_a_response(void **state)
 
     (void)state;
     start(&fixture.config, false, 0, "127.0.0.1", NULL);
-    for (int turn = 0; turn < 20; turn++) {
+    for (int iteration = 0; iteration < 20; iteration++) {
         const int fd = client_open_to(SOCK_STREAM, "127.0.0.1");
         uint8_t some[100];
 
         for (int i = 0; i < 200; i++) {
-            ask(fd, SOCK_STREAM, "many.service.consul A");
+            send_query(fd, SOCK_STREAM, "many.service.consul A");
         }
         assert_true(recv(fd, some, sizeof(some), 0) > 0);
         assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
         (void)close(fd);
     }
-    exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
+    exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_RESPONSE);
     for (int i = 0; i < WAIT_MS && stats.tcp_open > 0; i++) {
         (void)poll(NULL, 0, 1);
         dns_server_stats(server, &stats);
@@ -483,10 +483,10 @@ static void ipv4_and_ipv6_share_one_port(void **state)
         SKIP_BECAUSE("this machine has no IPv6");
     }
     start(&fixture.config, false, 0, "127.0.0.1", "::1");
-    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
-    exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
-    exchange("::1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
-    exchange("::1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
+    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
+    exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_RESPONSE);
+    exchange("::1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
+    exchange("::1", SOCK_STREAM, N1_QUESTION, N1_RESPONSE);
 }
 
 /* A server that listens on a wildcard address must respond from the address that was queried. The
@@ -501,13 +501,13 @@ static void responses_come_from_the_queried_address(void **state)
         char address[32];
 
         (void)snprintf(address, sizeof(address), "127.0.2.%u", i);
-        exchange(address, SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
-        exchange(address, SOCK_STREAM, N1_QUESTION, N1_ANSWER);
+        exchange(address, SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
+        exchange(address, SOCK_STREAM, N1_QUESTION, N1_RESPONSE);
     }
     if (!ipv6) {
         SKIP_BECAUSE("this machine has no IPv6");
     }
-    exchange("::1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
+    exchange("::1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
 }
 
 static int setup(void **state)

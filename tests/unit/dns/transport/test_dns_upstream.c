@@ -17,11 +17,11 @@
 
 static const struct slice a_record = {A_RECORD, sizeof(A_RECORD) - 1};
 
-static void ask_and_answer(const char *question, const char *expected)
+static void query_and_respond(const char *question, const char *expected)
 {
-    const int fd = ask(question, 0);
+    const int fd = send_query(question, 0);
 
-    upstream_answer(0, 0, 1, a_record);
+    upstream_response(0, 0, 1, a_record);
     expect(fd, expected);
 }
 
@@ -53,7 +53,7 @@ static void upstream_receive_tcp(int fd, struct upstream_query *query)
     assert_int_equal(recv(fd, query->bytes, query->size, MSG_WAITALL), query->size);
 }
 
-static void upstream_answer_tcp(int fd, unsigned flags, unsigned answer_count, struct slice answer)
+static void upstream_respond_tcp(int fd, unsigned flags, unsigned answer_count, struct slice answer)
 {
     static uint8_t out[DNS_FRAME_BYTES + MESSAGE_BYTES];
     struct upstream_query query;
@@ -67,7 +67,7 @@ static void upstream_answer_tcp(int fd, unsigned flags, unsigned answer_count, s
     assert_int_equal(send(fd, out, DNS_FRAME_BYTES + size, 0), DNS_FRAME_BYTES + size);
 }
 
-static int ask_tcp(const char *question)
+static int query_tcp(const char *question)
 {
     uint8_t framed[DNS_UDP_BYTES_DEFAULT];
     const size_t size = dns_fixture_query(question, 0, framed + 2, sizeof(framed) - 2);
@@ -105,7 +105,7 @@ static void datagrams_of_any_size_are_passed_on_whole(void **state)
     start_with(1, TIMEOUT_LONG_MS);
     for (size_t i = 0; i < sizeof(sizes) / sizeof(sizes[0]); i++) {
         struct upstream_query query;
-        const int fd = ask(WWW, 65535);
+        const int fd = send_query(WWW, 65535);
 
         upstream_receive(0, &query);
         /* Fill the answer section with arbitrary bytes. */
@@ -126,26 +126,26 @@ static void datagrams_of_any_size_are_passed_on_whole(void **state)
 /* A large UDP query must be forwarded over UDP, even if it has more than 512 bytes. */
 static void queries_of_any_size_stay_on_their_transport(void **state)
 {
-    uint8_t asked[DNS_UDP_QUERY_BYTES_MAX] = {0};
+    uint8_t forwarded[DNS_UDP_QUERY_BYTES_MAX] = {0};
     static uint8_t got[MESSAGE_BYTES];
 
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
-    const size_t start = dns_fixture_query(WWW, 1232, asked, sizeof(asked));
+    const size_t start = dns_fixture_query(WWW, 1232, forwarded, sizeof(forwarded));
 
-    for (size_t size = 500; size <= sizeof(asked); size += 899) {
+    for (size_t size = 500; size <= sizeof(forwarded); size += 899) {
         const size_t padding = size - start;
         const int fd = client_open(SOCK_DGRAM);
 
-        asked[start - 2] = (uint8_t)(padding >> 8); /* length of the OPT record's data */
-        asked[start - 1] = (uint8_t)padding;
-        asked[start + 1] = 12; /* option code 12, padding */
-        asked[start + 2] = (uint8_t)((padding - 4) >> 8);
-        asked[start + 3] = (uint8_t)(padding - 4);
-        assert_int_equal(send(fd, asked, size, 0), size);
+        forwarded[start - 2] = (uint8_t)(padding >> 8); /* length of the OPT record's data */
+        forwarded[start - 1] = (uint8_t)padding;
+        forwarded[start + 1] = 12; /* option code 12, padding */
+        forwarded[start + 2] = (uint8_t)((padding - 4) >> 8);
+        forwarded[start + 3] = (uint8_t)(padding - 4);
+        assert_int_equal(send(fd, forwarded, size, 0), size);
         wait_readable(recursors[0]);
         assert_int_equal(recv(recursors[0], got, sizeof(got), 0), size);
-        assert_memory_equal(got + 2, asked + 2, size - 2);
+        assert_memory_equal(got + 2, forwarded + 2, size - 2);
         (void)close(fd);
     }
 }
@@ -159,7 +159,7 @@ static void formerr_leads_to_the_next_recursor_with_the_same_query(void **state)
     for (unsigned edns = 0; edns < 2; edns++) {
         struct upstream_query first, second;
         uint8_t out[DNS_UDP_BYTES_DEFAULT];
-        const int fd = ask(WWW, edns == 0 ? 0 : 1232);
+        const int fd = send_query(WWW, edns == 0 ? 0 : 1232);
 
         upstream_receive(0, &first);
         size_t size = upstream_compose(&first, DNS_FORMERR, 0, SLICE_EMPTY, out);
@@ -184,14 +184,14 @@ static void an_error_without_a_question_section_leads_to_the_next_recursor(void 
 
     (void)state;
     start_with(2, TIMEOUT_LONG_MS);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
     upstream_receive(0, &query);
     (void)upstream_compose(&query, DNS_SERVFAIL, 0, SLICE_EMPTY, out);
     out[5] = 0; /* Set the question count to 0. */
     upstream_send(recursors[0], &query, out, DNS_HEADER_BYTES);
-    upstream_answer(1, 0, 1, a_record);
-    expect(fd, WWW_ANSWER);
+    upstream_response(1, 0, 1, a_record);
+    expect(fd, WWW_RESPONSE);
 }
 
 /* A client's query ends after the name, so its type and class both count as zero. The server
@@ -209,11 +209,11 @@ static void a_response_to_a_truncated_question_is_accepted(void **state)
     assert_int_equal(send(fd, out, size, 0), size);
     upstream_receive(0, &query);
     assert_int_equal(query.size, size);
-    const size_t answer_size = upstream_compose(&query, 0, 0, slice_from("\0\0\0\0", 4), out);
+    const size_t response_size = upstream_compose(&query, 0, 0, slice_from("\0\0\0\0", 4), out);
 
-    upstream_send(recursors[0], &query, out, answer_size);
+    upstream_send(recursors[0], &query, out, response_size);
     wait_readable(fd);
-    assert_int_equal(recv(fd, message, sizeof(message), 0), answer_size);
+    assert_int_equal(recv(fd, message, sizeof(message), 0), response_size);
     (void)close(fd);
 }
 
@@ -222,9 +222,9 @@ static void truncated_responses_are_passed_to_the_client(void **state)
     (void)state;
     assert_int_equal(listen(listeners[0], 4), 0);
     start_with(1, TIMEOUT_LONG_MS);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
-    upstream_answer(0, DNS_FLAG_TC, 1, a_record);
+    upstream_response(0, DNS_FLAG_TC, 1, a_record);
     expect(fd, "NOERROR tc rd ra|an www.example.org 300 A 192.0.2.10");
     assert_true(is_silent(listeners[0]));
 }
@@ -236,12 +236,12 @@ static void truncated_host_name_lookups_are_retried_over_tcp(void **state)
     (void)state;
     assert_int_equal(listen(listeners[0], 4), 0);
     start_with(1, TIMEOUT_LONG_MS);
-    const int fd = ask("ext.node.consul A", 0);
+    const int fd = send_query("ext.node.consul A", 0);
 
-    upstream_answer(0, DNS_FLAG_TC, 0, SLICE_EMPTY);
+    upstream_response(0, DNS_FLAG_TC, 0, SLICE_EMPTY);
     const int upstream = upstream_accept(0);
 
-    upstream_answer_tcp(upstream, 0, 1, a_record);
+    upstream_respond_tcp(upstream, 0, 1, a_record);
     expect(fd, "NOERROR aa rd ra|an alias.example.org 300 A 192.0.2.10|" ALIAS);
     (void)close(upstream);
 }
@@ -259,9 +259,9 @@ static void a_truncated_host_name_lookup_is_used_if_tcp_fails(void **state)
         } else if (i == 2) {
             set_timeout(TIMEOUT_MIDDLE_MS);
         }
-        const int fd = ask("ext.node.consul A", 0);
+        const int fd = send_query("ext.node.consul A", 0);
 
-        upstream_answer(0, DNS_FLAG_TC, 1, a_record);
+        upstream_response(0, DNS_FLAG_TC, 1, a_record);
         const int upstream = i == 0 ? -1 : upstream_accept(0);
 
         if (i == 1) {
@@ -289,7 +289,7 @@ static void a_broken_tcp_connection_leads_to_the_next_recursor(void **state)
         } else if (i == 4) {
             set_timeout(TIMEOUT_MIDDLE_MS);
         }
-        const int fd = ask_tcp(WWW);
+        const int fd = query_tcp(WWW);
         const int first = i == 0 ? -1 : upstream_accept(0);
 
         switch (i) {
@@ -302,15 +302,15 @@ static void a_broken_tcp_connection_leads_to_the_next_recursor(void **state)
             (void)close(first);
             break;
         case 3: /* The recursor responds with an error code. */
-            upstream_answer_tcp(first, DNS_REFUSED, 0, SLICE_EMPTY);
+            upstream_respond_tcp(first, DNS_REFUSED, 0, SLICE_EMPTY);
             break;
         default: /* The recursor never responds. */
             break;
         }
         const int second = upstream_accept(1);
 
-        upstream_answer_tcp(second, 0, 1, a_record);
-        expect_tcp(fd, WWW_ANSWER);
+        upstream_respond_tcp(second, 0, 1, a_record);
+        expect_tcp(fd, WWW_RESPONSE);
         (void)close(second);
         if (i >= 3) {
             (void)close(first);
@@ -328,7 +328,7 @@ static uint32_t random_below(uint32_t limit)
 
 /* Corrupts a few random bytes, mostly in the second half of the message. Returns a new, random size
  * for it. */
-static size_t upstream_spoil(uint8_t *bytes, size_t size, size_t room)
+static size_t upstream_spoil(uint8_t *bytes, size_t size, size_t space)
 {
     const uint32_t changes = random_below(6);
     const size_t grown = size + random_below(3) * random_below(40);
@@ -341,18 +341,19 @@ static size_t upstream_spoil(uint8_t *bytes, size_t size, size_t room)
     if (random_below(4) == 0) {
         return size - random_below((uint32_t)size);
     }
-    return grown < room ? grown : room;
+    return grown < space ? grown : space;
 }
 
 static void clients_get_a_response_whatever_recursors_send_over_udp(void **state)
 {
-    enum { TURNS = 1500, GUESSES = 4 };
+    enum { ITERATIONS = 1500, GUESSES = 4 };
     static const struct slice chain = {"\xc0\x0c\0\5\0\1\0\0\0\x3c\0\6\3www\xc0\x12" A_RECORD, 34};
 
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
-    for (unsigned turn = 0; turn < TURNS; turn++) {
-        const int fd = ask(turn % 2 == 0 ? "ext.service.consul A" : WWW, turn % 3 == 0 ? 1232 : 0);
+    for (unsigned iteration = 0; iteration < ITERATIONS; iteration++) {
+        const int fd = send_query(iteration % 2 == 0 ? "ext.service.consul A" : WWW,
+                                  iteration % 3 == 0 ? 1232 : 0);
         struct upstream_query query;
         uint8_t out[DNS_UDP_BYTES_DEFAULT];
 
@@ -373,13 +374,13 @@ static void clients_get_a_response_whatever_recursors_send_over_udp(void **state
 
 static void clients_get_a_response_whatever_recursors_send_over_tcp(void **state)
 {
-    enum { TURNS = 300 };
+    enum { ITERATIONS = 300 };
 
     (void)state;
     assert_int_equal(listen(listeners[0], 4), 0);
     start_with(1, TIMEOUT_LONG_MS);
-    for (unsigned turn = 0; turn < TURNS; turn++) {
-        const int fd = ask_tcp(WWW);
+    for (unsigned iteration = 0; iteration < ITERATIONS; iteration++) {
+        const int fd = query_tcp(WWW);
         const int upstream = upstream_accept(0);
         struct upstream_query query;
         uint8_t out[DNS_FRAME_BYTES + DNS_UDP_BYTES_DEFAULT] = {0};
@@ -412,12 +413,12 @@ static void each_query_has_a_new_port_and_id(void **state)
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
     for (size_t i = 0; i < QUESTIONS; i++) {
-        const int fd = ask(WWW, 0);
+        const int fd = send_query(WWW, 0);
 
         upstream_receive(0, &queries[i]);
         upstream_send(recursors[0], &queries[i], out,
                       upstream_compose(&queries[i], 0, 1, a_record, out));
-        expect(fd, WWW_ANSWER);
+        expect(fd, WWW_RESPONSE);
         equal += i > 0 && (queries[i].from.sin_port == queries[i - 1].from.sin_port ||
                            memcmp(queries[i].bytes, queries[i - 1].bytes, 2) == 0);
     }
@@ -435,24 +436,24 @@ static void many_mixed_queries_all_get_responses(void **state)
     (void)state;
     assert_int_equal(listen(listeners[0], 4), 0);
     start_with(1, TIMEOUT_LONG_MS);
-    for (unsigned turn = 0; turn < 3; turn++) {
+    for (unsigned iteration = 0; iteration < 3; iteration++) {
         for (unsigned i = 0; i < MANY; i++) {
             char question[32];
 
             (void)snprintf(question, sizeof(question), "n%u.example.org A", i);
-            fds[i] = ask(question, 0);
+            fds[i] = send_query(question, 0);
         }
-        const int fd = ask_tcp(WWW);
+        const int fd = query_tcp(WWW);
         const int upstream = upstream_accept(0);
 
-        upstream_answer_tcp(upstream, 0, 1, a_record);
-        expect_tcp(fd, WWW_ANSWER);
+        upstream_respond_tcp(upstream, 0, 1, a_record);
+        expect_tcp(fd, WWW_RESPONSE);
         (void)close(upstream);
         for (unsigned i = 0; i < MANY; i++) {
-            upstream_answer(0, 0, 1, a_record);
+            upstream_response(0, 0, 1, a_record);
         }
-        ask_and_answer("ext.node.consul A",
-                       "NOERROR aa rd ra|an alias.example.org 300 A 192.0.2.10|" ALIAS);
+        query_and_respond("ext.node.consul A",
+                          "NOERROR aa rd ra|an alias.example.org 300 A 192.0.2.10|" ALIAS);
         for (unsigned i = 0; i < MANY; i++) {
             char expected[64];
 
@@ -504,7 +505,7 @@ static void streams_are_no_datagrams_with_the_descriptor_of_one(void **state)
                       upstream_compose(&queries[i], 0, 1, a_record, out));
         wait_readable(fds[i]);
     }
-    const int client = ask_tcp("n1.node.consul A");
+    const int client = query_tcp("n1.node.consul A");
 
     wait_readable(client); /* The server has now accepted the connection. */
     assert_true(recv(client, message, sizeof(message), 0) > 0);
@@ -521,8 +522,8 @@ static void streams_are_no_datagrams_with_the_descriptor_of_one(void **state)
     assert_int_not_equal(free_descriptor(), descriptor);
     const int upstream = upstream_accept(0);
 
-    upstream_answer_tcp(upstream, 0, 1, a_record);
-    expect_tcp(client, WWW_ANSWER);
+    upstream_respond_tcp(upstream, 0, 1, a_record);
+    expect_tcp(client, WWW_RESPONSE);
     (void)close(upstream);
     while (filler_count > 0) {
         (void)close(fillers[--filler_count]);
@@ -538,12 +539,12 @@ static void a_reloaded_timeout_applies_to_the_next_query(void **state)
 
     (void)state;
     start_with(1, TIMEOUT_LONG_MS);
-    ask_and_answer(WWW, WWW_ANSWER);
+    query_and_respond(WWW, WWW_RESPONSE);
     set_timeout(TIMEOUT_SHORT_MS);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
     upstream_receive(0, &query);
-    expect(fd, SERVFAIL_ANSWER);
+    expect(fd, SERVFAIL_RESPONSE);
 }
 
 static uint64_t monotonic_ms(void)
@@ -564,10 +565,10 @@ static void the_timeout_is_neither_capped_nor_adapted(void **state)
     (void)state;
     start_with(1, TIMEOUT_MS);
     for (unsigned i = 0; i < 4; i++) {
-        ask_and_answer(WWW, WWW_ANSWER);
+        query_and_respond(WWW, WWW_RESPONSE);
     }
     const uint64_t begin_ms = monotonic_ms();
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
     struct pollfd client = {.fd = fd, .events = POLLIN};
 
     upstream_receive(0, &query);
@@ -575,7 +576,7 @@ static void the_timeout_is_neither_capped_nor_adapted(void **state)
         upstream_send(recursors[0], &query, query.bytes, query.size);
         assert_true(monotonic_ms() - begin_ms < WAIT_MS);
     }
-    expect(fd, SERVFAIL_ANSWER);
+    expect(fd, SERVFAIL_RESPONSE);
     assert_true(monotonic_ms() - begin_ms >= TIMEOUT_MS);
     assert_true(is_silent(recursors[0]));
 }
@@ -589,15 +590,15 @@ static void responses_are_not_cached(void **state)
     for (unsigned i = 0; i < 4; i++) {
         const unsigned count = i % 2;
         const struct slice records = count == 0 ? SLICE_EMPTY : a_record;
-        const char *expected = count == 0 ? "NOERROR rd ra" : WWW_ANSWER;
-        const int udp = ask(WWW, 0);
+        const char *expected = count == 0 ? "NOERROR rd ra" : WWW_RESPONSE;
+        const int udp = send_query(WWW, 0);
 
-        upstream_answer(0, 0, count, records);
+        upstream_response(0, 0, count, records);
         expect(udp, expected);
-        const int tcp = ask_tcp(WWW);
+        const int tcp = query_tcp(WWW);
         const int upstream = upstream_accept(0);
 
-        upstream_answer_tcp(upstream, 0, count, records);
+        upstream_respond_tcp(upstream, 0, count, records);
         expect_tcp(tcp, expected);
         (void)close(upstream);
     }
@@ -652,11 +653,11 @@ static void the_environment_changes_nothing(void **state)
     assert_int_equal(setenv("RES_OPTIONS", "retry:9 retrans:1 rotate ndots:9 use-vc", 1), 0);
     assert_int_equal(setenv("LOCALDOMAIN", "example.net", 1), 0);
     start_with(2, TIMEOUT_SHORT_MS);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
     upstream_receive(0, &query);
     upstream_receive(1, &query);
-    expect(fd, SERVFAIL_ANSWER);
+    expect(fd, SERVFAIL_RESPONSE);
     assert_true(is_silent(recursors[0]));
     assert_true(is_silent(recursors[1]));
     assert_int_equal(unsetenv("RES_OPTIONS"), 0);
@@ -669,10 +670,10 @@ static void running_out_of_descriptors_fails_queries_temporarily(void **state)
 
     (void)state;
     start_with(2, TIMEOUT_LONG_MS);
-    const int fd = ask(WWW, 0);
+    const int fd = send_query(WWW, 0);
 
-    upstream_answer(0, 0, 1, a_record);
-    expect(fd, WWW_ANSWER);
+    upstream_response(0, 0, 1, a_record);
+    expect(fd, WWW_RESPONSE);
     const int waiting = client_open(SOCK_DGRAM);
     const size_t size = dns_fixture_query(WWW, 0, message, sizeof(message));
 
@@ -683,8 +684,8 @@ static void running_out_of_descriptors_fails_queries_temporarily(void **state)
     assert_int_equal(send(waiting, message, size, 0), size);
     wait_readable(waiting);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
-    expect(waiting, SERVFAIL_ANSWER);
-    ask_and_answer(WWW, WWW_ANSWER);
+    expect(waiting, SERVFAIL_RESPONSE);
+    query_and_respond(WWW, WWW_RESPONSE);
 }
 
 int main(int argc, char **argv)

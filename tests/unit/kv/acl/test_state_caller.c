@@ -42,10 +42,10 @@ static struct rule draw_rule(void)
 
 /* The reference model. It applies the ACL matching rules literally, by examining every rule in
  * turn. */
-static bool model_may(const struct rule *rules, bool allow, const struct rule *asked)
+static bool model_may(const struct rule *rules, bool allow, const struct rule *requested)
 {
-    const bool tree = asked->access == ACCESS_WRITE_TREE;
-    const struct slice name = slice_from_text(asked->name);
+    const bool tree = requested->access == ACCESS_WRITE_TREE;
+    const struct slice name = slice_from_text(requested->name);
     enum caller_access level = allow ? ACCESS_WRITE : ACCESS_DENY;
     size_t best = 0;
 
@@ -60,7 +60,7 @@ static bool model_may(const struct rule *rules, bool allow, const struct rule *a
                 merged = twin->access;
             }
         }
-        if (rule->resource != asked->resource) {
+        if (rule->resource != requested->resource) {
             continue;
         }
         if (tree && slice_starts_with(own, name) && merged != ACCESS_WRITE) {
@@ -72,7 +72,7 @@ static bool model_may(const struct rule *rules, bool allow, const struct rule *a
             level = merged;
         }
     }
-    return level != ACCESS_DENY && level >= (tree ? ACCESS_WRITE : asked->access);
+    return level != ACCESS_DENY && level >= (tree ? ACCESS_WRITE : requested->access);
 }
 
 static void sorted_rules_decide_like_a_linear_search(void **state)
@@ -82,26 +82,27 @@ static void sorted_rules_decide_like_a_linear_search(void **state)
         struct rule rules[RULES];
         struct buffer bytes = {0};
 
-        rights_put_head(&bytes, SLICE_EMPTY, 0, round % 2);
+        permissions_put_head(&bytes, SLICE_EMPTY, 0, round % 2);
         for (size_t i = 0; i < RULES; i++) {
             rules[i] = draw_rule();
-            rights_put_rule(&bytes, rules[i].resource, slice_from_text(rules[i].name),
-                            rules[i].prefix, rules[i].access);
+            permissions_put_rule(&bytes, rules[i].resource, slice_from_text(rules[i].name),
+                                 rules[i].prefix, rules[i].access);
         }
-        struct rights *rights = rights_new(buffer_slice(&bytes));
-        const struct caller caller = {.rights = rights};
+        struct permissions *permissions = permissions_new(buffer_slice(&bytes));
+        const struct caller caller = {.permissions = permissions};
 
         for (int i = 0; i < 50; i++) {
-            struct rule asked = draw_rule();
+            struct rule requested = draw_rule();
 
-            asked.access = asked.access == ACCESS_DENY ? ACCESS_WRITE_TREE : asked.access;
-            assert_int_equal(
-                caller_may(&caller, asked.resource, slice_from_text(asked.name), asked.access),
-                model_may(rules, round % 2, &asked));
+            requested.access =
+                requested.access == ACCESS_DENY ? ACCESS_WRITE_TREE : requested.access;
+            assert_int_equal(caller_may(&caller, requested.resource,
+                                        slice_from_text(requested.name), requested.access),
+                             model_may(rules, round % 2, &requested));
         }
         assert_false(caller_may(&caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_READ));
-        assert_null(rights_new(slice_from(bytes.data, bytes.size - 1)));
-        free(rights);
+        assert_null(permissions_new(slice_from(bytes.data, bytes.size - 1)));
+        free(permissions);
         buffer_deinit(&bytes);
     }
 }

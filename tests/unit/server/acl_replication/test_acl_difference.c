@@ -90,12 +90,12 @@ static void copy(struct site *site, const char *policies, const char *tokens)
 /* Returns 1 if the token may write the key, 0 if it may not, and -1 if it is unknown. */
 static int writes(struct site *site, const char *secret, bool allow)
 {
-    struct rights *rights = NULL;
-    const int rc = acl_resolve(&site->fixture.txn, text(secret), "dc2", allow, 1, &rights);
-    const bool may =
-        caller_may(&(struct caller){.rights = rights}, RESOURCE_KEY, text("k"), ACCESS_WRITE);
+    struct permissions *permissions = NULL;
+    const int rc = acl_resolve(&site->fixture.txn, text(secret), "dc2", allow, 1, &permissions);
+    const bool may = caller_may(&(struct caller){.permissions = permissions}, RESOURCE_KEY,
+                                text("k"), ACCESS_WRITE);
 
-    free(rights);
+    free(permissions);
     return rc == STORE_OK ? may : -1;
 }
 

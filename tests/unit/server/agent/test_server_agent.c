@@ -34,7 +34,7 @@ static int teardown(void **state)
 
 /* Runs the event loop until the agent is idle: none of its catalog writes is in flight, and no sync
  * with the catalog is due. */
-static void settle(struct fixture *fixture)
+static void wait_idle(struct fixture *fixture)
 {
     for (int quiet = 0; quiet < 20;) {
         (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
@@ -75,14 +75,14 @@ static void must_register_service(struct fixture *fixture, const char *text)
     assert_int_equal(rc, AGENT_OK);
 }
 
-static const char *catalog_says(struct fixture *fixture, const char *node, const char *id)
+static const char *catalog_has(struct fixture *fixture, const char *node, const char *id)
 {
-    return fake_service_says(&fixture->http.replica, node, id);
+    return fake_service_has(&fixture->http.replica, node, id);
 }
 
-static const char *catalog_check_says(struct fixture *fixture, const char *node, const char *id)
+static const char *catalog_check_has(struct fixture *fixture, const char *node, const char *id)
 {
-    return fake_check_says(&fixture->http.replica, node, id);
+    return fake_check_has(&fixture->http.replica, node, id);
 }
 
 static void apply(struct fixture *fixture, struct buffer *command)
@@ -135,7 +135,7 @@ static void compare_now(struct fixture *fixture)
 {
     fixture->agent->full_due_ms = 0;
     agent_sync_kick(fixture->agent);
-    settle(fixture);
+    wait_idle(fixture);
 }
 
 static const char PATRONI[] =
@@ -150,18 +150,18 @@ static void a_patroni_service_is_registered_and_deregistered(void **state)
     struct errmsg err;
 
     must_register_service(fixture, PATRONI);
-    settle(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"),
+    wait_idle(fixture);
+    assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"),
                         "batman/postgres-0 batman replica 5361");
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:batman/postgres-0"),
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:batman/postgres-0"),
                         "critical: ");
 
     assert_int_equal(
         agent_service_deregister(fixture->agent, NULL, SLICE_LITERAL("batman/postgres-0"), &err),
         AGENT_OK);
-    settle(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"), "");
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:batman/postgres-0"), "");
+    wait_idle(fixture);
+    assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"), "");
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:batman/postgres-0"), "");
     assert_int_equal(fixture->agent->service_count, 0);
     assert_int_equal(fixture->agent->check_count, 0);
 }
@@ -243,8 +243,8 @@ static void checks_of_a_service_are_numbered_from_its_id(void **state)
     assert_non_null(agent_check_find(fixture->agent, SLICE_LITERAL("own")));
     assert_non_null(agent_check_find(fixture->agent, SLICE_LITERAL("service:b:3")));
     assert_int_equal(fixture->agent->check_count, 4);
-    settle(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:b:3"), "passing: ");
+    wait_idle(fixture);
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:b:3"), "passing: ");
 }
 
 static void a_check_registered_again_keeps_its_status(void **state)
@@ -259,12 +259,12 @@ static void a_check_registered_again_keeps_its_status(void **state)
                      AGENT_OK);
     must_register_service(fixture, "{\"Name\":\"s\",\"Tags\":[\"primary\"],"
                                    "\"Check\":{\"TTL\":\"1h\",\"Status\":\"critical\"}}");
-    settle(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:s"), "passing: up");
-    assert_string_equal(catalog_says(fixture, "node1", "s"), "s s primary 0");
+    wait_idle(fixture);
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:s"), "passing: up");
+    assert_string_equal(catalog_has(fixture, "node1", "s"), "s s primary 0");
 }
 
-static void a_ttl_that_lapses_turns_critical(void **state)
+static void a_ttl_that_lapses_becomes_critical(void **state)
 {
     struct fixture *fixture = *state;
     struct errmsg err = {""};
@@ -275,10 +275,10 @@ static void a_ttl_that_lapses_turns_critical(void **state)
     assert_int_equal(agent_check_update_ttl(fixture->agent, NULL, SLICE_LITERAL("c"), "passing",
                                             SLICE_LITERAL("ok"), &err),
                      AGENT_OK);
-    while (strstr(catalog_check_says(fixture, "node1", "c"), "critical") == NULL) {
+    while (strstr(catalog_check_has(fixture, "node1", "c"), "critical") == NULL) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
-    assert_string_equal(catalog_check_says(fixture, "node1", "c"),
+    assert_string_equal(catalog_check_has(fixture, "node1", "c"),
                         "critical: TTL expired (last output before timeout follows): ok");
 }
 
@@ -292,37 +292,37 @@ static void a_change_of_output_alone_is_deferred(void **state)
     assert_int_equal(
         register_check(fixture, "{\"Name\":\"c\",\"TTL\":\"1h\",\"Status\":\"passing\"}", &err),
         AGENT_OK);
-    settle(fixture);
+    wait_idle(fixture);
     const uint64_t index = fixture->http.replica.index;
     assert_int_equal(agent_check_update_ttl(fixture->agent, NULL, SLICE_LITERAL("c"), "passing",
                                             SLICE_LITERAL("12 ms"), &err),
                      AGENT_OK);
     compare_now(fixture);
     assert_int_equal(fixture->http.replica.index, index);
-    assert_string_equal(catalog_check_says(fixture, "node1", "c"), "passing: ");
+    assert_string_equal(catalog_check_has(fixture, "node1", "c"), "passing: ");
 
     agent_check_find(fixture->agent, SLICE_LITERAL("c"))->output_due_ms = 0;
     agent_sync_kick(fixture->agent);
-    settle(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "c"), "passing: 12 ms");
+    wait_idle(fixture);
+    assert_string_equal(catalog_check_has(fixture, "node1", "c"), "passing: 12 ms");
 }
 
 static void a_write_that_failed_without_a_leader_is_retried(void **state)
 {
     struct fixture *fixture = *state;
 
-    settle(fixture);
+    wait_idle(fixture);
     fixture->http.replica.failure = REPLICA_ENOLEADER;
     must_register_service(fixture, PATRONI);
     while (fixture->agent->backoff_ms == 0) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
-    assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"), "");
+    assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"), "");
 
     fixture->http.replica.failure = REPLICA_OK;
     fixture->agent->retry_at_ms = 0;
     compare_now(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"),
+    assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"),
                         "batman/postgres-0 batman replica 5361");
 }
 
@@ -341,7 +341,7 @@ static void refused_writes_do_not_block_other_changes(void **state)
                        services[i]);
         must_register_service(fixture, text);
     }
-    settle(fixture);
+    wait_idle(fixture);
     /* Remove the services from the catalog without the agent's knowledge, and then update their
      * checks. The catalog rejects each update, because the check's service is missing. */
     for (size_t i = 0; i < 5; i++) {
@@ -355,11 +355,11 @@ static void refused_writes_do_not_block_other_changes(void **state)
                                      SLICE_EMPTY, &err);
     }
     assert_int_equal(register_check(fixture, "{\"Name\":\"zzz\",\"TTL\":\"1h\"}", &err), AGENT_OK);
-    settle(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:s1"), "");
-    assert_string_equal(catalog_check_says(fixture, "node1", "zzz"), "critical: ");
+    wait_idle(fixture);
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:s1"), "");
+    assert_string_equal(catalog_check_has(fixture, "node1", "zzz"), "critical: ");
     compare_now(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:s5"), "passing: ");
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:s5"), "passing: ");
 }
 
 static void a_definition_that_the_catalog_would_refuse_is_refused_at_once(void **state)
@@ -380,16 +380,16 @@ static void extra_catalog_records_are_removed(void **state)
 {
     struct fixture *fixture = *state;
 
-    settle(fixture);
+    wait_idle(fixture);
     catalog_write_service(fixture, "foreign", "foreign", "t", false);
     /* The Raft leader manages the service "consul", so the agent must leave it in the catalog
      * although it never registered it. */
     catalog_write_service(fixture, "consul", "consul", "t", false);
-    assert_string_equal(catalog_says(fixture, "node1", "foreign"), "foreign foreign t 0");
+    assert_string_equal(catalog_has(fixture, "node1", "foreign"), "foreign foreign t 0");
     compare_now(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "foreign"), "");
-    assert_string_equal(catalog_says(fixture, "node1", "consul"), "consul consul t 0");
-    assert_string_equal(catalog_check_says(fixture, "node1", "serfHealth"), "passing: ");
+    assert_string_equal(catalog_has(fixture, "node1", "foreign"), "");
+    assert_string_equal(catalog_has(fixture, "node1", "consul"), "consul consul t 0");
+    assert_string_equal(catalog_check_has(fixture, "node1", "serfHealth"), "passing: ");
     assert_int_equal(fixture->agent->service_count, 0);
 }
 
@@ -399,13 +399,13 @@ static void missing_catalog_records_are_registered_again(void **state)
     struct buffer command = {0};
 
     must_register_service(fixture, PATRONI);
-    settle(fixture);
+    wait_idle(fixture);
     command_encode_deregister(&command, SLICE_LITERAL("node1"), SLICE_EMPTY, SLICE_EMPTY);
     apply(fixture, &command);
     compare_now(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"),
+    assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"),
                         "batman/postgres-0 batman replica 5361");
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:batman/postgres-0"),
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:batman/postgres-0"),
                         "critical: ");
 }
 
@@ -417,7 +417,7 @@ static void a_node_that_leaves_does_not_come_back(void **state)
     struct buffer command = {0};
 
     must_register_service(fixture, PATRONI);
-    settle(fixture);
+    wait_idle(fixture);
     agent_retire(fixture->agent);
     command_encode_deregister(&command, SLICE_LITERAL("node1"), SLICE_EMPTY, SLICE_EMPTY);
     apply(fixture, &command);
@@ -425,7 +425,7 @@ static void a_node_that_leaves_does_not_come_back(void **state)
     while (uv_is_active((uv_handle_t *)&fixture->agent->sync_timer)) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
-    assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"), "");
+    assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"), "");
 }
 
 static void tags_changed_in_the_catalog_win_with_tag_override_only(void **state)
@@ -435,12 +435,12 @@ static void tags_changed_in_the_catalog_win_with_tag_override_only(void **state)
     must_register_service(fixture, "{\"Name\":\"o\",\"Tags\":[\"ours\"],"
                                    "\"EnableTagOverride\":true}");
     must_register_service(fixture, "{\"Name\":\"n\",\"Tags\":[\"ours\"]}");
-    settle(fixture);
+    wait_idle(fixture);
     catalog_write_service(fixture, "o", "o", "theirs", true);
     catalog_write_service(fixture, "n", "n", "theirs", false);
     compare_now(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "o"), "o o theirs 0");
-    assert_string_equal(catalog_says(fixture, "node1", "n"), "n n ours 0");
+    assert_string_equal(catalog_has(fixture, "node1", "o"), "o o theirs 0");
+    assert_string_equal(catalog_has(fixture, "node1", "n"), "n n ours 0");
 }
 
 /* Patroni registers a new role, and the agent compares its services with the catalog before it has
@@ -451,11 +451,11 @@ static void unsent_tags_are_not_overridden(void **state)
     struct fixture *fixture = *state;
 
     must_register_service(fixture, PATRONI);
-    settle(fixture);
+    wait_idle(fixture);
     must_register_service(fixture, "{\"Name\":\"batman\",\"ID\":\"batman/postgres-0\","
                                    "\"Tags\":[\"primary\",\"master\"],\"EnableTagOverride\":true}");
     compare_now(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"),
+    assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"),
                         "batman/postgres-0 batman primary,master 0");
 }
 
@@ -475,7 +475,7 @@ static void assert_role(struct fixture *fixture, const char *tag)
     char text[64];
 
     (void)snprintf(text, sizeof(text), "pg pg %s 0", tag);
-    assert_string_equal(catalog_says(fixture, "node1", "pg"), text);
+    assert_string_equal(catalog_has(fixture, "node1", "pg"), text);
 }
 
 struct backup {
@@ -535,11 +535,11 @@ static void restored_tags_are_overwritten_and_later_changes_are_adopted(void **s
     struct fixture *fixture = *state;
 
     register_role(fixture, "primary");
-    settle(fixture);
+    wait_idle(fixture);
     struct backup backup = backup_save(fixture);
 
     register_role(fixture, "replica");
-    settle(fixture);
+    wait_idle(fixture);
     backup_restore(fixture, &backup, false);
     assert_role(fixture, "primary");
     compare_now(fixture);
@@ -562,14 +562,14 @@ static void restored_tags_are_overwritten_and_later_changes_are_adopted(void **s
     backup = backup_save(fixture);
     backup_restore(fixture, &backup, true);
     agent_open(fixture);
-    settle(fixture);
+    wait_idle(fixture);
     assert_role(fixture, "theirs");
 
     agent_shut(fixture);
     backup_restore(fixture, &backup, true);
     catalog_write_service(fixture, "pg", "pg", "later", true);
     agent_open(fixture);
-    settle(fixture);
+    wait_idle(fixture);
     assert_role(fixture, "later");
     buffer_deinit(&backup.records);
 }
@@ -582,18 +582,18 @@ static void an_unsent_registration_wins_after_a_restart(void **state)
     struct fixture *fixture = *state;
 
     register_role(fixture, "primary");
-    settle(fixture);
+    wait_idle(fixture);
     register_role(fixture, "replica");
     agent_shut(fixture);
     assert_role(fixture, "primary");
     agent_open(fixture);
-    settle(fixture);
+    wait_idle(fixture);
     assert_role(fixture, "replica");
 
     agent_shut(fixture);
     catalog_write_service(fixture, "pg", "pg", "theirs", true);
     agent_open(fixture);
-    settle(fixture);
+    wait_idle(fixture);
     assert_role(fixture, "theirs");
 }
 
@@ -601,10 +601,10 @@ static void a_delayed_write_does_not_bring_old_tags_back(void **state)
 {
     struct fixture *fixture = *state;
 
-    settle(fixture);
+    wait_idle(fixture);
     fixture->http.replica.failure = REPLICA_ENOLEADER;
     register_role(fixture, "primary");
-    settle(fixture);
+    wait_idle(fixture);
     register_role(fixture, "replica");
     fixture->http.replica.failure = REPLICA_OK;
     fixture->agent->retry_at_ms = 0;
@@ -623,7 +623,7 @@ static void count_call(void *context)
     ++*(int *)context;
 }
 
-/* When a catalog write is overdue, the agent must report through on_unsettled that the catalog's
+/* When a catalog write is overdue, the agent must report through on_unsynced that the catalog's
  * view of this node may be out of date. Regression test: an agent whose whole rack was cut off from
  * the servers still heard gossip from its neighbors, and so never reported this. */
 static void an_overdue_write_marks_the_agent_out_of_sync(void **state)
@@ -632,9 +632,9 @@ static void an_overdue_write_marks_the_agent_out_of_sync(void **state)
     struct agent *agent = fixture->agent;
     int calls = 0;
 
-    settle(fixture);
-    assert_true(agent_is_settled(agent));
-    agent->on_unsettled = count_call;
+    wait_idle(fixture);
+    assert_true(agent_is_synced(agent));
+    agent->on_unsynced = count_call;
     agent->context = &calls;
     fixture->http.replica.failure = REPLICA_ENOLEADER;
     register_role(fixture, "replica");
@@ -643,7 +643,7 @@ static void an_overdue_write_marks_the_agent_out_of_sync(void **state)
         (void)usleep(1000);
     }
     assert_int_equal(calls, 1);
-    assert_false(agent_is_settled(agent));
+    assert_false(agent_is_synced(agent));
 
     /* Let eight more attempts fail. However long the outage lasts, the delay before the next retry
      * must not exceed 1.5 s. */
@@ -652,10 +652,10 @@ static void an_overdue_write_marks_the_agent_out_of_sync(void **state)
         compare_now(fixture);
     }
     assert_true(agent->retry_at_ms <= uv_now(&fixture->http.loop) + 1500);
-    assert_false(agent_is_settled(agent));
+    assert_false(agent_is_synced(agent));
 
     fixture->http.replica.failure = REPLICA_OK;
-    while (!agent_is_settled(agent)) {
+    while (!agent_is_synced(agent)) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
     assert_role(fixture, "replica");
@@ -706,7 +706,7 @@ static void registrations_survive_a_restart(void **state)
         AGENT_OK);
     assert_int_equal(agent_service_deregister(fixture->agent, NULL, SLICE_LITERAL("gone"), &err),
                      AGENT_OK);
-    settle(fixture);
+    wait_idle(fixture);
     agent_shut(fixture);
     write_file(fixture, "services/bad", "{");
     write_file(fixture, "services/empty", "");
@@ -717,10 +717,10 @@ static void registrations_survive_a_restart(void **state)
     agent_open(fixture);
     assert_int_equal(fixture->agent->service_count, 1);
     assert_int_equal(fixture->agent->check_count, 3);
-    settle(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"),
+    wait_idle(fixture);
+    assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"),
                         "batman/postgres-0 batman replica 5361");
-    assert_string_equal(catalog_check_says(fixture, "node1", "c"), "passing: ");
+    assert_string_equal(catalog_check_has(fixture, "node1", "c"), "passing: ");
     const struct agent_check *maintenance =
         agent_check_find(fixture->agent, SLICE_LITERAL("_node_maintenance"));
     assert_non_null(maintenance);
@@ -783,11 +783,11 @@ static void checks_keep_their_status_over_a_restart(void **state)
     assert_int_equal(agent_check_update_ttl(fixture->agent, NULL, SLICE_LITERAL("service:s"),
                                             "passing", SLICE_LITERAL("well"), &err),
                      AGENT_OK);
-    settle(fixture);
+    wait_idle(fixture);
     const uint64_t index = checks_index(fixture, "service:s");
     const uint64_t alias_index = checks_index(fixture, "alias");
 
-    assert_string_equal(catalog_check_says(fixture, "node1", "alias"),
+    assert_string_equal(catalog_check_has(fixture, "node1", "alias"),
                         "passing: All checks passing.");
     for (int kept = 1; kept >= 0; kept--) {
         agent_shut(fixture);
@@ -801,8 +801,8 @@ static void checks_keep_their_status_over_a_restart(void **state)
             assert_int_equal(system(command), 0);
         }
         agent_open(fixture);
-        settle(fixture);
-        assert_string_equal(catalog_check_says(fixture, "node1", "service:s"), "passing: well");
+        wait_idle(fixture);
+        assert_string_equal(catalog_check_has(fixture, "node1", "service:s"), "passing: well");
         assert_int_equal(checks_index(fixture, "service:s"), index);
         assert_int_equal(checks_index(fixture, "alias"), alias_index);
     }
@@ -812,8 +812,8 @@ static void checks_keep_their_status_over_a_restart(void **state)
     agent_shut(fixture);
     write_serf_health(fixture, "critical");
     agent_open(fixture);
-    settle(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:s"), "critical: ");
+    wait_idle(fixture);
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:s"), "critical: ");
 }
 
 /* The start must fail if the persisted registrations cannot be read. An agent that started without
@@ -840,12 +840,12 @@ static void catalog_tags_win_over_persisted_ones(void **state)
 
     must_register_service(fixture, "{\"Name\":\"o\",\"Tags\":[\"old\"],"
                                    "\"EnableTagOverride\":true}");
-    settle(fixture);
+    wait_idle(fixture);
     agent_shut(fixture);
     catalog_write_service(fixture, "o", "o", "new", true);
     agent_open(fixture);
-    settle(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "o"), "o o new 0");
+    wait_idle(fixture);
+    assert_string_equal(catalog_has(fixture, "node1", "o"), "o o new 0");
 }
 
 static void configured_services_replace_registered_ones_and_can_change(void **state)
@@ -855,31 +855,31 @@ static void configured_services_replace_registered_ones_and_can_change(void **st
     struct errmsg err = {""};
 
     must_register_service(fixture, "{\"Name\":\"s\",\"Tags\":[\"client\"]}");
-    settle(fixture);
+    wait_idle(fixture);
     agent_shut(fixture);
     fixture->http.config.services =
         json_pack("[{s:s,s:[s],s:[{s:s,s:s}]},{s:s,s:i}]", "name", "s", "tags", "file", "checks",
                   "tcp", "127.0.0.1:1", "interval", "1h", "name", "t", "port", 1);
     agent_open(fixture);
-    settle(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "s"), "s s file 0");
-    assert_string_equal(catalog_says(fixture, "node1", "t"), "t t  1");
+    wait_idle(fixture);
+    assert_string_equal(catalog_has(fixture, "node1", "s"), "s s file 0");
+    assert_string_equal(catalog_has(fixture, "node1", "t"), "t t  1");
 
     changed.services = json_pack("[{s:s,s:i}]", "name", "t", "port", 2);
     assert_int_equal(agent_reload(fixture->agent, &changed, &err), AGENT_OK);
     json_decref(changed.services);
-    settle(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "s"), "");
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:s"), "");
-    assert_string_equal(catalog_says(fixture, "node1", "t"), "t t  2");
+    wait_idle(fixture);
+    assert_string_equal(catalog_has(fixture, "node1", "s"), "");
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:s"), "");
+    assert_string_equal(catalog_has(fixture, "node1", "t"), "t t  2");
 
     changed.services = json_pack("[{s:s,s:i},{s:s}]", "name", "t", "port", 3, "address", "x");
     assert_int_equal(agent_reload(fixture->agent, &changed, &err), AGENT_EINVAL);
     assert_string_equal(err.text, "Missing service name");
     json_decref(changed.services);
-    settle(fixture);
+    wait_idle(fixture);
     /* No part of the failed reload took effect: service "t" still has port 2, not 3. */
-    assert_string_equal(catalog_says(fixture, "node1", "t"), "t t  2");
+    assert_string_equal(catalog_has(fixture, "node1", "t"), "t t  2");
 }
 
 static void a_service_that_stays_critical_is_deregistered(void **state)
@@ -889,7 +889,7 @@ static void a_service_that_stays_critical_is_deregistered(void **state)
 
     must_register_service(fixture, "{\"Name\":\"s\",\"Check\":{\"TTL\":\"1h\","
                                    "\"DeregisterCriticalServiceAfter\":\"1s\"}}");
-    settle(fixture);
+    wait_idle(fixture);
     assert_int_equal(agent_check_update_ttl(fixture->agent, NULL, SLICE_LITERAL("service:s"),
                                             "critical", SLICE_EMPTY, &err),
                      AGENT_OK);
@@ -904,8 +904,8 @@ static void a_service_that_stays_critical_is_deregistered(void **state)
     check->critical_since_ms = now_ms - AGENT_DEREGISTER_MS_MIN - 1;
     agent_reap(fixture->agent);
     assert_null(agent_service_find(fixture->agent, SLICE_LITERAL("s")));
-    settle(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "s"), "");
+    wait_idle(fixture);
+    assert_string_equal(catalog_has(fixture, "node1", "s"), "");
 }
 
 static void maintenance_keeps_its_first_reason(void **state)
@@ -928,14 +928,14 @@ static void maintenance_keeps_its_first_reason(void **state)
         agent_check_find(fixture->agent, SLICE_LITERAL("_service_maintenance:s"));
     assert_non_null(check);
     assert_true(slice_equal(check->spec.notes, SLICE_LITERAL("disk")));
-    settle(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "_service_maintenance:s"),
+    wait_idle(fixture);
+    assert_string_equal(catalog_check_has(fixture, "node1", "_service_maintenance:s"),
                         "critical: ");
     assert_int_equal(agent_service_maintenance(fixture->agent, NULL, SLICE_LITERAL("s"), false,
                                                SLICE_EMPTY, &err),
                      AGENT_OK);
-    settle(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "_service_maintenance:s"), "");
+    wait_idle(fixture);
+    assert_string_equal(catalog_check_has(fixture, "node1", "_service_maintenance:s"), "");
 }
 
 struct waiting {
@@ -979,7 +979,7 @@ static void an_alias_can_be_removed_during_its_catalog_read(void **state)
     struct fixture *fixture = *state;
     struct errmsg err = {""};
 
-    settle(fixture);
+    wait_idle(fixture);
     fixture->http.replica.hold = true;
     assert_int_equal(register_check(fixture, "{\"Name\":\"a\",\"AliasNode\":\"node2\"}", &err),
                      AGENT_OK);
@@ -996,11 +996,11 @@ static bool is_stored(const struct fixture *fixture)
 {
     const struct agent_store *store = fixture->agent->store;
 
-    return store == NULL || agent_store_written(store) == agent_store_asked(store);
+    return store == NULL || agent_store_written(store) == agent_store_queued(store);
 }
 
 /* Registers a service and waits until the agent has saved it to disk. The fake replica holds back
- * the service's catalog write until the test calls fake_turn(). */
+ * the service's catalog write until the test calls fake_step(). */
 static void hold_service(struct fixture *fixture, const char *text)
 {
     fixture->http.replica.hold = true;
@@ -1019,7 +1019,7 @@ static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
     struct waiting first = {.waiter = {.on_wake = on_wake}};
     struct waiting second = {.waiter = {.on_wake = on_wake}};
 
-    settle(fixture);
+    wait_idle(fixture);
     /* No change is pending, so there is nothing to wait for. */
     assert_false(agent_wait_synced(fixture->agent, &first.waiter));
     hold_service(fixture, "{\"Name\":\"s\",\"Port\":1}");
@@ -1030,17 +1030,17 @@ static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
     must_register_service(fixture, "{\"Name\":\"t\"}");
     assert_true(agent_wait_synced(fixture->agent, &second.waiter));
     assert_int_equal(first.wakes, 0);
-    fake_turn(&fixture->http.replica.turn);
-    assert_string_equal(catalog_says(fixture, "node1", "s"), "s s  1");
+    fake_step(&fixture->http.replica.step_timer);
+    assert_string_equal(catalog_has(fixture, "node1", "s"), "s s  1");
     assert_int_equal(first.wakes, 1);
     assert_int_equal(second.wakes, 0);
     fixture->http.replica.hold = false;
-    settle(fixture);
+    wait_idle(fixture);
     while (!is_stored(fixture)) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
     assert_int_equal(second.wakes, 1);
-    assert_string_equal(catalog_says(fixture, "node1", "s"), "s s  2");
+    assert_string_equal(catalog_has(fixture, "node1", "s"), "s s  2");
 }
 
 /* Regression test: the agent lost a service if it was killed right after it had acknowledged the
@@ -1050,7 +1050,7 @@ static void a_change_can_be_waited_for_until_it_is_on_disk(void **state)
     struct fixture *fixture = *state;
     struct waiting waiting = {.waiter = {.on_wake = on_wake}};
 
-    settle(fixture);
+    wait_idle(fixture);
     assert_non_null(fixture->agent->store);
     /* Pretend that the catalog is unreachable, so that the waiter waits only for the disk. */
     fixture->agent->sync_is_late = true;
@@ -1073,7 +1073,7 @@ static void a_wait_for_an_unreachable_catalog_ends(void **state)
     struct waiting late = {.waiter = {.on_wake = on_wake}};
     struct waiting next = {.waiter = {.on_wake = on_wake}};
 
-    settle(fixture);
+    wait_idle(fixture);
     hold_service(fixture, "{\"Name\":\"s\"}");
     assert_true(agent_wait_synced(fixture->agent, &late.waiter));
     late.waiter.deadline_ms = 0;
@@ -1081,14 +1081,14 @@ static void a_wait_for_an_unreachable_catalog_ends(void **state)
     assert_int_equal(late.wakes, 1);
     assert_false(agent_wait_synced(fixture->agent, &next.waiter));
     fixture->http.replica.hold = false;
-    fake_turn(&fixture->http.replica.turn);
+    fake_step(&fixture->http.replica.step_timer);
 
     hold_service(fixture, "{\"Name\":\"t\"}");
     /* The previous write has completed, so registrations wait for the catalog again. */
     assert_true(agent_wait_synced(fixture->agent, &failed.waiter));
     fixture->http.replica.failure = REPLICA_ENOLEADER;
     fixture->http.replica.hold = false;
-    fake_turn(&fixture->http.replica.turn);
+    fake_step(&fixture->http.replica.step_timer);
     assert_int_equal(failed.wakes, 1);
     assert_false(agent_wait_synced(fixture->agent, &next.waiter));
 }
@@ -1099,7 +1099,7 @@ static void the_agent_can_be_freed_with_commands_in_flight(void **state)
 {
     struct fixture *fixture = *state;
 
-    settle(fixture);
+    wait_idle(fixture);
     fixture->http.replica.hold = true;
     must_register_service(fixture, PATRONI);
     must_register_service(fixture, "{\"Name\":\"s\"}");
@@ -1125,7 +1125,7 @@ static void a_full_sync_waits_for_the_previous_one(void **state)
     struct fixture *fixture = *state;
     struct agent *agent = fixture->agent;
 
-    settle(fixture);
+    wait_idle(fixture);
     fixture->http.replica.hold = true;
     for (int i = 0; i < 2; i++) {
         agent->full_due_ms = 0;
@@ -1142,37 +1142,37 @@ static void a_full_sync_waits_for_the_previous_one(void **state)
     assert_true(agent->fetch_again);
 }
 
-static void on_settled(void *context)
+static void on_synced(void *context)
 {
     ++*(int *)context;
 }
 
 /* While this node was cut off from the servers, a failover may have made another database the
- * primary. After the node reconnects (agent_settle), it must not be advertised until its checks
- * have run again and the catalog has their results. The on_settled callback reports that moment. */
+ * primary. After the node reconnects (agent_resync), it must not be advertised until its checks
+ * have run again and the catalog has their results. The on_synced callback reports that moment. */
 static void a_reconnected_agent_is_in_sync_once_the_catalog_is_current(void **state)
 {
     struct fixture *fixture = *state;
-    int settled = 0;
+    int synced = 0;
 
-    fixture->agent->on_settled = on_settled;
-    fixture->agent->context = &settled;
-    settle(fixture);
-    /* A new agent syncs like one that has reconnected, so on_settled has already been called
+    fixture->agent->on_synced = on_synced;
+    fixture->agent->context = &synced;
+    wait_idle(fixture);
+    /* A new agent syncs like one that has reconnected, so on_synced has already been called
      * once. */
-    assert_int_equal(settled, 1);
+    assert_int_equal(synced, 1);
     must_register_service(fixture, "{\"name\":\"db\",\"check\":{\"tcp\":\"127.0.0.1:1\","
                                    "\"interval\":\"1h\",\"status\":\"passing\"}}");
-    settle(fixture);
-    assert_string_equal(catalog_check_says(fixture, "node1", "service:db"), "passing: ");
+    wait_idle(fixture);
+    assert_string_equal(catalog_check_has(fixture, "node1", "service:db"), "passing: ");
 
-    agent_settle(fixture->agent);
-    assert_false(agent_is_settled(fixture->agent));
-    while (settled < 2) {
+    agent_resync(fixture->agent);
+    assert_false(agent_is_synced(fixture->agent));
+    while (synced < 2) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
-    assert_true(agent_is_settled(fixture->agent));
-    assert_memory_equal(catalog_check_says(fixture, "node1", "service:db"), "critical", 8);
+    assert_true(agent_is_synced(fixture->agent));
+    assert_memory_equal(catalog_check_has(fixture, "node1", "service:db"), "critical", 8);
 }
 
 int main(int argc, char **argv)
@@ -1183,7 +1183,7 @@ int main(int argc, char **argv)
         TEST(definitions_are_refused_with_consuls_messages),
         TEST(checks_of_a_service_are_numbered_from_its_id),
         TEST(a_check_registered_again_keeps_its_status),
-        TEST(a_ttl_that_lapses_turns_critical),
+        TEST(a_ttl_that_lapses_becomes_critical),
         TEST(a_change_of_output_alone_is_deferred),
         TEST(a_write_that_failed_without_a_leader_is_retried),
         TEST(refused_writes_do_not_block_other_changes),

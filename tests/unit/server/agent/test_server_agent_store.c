@@ -102,20 +102,20 @@ static void load(struct fixture *fixture)
  * opens the FIFO for reading. */
 static void hang(struct fixture *fixture)
 {
-    char folder[128];
+    char directory[128];
     struct dirent *entry;
 
     put(fixture, "first", "", 0);
     written(fixture);
-    (void)snprintf(folder, sizeof(folder), "%s/services", fixture->dir);
-    DIR *dir = opendir(folder);
+    (void)snprintf(directory, sizeof(directory), "%s/services", fixture->dir);
+    DIR *dir = opendir(directory);
 
     assert_non_null(dir);
     do {
         entry = readdir(dir);
         assert_non_null(entry);
     } while (entry->d_name[0] == '.');
-    (void)snprintf(fixture->pipe, sizeof(fixture->pipe), "%s/%s.tmp", folder, entry->d_name);
+    (void)snprintf(fixture->pipe, sizeof(fixture->pipe), "%s/%s.tmp", directory, entry->d_name);
     (void)closedir(dir);
     assert_int_equal(mkfifo(fixture->pipe, 0600), 0);
     put(fixture, "first", "", 0);

@@ -83,14 +83,15 @@ static void the_first_interval_shows_current_values_and_later_ones_completed_val
     assert_true(number(find(json, "Counters", "consul.raft.apply"), "Sum") == 3);
     json_decref(json);
 
-    metrics_turn(metrics, 1000 + METRICS_INTERVAL_MS - 1, 50); /* The interval has not ended yet. */
-    metrics_turn(metrics, 1000 + METRICS_INTERVAL_MS, 60);
+    metrics_rotate(metrics, 1000 + METRICS_INTERVAL_MS - 1,
+                   50); /* The interval has not ended yet. */
+    metrics_rotate(metrics, 1000 + METRICS_INTERVAL_MS, 60);
     metrics_count(metrics, METRIC_RAFT_APPLY, 5);
     json = read_json(metrics);
     assert_true(number(find(json, "Counters", "consul.raft.apply"), "Sum") == 3);
     json_decref(json);
 
-    metrics_turn(metrics, 1000 + 2 * METRICS_INTERVAL_MS, 70);
+    metrics_rotate(metrics, 1000 + 2 * METRICS_INTERVAL_MS, 70);
     json = read_json(metrics);
     assert_true(number(find(json, "Counters", "consul.raft.apply"), "Sum") == 5);
     assert_true(number(find(json, "Counters", "consul.raft.apply"), "Rate") == 0.5);
@@ -98,7 +99,7 @@ static void the_first_interval_shows_current_values_and_later_ones_completed_val
                         "1970-01-01 00:01:00 +0000 UTC");
     json_decref(json);
 
-    metrics_turn(metrics, 1000 + 3 * METRICS_INTERVAL_MS, 80);
+    metrics_rotate(metrics, 1000 + 3 * METRICS_INTERVAL_MS, 80);
     json = read_json(metrics);
     /* A counter that was not incremented during the last interval is omitted from the report. */
     assert_null(find(json, "Counters", "consul.raft.apply"));
@@ -137,8 +138,8 @@ static void a_gauge_is_shown_from_when_it_was_set_and_keeps_its_value(void **sta
     assert_int_equal(json_array_size(json_object_get(json, "Gauges")), 0);
     json_decref(json);
     metrics_gauge(metrics, METRIC_RAFT_PEERS, 5);
-    metrics_turn(metrics, 1000 + METRICS_INTERVAL_MS, 0);
-    metrics_turn(metrics, 1000 + 2 * METRICS_INTERVAL_MS, 0);
+    metrics_rotate(metrics, 1000 + METRICS_INTERVAL_MS, 0);
+    metrics_rotate(metrics, 1000 + 2 * METRICS_INTERVAL_MS, 0);
     json = read_json(metrics);
     assert_true(number(find(json, "Gauges", "consul.host-1.raft.peers"), "Value") == 5);
     json_decref(json);
@@ -209,7 +210,7 @@ static void prometheus_sees_totals_over_all_intervals(void **state)
     for (uint64_t i = 1; i <= 3; i++) {
         metrics_count(metrics, METRIC_RAFT_APPLY, 10);
         metrics_sample(metrics, METRIC_KVS_APPLY, (double)i);
-        metrics_turn(metrics, 1000 + i * METRICS_INTERVAL_MS, 0);
+        metrics_rotate(metrics, 1000 + i * METRICS_INTERVAL_MS, 0);
     }
     metrics_count(metrics, METRIC_RAFT_APPLY, 2);
     exposed(metrics, &out);
@@ -315,7 +316,7 @@ static void a_full_or_missing_registry_counts_nothing(void **state)
     metrics_count(NULL, METRIC_RAFT_APPLY, 1);
     metrics_gauge(NULL, METRIC_RAFT_PEERS, 1);
     metrics_time_ns(NULL, METRIC_KVS_APPLY, 1);
-    metrics_turn(NULL, 0, 0);
+    metrics_rotate(NULL, 0, 0);
     assert_int_equal(metrics_add(NULL, METRIC_COUNTER, "x", "", ""), -1);
     assert_true(metrics_value(NULL, METRIC_RAFT_APPLY) == 0);
     json_decref(read_json(NULL));
@@ -361,7 +362,7 @@ static void threads_that_count_at_once_lose_nothing_across_intervals(void **stat
     }
     for (int i = 0; i < 100; i++) {
         now_ms += METRICS_INTERVAL_MS;
-        metrics_turn(metrics, now_ms, 0);
+        metrics_rotate(metrics, now_ms, 0);
         exposed(metrics, &out);
     }
     for (int i = 0; i < THREADS; i++) {

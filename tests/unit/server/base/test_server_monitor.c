@@ -77,7 +77,7 @@ static void on_timer(uv_timer_t *timer)
 
 /* Runs one event loop iteration. The monitor alone does not keep the loop alive, so a dummy timer
  * does. */
-static void turn(uv_loop_t *loop)
+static void loop_step(uv_loop_t *loop)
 {
     uv_timer_t timer;
 
@@ -107,7 +107,7 @@ static void each_monitor_gets_its_own_level_regardless_of_the_servers(void **sta
     log_write(LOG_TRACE, "test", "trace");
     log_write(LOG_DEBUG, "test", "debug");
     log_write(LOG_WARN, "test", "warn");
-    turn(&loop);
+    loop_step(&loop);
     assert_int_equal(debug.events, 2);
     assert_int_equal(warn.events, 1);
     assert_string_equal(warn.last, "warn");
@@ -140,7 +140,7 @@ static void a_monitor_may_be_removed_in_its_callback(void **state)
     assert_true(monitor_add(monitor, &second.client));
     log_write(LOG_INFO, "test", "one");
     log_write(LOG_INFO, "test", "two");
-    turn(&loop);
+    loop_step(&loop);
     assert_int_equal(first.events, 1);
     assert_int_equal(second.events, 2);
     assert_int_equal(monitor_count(monitor), 1);
@@ -199,11 +199,11 @@ static void lines_keep_their_order_within_each_thread(void **state)
         numbers[i] = i;
         assert_int_equal(pthread_create(&threads[i], NULL, log_away, &numbers[i]), 0);
     }
-    turn(&loop);
+    loop_step(&loop);
     for (int i = 0; i < THREADS; i++) {
         assert_int_equal(pthread_join(threads[i], NULL), 0);
     }
-    turn(&loop);
+    loop_step(&loop);
     assert_int_equal(follower.dropped, 0);
     assert_int_equal(follower.events, THREADS * LINES);
     monitor_free(monitor);
@@ -214,7 +214,7 @@ static void lines_keep_their_order_within_each_thread(void **state)
 static void dropped_lines_are_counted(void **state)
 {
     static char text[LOG_TEXT_BYTES_MAX - 1];
-    enum { TOLD = MONITOR_PENDING_BYTES_MAX / sizeof(text) + 50 };
+    enum { REPORTED = MONITOR_PENDING_BYTES_MAX / sizeof(text) + 50 };
     struct monitor *monitor = NULL;
     struct follower follower;
     uv_loop_t loop;
@@ -225,14 +225,14 @@ static void dropped_lines_are_counted(void **state)
     assert_int_equal(monitor_new(&loop, &monitor), 0);
     follow(&follower, monitor, LOG_INFO);
     assert_true(monitor_add(monitor, &follower.client));
-    for (size_t i = 0; i < TOLD; i++) {
+    for (size_t i = 0; i < REPORTED; i++) {
         log_write(LOG_INFO, "test", "%s", text);
     }
-    turn(&loop);
+    loop_step(&loop);
     assert_true(follower.dropped > 0);
-    assert_int_equal(follower.events + follower.dropped, TOLD);
+    assert_int_equal(follower.events + follower.dropped, REPORTED);
     log_write(LOG_INFO, "test", "again");
-    turn(&loop);
+    loop_step(&loop);
     assert_string_equal(follower.last, "again");
     monitor_free(monitor);
     (void)uv_run(&loop, UV_RUN_DEFAULT);

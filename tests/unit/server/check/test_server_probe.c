@@ -23,8 +23,8 @@ struct peer {
     uv_tcp_t listener;
     uint16_t port;
     /* the response to send, or NULL to send nothing and leave the connection open */
-    const char *answer;
-    const char *second; /* response on later connections; NULL to repeat `answer` */
+    const char *response;
+    const char *second; /* response on later connections; NULL to repeat `response` */
     bool stalls;        /* leave the connection open after the response */
     unsigned connections;
     char request[4096];
@@ -36,7 +36,7 @@ struct peer_conn {
     uv_tcp_t tcp;
     uv_write_t write;
     struct peer *peer;
-    bool answered;
+    bool responded;
 };
 
 struct outcome {
@@ -89,17 +89,17 @@ static void peer_on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf
         peer->request[peer->request_bytes++] = buffer->base[i];
     }
     peer->request[peer->request_bytes] = '\0';
-    const char *answer =
-        peer->connections > 1 && peer->second != NULL ? peer->second : peer->answer;
-    if (answer == NULL || conn->answered) {
+    const char *response =
+        peer->connections > 1 && peer->second != NULL ? peer->second : peer->response;
+    if (response == NULL || conn->responded) {
         return;
     }
-    conn->answered = true;
+    conn->responded = true;
     union {
         const char *in;
         char *out;
-    } pun = {.in = answer};
-    uv_buf_t out = uv_buf_init(pun.out, (unsigned)strlen(answer));
+    } pun = {.in = response};
+    uv_buf_t out = uv_buf_init(pun.out, (unsigned)strlen(response));
     conn->write.data = conn;
     assert_int_equal(uv_write(&conn->write, stream, &out, 1, peer_on_written), 0);
 }
@@ -170,7 +170,7 @@ static void run(struct peer *peer, const struct probe_spec *spec, struct outcome
 static void probe_reports_the_servers_response(void **state)
 {
     static const struct {
-        const char *name, *answer;
+        const char *name, *response;
         enum probe_status status;
         /* The expected check output after the prefix "HTTP GET <url>: ", or NULL if the output must
          * be an error that starts with `Get "<url>": `. */
@@ -212,7 +212,7 @@ static void probe_reports_the_servers_response(void **state)
 
         print_message("  %s\n", cases[i].name);
         peer_open(&peer);
-        peer.answer = cases[i].answer;
+        peer.response = cases[i].response;
         (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u/replica", (unsigned)peer.port);
         const struct probe_spec spec = {.http = slice_from_text(url), .timeout_ms = TIMEOUT_MS};
         run(&peer, &spec, &outcome);
@@ -236,7 +236,7 @@ static void probe_sends_consuls_request(void **state)
 
     (void)state;
     peer_open(&peer);
-    peer.answer = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+    peer.response = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
     (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u?lag=1", (unsigned)peer.port);
     json_t *header = json_pack("{s:[s,s], s:[s], s:[s]}", "X-A", "1", "2", "X-Evil",
                                "a\r\nInjected: yes", "Connection", "keep-alive");
@@ -266,7 +266,7 @@ static void probe_follows_a_redirect(void **state)
 
     (void)state;
     peer_open(&peer);
-    peer.answer = "HTTP/1.1 302 Found\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n";
+    peer.response = "HTTP/1.1 302 Found\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n";
     peer.second = "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx";
     (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u/a", (unsigned)peer.port);
     const struct probe_spec spec = {.http = slice_from_text(url), .timeout_ms = TIMEOUT_MS};
@@ -301,7 +301,7 @@ static void probe_keeps_its_credentials_from_other_hosts(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct peer peer;
         struct outcome outcome;
-        char url[64], location[128], answer[256];
+        char url[64], location[128], response[256];
 
         print_message("  %s\n", cases[i].name);
         peer_open(&peer);
@@ -315,10 +315,10 @@ static void probe_keeps_its_credentials_from_other_hosts(void **state)
         }
         (void)snprintf(location, sizeof(location), "%.*s%s%s", before, cases[i].location, digits,
                        port == NULL ? "" : port + 2);
-        (void)snprintf(answer, sizeof(answer),
+        (void)snprintf(response, sizeof(response),
                        "HTTP/1.1 %s\r\nLocation: %s\r\nContent-Length: 0\r\n\r\n", cases[i].status,
                        location);
-        peer.answer = answer;
+        peer.response = response;
         peer.second = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
         const struct probe_spec spec = {.http = slice_from_text(url),
                                         .header = header,
@@ -346,7 +346,7 @@ static void probe_ends_a_loop_of_redirects(void **state)
 
     (void)state;
     peer_open(&peer);
-    peer.answer = "HTTP/1.1 302 Found\r\nLocation: /a\r\nContent-Length: 0\r\n\r\n";
+    peer.response = "HTTP/1.1 302 Found\r\nLocation: /a\r\nContent-Length: 0\r\n\r\n";
     (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u/a", (unsigned)peer.port);
     const struct probe_spec spec = {.http = slice_from_text(url), .timeout_ms = TIMEOUT_MS};
     run(&peer, &spec, &outcome);
@@ -361,23 +361,23 @@ static void probe_keeps_the_end_of_a_long_response(void **state)
     struct peer peer;
     struct outcome outcome;
     char url[64];
-    struct buffer answer = {0};
+    struct buffer response = {0};
 
     (void)state;
     peer_open(&peer);
-    buffer_printf(&answer, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", BODY_BYTES + 3);
+    buffer_printf(&response, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", BODY_BYTES + 3);
     for (int i = 0; i < BODY_BYTES; i++) {
-        buffer_append_char(&answer, 'x');
+        buffer_append_char(&response, 'x');
     }
-    buffer_append(&answer, "END", 4);
-    peer.answer = answer.data;
+    buffer_append(&response, "END", 4);
+    peer.response = response.data;
     (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u/", (unsigned)peer.port);
     const struct probe_spec spec = {.http = slice_from_text(url), .timeout_ms = TIMEOUT_MS};
     run(&peer, &spec, &outcome);
     assert_int_equal(outcome.output_bytes, strlen("HTTP GET : 200 OK Output: ") + strlen(url) +
                                                PROBE_OUTPUT_BYTES_DEFAULT);
     assert_string_equal(outcome.output + outcome.output_bytes - 4, "xEND");
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     peer_shut(&peer);
 }
 
@@ -386,7 +386,7 @@ static void probe_keeps_the_end_of_a_long_response(void **state)
 static void probe_times_out_on_a_stalled_response(void **state)
 {
     static const struct {
-        const char *name, *answer;
+        const char *name, *response;
     } cases[] = {
         {"no answer", NULL},
         {"half a head", "HTTP/1.1 200 OK\r\nContent-Le"},
@@ -404,7 +404,7 @@ static void probe_times_out_on_a_stalled_response(void **state)
 
         print_message("  %s\n", cases[i].name);
         peer_open(&peer);
-        peer.answer = cases[i].answer;
+        peer.response = cases[i].response;
         peer.stalls = true;
         (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u/", (unsigned)peer.port);
         /* The 200 ms timeout is normally long enough for the partial response to arrive first. On a
@@ -421,7 +421,7 @@ static void probe_times_out_on_a_stalled_response(void **state)
 static void probe_sends_the_credentials_of_its_url(void **state)
 {
     static const struct {
-        const char *user, *header, *told, *line;
+        const char *user, *header, *expected_output, *line;
     } cases[] = {
         {"u:p", NULL, "u:***", "\r\nAuthorization: Basic dTpw\r\n"},
         {"us%40er:pa%3Ass", NULL, "us%40er:***", "\r\nAuthorization: Basic dXNAZXI6cGE6c3M=\r\n"},
@@ -440,7 +440,7 @@ static void probe_sends_the_credentials_of_its_url(void **state)
 
         print_message("  %s\n", cases[i].user);
         peer_open(&peer);
-        peer.answer = "HTTP/1.1 302 Found\r\nLocation: b\r\nContent-Length: 0\r\n\r\n";
+        peer.response = "HTTP/1.1 302 Found\r\nLocation: b\r\nContent-Length: 0\r\n\r\n";
         peer.second = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
         (void)snprintf(url, sizeof(url), "http://%s@127.0.0.1:%u/a", cases[i].user,
                        (unsigned)peer.port);
@@ -448,7 +448,7 @@ static void probe_sends_the_credentials_of_its_url(void **state)
             .http = slice_from_text(url), .header = header, .timeout_ms = TIMEOUT_MS};
         run(&peer, &spec, &outcome);
         (void)snprintf(expected, sizeof(expected), "HTTP GET http://%s@127.0.0.1:%u/a: 200 OK",
-                       cases[i].told, (unsigned)peer.port);
+                       cases[i].expected_output, (unsigned)peer.port);
         assert_memory_equal(outcome.output, expected, strlen(expected));
         assert_memory_equal(peer.request, "GET /b ", strlen("GET /b "));
         (void)snprintf(expected, sizeof(expected), "\r\nHost: 127.0.0.1:%u\r\n",
@@ -543,7 +543,7 @@ static void probe_reports_an_unusable_target(void **state)
 static void probe_can_be_cancelled_at_any_point(void **state)
 {
     (void)state;
-    for (unsigned turns = 0; turns < 12; turns++) {
+    for (unsigned iterations = 0; iterations < 12; iterations++) {
         struct peer peer;
         struct outcome outcome = {0};
         char url[64];
@@ -553,7 +553,7 @@ static void probe_can_be_cancelled_at_any_point(void **state)
         const struct probe_spec spec = {.http = slice_from_text(url), .timeout_ms = TIMEOUT_MS};
         struct probe *probe = probe_start(&peer.loop, &spec, on_done, &outcome);
         assert_non_null(probe);
-        for (unsigned i = 0; i < turns; i++) {
+        for (unsigned i = 0; i < iterations; i++) {
             (void)uv_run(&peer.loop, UV_RUN_NOWAIT);
         }
         assert_false(outcome.done);

@@ -23,9 +23,9 @@ struct server {
     uv_tcp_t tcp;
     struct tls_peer peer;
     /* the response to send before breaking the TLS stream, or NULL to send none */
-    const char *answer;
+    const char *response;
     uint16_t port;
-    bool answered;
+    bool responded;
     char buffer[64 * 1024];
 };
 
@@ -72,16 +72,16 @@ static void server_on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *b
         return;
     }
     assert_int_equal(BIO_write(server->peer.in, buffer->base, (int)count), (int)count);
-    if (SSL_read(server->peer.ssl, request, sizeof(request)) > 0 && !server->answered) {
-        server->answered = true;
-        if (server->answer != NULL) {
-            const int size = (int)strlen(server->answer);
+    if (SSL_read(server->peer.ssl, request, sizeof(request)) > 0 && !server->responded) {
+        server->responded = true;
+        if (server->response != NULL) {
+            const int size = (int)strlen(server->response);
 
-            assert_int_equal(SSL_write(server->peer.ssl, server->answer, size), size);
+            assert_int_equal(SSL_write(server->peer.ssl, server->response, size), size);
         }
     }
     server_flush(server);
-    if (server->answered) {
+    if (server->responded) {
         server_break(server);
     }
 }
@@ -96,13 +96,13 @@ static void server_on_connection(uv_stream_t *listener, int status)
                      0);
 }
 
-static void server_open(struct server *server, const char *answer)
+static void server_open(struct server *server, const char *response)
 {
     struct sockaddr_in address;
     int size = sizeof(address);
 
     memset(server, 0, sizeof(*server));
-    server->answer = answer;
+    server->response = response;
     tls_peer_open(&server->peer, "localhost");
     assert_int_equal(uv_loop_init(&server->loop), 0);
     assert_int_equal(uv_tcp_init(&server->loop, &server->listener), 0);
@@ -147,7 +147,7 @@ static void on_done(void *context, enum probe_status status, struct slice output
 static void a_broken_connection_fails_the_check_only_before_the_headers_end(void **state)
 {
     static const struct {
-        const char *name, *answer;
+        const char *name, *response;
         enum probe_status status;
         const char *output_end;
     } cases[] = {
@@ -171,7 +171,7 @@ static void a_broken_connection_fails_the_check_only_before_the_headers_end(void
 
         print_message("  %s\n", cases[i].name);
         assert_int_equal(tls_context_new(&options, &tls, &err), 0);
-        server_open(&server, cases[i].answer);
+        server_open(&server, cases[i].response);
         (void)snprintf(url, sizeof(url), "https://127.0.0.1:%u/", (unsigned)server.port);
         const struct probe_spec spec = {
             .http = slice_from_text(url), .timeout_ms = 60000, .tls = tls, .tls_skip_verify = true};

@@ -246,7 +246,7 @@ static void a_background_child_is_not_waited_for(void **state)
 static void a_cancelled_script_reports_nothing(void **state)
 {
     (void)state;
-    for (int turns = 0; turns < 8; turns++) {
+    for (int iterations = 0; iterations < 8; iterations++) {
         struct outcome outcome;
         uv_loop_t loop;
 
@@ -254,7 +254,7 @@ static void a_cancelled_script_reports_nothing(void **state)
         struct script *script =
             start(&loop, &outcome, json_pack("[s,s]", "sleep", "600"), 60000, 100);
         assert_non_null(script);
-        for (int i = 0; i < turns; i++) {
+        for (int i = 0; i < iterations; i++) {
             (void)uv_run(&loop, UV_RUN_NOWAIT);
         }
         script_cancel(script);

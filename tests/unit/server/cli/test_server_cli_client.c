@@ -44,15 +44,15 @@ static void name_server(struct cli_call *call, const char *const pairs[][2], siz
     }
 }
 
-static void ask(const char *address, struct errmsg *err)
+static void send_request(const char *address, struct errmsg *err)
 {
     const char *const pairs[][2] = {{"http-addr", address}};
-    struct cli_answer answer = {0};
+    struct cli_response response = {0};
     struct cli_call call;
 
     name_server(&call, pairs, 1);
-    assert_int_equal(cli_ask(&call, "GET", "/v1/kv/a", SLICE_EMPTY, &answer, err), -1);
-    buffer_deinit(&answer.body);
+    assert_int_equal(cli_send_buffered(&call, "GET", "/v1/kv/a", SLICE_EMPTY, &response, err), -1);
+    buffer_deinit(&response.body);
 }
 
 static void a_socket_that_cannot_be_reached_is_named_with_the_reason(void **state)
@@ -77,7 +77,7 @@ static void a_socket_that_cannot_be_reached_is_named_with_the_reason(void **stat
 
         memset(address + size, 'a', cases[i].more);
         address[(size_t)size + cases[i].more] = 0;
-        ask(address, &err);
+        send_request(address, &err);
         if (strstr(err.text, cases[i].reason) == NULL ||
             strstr(err.text, "dial unix /nowhere/aaa") == NULL) {
             fail_msg("%zu: %s", i, err.text);
@@ -97,7 +97,7 @@ static void a_socket_that_cannot_be_created_is_reported_with_the_reason(void **s
     const struct rlimit none = {.rlim_cur = 0, .rlim_max = limit.rlim_max};
 
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &none), 0);
-    ask("127.0.0.1:1", &err);
+    send_request("127.0.0.1:1", &err);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
     assert_non_null(strstr(err.text, "too many open files"));
 }
@@ -121,7 +121,7 @@ static void an_address_is_parsed_as_in_go(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct errmsg err = {""};
 
-        ask(cases[i].address, &err);
+        send_request(cases[i].address, &err);
         if (strstr(err.text, cases[i].expected) == NULL) {
             fail_msg("%s: %s", cases[i].address, err.text);
         }
@@ -178,10 +178,10 @@ enum { LONG_BYTES = 3 * 1000 * 1000 };
 struct https {
     pid_t pid;
     char address[64];
-    char folder[32], certificate[64], key[64];
+    char directory[32], certificate[64], key[64];
 };
 
-static void https_answer(SSL *ssl)
+static void https_response(SSL *ssl)
 {
     static char bytes[LONG_BYTES + 100000];
     size_t size = 0, count;
@@ -218,7 +218,7 @@ static void https_serve(int listener, SSL_CTX *context)
 
         (void)SSL_set_fd(ssl, fd);
         if (SSL_accept(ssl) == 1) {
-            https_answer(ssl);
+            https_response(ssl);
         }
         SSL_free(ssl);
         (void)close(fd);
@@ -232,10 +232,10 @@ static void https_open(struct https *https)
     struct tls_peer peer;
     const int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
-    (void)strcpy(https->folder, "/tmp/https-XXXXXX");
-    assert_non_null(mkdtemp(https->folder));
-    (void)snprintf(https->certificate, sizeof(https->certificate), "%s/cert", https->folder);
-    (void)snprintf(https->key, sizeof(https->key), "%s.key", https->folder);
+    (void)strcpy(https->directory, "/tmp/https-XXXXXX");
+    assert_non_null(mkdtemp(https->directory));
+    (void)snprintf(https->certificate, sizeof(https->certificate), "%s/cert", https->directory);
+    (void)snprintf(https->key, sizeof(https->key), "%s.key", https->directory);
     tls_peer_open(&peer, "localhost");
     FILE *file = fopen(https->certificate, "we");
     assert_int_equal(PEM_write_X509(file, peer.certificate), 1);
@@ -267,16 +267,16 @@ static void https_shut(struct https *https)
     assert_int_equal(waitpid(https->pid, NULL, 0), https->pid);
     assert_int_equal(unlink(https->certificate), 0);
     assert_int_equal(unlink(https->key), 0);
-    assert_int_equal(rmdir(https->folder), 0);
+    assert_int_equal(rmdir(https->directory), 0);
 }
 
 static void https_uses_the_certificates_named_in_the_environment(void **state)
 {
     static const struct {
         const char *name;
-        /* Whether the client is given a CA file (`authority`), a CA directory (`folder`) and a
+        /* Whether the client is given a CA file (`with_ca`), a CA directory (`directory`) and a
          * client certificate (`own`). */
-        bool authority, folder, own;
+        bool with_ca, directory, own;
         const char *server_name, *verify, *problem;
     } cases[] = {
         {"all is known", true, false, true, NULL, NULL, NULL},
@@ -293,28 +293,28 @@ static void https_uses_the_certificates_named_in_the_environment(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         const char *const pairs[][2] = {
             {"http-addr", https.address},
-            {"ca-file", cases[i].authority ? https.certificate : NULL},
+            {"ca-file", cases[i].with_ca ? https.certificate : NULL},
             {"client-cert", cases[i].own ? https.certificate : NULL},
             {"tls-server-name", cases[i].server_name},
         };
         struct cli_call call;
-        struct cli_answer answer;
+        struct cli_response response;
         struct errmsg err = {""};
 
         print_message("  %s\n", cases[i].name);
         name_server(&call, pairs, sizeof(pairs) / sizeof(pairs[0]));
-        (void)setenv("CONSUL_CAPATH", cases[i].folder ? https.folder : "", 1);
+        (void)setenv("CONSUL_CAPATH", cases[i].directory ? https.directory : "", 1);
         (void)setenv("CONSUL_CLIENT_KEY", cases[i].own ? https.key : "", 1);
         (void)setenv("CONSUL_HTTP_SSL_VERIFY", cases[i].verify == NULL ? "" : cases[i].verify, 1);
-        const int rc = cli_ask(&call, "GET", "/", SLICE_EMPTY, &answer, &err);
+        const int rc = cli_send_buffered(&call, "GET", "/", SLICE_EMPTY, &response, &err);
         if (cases[i].problem == NULL) {
             assert_string_equal(err.text, "");
-            assert_int_equal(answer.body.size, LONG_BYTES);
+            assert_int_equal(response.body.size, LONG_BYTES);
         } else if (rc == 0 || strstr(err.text, cases[i].problem) == NULL ||
                    strncmp(err.text, "Get \"https://localhost:", 23) != 0) {
             fail_msg("%s", err.text);
         }
-        buffer_deinit(&answer.body);
+        buffer_deinit(&response.body);
     }
     (void)unsetenv("CONSUL_CAPATH");
     (void)unsetenv("CONSUL_CLIENT_KEY");
@@ -325,7 +325,7 @@ static void https_uses_the_certificates_named_in_the_environment(void **state)
 static void long_bodies_are_streamed_from_and_to_files(void **state)
 {
     struct https https;
-    struct cli_answer answer;
+    struct cli_response response;
     struct errmsg err = {""};
     char *bytes = malloc(LONG_BYTES);
     FILE *from = tmpfile(), *to = tmpfile();
@@ -344,16 +344,16 @@ static void long_bodies_are_streamed_from_and_to_files(void **state)
     memset(bytes, 'p', LONG_BYTES);
     assert_int_equal(pwrite(fileno(from), bytes, LONG_BYTES, 0), LONG_BYTES);
     const struct cli_request put = {
-        .method = "PUT", .path = "/", .body_fd = fileno(from), .answer_fd = -1};
-    assert_int_equal(cli_send(&call, &put, &answer, &err), 0);
-    assert_true(slice_equal(buffer_slice(&answer.body), SLICE_LITERAL("3000000")));
-    buffer_deinit(&answer.body);
+        .method = "PUT", .path = "/", .body_fd = fileno(from), .response_fd = -1};
+    assert_int_equal(cli_send(&call, &put, &response, &err), 0);
+    assert_true(slice_equal(buffer_slice(&response.body), SLICE_LITERAL("3000000")));
+    buffer_deinit(&response.body);
 
     const struct cli_request get = {
-        .method = "GET", .path = "/", .body_fd = -1, .answer_fd = fileno(to)};
-    assert_int_equal(cli_send(&call, &get, &answer, &err), 0);
-    assert_int_equal(answer.body.size, 0);
-    buffer_deinit(&answer.body);
+        .method = "GET", .path = "/", .body_fd = -1, .response_fd = fileno(to)};
+    assert_int_equal(cli_send(&call, &get, &response, &err), 0);
+    assert_int_equal(response.body.size, 0);
+    buffer_deinit(&response.body);
     assert_int_equal(lseek(fileno(to), 0, SEEK_END), LONG_BYTES);
     assert_int_equal(pread(fileno(to), bytes, LONG_BYTES, 0), LONG_BYTES);
     for (size_t i = 0; i < LONG_BYTES; i++) {

@@ -23,22 +23,22 @@
 /* Maximum number of command-line arguments in a test case. */
 enum { ARGUMENTS_MAX = 32 };
 
-static char folder[64];
+static char directory[64];
 
-static int make_folder(void **state)
+static int make_directory(void **state)
 {
     (void)state;
-    (void)snprintf(folder, sizeof(folder), "/tmp/test_server_config.XXXXXX");
+    (void)snprintf(directory, sizeof(directory), "/tmp/test_server_config.XXXXXX");
     log_level_set(LOG_ERROR); /* Hide the many warnings that these tests provoke. */
-    return mkdtemp(folder) == NULL ? -1 : 0;
+    return mkdtemp(directory) == NULL ? -1 : 0;
 }
 
-static int remove_folder(void **state)
+static int remove_directory(void **state)
 {
     char command[128];
 
     (void)state;
-    (void)snprintf(command, sizeof(command), "rm -rf %s", folder);
+    (void)snprintf(command, sizeof(command), "rm -rf %s", directory);
     return system(command);
 }
 
@@ -46,7 +46,7 @@ static const char *file_path(const char *name)
 {
     static char path[256];
 
-    (void)snprintf(path, sizeof(path), "%s/%s", folder, name);
+    (void)snprintf(path, sizeof(path), "%s/%s", directory, name);
     return path;
 }
 
@@ -73,7 +73,7 @@ static int load(const char *flags, struct config **config, struct errmsg *err)
 
     for (const char *c = flags; *c != '\0'; c++) {
         if (*c == '@') {
-            at += (size_t)snprintf(words + at, sizeof(words) - at, "%s", folder);
+            at += (size_t)snprintf(words + at, sizeof(words) - at, "%s", directory);
         } else {
             words[at++] = *c;
         }
@@ -842,5 +842,5 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_tables_have_no_duplicate_keys_and_explain_unsupported_ones),
         cmocka_unit_test(test_every_flag_names_a_key_and_its_help_matches_its_support),
     };
-    return RUN_TESTS(argc, argv, tests, make_folder, remove_folder);
+    return RUN_TESTS(argc, argv, tests, make_directory, remove_directory);
 }

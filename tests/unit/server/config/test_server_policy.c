@@ -61,10 +61,10 @@ static void expect_access(const char *name, const char *text, enum policy_origin
     struct errmsg err = {""};
     char found[3] = "";
 
-    rights_put_head(&bytes, SLICE_EMPTY, 0, false);
+    permissions_put_head(&bytes, SLICE_EMPTY, 0, false);
     if (policy_compile(slice_from_text(text), origin, &bytes, &err) == 0) {
-        struct rights *rights = rights_new(buffer_slice(&bytes));
-        const struct caller caller = {.rights = rights};
+        struct permissions *permissions = permissions_new(buffer_slice(&bytes));
+        const struct caller caller = {.permissions = permissions};
 
         for (size_t i = 0; i < 2; i++) {
             const struct slice key = slice_from(&"ab"[i], 1);
@@ -73,7 +73,7 @@ static void expect_access(const char *name, const char *text, enum policy_origin
                        : caller_may(&caller, RESOURCE_KEY, key, ACCESS_READ) ? 'r'
                                                                              : '-';
         }
-        free(rights);
+        free(permissions);
     }
     buffer_deinit(&bytes);
     if (strcmp(found, expected == NULL ? "" : expected) != 0) {

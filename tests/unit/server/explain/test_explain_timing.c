@@ -139,11 +139,11 @@ static json_t *explain(struct fixture *fixture, const struct step *steps)
     }
     explain_free(inquiry);
     store_write_abort(&fixture->txn);
-    json_t *answer = json_loadb(out.data, out.size, 0, NULL);
-    json_t *event = json_incref(json_array_get(json_object_get(answer, "Events"), 0));
+    json_t *response = json_loadb(out.data, out.size, 0, NULL);
+    json_t *event = json_incref(json_array_get(json_object_get(response, "Events"), 0));
 
     assert_non_null(event);
-    json_decref(answer);
+    json_decref(response);
     buffer_deinit(&out);
     return event;
 }

@@ -29,7 +29,7 @@ static struct slice prepare(void *context, struct buffer *target)
     return SLICE_EMPTY;
 }
 
-static void on_response(void *context, const struct upstream_answer *response)
+static void on_response(void *context, const struct upstream_response *response)
 {
     struct subscriber *subscriber = context;
 
@@ -74,7 +74,7 @@ static void await_response(struct subscriber *subscriber)
 {
     const unsigned before = subscriber->responses;
 
-    turn_until(&subscriber->relay->fixture, subscriber->responses > before);
+    step_until(&subscriber->relay->fixture, subscriber->responses > before);
 }
 
 /* Waits until a server holds the request. */
@@ -82,7 +82,7 @@ static void await_blocked(struct subscriber *subscriber)
 {
     struct http_fixture *fixture = &subscriber->relay->fixture;
 
-    turn_until(fixture, subscriber->query.call != NULL && subscriber->query.sent_index > 0 &&
+    step_until(fixture, subscriber->query.call != NULL && subscriber->query.sent_index > 0 &&
                             watch_table_count(fixture->server.watches) > 0);
 }
 
@@ -158,12 +158,12 @@ static uint64_t timeout_ms(struct subscriber *subscriber, struct upstream_reques
 
 static void test_only_a_request_that_blocks_gets_the_long_timeout(void **state)
 {
-    const struct upstream_request blocks = {.index = 1, .wait_ms = WAIT_MS, .answer_ms = 7};
+    const struct upstream_request blocks = {.index = 1, .wait_ms = WAIT_MS, .timeout_ms = 7};
     const struct upstream_request first = {.wait_ms = WAIT_MS};
-    const struct upstream_request urgent = {.wait_ms = WAIT_MS, .answer_ms = 7};
+    const struct upstream_request urgent = {.wait_ms = WAIT_MS, .timeout_ms = 7};
 
     assert_int_equal(timeout_ms(*state, blocks), (160 + 10 + 5) * 1000);
-    assert_int_equal(timeout_ms(*state, first), UPSTREAM_ANSWER_MS);
+    assert_int_equal(timeout_ms(*state, first), UPSTREAM_TIMEOUT_MS);
     assert_int_equal(timeout_ms(*state, urgent), 7);
 }
 
@@ -174,7 +174,7 @@ static void test_a_failure_is_retried_without_an_index_after_a_pause(void **stat
 
     put(subscriber, "second");
     replica->failure = REPLICA_ENOLEADER;
-    turn_until(&subscriber->relay->fixture, subscriber->status == 500);
+    step_until(&subscriber->relay->fixture, subscriber->status == 500);
     assert_int_equal(subscriber->pause_ms, BLOCKING_QUERY_RETRY_MS);
     replica->failure = REPLICA_OK;
     await_response(subscriber);
@@ -234,7 +234,7 @@ static void test_a_start_without_a_server_is_reported(void **state)
     put(subscriber, "first");
     blocking_query_start(&subscriber->query, &options);
     assert_int_equal(subscriber->interruptions, 1);
-    turn_until(&subscriber->relay->fixture, subscriber->status == 200);
+    step_until(&subscriber->relay->fixture, subscriber->status == 200);
 }
 
 static void test_quick_responses_are_throttled(void **state)
@@ -243,7 +243,7 @@ static void test_quick_responses_are_throttled(void **state)
 
     subscriber->action = blocking_query_throttle;
     subscriber->responses = 0;
-    turn_until(&subscriber->relay->fixture, subscriber->pause_ms > 0);
+    step_until(&subscriber->relay->fixture, subscriber->pause_ms > 0);
     assert_true(subscriber->responses >= BLOCKING_QUERY_QUICK_MAX);
     assert_true(subscriber->pause_ms >= BLOCKING_QUERY_RETRY_MS);
     assert_int_equal(subscriber->query.index, 0);
@@ -255,10 +255,10 @@ static void test_the_callback_may_stop_the_query(void **state)
 
     subscriber->action = blocking_query_stop;
     put(subscriber, "second");
-    turn_until(&subscriber->relay->fixture, subscriber->stopped);
+    step_until(&subscriber->relay->fixture, subscriber->stopped);
     blocking_query_restart(&subscriber->query, 0);
     blocking_query_tick(&subscriber->query);
-    turns(&subscriber->relay->fixture, 20);
+    loop_steps(&subscriber->relay->fixture, 20);
     assert_int_equal(subscriber->responses, 2);
     assert_int_equal(upstream_exchange_count(subscriber->relay->upstream), 0);
 }

@@ -35,7 +35,7 @@ static char *without_dates(const struct client *client)
 
 /* Sends `request` to `port` and returns everything received until the connection closes. The caller
  * frees the result. */
-static char *ask(struct relay *relay, uint16_t port, const char *request)
+static char *send_request(struct relay *relay, uint16_t port, const char *request)
 {
     struct client client;
     const uint16_t agent_port = relay->fixture.port;
@@ -87,8 +87,8 @@ static void test_responses_are_relayed_unchanged(void **state)
 
     http_fixture_put(&relay->fixture, "a", "1", 1);
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        char *direct = ask(relay, relay->direct_port, cases[i].request);
-        char *relayed = ask(relay, relay->fixture.port, cases[i].request);
+        char *direct = send_request(relay, relay->direct_port, cases[i].request);
+        char *relayed = send_request(relay, relay->fixture.port, cases[i].request);
 
         if (strcmp(direct, relayed) != 0 || direct[0] == '\0') {
             fail_msg("%s: \"%s\", but through the agent \"%s\"", cases[i].name, direct, relayed);
@@ -115,7 +115,7 @@ static void test_long_response_waits_for_a_slow_client(void **state)
     free(value);
     client_open(fixture, &client);
     client_send(fixture, &client, GET("/v1/kv/long?recurse"));
-    turns(fixture, 100);
+    loop_steps(fixture, 100);
     client_send(fixture, &client, LAST);
     client_expect_close(fixture, &client);
     assert_true(client.size > LONG_BYTES / 3 * 4);
@@ -167,10 +167,10 @@ static void test_waiting_query_moves_on_when_its_server_dies(void **state)
     struct relay_server *used = relay_used(relay);
 
     client_send(fixture, &client, GET("/v1/kv/a?index=1000&wait=60s"));
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     relay_kill(used);
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 0);
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 0);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     assert_ptr_not_equal(relay_used(relay), used);
     fixture->replica.index = 2000;
     http_fixture_put(fixture, "a", "2", 1);
@@ -217,7 +217,7 @@ static void test_only_a_stalled_connection_is_replaced_after_an_outage(void **st
 
     drop_packets(relay_used(relay));
     client_send(fixture, &client, GET("/v1/kv/a"));
-    turn_until(fixture, mux_conn_unanswered_ms(upstream->line->mux_conn) >= UPSTREAM_RACE_MS);
+    step_until(fixture, mux_conn_ping_age_ms(upstream->line->mux_conn) >= UPSTREAM_RACE_MS);
     upstream_reconnect(upstream);
     assert_null(upstream->line);
     client_expect(fixture, &client, "\"Value\":\"MQ==\"", 1);
@@ -244,23 +244,23 @@ static void test_a_graceful_server_stop_fails_no_request(void **state)
     struct relay_server *used = relay_used(relay);
 
     client_send(fixture, &waiting, GET("/v1/kv/a?index=1000&wait=60s"));
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     fixture->replica.hold = true;
     client_send(fixture, &writing, PUT("/v1/kv/b", "1", "1"));
-    turn_until(fixture, fixture->replica.first != NULL);
+    step_until(fixture, fixture->replica.first != NULL);
     http_server_drain(used->http, 60000, on_drained, &drained);
-    turn_until(fixture, relay_used(relay) != used);
+    step_until(fixture, relay_used(relay) != used);
     fixture->replica.hold = false;
-    fake_turn(&fixture->replica.turn);
+    fake_step(&fixture->replica.step_timer);
     client_expect(fixture, &writing, "\r\n\r\ntrue", 1);
-    turn_until(fixture, drained);
+    step_until(fixture, drained);
     relay_kill(used);
     client_send(fixture, &writing, PUT("/v1/kv/b", "1", "2"));
     client_expect(fixture, &writing, "\r\n\r\ntrue", 2);
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     assert_int_equal(waiting.size, 0);
     client_close(&waiting);
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 0);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 0);
     client_close(&writing);
 }
 
@@ -281,12 +281,12 @@ static void test_write_of_unknown_outcome_is_an_error(void **state)
     client_send(fixture, &writing, PUT("/v1/kv/b", "1", "1"));
     client_send(fixture, &renewing,
                 PUT("/v1/session/renew/11111111-2222-3333-4444-555555555555", "0", ""));
-    turn_until(fixture, fixture->replica.first != NULL && fixture->replica.first->next != NULL);
+    step_until(fixture, fixture->replica.first != NULL && fixture->replica.first->next != NULL);
     relay_kill(used);
     client_expect(fixture, &writing, "500 Internal Server Error", 1);
     client_expect(fixture, &writing, "\r\n\r\nrpc error making call: EOF", 1);
     fixture->replica.hold = false;
-    fake_turn(&fixture->replica.turn);
+    fake_step(&fixture->replica.step_timer);
     /* The agent has retried the renewal on the surviving server, which responds with 404 because
      * the session does not exist. */
     client_expect(fixture, &renewing, "404 Not Found", 1);
@@ -305,7 +305,7 @@ static void test_requests_wait_for_a_server(void **state)
     client_open(fixture, &reading);
     client_open(fixture, &watching);
     client_send(fixture, &reading, PUT("/v1/kv/a", "1", "1"));
-    turns(fixture, 20);
+    loop_steps(fixture, 20);
     relay_know(relay, 1, 1);
     client_expect(fixture, &reading, "\r\n\r\ntrue", 1);
 
@@ -347,7 +347,7 @@ static void test_stopping_agent_completes_waiting_queries(void **state)
         client_open(fixture, &clients[i]);
         client_send(fixture, &clients[i], requests[i]);
     }
-    turn_until(fixture, watch_table_count(fixture->server.watches) == COUNT);
+    step_until(fixture, watch_table_count(fixture->server.watches) == COUNT);
     http_server_drain(relay->agent, 60000, on_drained, &drained);
     client_send(fixture, &late, HEAD_END "\r\n");
     client_expect(fixture, &late, "\"Value\":\"MQ==\"", 1);
@@ -356,7 +356,7 @@ static void test_stopping_agent_completes_waiting_queries(void **state)
         client_expect(fixture, &clients[i], "\"Value\":\"MQ==\"", 1);
         client_close(&clients[i]);
     }
-    turn_until(fixture, drained);
+    step_until(fixture, drained);
 }
 
 static void test_stopping_agent_does_not_wait_for_a_server_that_has_no_result(void **state)
@@ -368,11 +368,11 @@ static void test_stopping_agent_does_not_wait_for_a_server_that_has_no_result(vo
 
     client_open(fixture, &client);
     client_send(fixture, &client, GET("/v1/kv/a?index=1000"));
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     fixture->replica.hold = true;
     http_server_drain(relay->agent, 60000, on_drained, &drained);
     client_expect(fixture, &client, "\r\n\r\nthe agent is shutting down", 1);
-    turn_until(fixture, drained);
+    step_until(fixture, drained);
     client_close(&client);
 }
 
@@ -392,7 +392,7 @@ static void rebalance(struct relay *relay)
 {
     relay->upstream->rebalance_ms = 0;
     upstream_look(relay->upstream, 0);
-    loop_turn(&relay->fixture);
+    loop_step(&relay->fixture);
 }
 
 /* An agent periodically picks a server at random, so that a server that was down gets its share of
@@ -407,7 +407,7 @@ static void test_agents_rebalance_periodically(void **state)
     http_fixture_put(fixture, "a", "1", 1);
     client_open(fixture, &client);
     client_send(fixture, &client, GET("/v1/kv/a?index=1000&wait=60s"));
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     const struct relay_server *used = relay_used(relay);
 
     /* Rebalancing picks a server at random, so repeat it until it picks the other one. */
@@ -419,7 +419,7 @@ static void test_agents_rebalance_periodically(void **state)
     http_fixture_put(fixture, "a", "2", 1);
     client_expect(fixture, &client, "\"Value\":\"Mg==\"", 1);
     upstream_look(relay->upstream, 0);
-    turn_until(fixture, line_count(relay->upstream) == 1);
+    step_until(fixture, line_count(relay->upstream) == 1);
     assert_ptr_not_equal(relay_used(relay), used);
     client_close(&client);
 }
@@ -466,19 +466,19 @@ static void test_the_agent_follows_the_fit_server(void **state)
     client_open(fixture, &waiting);
     client_open(fixture, &reading);
     client_send(fixture, &waiting, GET("/v1/kv/a?index=1000"));
-    turn_until(fixture, requests_on(first) == 1);
+    step_until(fixture, requests_on(first) == 1);
     own_replica(relay, first)->fitness = REPLICA_UNFIT_LEADERLESS;
     own_replica(relay, second)->fitness = REPLICA_UNFIT_LEADERLESS;
-    turn_until(fixture,
+    step_until(fixture,
                line_count(relay->upstream) == 2 && LIST_FIRST(&relay->upstream->lines)->up);
     client_send(fixture, &reading, GET("/v1/kv/a?stale"));
     client_expect(fixture, &reading, "\"Value\":\"MQ==\"", 1);
     assert_ptr_equal(relay_used(relay), first);
 
     own_replica(relay, second)->fitness = REPLICA_FIT;
-    turn_until(fixture, requests_on(first) == 0 && requests_on(second) == 1);
+    step_until(fixture, requests_on(first) == 0 && requests_on(second) == 1);
     assert_ptr_equal(relay_used(relay), second);
-    turn_until(fixture, line_count(relay->upstream) == 1);
+    step_until(fixture, line_count(relay->upstream) == 1);
     assert_int_equal(waiting.size, 0);
     client_close(&waiting);
     client_close(&reading);
@@ -494,14 +494,14 @@ static void test_an_unfit_server_is_not_chosen_at_the_start_or_for_balance(void 
         relay_know(relay, 0, RELAY_SERVERS);
         upstream_reconnect(relay->upstream);
         assert_ptr_equal(relay_used(relay), &relay->servers[1]);
-        turn_until(&relay->fixture, line_count(relay->upstream) == 1);
+        step_until(&relay->fixture, line_count(relay->upstream) == 1);
         rebalance(relay);
-        turn_until(&relay->fixture, line_count(relay->upstream) == 1);
+        step_until(&relay->fixture, line_count(relay->upstream) == 1);
         assert_ptr_equal(relay_used(relay), &relay->servers[1]);
     }
     /* When the fit server is lost, the unfit one is better than none. */
     relay_kill(&relay->servers[1]);
-    turn_until(&relay->fixture, relay_used(relay) == &relay->servers[0]);
+    step_until(&relay->fixture, relay_used(relay) == &relay->servers[0]);
 }
 
 /* A blocking query stays on the former server after a rebalance, but only while that one is fit. */
@@ -514,13 +514,13 @@ static void test_a_query_left_behind_moves_when_its_server_becomes_unfit(void **
 
     client_open(fixture, &client);
     client_send(fixture, &client, GET("/v1/kv/a?index=1000"));
-    turn_until(fixture, requests_on(first) == 1);
+    step_until(fixture, requests_on(first) == 1);
     while (relay_used(relay) == first) {
         rebalance(relay);
     }
     assert_int_equal(requests_on(first), 1);
     own_replica(relay, first)->fitness = REPLICA_UNFIT;
-    turn_until(fixture, requests_on(first) == 0 && requests_on(other_server(relay, first)) == 1);
+    step_until(fixture, requests_on(first) == 0 && requests_on(other_server(relay, first)) == 1);
     assert_int_equal(client.size, 0);
     client_close(&client);
 }
@@ -590,9 +590,9 @@ static void test_a_response_before_an_expected_body_closes_the_connection(void *
 static void test_sessions_belong_to_the_agents_node(void **state)
 {
     struct relay *relay = *state;
-    char *text = ask(relay, relay->fixture.port,
-                     PUT("/v1/session/create", "2", "{}") GET("/v1/session/list")
-                         GET("/v1/agent/self") LAST);
+    char *text = send_request(relay, relay->fixture.port,
+                              PUT("/v1/session/create", "2", "{}") GET("/v1/session/list")
+                                  GET("/v1/agent/self") LAST);
 
     assert_non_null(strstr(text, "\"Node\":\"node1\""));
     /* The agent in this fixture relays every request, but a server does not serve /v1/agent/self on
@@ -601,49 +601,49 @@ static void test_sessions_belong_to_the_agents_node(void **state)
     free(text);
 }
 
-struct told {
+struct outcome {
     unsigned status;
     uint64_t index;
     char body[256];
     bool done;
 };
 
-static void on_told(void *context, const struct upstream_answer *answer)
+static void on_outcome(void *context, const struct upstream_response *response)
 {
-    struct told *told = context;
+    struct outcome *outcome = context;
 
-    told->status = answer->status;
-    told->index = answer->index;
-    told->done = true;
-    (void)snprintf(told->body, sizeof(told->body), "%.*s", (int)answer->body.size,
-                   answer->body.data);
+    outcome->status = response->status;
+    outcome->index = response->index;
+    outcome->done = true;
+    (void)snprintf(outcome->body, sizeof(outcome->body), "%.*s", (int)response->body.size,
+                   response->body.data);
 }
 
 static void test_the_agent_can_make_its_own_calls(void **state)
 {
     struct relay *relay = *state;
     struct http_fixture *fixture = &relay->fixture;
-    struct told read = {0}, write = {0}, watch = {0}, late = {0}, large = {0};
+    struct outcome read = {0}, write = {0}, watch = {0}, late = {0}, large = {0};
     const struct upstream_request requests[] = {
         {.method = "PUT", .target = SLICE_LITERAL("/v1/kv/a"), .body = SLICE_LITERAL("hello")},
         {.method = "GET", .target = SLICE_LITERAL("/v1/kv/a?raw")},
         {.method = "GET", .target = SLICE_LITERAL("/v1/kv/a?raw"), .index = 5000, .wait_ms = 60000},
         {.method = "GET",
          .target = SLICE_LITERAL("/v1/kv/a?raw&index=9000&wait=60s"),
-         .answer_ms = 100},
-        {.method = "GET", .target = SLICE_LITERAL("/v1/kv/a?raw"), .answer_bytes_max = 100},
+         .timeout_ms = 100},
+        {.method = "GET", .target = SLICE_LITERAL("/v1/kv/a?raw"), .response_bytes_max = 100},
     };
 
-    assert_non_null(upstream_call(relay->upstream, &requests[0], on_told, &write));
-    turn_until(fixture, write.done);
+    assert_non_null(upstream_call(relay->upstream, &requests[0], on_outcome, &write));
+    step_until(fixture, write.done);
     assert_int_equal(write.status, 200);
     assert_string_equal(write.body, "true");
-    assert_non_null(upstream_call(relay->upstream, &requests[1], on_told, &read));
-    assert_non_null(upstream_call(relay->upstream, &requests[2], on_told, &watch));
-    assert_non_null(upstream_call(relay->upstream, &requests[3], on_told, &late));
-    assert_non_null(upstream_call(relay->upstream, &requests[4], on_told, &large));
-    upstream_cancel(upstream_call(relay->upstream, &requests[1], on_told, NULL));
-    turn_until(fixture, read.done && late.done && large.done);
+    assert_non_null(upstream_call(relay->upstream, &requests[1], on_outcome, &read));
+    assert_non_null(upstream_call(relay->upstream, &requests[2], on_outcome, &watch));
+    assert_non_null(upstream_call(relay->upstream, &requests[3], on_outcome, &late));
+    assert_non_null(upstream_call(relay->upstream, &requests[4], on_outcome, &large));
+    upstream_cancel(upstream_call(relay->upstream, &requests[1], on_outcome, NULL));
+    step_until(fixture, read.done && late.done && large.done);
     assert_int_equal(read.status, 200);
     assert_string_equal(read.body, "hello");
     assert_int_equal(read.index, fixture->replica.index);
@@ -654,11 +654,11 @@ static void test_the_agent_can_make_its_own_calls(void **state)
     /* Kill the server in use. The pending blocking query (`watch`) must move to the other
      * server. */
     relay_kill(relay_used(relay));
-    turns(fixture, 20);
+    loop_steps(fixture, 20);
     assert_false(watch.done);
     fixture->replica.index = 6000;
     http_fixture_put(fixture, "a", "changed", 7);
-    turn_until(fixture, watch.done);
+    step_until(fixture, watch.done);
     assert_string_equal(watch.body, "changed");
     assert_int_equal(watch.index, 6001);
 }

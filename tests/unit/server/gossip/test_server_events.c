@@ -30,7 +30,7 @@ static struct slice recorded_payload(void)
 struct agent {
     struct events *events;
     const char *name;
-    unsigned told;
+    unsigned reported;
 };
 
 static bool agent_is_meant(void *context, const struct event *event)
@@ -45,7 +45,7 @@ static void agent_on_event(void *context)
 {
     struct agent *agent = context;
 
-    agent->told++;
+    agent->reported++;
 }
 
 static void agent_open(struct agent *agent, const char *name)
@@ -103,7 +103,7 @@ static void an_event_is_stored_only_if_its_filters_match(void **state)
             &(struct event){.name = slice_from_text("a's"), .node_filter = slice_from_text("a")},
             9);
     assert_int_equal(events_count(a.events), 2);
-    assert_int_equal(a.told, 2);
+    assert_int_equal(a.reported, 2);
     assert_int_equal(events_at(a.events, 0)->ltime, 7);
     assert_true(slice_equal(events_at(a.events, 1)->name, slice_from_text("a's")));
     events_free(a.events);
@@ -116,13 +116,14 @@ static void the_oldest_event_is_dropped_at_the_limit(void **state)
 
     (void)state;
     agent_open(&a, "a");
-    for (unsigned i = 0; i < EVENTS_KEPT_MAX + 3; i++) {
+    for (unsigned i = 0; i < EVENTS_STORED_MAX + 3; i++) {
         (void)snprintf(name, sizeof(name), "%u", i);
         receive(&a, &(struct event){.name = slice_from_text(name)}, i);
     }
-    assert_int_equal(events_count(a.events), EVENTS_KEPT_MAX);
+    assert_int_equal(events_count(a.events), EVENTS_STORED_MAX);
     assert_true(slice_equal(events_at(a.events, 0)->name, slice_from_text("3")));
-    assert_true(slice_equal(events_at(a.events, EVENTS_KEPT_MAX - 1)->name, slice_from_text(name)));
+    assert_true(
+        slice_equal(events_at(a.events, EVENTS_STORED_MAX - 1)->name, slice_from_text(name)));
     events_free(a.events);
 }
 

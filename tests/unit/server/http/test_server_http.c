@@ -157,7 +157,7 @@ static void test_pipelined_requests_wait_for_a_parked_one(void **state)
                 "GET /v1/kv/k?raw&index=2&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n"
                 "GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n"
                 "PUT /v1/kv/l HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nab");
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     client_read(&waiter);
     assert_int_equal(waiter.size, 0);
     client_send(fixture, &writer, "PUT /v1/kv/k HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n2");
@@ -181,7 +181,7 @@ static void test_a_request_may_come_byte_by_byte(void **state)
     client_open(fixture, &client);
     for (size_t i = 0; i < sizeof(request) - 1; i++) {
         client_send_bytes(fixture, &client, request + i, 1);
-        loop_turn(fixture);
+        loop_step(fixture);
     }
     client_expect(fixture, &client, "wikipedia", 1);
     client_close(&client);
@@ -248,7 +248,7 @@ static void test_concurrent_archive_uploads_are_limited(void **state)
         client_open(fixture, &senders[i]);
         client_send(fixture, &senders[i], head);
     }
-    turn_until(fixture, fixture->server.http->archives == HTTP_ARCHIVES_MAX);
+    step_until(fixture, fixture->server.http->archives == HTTP_ARCHIVES_MAX);
     client_open(fixture, &late);
     client_send(fixture, &late, empty);
     client_expect(fixture, &late, "HTTP/1.1 503 ", 1);
@@ -259,7 +259,7 @@ static void test_concurrent_archive_uploads_are_limited(void **state)
     /* An upload stops counting against the limit on concurrent snapshot uploads when its client
      * disconnects in the middle of the body. */
     client_close(&senders[0]);
-    turn_until(fixture, fixture->server.http->archives < HTTP_ARCHIVES_MAX);
+    step_until(fixture, fixture->server.http->archives < HTTP_ARCHIVES_MAX);
     /* An upload also stops counting against that limit once it has been answered, so all of these
      * consecutive uploads are accepted. The fixture responds to an accepted upload with 404. */
     for (unsigned i = 1; i <= 2 * HTTP_ARCHIVES_MAX; i++) {
@@ -272,7 +272,7 @@ static void test_concurrent_archive_uploads_are_limited(void **state)
         client_close(&senders[i]);
     }
     client_close(&late);
-    turn_until(fixture, fixture->server.http->archives == 0);
+    step_until(fixture, fixture->server.http->archives == 0);
 }
 
 /* The server queues coordinate updates in memory and writes them in batches. To keep that queue's
@@ -359,7 +359,7 @@ static void test_too_many_connections_of_one_client_get_an_error(void **state)
     assert_int_equal(count_text(&extra, "Your IP is issuing too many concurrent connections"), 1);
     client_close(&extra);
     client_close(&clients[0]);
-    turn_until(fixture, fixture->server.http->conn_count == 2);
+    step_until(fixture, fixture->server.http->conn_count == 2);
     client_open(fixture, &clients[0]);
     client_send(fixture, &clients[0], "GET / HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &clients[0], "Consul Agent", 1);
@@ -422,13 +422,13 @@ static void test_pipelining_is_bounded(void **state)
     client_open(fixture, &client);
     client_send(fixture, &client,
                 "GET /v1/kv/none?index=1000000&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n");
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     const struct http_conn *conn = fixture->server.http->conns;
 
     assert_non_null(conn);
-    turn_until(fixture, (send_ahead(&client), conn->paused));
+    step_until(fixture, (send_ahead(&client), conn->paused));
     send_ahead(&client);
-    turns(fixture, 20);
+    loop_steps(fixture, 20);
     assert_true(conn->paused);
     assert_true(conn->ahead.size + conn->in.size <= HTTP_PIPELINE_BYTES_MAX + 2 * HTTP_READ_BYTES);
     client_close(&client);
@@ -443,9 +443,9 @@ static void test_a_vanished_client_leaves_no_waiter(void **state)
 
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/w?index=1000&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n");
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     client_close(&client);
-    turn_until(fixture, fixture->server.http->conn_count == 0);
+    step_until(fixture, fixture->server.http->conn_count == 0);
     assert_int_equal(watch_table_count(fixture->server.watches), 0);
 }
 
@@ -457,10 +457,10 @@ static void test_a_reset_connection_leaves_no_waiter(void **state)
 
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/?recurse&index=1000 HTTP/1.1\r\nHost: x\r\n\r\n");
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     assert_int_equal(setsockopt(client.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
     client_close(&client);
-    turn_until(fixture, fixture->server.http->conn_count == 0);
+    step_until(fixture, fixture->server.http->conn_count == 0);
     assert_int_equal(watch_table_count(fixture->server.watches), 0);
 }
 
@@ -474,10 +474,10 @@ static void test_a_client_may_disconnect_during_its_body(void **state)
 
     client_open(fixture, &client);
     client_send(fixture, &client, "PUT /v1/kv/w HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n1");
-    turn_until(fixture, fixture->server.http->conns != NULL &&
+    step_until(fixture, fixture->server.http->conns != NULL &&
                             fixture->server.http->conns->state == HTTP_CONN_BODY);
     client_close(&client);
-    turn_until(fixture, fixture->server.http->conn_count == 0);
+    step_until(fixture, fixture->server.http->conn_count == 0);
     assert_int_equal(fixture->replica.index, 1);
 }
 
@@ -492,13 +492,13 @@ static void test_a_client_may_disconnect_during_its_write(void **state)
     fixture->replica.hold = true;
     client_open(fixture, &client);
     client_send(fixture, &client, "PUT /v1/kv/w HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1");
-    turn_until(fixture, fixture->replica.first != NULL);
+    step_until(fixture, fixture->replica.first != NULL);
     assert_int_equal(setsockopt(client.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
     client_close(&client);
-    turns(fixture, 20);
+    loop_steps(fixture, 20);
     assert_int_equal(fixture->server.http->conn_count, 1);
-    fake_turn(&fixture->replica.turn);
-    turn_until(fixture, fixture->server.http->conn_count == 0);
+    fake_step(&fixture->replica.step_timer);
+    step_until(fixture, fixture->server.http->conn_count == 0);
     assert_int_equal(fixture->replica.index, 2);
 }
 
@@ -511,10 +511,10 @@ static void test_an_abandoned_read_is_cancelled(void **state)
     fixture->replica.hold = true;
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/w HTTP/1.1\r\nHost: x\r\n\r\n");
-    turn_until(fixture, !TAILQ_EMPTY(&fixture->replica.reads));
+    step_until(fixture, !TAILQ_EMPTY(&fixture->replica.reads));
     assert_int_equal(setsockopt(client.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
     client_close(&client);
-    turn_until(fixture, fixture->server.http->conn_count == 0);
+    step_until(fixture, fixture->server.http->conn_count == 0);
     assert_true(TAILQ_EMPTY(&fixture->replica.reads));
     assert_int_equal(fixture->replica.withdrawn, 1);
 }
@@ -550,7 +550,7 @@ static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
     client_send(fixture, &client, "GET /v1/kv/a?index=99&wait=50ms HTTP/1.1\r\nHost: x\r\n\r\n");
     /* The test cannot miss the short 50 ms wait, because the wait never expires in the same event
      * loop iteration in which it starts. */
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     fixture->replica.failure = REPLICA_ENOLEADER;
     client_expect(fixture, &client, "No cluster leader", 1);
     client_close(&client);
@@ -581,7 +581,7 @@ static void test_a_large_response_arrives_whole(void **state)
     client_send(fixture, &client,
                 "GET /v1/kv/large/?recurse HTTP/1.1\r\nHost: x\r\n\r\n"
                 "GET /v1/status/peers HTTP/1.1\r\nHost: x\r\n\r\n");
-    turns(fixture, 50); /* The client reads nothing for a while. */
+    loop_steps(fixture, 50); /* The client reads nothing for a while. */
     client_expect(fixture, &client, "[\"127.0.0.1:8300\"]", 1);
     assert_int_equal(count_text(&client, "\"Key\":\"large/"), VALUES);
     client_close(&client);
@@ -606,20 +606,20 @@ static void test_draining_finishes_pending_requests_and_closes(void **state)
     client_open(fixture, &waiter);
     client_open(fixture, &writer);
     client_send(fixture, &waiter, "GET /v1/kv/w?index=1000&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n");
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     fixture->replica.hold = true;
     client_send(fixture, &writer, "PUT /v1/kv/w HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1");
-    turn_until(fixture, fixture->replica.first != NULL);
+    step_until(fixture, fixture->replica.first != NULL);
     http_server_drain(fixture->server.http, 60000, on_drained, &drained);
     client_expect_close(fixture, &idle);
     client_expect_close(fixture, &waiter);
     assert_int_equal(count_text(&waiter, "HTTP/1.1 404 "), 1);
-    turns(fixture, 30);
+    loop_steps(fixture, 30);
     /* The shutdown cannot finish yet, because the write is still in progress. */
     assert_false(drained);
-    fake_turn(&fixture->replica.turn);
+    fake_step(&fixture->replica.step_timer);
     client_expect(fixture, &writer, "true", 1);
-    turn_until(fixture, drained);
+    step_until(fixture, drained);
     client_close(&idle);
     client_close(&waiter);
     client_close(&writer);
@@ -637,7 +637,7 @@ static void test_a_parked_connection_is_small(void **state)
     client_send(fixture, &client,
                 "GET /v1/kv/service/batman/leader?index=1000&wait=600s HTTP/1.1\r\nHost: x\r\n"
                 "User-Agent: Patroni/4.1.4 Python/3.11.2 Linux\r\nContent-Length: 0\r\n\r\n");
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     const struct http_conn *conn = fixture->server.http->conns;
 
     assert_int_equal(conn->private.phase, HTTP_PHASE_PARKED);

@@ -157,7 +157,7 @@ static const struct framing_case cases[] = {
      "405 Method Not Allowed", "Content-Type: text/plain; charset=utf-8\r\n", false},
 };
 
-static void assert_answers(const struct framing_case *framing, struct client *client)
+static void assert_responses(const struct framing_case *framing, struct client *client)
 {
     char line[64];
     const int size = snprintf(line, sizeof(line), "HTTP/1.1 %s\r\n", framing->status);
@@ -188,7 +188,7 @@ static void each_framing_edge_case_has_the_expected_outcome(void **state)
         } else {
             client_expect(fixture, &client, LEADER, 1);
         }
-        assert_answers(&cases[i], &client);
+        assert_responses(&cases[i], &client);
         client_close(&client);
     }
 }
@@ -218,7 +218,7 @@ static void each_edge_case_has_the_same_outcome_byte_by_byte(void **state)
         } else {
             client_expect(fixture, &client, LEADER, 1);
         }
-        assert_answers(&cases[i], &client);
+        assert_responses(&cases[i], &client);
         client_close(&client);
     }
 }
@@ -399,17 +399,17 @@ static void a_trickling_body_does_not_extend_its_timeout(void **state)
     client_open(fixture, &client);
     client_send(fixture, &client,
                 "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Content-Length: 100000\r\n\r\n");
-    turn_until(fixture,
+    step_until(fixture,
                fixture->server.http->conns != NULL && only_conn(fixture)->state == HTTP_CONN_BODY);
     const uint64_t deadline_ms = only_conn(fixture)->deadline_ms;
 
     for (int i = 0; i < 20; i++) {
         client_send(fixture, &client, "d");
-        turns(fixture, 2);
+        loop_steps(fixture, 2);
     }
     assert_int_equal(only_conn(fixture)->deadline_ms, deadline_ms);
     client_send_bytes(fixture, &client, block, sizeof(block));
-    turn_until(fixture, only_conn(fixture)->deadline_ms > deadline_ms);
+    step_until(fixture, only_conn(fixture)->deadline_ms > deadline_ms);
     client_close(&client);
 }
 
@@ -420,14 +420,14 @@ static void a_trickling_head_does_not_extend_its_timeout(void **state)
 
     client_open(fixture, &client);
     client_send(fixture, &client, "GET ");
-    turn_until(fixture, fixture->server.http->conns != NULL &&
+    step_until(fixture, fixture->server.http->conns != NULL &&
                             only_conn(fixture)->in.size == strlen("GET "));
     const uint64_t deadline_ms = only_conn(fixture)->deadline_ms;
 
     assert_in_range(deadline_ms, 1, uv_now(&fixture->loop) + HTTP_HEADER_TIMEOUT_MS);
     for (int i = 0; i < 20; i++) {
         client_send(fixture, &client, "/");
-        turns(fixture, 2);
+        loop_steps(fixture, 2);
     }
     assert_int_equal(only_conn(fixture)->deadline_ms, deadline_ms);
     client_close(&client);
@@ -442,9 +442,9 @@ static void each_connection_state_has_a_timeout(void **state)
         enum http_conn_state state;
         bool begun; /* true if the server has received an incomplete request line or header */
         uint64_t ms_max;
-        unsigned answers; /* number of responses before the timeout */
+        unsigned responses; /* number of responses before the timeout */
         /* true if the server sends a response at the timeout instead of closing the connection */
-        bool answered;
+        bool responded;
     } states[] = {
         {"connected and silent", "", HTTP_CONN_HEAD, false, HTTP_IDLE_TIMEOUT_MS, 0, false},
         {"idle behind an answer", FOLLOW, HTTP_CONN_HEAD, false, HTTP_IDLE_TIMEOUT_MS, 1, false},
@@ -469,8 +469,8 @@ static void each_connection_state_has_a_timeout(void **state)
 
         client_open(fixture, &client);
         client_send(fixture, &client, states[i].sent);
-        client_expect(fixture, &client, "HTTP/1.1 ", states[i].answers);
-        turn_until(fixture, fixture->server.http->conns != NULL &&
+        client_expect(fixture, &client, "HTTP/1.1 ", states[i].responses);
+        step_until(fixture, fixture->server.http->conns != NULL &&
                                 only_conn(fixture)->state == states[i].state &&
                                 (only_conn(fixture)->state != HTTP_CONN_HEAD ||
                                  (only_conn(fixture)->in.size > 0) == states[i].begun));
@@ -480,16 +480,16 @@ static void each_connection_state_has_a_timeout(void **state)
             fail_msg("%s: closed too late", states[i].name);
         }
         http_conn_set_deadline(conn, 0);
-        if (states[i].answered) {
+        if (states[i].responded) {
             client_expect(fixture, &client, "HTTP/1.1 404", 1);
         } else {
             client_expect_close(fixture, &client);
-            if (count_text(&client, "HTTP/1.1 ") != states[i].answers) {
+            if (count_text(&client, "HTTP/1.1 ") != states[i].responses) {
                 fail_msg("%s: \"%s\"", states[i].name, client.data);
             }
         }
         client_close(&client);
-        turn_until(fixture, fixture->server.http->conns == NULL);
+        step_until(fixture, fixture->server.http->conns == NULL);
     }
 }
 
@@ -514,11 +514,11 @@ static void a_client_that_does_not_read_its_response_is_closed(void **state)
     }
     struct http_conn *conn = only_conn(fixture);
 
-    turn_until(fixture, conn->state == HTTP_CONN_WRITE);
+    step_until(fixture, conn->state == HTTP_CONN_WRITE);
     assert_in_range(conn->deadline_ms, 1, uv_now(&fixture->loop) + HTTP_WRITE_TIMEOUT_MS);
     assert_in_range(stream_queue_bytes(&conn->stream), 1, 2 * BYTES);
     http_conn_set_deadline(conn, 0);
-    turn_until(fixture, fixture->server.http->conns == NULL);
+    step_until(fixture, fixture->server.http->conns == NULL);
     free(value);
     client_close(&client);
 }

@@ -177,20 +177,20 @@ static void a_reused_compressor_round_trips_every_body(void **state)
 
 static void chunks_of_any_size_make_one_stream(void **state)
 {
-    static const size_t pieces[] = {1, 1000, 16384, HTTP_GZIP_PIECE_BYTES};
+    static const size_t chunks[] = {1, 1000, 16384, HTTP_GZIP_CHUNK_BYTES};
     struct http_gzip_pool pool = {0};
     char *bytes = half_random();
 
     (void)state;
-    for (size_t i = 0; i < sizeof(pieces) / sizeof(pieces[0]); i++) {
+    for (size_t i = 0; i < sizeof(chunks) / sizeof(chunks[0]); i++) {
         struct http_gzip *gzip = http_gzip_new(&pool);
         struct buffer packed = {0};
         struct buffer out = {0};
 
         assert_non_null(gzip);
-        for (size_t from = 0; from < 300000; from += pieces[i]) {
+        for (size_t from = 0; from < 300000; from += chunks[i]) {
             const size_t left = 300000 - from;
-            const size_t size = left < pieces[i] ? left : pieces[i];
+            const size_t size = left < chunks[i] ? left : chunks[i];
 
             assert_true(http_gzip_put(gzip, slice_from(bytes + from, size), false, &packed));
         }
@@ -228,24 +228,24 @@ static void compressors_are_limited(void **state)
 /* --- responses --- */
 
 /* One received response. */
-struct answer {
+struct response {
     char *head; /* status line and headers, without the final blank line; owned */
     /* the body without chunk framing: `sent` as received, and `body` after decompression */
     struct buffer sent, body;
     bool gzip, chunked;
 };
 
-static void answer_deinit(struct answer *answer)
+static void http_response_deinit(struct response *response)
 {
-    buffer_deinit(&answer->sent);
-    buffer_deinit(&answer->body);
-    free(answer->head);
-    *answer = (struct answer){0};
+    buffer_deinit(&response->sent);
+    buffer_deinit(&response->body);
+    free(response->head);
+    *response = (struct response){0};
 }
 
-static bool has_line(const struct answer *answer, const char *line)
+static bool has_line(const struct response *response, const char *line)
 {
-    const char *at = strstr(answer->head, line);
+    const char *at = strstr(response->head, line);
 
     return at != NULL && at[-1] == '\n';
 }
@@ -273,14 +273,14 @@ static const char *take_chunks(const char *at, const char *end, struct buffer *o
 }
 
 /* Moves the first response from the client's data to `out`. Returns false if it is incomplete. */
-static bool take_answer(struct client *client, bool head_only, struct answer *out)
+static bool take_response(struct client *client, bool head_only, struct response *out)
 {
     const char *blank = client->data == NULL ? NULL : strstr(client->data, "\r\n\r\n");
 
     if (blank == NULL) {
         return false;
     }
-    answer_deinit(out);
+    http_response_deinit(out);
     out->head = strndup(client->data, (size_t)(blank - client->data) + 2);
     assert_non_null(out->head);
     const char *at = blank + 4;
@@ -318,30 +318,30 @@ static bool take_answer(struct client *client, bool head_only, struct answer *ou
     return true;
 }
 
-static void expect_answer(struct http_fixture *fixture, struct client *client, bool head_only,
-                          struct answer *out)
+static void expect_response(struct http_fixture *fixture, struct client *client, bool head_only,
+                            struct response *out)
 {
     for (int i = 0; i < CLIENT_WAIT_MS_MAX * 2; i++) {
         const bool closed = client->closed;
 
         client_read(client);
-        /* take_answer() parses the response from the start each time, so call it less often once
+        /* take_response() parses the response from the start each time, so call it less often once
          * much data has arrived. */
         if (i % 16 == 0 || client->closed || client->size < 65536) {
-            if (take_answer(client, head_only, out)) {
+            if (take_response(client, head_only, out)) {
                 return;
             }
         }
         if (closed) {
             break;
         }
-        loop_turn(fixture);
+        loop_step(fixture);
     }
     fail_msg("no whole answer, %zu bytes%s", client->size, client->closed ? ", closed" : "");
 }
 
-static void ask(struct http_fixture *fixture, struct client *client, const char *request,
-                const char *headers)
+static void send_request(struct http_fixture *fixture, struct client *client, const char *request,
+                         const char *headers)
 {
     char text[512];
 
@@ -353,17 +353,17 @@ static const char takes_gzip[] = "Accept-Encoding: gzip\r\n";
 
 /* Sends the request without and with gzip, and asserts that both responses have the same status and
  * content. */
-static void ask_both(struct http_fixture *fixture, const char *request, struct answer *plain,
-                     struct answer *packed)
+static void request_both(struct http_fixture *fixture, const char *request, struct response *plain,
+                         struct response *packed)
 {
     const bool head_only = strncmp(request, "HEAD", 4) == 0;
     struct client client;
 
     client_open(fixture, &client);
-    ask(fixture, &client, request, "");
-    expect_answer(fixture, &client, head_only, plain);
-    ask(fixture, &client, request, takes_gzip);
-    expect_answer(fixture, &client, head_only, packed);
+    send_request(fixture, &client, request, "");
+    expect_response(fixture, &client, head_only, plain);
+    send_request(fixture, &client, request, takes_gzip);
+    expect_response(fixture, &client, head_only, packed);
     assert_int_equal(client.size, 0);
     assert_false(plain->gzip);
     assert_int_equal(strncmp(plain->head, packed->head, strlen("HTTP/1.1 200")), 0);
@@ -431,10 +431,10 @@ static void responses_use_gzip_where_consul_does(void **state)
     http_fixture_put(fixture, "key", "value", 5);
     http_fixture_put(fixture, "empty", "", 0);
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct answer plain = {0};
-        struct answer packed = {0};
+        struct response plain = {0};
+        struct response packed = {0};
 
-        ask_both(fixture, cases[i].request, &plain, &packed);
+        request_both(fixture, cases[i].request, &plain, &packed);
         if (packed.gzip != cases[i].gzip || packed.chunked ||
             strncmp(packed.head + strlen("HTTP/1.1 "), cases[i].status, 3) != 0) {
             fail_msg("%s: %s", cases[i].request, packed.head);
@@ -442,8 +442,8 @@ static void responses_use_gzip_where_consul_does(void **state)
         if (packed.gzip) {
             assert_true(has_line(&packed, "Vary: Accept-Encoding\r\n"));
         }
-        answer_deinit(&plain);
-        answer_deinit(&packed);
+        http_response_deinit(&plain);
+        http_response_deinit(&packed);
     }
 }
 
@@ -459,17 +459,17 @@ static void responses_of_all_sizes_are_the_same_with_gzip(void **state)
 
         put_random(fixture, "key", sizes[i]);
         for (size_t r = 0; r < 3; r++) {
-            struct answer plain = {0};
-            struct answer packed = {0};
+            struct response plain = {0};
+            struct response packed = {0};
 
-            ask_both(fixture, requests[r], &plain, &packed);
+            request_both(fixture, requests[r], &plain, &packed);
             assert_true(packed.gzip);
             assert_int_equal(fixture->server.http->gzip.count, 0);
             if (plain.body.size > HTTP_GZIP_WHOLE_BYTES_MAX) {
                 assert_true(packed.chunked);
             }
-            answer_deinit(&plain);
-            answer_deinit(&packed);
+            http_response_deinit(&plain);
+            http_response_deinit(&packed);
         }
     }
 }
@@ -482,15 +482,15 @@ static void a_long_listing_is_the_same_with_gzip(void **state)
 
     put_many(fixture, LONG_COUNT);
     for (size_t i = 0; i < sizeof(requests) / sizeof(requests[0]); i++) {
-        struct answer plain = {0};
-        struct answer packed = {0};
+        struct response plain = {0};
+        struct response packed = {0};
 
-        ask_both(fixture, requests[i], &plain, &packed);
+        request_both(fixture, requests[i], &plain, &packed);
         assert_true(packed.gzip);
         assert_true(packed.sent.size < plain.sent.size);
         assert_int_equal(fixture->server.http->gzip.count, 0);
-        answer_deinit(&plain);
-        answer_deinit(&packed);
+        http_response_deinit(&plain);
+        http_response_deinit(&packed);
     }
 }
 
@@ -506,7 +506,7 @@ static void a_client_of_http_1_0_gets_gzip_without_chunks(void **state)
     put_random(fixture, "big", 200000);
     put_many(fixture, LONG_COUNT);
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct answer answer = {0};
+        struct response response = {0};
         struct client client;
         char text[160];
 
@@ -514,14 +514,14 @@ static void a_client_of_http_1_0_gets_gzip_without_chunks(void **state)
                        cases[i].target, takes_gzip);
         client_open(fixture, &client);
         client_send(fixture, &client, text);
-        expect_answer(fixture, &client, false, &answer);
-        assert_true(answer.gzip);
-        assert_false(answer.chunked);
+        expect_response(fixture, &client, false, &response);
+        assert_true(response.gzip);
+        assert_false(response.chunked);
         assert_int_equal(client.closed, cases[i].closes);
-        assert_true(has_line(&answer, cases[i].closes ? "Connection: close\r\n"
-                                                      : "Connection: keep-alive\r\n"));
-        assert_memory_equal(answer.body.data, "[{\"LockIndex\":0,", 16);
-        answer_deinit(&answer);
+        assert_true(has_line(&response, cases[i].closes ? "Connection: close\r\n"
+                                                        : "Connection: keep-alive\r\n"));
+        assert_memory_equal(response.body.data, "[{\"LockIndex\":0,", 16);
+        http_response_deinit(&response);
         client_close(&client);
     }
 }
@@ -533,7 +533,7 @@ static void pipelined_responses_keep_their_order_and_encoding(void **state)
     static const struct {
         const char *request, *headers;
         bool gzip;
-    } asked[] = {
+    } requests[] = {
         {"GET /v1/kv/key?raw", "Accept-Encoding: gzip\r\n", true},
         {"GET /v1/kv/key?raw", "", false},
         {"GET /v1/kv/big?raw", "Accept-Encoding: gzip\r\n", true},
@@ -543,7 +543,7 @@ static void pipelined_responses_keep_their_order_and_encoding(void **state)
         {"GET /v1/kv/key?raw", "ACCEPT-ENCODING:gzip\r\nAccept-Encoding: br\r\n", true},
         {"GET /v1/kv/key?raw", "", false},
     };
-    enum { COUNT = sizeof(asked) / sizeof(asked[0]) };
+    enum { COUNT = sizeof(requests) / sizeof(requests[0]) };
     struct http_fixture *fixture = *state;
     struct client client;
 
@@ -552,16 +552,16 @@ static void pipelined_responses_keep_their_order_and_encoding(void **state)
     put_many(fixture, LONG_COUNT);
     client_open(fixture, &client);
     for (size_t i = 0; i < COUNT; i++) {
-        ask(fixture, &client, asked[i].request, asked[i].headers);
+        send_request(fixture, &client, requests[i].request, requests[i].headers);
     }
     assert_int_equal(shutdown(client.fd, SHUT_WR), 0);
     for (size_t i = 0; i < COUNT; i++) {
-        struct answer answer = {0};
+        struct response response = {0};
 
-        expect_answer(fixture, &client, false, &answer);
-        assert_int_equal(answer.gzip, asked[i].gzip);
-        assert_true(answer.body.size >= 100);
-        answer_deinit(&answer);
+        expect_response(fixture, &client, false, &response);
+        assert_int_equal(response.gzip, requests[i].gzip);
+        assert_true(response.body.size >= 100);
+        http_response_deinit(&response);
     }
     client_expect_close(fixture, &client);
     assert_int_equal(client.size, 0);
@@ -576,15 +576,15 @@ static void many_concurrent_responses_are_all_correct(void **state)
     enum { CLIENTS = 60, EACH = 4 };
     struct http_fixture *fixture = *state;
     struct client clients[CLIENTS];
-    struct answer plain = {0};
-    struct answer packed = {0};
+    struct response plain = {0};
+    struct response packed = {0};
 
     put_random(fixture, "key", 90000);
-    ask_both(fixture, "GET /v1/kv/key", &plain, &packed);
+    request_both(fixture, "GET /v1/kv/key", &plain, &packed);
     for (size_t i = 0; i < CLIENTS; i++) {
         client_open(fixture, &clients[i]);
     }
-    turn_until(fixture, fixture->server.http->conn_count == CLIENTS);
+    step_until(fixture, fixture->server.http->conn_count == CLIENTS);
     for (size_t i = 0; i < CLIENTS; i++) {
         static const char text[] = "GET /v1/kv/key HTTP/1.1\r\nHost: x\r\nAccept-Encoding: "
                                    "gzip\r\n\r\n";
@@ -595,18 +595,18 @@ static void many_concurrent_responses_are_all_correct(void **state)
     }
     /* Verify that the server has deferred some responses to a later event loop iteration. In a
      * slow build, the time for requests runs out before the time for compression does. */
-    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams) ||
+    step_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams) ||
                             !TAILQ_EMPTY(&fixture->server.http->queues));
     for (size_t i = 0; i < CLIENTS; i++) {
         for (size_t j = 0; j < EACH; j++) {
-            expect_answer(fixture, &clients[i], false, &packed);
+            expect_response(fixture, &clients[i], false, &packed);
             assert_true(slice_equal(buffer_slice(&plain.body), buffer_slice(&packed.body)));
         }
         client_close(&clients[i]);
     }
     assert_int_equal(fixture->server.http->gzip.count, 0);
-    answer_deinit(&plain);
-    answer_deinit(&packed);
+    http_response_deinit(&plain);
+    http_response_deinit(&packed);
 }
 
 /* --- blocking queries --- */
@@ -627,23 +627,23 @@ static void identical_blocking_queries_get_their_own_encoding(void **state)
                        (unsigned long long)fixture->replica.index);
         for (size_t i = 0; i < WAITERS; i++) {
             client_open(fixture, &clients[i]);
-            ask(fixture, &clients[i], request, i % 2 == 0 ? takes_gzip : "");
+            send_request(fixture, &clients[i], request, i % 2 == 0 ? takes_gzip : "");
         }
-        turn_until(fixture, watch_table_count(fixture->server.watches) == WAITERS);
+        step_until(fixture, watch_table_count(fixture->server.watches) == WAITERS);
         put_random(fixture, "key", sizes[s]);
         for (size_t i = 0; i < WAITERS; i++) {
-            struct answer answer = {0};
+            struct response response = {0};
 
-            expect_answer(fixture, &clients[i], false, &answer);
-            assert_int_equal(answer.gzip, i % 2 == 0);
-            assert_true(has_line(&answer, "X-Consul-Index: "));
+            expect_response(fixture, &clients[i], false, &response);
+            assert_int_equal(response.gzip, i % 2 == 0);
+            assert_true(has_line(&response, "X-Consul-Index: "));
             if (i == 0) {
-                first = answer.body;
-                answer.body = (struct buffer){0};
+                first = response.body;
+                response.body = (struct buffer){0};
             } else {
-                assert_true(slice_equal(buffer_slice(&answer.body), buffer_slice(&first)));
+                assert_true(slice_equal(buffer_slice(&response.body), buffer_slice(&first)));
             }
-            answer_deinit(&answer);
+            http_response_deinit(&response);
             client_close(&clients[i]);
         }
         buffer_deinit(&first);
@@ -659,12 +659,13 @@ static void small_window(struct client *client)
     assert_int_equal(setsockopt(client->fd, SOL_SOCKET, SO_RCVBUF, &bytes, sizeof(bytes)), 0);
 }
 
-static void ask_and_stall(struct http_fixture *fixture, struct client *client, const char *request)
+static void request_and_stall(struct http_fixture *fixture, struct client *client,
+                              const char *request)
 {
     client_open(fixture, client);
     small_window(client);
-    ask(fixture, client, request, takes_gzip);
-    turn_until(fixture, fixture->server.http->conns != NULL &&
+    send_request(fixture, client, request, takes_gzip);
+    step_until(fixture, fixture->server.http->conns != NULL &&
                             fixture->server.http->conns->state == HTTP_CONN_WRITE);
     /* Extend the connection's write timeout, so that it cannot expire on a slow machine. */
     http_conn_set_deadline(fixture->server.http->conns, 3600 * 1000);
@@ -678,14 +679,14 @@ static void a_slow_gzip_reader_releases_its_snapshot_and_gets_the_whole_listing(
 {
     struct http_fixture *fixture = *state;
     struct http_server *http = fixture->server.http;
-    struct answer plain = {0};
-    struct answer packed = {0};
+    struct response plain = {0};
+    struct response packed = {0};
     struct client client;
 
     put_many(fixture, LONG_COUNT * 6);
-    ask_both(fixture, "GET /v1/kv/long/?recurse", &plain, &packed);
-    turn_until(fixture, http->conns == NULL);
-    ask_and_stall(fixture, &client, "GET /v1/kv/long/?recurse");
+    request_both(fixture, "GET /v1/kv/long/?recurse", &plain, &packed);
+    step_until(fixture, http->conns == NULL);
+    request_and_stall(fixture, &client, "GET /v1/kv/long/?recurse");
     const struct http_stream *stream = http->conns->private.stream;
 
     assert_int_equal(http->gzip.count, 1);
@@ -693,18 +694,18 @@ static void a_slow_gzip_reader_releases_its_snapshot_and_gets_the_whole_listing(
     for (int ms = 0; ms <= HTTP_STREAM_STALL_MS; ms += HTTP_STREAM_TICK_MS) {
         http_stream_tick(TAILQ_FIRST(&http->streams));
     }
-    turn_until(fixture, http->stream_snapshots == 0);
+    step_until(fixture, http->stream_snapshots == 0);
     assert_in_range(http->stream_copied_bytes, 1, HTTP_STREAM_COPY_BYTES_MAX);
-    assert_true(stream->packed.size <= HTTP_COPY_BYTES_MAX + 2 * HTTP_GZIP_PIECE_BYTES);
+    assert_true(stream->packed.size <= HTTP_COPY_BYTES_MAX + 2 * HTTP_GZIP_CHUNK_BYTES);
     http_fixture_put(fixture, "long/00000/x", "is not seen", 11);
-    expect_answer(fixture, &client, false, &packed);
+    expect_response(fixture, &client, false, &packed);
     assert_true(packed.gzip);
     assert_true(slice_equal(buffer_slice(&plain.body), buffer_slice(&packed.body)));
-    turn_until(fixture, http->stream_copied_bytes == 0);
+    step_until(fixture, http->stream_copied_bytes == 0);
     assert_int_equal(http->gzip.count, 0);
     client_close(&client);
-    answer_deinit(&plain);
-    answer_deinit(&packed);
+    http_response_deinit(&plain);
+    http_response_deinit(&packed);
 }
 
 static void responses_are_uncompressed_when_all_compressors_are_busy(void **state)
@@ -712,36 +713,36 @@ static void responses_are_uncompressed_when_all_compressors_are_busy(void **stat
     static const char request[] = "GET /v1/kv/long/?recurse";
     struct http_fixture *fixture = *state;
     struct http_server *http = fixture->server.http;
-    struct answer answer = {0};
+    struct response response = {0};
     struct client client, other;
 
     put_many(fixture, LONG_COUNT * 6);
     put_random(fixture, "big", 200000);
-    ask_and_stall(fixture, &client, request);
+    request_and_stall(fixture, &client, request);
     assert_int_equal(http->gzip.count, 1);
     /* Pretend that other clients use the remaining compressors. */
     http->gzip.count += HTTP_GZIP_MAX - 1;
     client_open(fixture, &other);
-    ask(fixture, &other, request, takes_gzip);
-    expect_answer(fixture, &other, false, &answer);
-    assert_false(answer.gzip);
-    ask(fixture, &other, "GET /v1/kv/big?raw", takes_gzip);
-    expect_answer(fixture, &other, false, &answer);
-    assert_false(answer.gzip);
-    assert_int_equal(answer.body.size, 200000);
+    send_request(fixture, &other, request, takes_gzip);
+    expect_response(fixture, &other, false, &response);
+    assert_false(response.gzip);
+    send_request(fixture, &other, "GET /v1/kv/big?raw", takes_gzip);
+    expect_response(fixture, &other, false, &response);
+    assert_false(response.gzip);
+    assert_int_equal(response.body.size, 200000);
     /* A small response is compressed in one step, so it is still compressed while all compressors
      * are in use. */
-    ask(fixture, &other, "GET /v1/kv/long/00000/x", takes_gzip);
-    expect_answer(fixture, &other, false, &answer);
-    assert_true(answer.gzip);
+    send_request(fixture, &other, "GET /v1/kv/long/00000/x", takes_gzip);
+    expect_response(fixture, &other, false, &response);
+    assert_true(response.gzip);
     /* Closing the stalled client frees its compressor, so large responses are compressed again. */
     client_close(&client);
-    turn_until(fixture, http->gzip.count == HTTP_GZIP_MAX - 1);
-    ask(fixture, &other, "GET /v1/kv/big?raw", takes_gzip);
-    expect_answer(fixture, &other, false, &answer);
-    assert_true(answer.gzip);
+    step_until(fixture, http->gzip.count == HTTP_GZIP_MAX - 1);
+    send_request(fixture, &other, "GET /v1/kv/big?raw", takes_gzip);
+    expect_response(fixture, &other, false, &response);
+    assert_true(response.gzip);
     http->gzip.count -= HTTP_GZIP_MAX - 1;
-    answer_deinit(&answer);
+    http_response_deinit(&response);
     client_close(&other);
 }
 
@@ -755,10 +756,10 @@ static void a_client_that_disconnects_during_gzip_leaks_nothing(void **state)
     for (size_t i = 0; i < sizeof(requests) / sizeof(requests[0]); i++) {
         struct client client;
 
-        ask_and_stall(fixture, &client, requests[i]);
+        request_and_stall(fixture, &client, requests[i]);
         assert_int_equal(fixture->server.http->gzip.count, 1);
         client_close(&client);
-        turn_until(fixture, fixture->server.http->conns == NULL);
+        step_until(fixture, fixture->server.http->conns == NULL);
         assert_int_equal(fixture->server.http->gzip.count, 0);
         assert_int_equal(fixture->server.http->stream_snapshots, 0);
     }
@@ -770,10 +771,10 @@ static void a_server_may_stop_during_gzip(void **state)
     struct client clients[2];
 
     put_many(fixture, LONG_COUNT * 3);
-    ask_and_stall(fixture, &clients[0], "GET /v1/kv/long/?recurse");
-    ask_and_stall(fixture, &clients[1], "GET /v1/kv/long/?recurse&pretty");
+    request_and_stall(fixture, &clients[0], "GET /v1/kv/long/?recurse");
+    request_and_stall(fixture, &clients[1], "GET /v1/kv/long/?recurse&pretty");
     http_server_drain(fixture->server.http, 0, NULL, NULL);
-    turns(fixture, 10);
+    loop_steps(fixture, 10);
     for (size_t i = 0; i < 2; i++) {
         client_close(&clients[i]);
     }

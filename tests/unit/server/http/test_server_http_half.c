@@ -29,8 +29,8 @@ enum {
 struct half_case {
     const char *name; /* describes the case and its outcome */
     const char *request;
-    const char *answers[6]; /* texts that must occur in the responses, in this order */
-    unsigned count;         /* expected number of responses */
+    const char *responses[6]; /* texts that must occur in the responses, in this order */
+    unsigned count;           /* expected number of responses */
 };
 
 static const struct half_case cases[] = {
@@ -126,7 +126,7 @@ static void let_go(struct http_fixture *fixture)
         TAILQ_REMOVE(&replica->reads, read, entry);
         read->done(read->context, REPLICA_OK, &freshness);
     }
-    fake_turn(&replica->turn);
+    fake_step(&replica->step_timer);
 }
 
 static void assert_outcome(const struct half_case *half, const struct client *client)
@@ -134,16 +134,17 @@ static void assert_outcome(const struct half_case *half, const struct client *cl
     const char *at = client->data == NULL ? "" : client->data;
     const char *all = at;
 
-    for (size_t i = 0; i < sizeof(half->answers) / sizeof(half->answers[0]); i++) {
-        if (half->answers[i] == NULL) {
+    for (size_t i = 0; i < sizeof(half->responses) / sizeof(half->responses[0]); i++) {
+        if (half->responses[i] == NULL) {
             break;
         }
-        at = strstr(at, half->answers[i]);
+        at = strstr(at, half->responses[i]);
         if (at == NULL) {
-            fail_msg("%s: no \"%s\" in its place: \"%.2000s\"", half->name, half->answers[i], all);
+            fail_msg("%s: no \"%s\" in its place: \"%.2000s\"", half->name, half->responses[i],
+                     all);
             return;
         }
-        at += strlen(half->answers[i]);
+        at += strlen(half->responses[i]);
     }
     if (count_text(client, "HTTP/1.") != half->count) {
         fail_msg("%s: %u answers, not %u: \"%.2000s\"", half->name, count_text(client, "HTTP/1."),
@@ -187,15 +188,15 @@ static void run(struct http_fixture *fixture, const struct half_case *half, bool
     client_open(fixture, &client);
     client_send(fixture, &client, half->request);
     if (late) {
-        turns(fixture, 5);
+        loop_steps(fixture, 5);
     }
     assert_int_equal(shutdown(client.fd, SHUT_WR), 0);
-    turns(fixture, 5);
+    loop_steps(fixture, 5);
     let_go(fixture);
     client_expect_close(fixture, &client);
     assert_outcome(half, &client);
     client_close(&client);
-    turn_until(fixture, fixture->server.http->conn_count == 0);
+    step_until(fixture, fixture->server.http->conn_count == 0);
     assert_int_equal(watch_table_count(fixture->server.watches), 0);
 }
 

@@ -20,31 +20,31 @@ static void on_drained(void *context)
  * down, the request was passed to a freed component and the process crashed. */
 static void test_what_is_incomplete_at_the_end_is_closed(void **state)
 {
-    static const char *const pieces[][2] = {
+    static const char *const chunks[][2] = {
         {"GET /v1/agent/members HTTP/1.1\r\nHost: x\r\n", "\r\n"},
         {"PUT /v1/agent/check/pass/c HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\n12", "345"},
         {"PUT /v1/session/none HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\n12",
          "345GET /v1/agent/members HTTP/1.1\r\nHost: x\r\n\r\n"},
     };
-    enum { CLIENTS = sizeof(pieces) / sizeof(pieces[0]) };
+    enum { CLIENTS = sizeof(chunks) / sizeof(chunks[0]) };
     struct http_fixture *fixture = *state;
     struct client clients[CLIENTS];
     bool drained = false;
 
     for (size_t i = 0; i < CLIENTS; i++) {
         client_open(fixture, &clients[i]);
-        client_send(fixture, &clients[i], pieces[i][0]);
+        client_send(fixture, &clients[i], chunks[i][0]);
     }
-    turns(fixture, 30);
+    loop_steps(fixture, 30);
     http_server_drain(fixture->server.http, 100, on_drained, &drained);
     for (int i = 0; i < 2 * CLIENT_WAIT_MS_MAX && !drained; i++) {
-        loop_turn(fixture);
+        loop_step(fixture);
     }
     assert_true(drained);
     for (size_t i = 0; i < CLIENTS; i++) {
         const unsigned before = (client_read(&clients[i]), count_text(&clients[i], "HTTP/1.1"));
 
-        client_send(fixture, &clients[i], pieces[i][1]);
+        client_send(fixture, &clients[i], chunks[i][1]);
         client_expect_close(fixture, &clients[i]);
         assert_int_equal(count_text(&clients[i], "HTTP/1.1"), before);
         client_close(&clients[i]);

@@ -115,7 +115,7 @@ static void expect_chunks(struct http_fixture *fixture, struct client *client, s
             buffer_append_char(out, '\0');
             return;
         }
-        loop_turn(fixture);
+        loop_step(fixture);
     }
     fail_msg("no whole answer, %zu bytes", client->size);
 }
@@ -153,7 +153,7 @@ static void assert_long_listing(const char *text, int count)
     json_decref(list);
 }
 
-static const char ask_list[] = "GET /v1/kv/long/?recurse HTTP/1.1\r\nHost: x\r\n\r\n";
+static const char list_request[] = "GET /v1/kv/long/?recurse HTTP/1.1\r\nHost: x\r\n\r\n";
 
 static void a_long_listing_is_sent_in_chunks_and_whole(void **state)
 {
@@ -163,7 +163,7 @@ static void a_long_listing_is_sent_in_chunks_and_whole(void **state)
 
     put_many(fixture, LONG_COUNT, LONG_VALUE_BYTES);
     client_open(fixture, &client);
-    client_send(fixture, &client, ask_list);
+    client_send(fixture, &client, list_request);
     expect_chunks(fixture, &client, &body);
     assert_long_listing(body.data, LONG_COUNT);
     assert_int_equal(count_text(&client, "Transfer-Encoding: chunked\r\n"), 1);
@@ -191,7 +191,7 @@ static void a_long_listing_includes_deletions_in_its_index(void **state)
     const uint64_t deleted = fixture->replica.index;
     put(fixture, "elsewhere", "1");
     client_open(fixture, &client);
-    client_send(fixture, &client, ask_list);
+    client_send(fixture, &client, list_request);
     expect_chunks(fixture, &client, &body);
     assert_int_equal(index_of(&client), deleted);
     client_close(&client);
@@ -308,7 +308,7 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
                    (unsigned long long)fixture->replica.index);
     client_open(fixture, &client);
     client_send(fixture, &client, request);
-    turn_until(fixture, fixture->server.http->conns != NULL &&
+    step_until(fixture, fixture->server.http->conns != NULL &&
                             fixture->server.http->conns->private.phase == HTTP_PHASE_PARKED);
     const struct http_conn *conn = fixture->server.http->conns;
 
@@ -326,7 +326,7 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
                    "GET /v1/kv/long/?recurse&index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n",
                    (unsigned long long)fixture->replica.index);
     client_send(fixture, &client, request);
-    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams_queued));
+    step_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams_queued));
     http_stream_step(TAILQ_FIRST(&fixture->server.http->streams_queued));
     assert_int_equal(fixture->server.http->stream_snapshots, 1);
     put(fixture, "long/00001/x", "changed");
@@ -371,7 +371,7 @@ static void many_tombstones_are_scanned_in_chunks(void **state)
         (void)snprintf(request, sizeof(request), "GET %s HTTP/1.1\r\nHost: x\r\n\r\n",
                        cases[i].target);
         client_send(fixture, &client, request);
-        turn_until(fixture, !TAILQ_EMPTY(&http->streams_queued));
+        step_until(fixture, !TAILQ_EMPTY(&http->streams_queued));
         client_expect(fixture, &client, cases[i].start, 1);
         client_expect(fixture, &client, cases[i].end, 1);
         assert_int_equal(index_of(&client), deleted);
@@ -384,7 +384,7 @@ static void many_tombstones_are_scanned_in_chunks(void **state)
                    "GET /v1/kv/long/?recurse&index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n",
                    (unsigned long long)deleted);
     client_send(fixture, &client, request);
-    turn_until(fixture, http->conns->private.phase == HTTP_PHASE_PARKED);
+    step_until(fixture, http->conns->private.phase == HTTP_PHASE_PARKED);
     put(fixture, "long/new", "1");
     client_expect(fixture, &client, "HTTP/1.1 200 ", 1);
     client_expect(fixture, &client, "}]", 1);
@@ -419,7 +419,7 @@ static struct http_conn *run_until_stalled(struct http_fixture *fixture)
     for (int i = 0; i < CLIENT_WAIT_MS_MAX * 2; i++) {
         struct http_conn *conn = fixture->server.http->conns;
 
-        loop_turn(fixture);
+        loop_step(fixture);
         if (conn != NULL && conn->state == HTTP_CONN_WRITE) {
             /* Extend the connection's write timeout, so that it cannot expire on a slow machine. */
             http_conn_set_deadline(conn, 3600 * 1000);
@@ -435,7 +435,7 @@ static void stall(struct http_fixture *fixture)
     for (int ms = 0; ms <= HTTP_STREAM_STALL_MS; ms += HTTP_STREAM_TICK_MS) {
         http_stream_tick(TAILQ_FIRST(&fixture->server.http->streams));
     }
-    turn_until(fixture, fixture->server.http->stream_snapshots == 0);
+    step_until(fixture, fixture->server.http->stream_snapshots == 0);
 }
 
 static void a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing(void **state)
@@ -447,7 +447,7 @@ static void a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing(void 
     put_many(fixture, LONG_COUNT * 4, LONG_VALUE_BYTES);
     client_open(fixture, &client);
     small_window(&client);
-    client_send(fixture, &client, ask_list);
+    client_send(fixture, &client, list_request);
     (void)run_until_stalled(fixture);
     assert_int_equal(fixture->server.http->stream_snapshots, 1);
     stall(fixture);
@@ -456,7 +456,7 @@ static void a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing(void 
     expect_chunks(fixture, &client, &body);
     assert_long_listing(body.data, LONG_COUNT * 4);
     assert_int_equal(index_of(&client), fixture->replica.index - 1);
-    turn_until(fixture, fixture->server.http->stream_copied_bytes == 0);
+    step_until(fixture, fixture->server.http->stream_copied_bytes == 0);
     client_close(&client);
     buffer_deinit(&body);
 }
@@ -469,7 +469,7 @@ static void a_stalled_reader_is_closed_if_too_much_remains(void **state)
     put_many(fixture, HUGE_COUNT, HUGE_VALUE_BYTES);
     client_open(fixture, &client);
     small_window(&client);
-    client_send(fixture, &client, ask_list);
+    client_send(fixture, &client, list_request);
     (void)run_until_stalled(fixture);
     stall(fixture);
     assert_int_equal(fixture->server.http->stream_copied_bytes, 0);
@@ -485,10 +485,10 @@ static void a_client_that_disconnects_during_a_listing_leaks_nothing(void **stat
     put_many(fixture, LONG_COUNT * 4, LONG_VALUE_BYTES);
     client_open(fixture, &client);
     small_window(&client);
-    client_send(fixture, &client, ask_list);
+    client_send(fixture, &client, list_request);
     (void)run_until_stalled(fixture);
     client_close(&client);
-    turn_until(fixture, fixture->server.http->conns == NULL);
+    step_until(fixture, fixture->server.http->conns == NULL);
     assert_int_equal(fixture->server.http->stream_snapshots, 0);
 }
 
@@ -511,18 +511,18 @@ static void listings_queue_for_snapshots_and_all_complete(void **state)
     for (size_t i = 0; i < CLIENTS; i++) {
         client_open(fixture, &clients[i]);
         small_window(&clients[i]);
-        client_send(fixture, &clients[i], ask_list);
+        client_send(fixture, &clients[i], list_request);
     }
-    turn_until(fixture, fixture->server.http->stream_snapshots == HTTP_STREAMS_MAX);
+    step_until(fixture, fixture->server.http->stream_snapshots == HTTP_STREAMS_MAX);
     /* Extend the connections' timeouts, so that they cannot expire on a slow machine. */
     for (struct http_conn *conn = fixture->server.http->conns; conn != NULL; conn = conn->next) {
         http_conn_set_deadline(conn, 3600 * 1000);
     }
-    turns(fixture, 50);
+    loop_steps(fixture, 50);
     assert_int_equal(fixture->server.http->stream_snapshots, HTTP_STREAMS_MAX);
     for (size_t i = 0; i < CLIENTS; i++) {
         /* Read from all remaining clients, so that none of them times out on a slow machine. */
-        turn_until(fixture, (read_from(clients, i, CLIENTS), has_end(&clients[i])));
+        step_until(fixture, (read_from(clients, i, CLIENTS), has_end(&clients[i])));
         expect_chunks(fixture, &clients[i], &body);
         assert_long_listing(body.data, LONG_COUNT);
         client_close(&clients[i]);
@@ -541,15 +541,15 @@ static void a_stalled_reader_yields_its_snapshot_to_a_waiting_listing(void **sta
     stop_ticks(fixture);
     client_open(fixture, &client);
     small_window(&client);
-    client_send(fixture, &client, ask_list);
+    client_send(fixture, &client, list_request);
     struct http_stream *stream = run_until_stalled(fixture)->private.stream;
     assert_non_null(stream);
     /* At most HTTP_STREAMS_MAX listings may hold a store snapshot at once. Pretend that this limit
      * is reached, so that the next listing has to queue. */
     http->stream_snapshots += HTTP_STREAMS_MAX - 1;
     client_open(fixture, &other);
-    client_send(fixture, &other, ask_list);
-    turn_until(fixture, !TAILQ_EMPTY(&http->streams_queued));
+    client_send(fixture, &other, list_request);
+    step_until(fixture, !TAILQ_EMPTY(&http->streams_queued));
     stream->sent_bytes = 0;
     http_stream_tick(stream);
     assert_true(stream->copies);
@@ -575,16 +575,16 @@ static size_t queued(const struct http_fixture *fixture)
 
 static void run_until_queued(struct http_fixture *fixture, size_t count)
 {
-    turn_until(fixture, queued(fixture) == count);
+    step_until(fixture, queued(fixture) == count);
 }
 
 /* Connects `client` from the IP address `from` and requests the long KV listing, but does not read
  * the response. */
-static void ask_and_stop(struct http_fixture *fixture, struct client *client, const char *from)
+static void request_and_stop(struct http_fixture *fixture, struct client *client, const char *from)
 {
     client_open_from(fixture, client, from);
     small_window(client);
-    client_send(fixture, client, ask_list);
+    client_send(fixture, client, list_request);
 }
 
 /* Regression test: one client with a thousand slow connections kept all other clients waiting for a
@@ -601,16 +601,16 @@ static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
     put_many(fixture, LONG_COUNT * 4, LONG_VALUE_BYTES);
     stop_ticks(fixture);
     for (size_t i = 0; i < HOLDERS; i++) {
-        ask_and_stop(fixture, &slow[i], "127.0.0.2");
+        request_and_stop(fixture, &slow[i], "127.0.0.2");
         (void)run_until_stalled(fixture);
     }
     assert_int_equal(http->stream_snapshots, HOLDERS);
     http->stream_snapshots += OTHERS;
     for (size_t i = HOLDERS; i < SLOW; i++) {
-        ask_and_stop(fixture, &slow[i], "127.0.0.2");
+        request_and_stop(fixture, &slow[i], "127.0.0.2");
         run_until_queued(fixture, i - HOLDERS + 1);
     }
-    ask_and_stop(fixture, &other, "127.0.0.3");
+    request_and_stop(fixture, &other, "127.0.0.3");
     run_until_queued(fixture, SLOW - HOLDERS + 1);
     /* the server's end of the connection from `other`, which is first in the list because it is the
      * newest */
@@ -640,19 +640,19 @@ static void the_largest_copy_is_dropped_at_the_memory_limit(void **state)
     struct buffer body = {0};
 
     put_many(fixture, LONG_COUNT * 4, LONG_VALUE_BYTES);
-    ask_and_stop(fixture, &hoarder, "127.0.0.2");
+    request_and_stop(fixture, &hoarder, "127.0.0.2");
     (void)run_until_stalled(fixture);
     stall(fixture);
     const uint64_t others =
-        HTTP_STREAM_COPIES_BYTES_MAX - http->stream_copied_bytes - HTTP_PIECE_BYTES;
-    ask_and_stop(fixture, &client, "127.0.0.3");
+        HTTP_STREAM_COPIES_BYTES_MAX - http->stream_copied_bytes - HTTP_CHUNK_BYTES;
+    request_and_stop(fixture, &client, "127.0.0.3");
     struct http_stream *stream = run_until_stalled(fixture)->private.stream;
     http->stream_copied_bytes += others;
     stream->copies = true;
-    http_turn_start(http);
+    http_scheduler_start(http);
     /* Wait for the server to disconnect `hoarder` before reading from that client. Reading earlier
      * might let it receive its whole listing. */
-    turn_until(fixture, http->conn_count == 1);
+    step_until(fixture, http->conn_count == 1);
     client_expect_close(fixture, &hoarder);
     expect_chunks(fixture, &client, &body);
     assert_long_listing(body.data, LONG_COUNT * 4);
@@ -675,13 +675,14 @@ static void concurrent_listings_start_over_several_loop_iterations(void **state)
     for (size_t i = 0; i < CLIENTS; i++) {
         client_open(fixture, &clients[i]);
     }
-    turn_until(fixture, fixture->server.http->conn_count == CLIENTS);
+    step_until(fixture, fixture->server.http->conn_count == CLIENTS);
     for (size_t i = 0; i < CLIENTS; i++) {
-        assert_int_equal(write(clients[i].fd, ask_list, strlen(ask_list)), strlen(ask_list));
+        assert_int_equal(write(clients[i].fd, list_request, strlen(list_request)),
+                         strlen(list_request));
         assert_int_equal(shutdown(clients[i].fd, SHUT_WR), 0);
     }
     /* Verify that the server has deferred some listings to a later event loop iteration. */
-    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->queues));
+    step_until(fixture, !TAILQ_EMPTY(&fixture->server.http->queues));
     for (size_t i = 0; i < CLIENTS; i++) {
         client_expect(fixture, &clients[i], "HTTP/1.1 200 OK", 1);
         client_close(&clients[i]);
@@ -697,11 +698,11 @@ static void a_server_may_stop_during_listings(void **state)
     for (size_t i = 0; i < 2; i++) {
         client_open(fixture, &clients[i]);
         small_window(&clients[i]);
-        client_send(fixture, &clients[i], ask_list);
+        client_send(fixture, &clients[i], list_request);
         (void)run_until_stalled(fixture);
     }
     http_server_drain(fixture->server.http, 0, NULL, NULL);
-    turns(fixture, 10);
+    loop_steps(fixture, 10);
     for (size_t i = 0; i < 2; i++) {
         client_close(&clients[i]);
     }
@@ -715,7 +716,7 @@ enum { HERD = 150 };
 static void a_change_wakes_the_matching_queries_and_each_gets_its_own_response(void **state)
 {
     static const struct {
-        const char *request, *answer;
+        const char *request, *response;
     } kinds[] = {
         {"GET /v1/kv/herd?index=%llu HTTP/1.1\r\nHost: x\r\n\r\n", "\"Value\":\"Y2hhbmdlZA==\""},
         {"GET /v1/kv/herd?raw&index=%llu HTTP/1.1\r\nHost: x\r\n\r\n", "sandbox\r\n"},
@@ -739,24 +740,24 @@ static void a_change_wakes_the_matching_queries_and_each_gets_its_own_response(v
                        (unsigned long long)fixture->replica.index + (i > HERD / 2 ? 1 : 0));
         client_send(fixture, &clients[i], request);
     }
-    turn_until(fixture, watch_table_count(fixture->server.watches) == HERD);
+    step_until(fixture, watch_table_count(fixture->server.watches) == HERD);
     put(fixture, "unconcerned", "1");
     put(fixture, "herd", "1"); /* Writing the same value is not a change and wakes no query. */
     put(fixture, "herd", "changed");
     for (size_t i = 0; i < HERD; i++) {
         const size_t kind = i % (sizeof(kinds) / sizeof(kinds[0]));
 
-        if (kinds[kind].answer != NULL) {
-            client_expect(fixture, &clients[i], kinds[kind].answer, 1);
+        if (kinds[kind].response != NULL) {
+            client_expect(fixture, &clients[i], kinds[kind].response, 1);
             assert_int_equal(index_of(&clients[i]), fixture->replica.index);
         }
     }
-    turns(fixture, 20);
+    loop_steps(fixture, 20);
     for (size_t i = 0; i < HERD; i++) {
         client_read(&clients[i]);
         const size_t kind = i % (sizeof(kinds) / sizeof(kinds[0]));
 
-        assert_int_equal(count_text(&clients[i], "HTTP/1.1 "), kinds[kind].answer != NULL);
+        assert_int_equal(count_text(&clients[i], "HTTP/1.1 "), kinds[kind].response != NULL);
         client_close(&clients[i]);
     }
 }
@@ -772,7 +773,7 @@ static void a_woken_waiter_may_disconnect_before_it_is_served(void **state)
         client_send(fixture, &clients[i],
                     "GET /v1/kv/key?index=2&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n");
     }
-    turn_until(fixture, watch_table_count(fixture->server.watches) == 2);
+    step_until(fixture, watch_table_count(fixture->server.watches) == 2);
     put(fixture, "key", "2");
     assert_int_equal(fixture->server.http->conns->private.phase, HTTP_PHASE_WOKEN);
     /* Close the second client's connection (first in the list) after its query has been woken but
@@ -801,7 +802,7 @@ static void a_large_value_is_encoded_once_for_all_its_waiters(void **state)
         client_send(fixture, &clients[i],
                     "GET /v1/kv/key?index=2&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n");
     }
-    turn_until(fixture, watch_table_count(fixture->server.watches) == WAITERS);
+    step_until(fixture, watch_table_count(fixture->server.watches) == WAITERS);
     http_fixture_put(fixture, "key", value, BYTES);
     for (size_t i = 0; i < WAITERS; i++) {
         client_expect(fixture, &clients[i], "\"ModifyIndex\":3}]", 1);
@@ -818,7 +819,7 @@ static void open_restore(struct http_fixture *fixture, struct client *client, un
     client_open(fixture, client);
     client_send(fixture, client,
                 "PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\nfew");
-    turn_until(fixture, fixture->server.http->archives == archives);
+    step_until(fixture, fixture->server.http->archives == archives);
 }
 
 static void a_slow_snapshot_upload_yields_to_waiting_ones(void **state)

@@ -40,7 +40,7 @@ static struct world {
     struct {
         char entry[300];
         uint32_t second;
-    } asked[8];
+    } queried[8];
 } world;
 
 static void say(const char *format, ...) __attribute__((format(printf, 1, 2)));
@@ -63,7 +63,7 @@ static void entry_text(char out[300], enum dns_mirror_kind kind, struct slice na
     (void)snprintf(out, 300, "%s %.*s", kinds[kind], (int)name.size, name.data);
 }
 
-static bool on_fetch(void *context, unsigned place, const struct mirror_fetch *fetch)
+static bool on_fetch(void *context, unsigned slot, const struct mirror_fetch *fetch)
 {
     char index[32] = "";
 
@@ -71,38 +71,38 @@ static bool on_fetch(void *context, unsigned place, const struct mirror_fetch *f
     if (world.offline) {
         return false;
     }
-    assert_false(world.fetches[place].used);
-    world.fetches[place].used = true;
-    entry_text(world.fetches[place].entry, fetch->kind, fetch->name);
+    assert_false(world.fetches[slot].used);
+    world.fetches[slot].used = true;
+    entry_text(world.fetches[slot].entry, fetch->kind, fetch->name);
     (void)snprintf(index, sizeof(index), " index=%llu", (unsigned long long)fetch->index);
-    say("ask %s%s%s%s", world.fetches[place].entry, fetch->index != 0 ? index : "",
-        fetch->stale ? " of any server" : "", fetch->answer_ms != 0 ? " for a second" : "");
+    say("ask %s%s%s%s", world.fetches[slot].entry, fetch->index != 0 ? index : "",
+        fetch->stale ? " of any server" : "", fetch->timeout_ms != 0 ? " for a second" : "");
     return true;
 }
 
-static void on_cancel(void *context, unsigned place)
+static void on_cancel(void *context, unsigned slot)
 {
     (void)context;
-    assert_true(world.fetches[place].used);
-    world.fetches[place].used = false;
-    say("cancel %s", world.fetches[place].entry);
+    assert_true(world.fetches[slot].used);
+    world.fetches[slot].used = false;
+    say("cancel %s", world.fetches[slot].entry);
 }
 
-static uint32_t on_asked_s(void *context, enum dns_mirror_kind kind, struct slice name)
+static uint32_t on_queried_s(void *context, enum dns_mirror_kind kind, struct slice name)
 {
     char entry[300];
 
     (void)context;
     entry_text(entry, kind, name);
-    for (size_t i = 0; i < sizeof(world.asked) / sizeof(world.asked[0]); i++) {
-        if (strcmp(world.asked[i].entry, entry) == 0) {
-            return world.asked[i].second;
+    for (size_t i = 0; i < sizeof(world.queried) / sizeof(world.queried[0]); i++) {
+        if (strcmp(world.queried[i].entry, entry) == 0) {
+            return world.queried[i].second;
         }
     }
     return 0;
 }
 
-static void on_news(void *context)
+static void on_update(void *context)
 {
     (void)context;
     say("news");
@@ -121,8 +121,8 @@ static void start(void)
                                            .silence_ms = world.silence_ms,
                                            .fetch = on_fetch,
                                            .cancel = on_cancel,
-                                           .asked_s = on_asked_s,
-                                           .on_news = on_news,
+                                           .queried_s = on_queried_s,
+                                           .on_update = on_update,
                                            .on_confirmed = on_confirmed};
     struct errmsg err = {""};
 
@@ -156,7 +156,7 @@ static void add_check(struct buffer *checks, struct catalog_registration *regist
 /* Appends one catalog registration to a simulated server response. `text` describes the
  * registration in this form, in which only the node is required:
  *   node@node-address/service#service-id!check-status~node-check-status%service-address */
-static void add_record(struct buffer *answer, const char *text)
+static void add_record(struct buffer *response, const char *text)
 {
     static const char marks[] = "@/#!~%";
     char parts[sizeof(marks)][64] = {""};
@@ -189,12 +189,12 @@ static void add_record(struct buffer *answer, const char *text)
     }
     registration.checks = buffer_slice(&checks);
     command_encode_register(&command, &registration);
-    buffer_put_string(answer, buffer_slice(&command));
+    buffer_put_string(response, buffer_slice(&command));
     buffer_deinit(&command);
     buffer_deinit(&checks);
 }
 
-static void answer(const char *entry, uint64_t index, char **records, size_t count)
+static void respond(const char *entry, uint64_t index, char **records, size_t count)
 {
     struct buffer body = {0};
 
@@ -205,10 +205,10 @@ static void answer(const char *entry, uint64_t index, char **records, size_t cou
             add_record(&body, records[i]);
         }
     }
-    for (unsigned place = 0; place < MIRROR_ENTRIES_MAX; place++) {
-        if (world.fetches[place].used && strcmp(world.fetches[place].entry, entry) == 0) {
-            world.fetches[place].used = false;
-            mirror_answered(world.mirror, world.now_ms, place, index, buffer_slice(&body));
+    for (unsigned slot = 0; slot < MIRROR_ENTRIES_MAX; slot++) {
+        if (world.fetches[slot].used && strcmp(world.fetches[slot].entry, entry) == 0) {
+            world.fetches[slot].used = false;
+            mirror_on_response(world.mirror, world.now_ms, slot, index, buffer_slice(&body));
             buffer_deinit(&body);
             return;
         }
@@ -281,27 +281,27 @@ static void count_nodes(void)
 
 /* --- script interpreter --- */
 
-static void note_asked(const char *entry)
+static void record_query(const char *entry)
 {
-    size_t place = 0;
+    size_t slot = 0;
 
-    while (world.asked[place].entry[0] != '\0' && strcmp(world.asked[place].entry, entry) != 0) {
-        place++;
-        assert_true(place < sizeof(world.asked) / sizeof(world.asked[0]));
+    while (world.queried[slot].entry[0] != '\0' && strcmp(world.queried[slot].entry, entry) != 0) {
+        slot++;
+        assert_true(slot < sizeof(world.queried) / sizeof(world.queried[0]));
     }
-    strcpy(world.asked[place].entry, entry);
-    world.asked[place].second = (uint32_t)(world.now_ms / 1000);
+    strcpy(world.queried[slot].entry, entry);
+    world.queried[slot].second = (uint32_t)(world.now_ms / 1000);
 }
 
 /* Advances the clock and lets the mirror do the work that becomes due. */
 static void elapse(uint64_t ms)
 {
     const uint64_t end_ms = world.now_ms + ms;
-    uint64_t next_ms = mirror_turn(world.mirror, world.now_ms);
+    uint64_t next_ms = mirror_tick(world.mirror, world.now_ms);
 
     while (next_ms <= end_ms) {
         world.now_ms = next_ms > world.now_ms ? next_ms : world.now_ms + 1;
-        next_ms = mirror_turn(world.mirror, world.now_ms);
+        next_ms = mirror_tick(world.mirror, world.now_ms);
     }
     world.now_ms = end_ms;
 }
@@ -322,11 +322,11 @@ static void run_command(char **words, size_t count)
         /* Simulate a DNS query that the mirror can already serve, which only marks the entry as
          * recently used. */
     } else if (strcmp(words[0], "dns") == 0) {
-        note_asked(entry);
+        record_query(entry);
     } else if (strcmp(words[0], "answer") == 0) {
-        answer(entry, strtoull(words[3], NULL, 10), words + 4, count - 4);
+        respond(entry, strtoull(words[3], NULL, 10), words + 4, count - 4);
     } else if (strcmp(words[0], "fail") == 0) {
-        answer(entry, 0, NULL, 0);
+        respond(entry, 0, NULL, 0);
     } else if (strcmp(words[0], "elapse") == 0) {
         elapse(1000 * strtoull(words[1], NULL, 10));
     } else if (strcmp(words[0], "show") == 0) {
@@ -353,13 +353,13 @@ static void run_command(char **words, size_t count)
         fail_msg("no such command: %s", words[0]);
     }
     if (strcmp(words[0], "elapse") != 0) {
-        (void)mirror_turn(world.mirror, world.now_ms);
+        (void)mirror_tick(world.mirror, world.now_ms);
     }
 }
 
 /* Runs a script. Lines that start with ">" are the expected output, and all other lines are
  * commands for run_command(). */
-static void tell(const char *story)
+static void run_script(const char *story)
 {
     buffer_clear(&world.out);
     for (const char *line = story; *line != '\0'; line += strcspn(line, "\n") + 1) {
@@ -408,37 +408,37 @@ static int teardown(void **state)
 static void a_requested_entry_is_fetched_and_followed(void **state)
 {
     (void)state;
-    tell("show service web\n"
-         "> service web: unknown\n"
-         "want service web\n"
-         "> ask service web for a second\n"
-         "want service web\n"
-         "answer service web 10 n1@1.1.1.1/web!passing n2@2.2.2.2/web!critical\n"
-         "> news\n"
-         "> ask service web index=10\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.1 n2@2.2.2.2(critical)\n"
-         "answer service web 12 n2@2.2.2.2/web\n"
-         "> ask service web index=12\n"
-         "show service web\n"
-         "> service web: n2@2.2.2.2\n"
-         "nodes\n"
-         "> 1 nodes\n"
-         "answer service web 15\n"
-         "> ask service web index=15\n"
-         "show service web\n"
-         "> service web:\n"
-         "nodes\n"
-         "> 0 nodes\n"
-         "want node n1\n"
-         "> ask node n1 for a second\n"
-         "answer node n1 16 n1@1.1.1.1 n1/other\n"
-         "> news\n"
-         "> ask node n1 index=16\n"
-         "show node n1\n"
-         "> node n1: n1@1.1.1.1\n"
-         "show service other\n"
-         "> service other: unknown\n");
+    run_script("show service web\n"
+               "> service web: unknown\n"
+               "want service web\n"
+               "> ask service web for a second\n"
+               "want service web\n"
+               "answer service web 10 n1@1.1.1.1/web!passing n2@2.2.2.2/web!critical\n"
+               "> news\n"
+               "> ask service web index=10\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.1 n2@2.2.2.2(critical)\n"
+               "answer service web 12 n2@2.2.2.2/web\n"
+               "> ask service web index=12\n"
+               "show service web\n"
+               "> service web: n2@2.2.2.2\n"
+               "nodes\n"
+               "> 1 nodes\n"
+               "answer service web 15\n"
+               "> ask service web index=15\n"
+               "show service web\n"
+               "> service web:\n"
+               "nodes\n"
+               "> 0 nodes\n"
+               "want node n1\n"
+               "> ask node n1 for a second\n"
+               "answer node n1 16 n1@1.1.1.1 n1/other\n"
+               "> news\n"
+               "> ask node n1 index=16\n"
+               "show node n1\n"
+               "> node n1: n1@1.1.1.1\n"
+               "show service other\n"
+               "> service other: unknown\n");
 }
 
 /* Two services run on the same node, and the mirror fetches each in a separate query. It must take
@@ -448,33 +448,33 @@ static void a_requested_entry_is_fetched_and_followed(void **state)
 static void a_shared_node_follows_the_newest_response(void **state)
 {
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "want service db\n"
-         "> ask service db for a second\n"
-         "answer service web 20 n1@1.1.1.1/web~critical\n"
-         "> news\n"
-         "> ask service web index=20\n"
-         /* This response is older than the failure of the node's check at index 20. */
-         "answer service db 10 n1@9.9.9.9/db\n"
-         "> news\n"
-         "> ask service db index=10\n"
-         "show service db\n"
-         "> service db: n1@1.1.1.1(critical)\n"
-         "answer service db 20 n1@1.1.1.1/db~critical\n"
-         "> ask service db index=20\n"
-         "answer service db 30 n1@1.1.1.2/db\n"
-         "> ask service db index=30\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.2\n"
-         "answer service db 40\n"
-         "> ask service db index=40\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.2\n"
-         "answer service web 50\n"
-         "> ask service web index=50\n"
-         "nodes\n"
-         "> 0 nodes\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "want service db\n"
+               "> ask service db for a second\n"
+               "answer service web 20 n1@1.1.1.1/web~critical\n"
+               "> news\n"
+               "> ask service web index=20\n"
+               /* This response is older than the failure of the node's check at index 20. */
+               "answer service db 10 n1@9.9.9.9/db\n"
+               "> news\n"
+               "> ask service db index=10\n"
+               "show service db\n"
+               "> service db: n1@1.1.1.1(critical)\n"
+               "answer service db 20 n1@1.1.1.1/db~critical\n"
+               "> ask service db index=20\n"
+               "answer service db 30 n1@1.1.1.2/db\n"
+               "> ask service db index=30\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.2\n"
+               "answer service db 40\n"
+               "> ask service db index=40\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.2\n"
+               "answer service web 50\n"
+               "> ask service web index=50\n"
+               "nodes\n"
+               "> 0 nodes\n");
 }
 
 /* The instance ID "pg" moves from the service "old" to the service "new". Responses for "old" that
@@ -482,22 +482,22 @@ static void a_shared_node_follows_the_newest_response(void **state)
 static void an_instance_may_change_its_service(void **state)
 {
     (void)state;
-    tell("want service old\n"
-         "> ask service old for a second\n"
-         "want service new\n"
-         "> ask service new for a second\n"
-         "answer service new 20 n1@1.1.1.1/new#pg\n"
-         "> news\n"
-         "> ask service new index=20\n"
-         "answer service old 10 n1@1.1.1.1/old#pg\n"
-         "> news\n"
-         "> ask service old index=10\n"
-         "answer service old 20\n"
-         "> ask service old index=20\n"
-         "show service new\n"
-         "> service new: n1@1.1.1.1\n"
-         "show service old\n"
-         "> service old:\n");
+    run_script("want service old\n"
+               "> ask service old for a second\n"
+               "want service new\n"
+               "> ask service new for a second\n"
+               "answer service new 20 n1@1.1.1.1/new#pg\n"
+               "> news\n"
+               "> ask service new index=20\n"
+               "answer service old 10 n1@1.1.1.1/old#pg\n"
+               "> news\n"
+               "> ask service old index=10\n"
+               "answer service old 20\n"
+               "> ask service old index=20\n"
+               "show service new\n"
+               "> service new: n1@1.1.1.1\n"
+               "show service old\n"
+               "> service old:\n");
 }
 
 /* When a query that needs the leader fails, the mirror falls back to a stale read from any server.
@@ -506,31 +506,31 @@ static void an_instance_may_change_its_service(void **state)
 static void an_empty_result_is_accepted_only_from_the_leader(void **state)
 {
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "fail service web\n"
-         "> ask service web of any server\n"
-         "answer service web 10\n"
-         "show service web\n"
-         "> service web: unknown\n"
-         "elapse 1\n"
-         "> ask service web for a second\n"
-         "fail service web\n"
-         "> ask service web of any server\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> news\n"
-         /* The mirror queries the leader again, to replace the result of the stale read. */
-         "> ask service web\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.1\n"
-         "age\n"
-         "> age not known\n"
-         "answer service web 12\n"
-         "> ask service web index=12\n"
-         "show service web\n"
-         "> service web:\n"
-         "age\n"
-         "> age 0 s\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "fail service web\n"
+               "> ask service web of any server\n"
+               "answer service web 10\n"
+               "show service web\n"
+               "> service web: unknown\n"
+               "elapse 1\n"
+               "> ask service web for a second\n"
+               "fail service web\n"
+               "> ask service web of any server\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> news\n"
+               /* The mirror queries the leader again, to replace the result of the stale read. */
+               "> ask service web\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.1\n"
+               "age\n"
+               "> age not known\n"
+               "answer service web 12\n"
+               "> ask service web index=12\n"
+               "show service web\n"
+               "> service web:\n"
+               "age\n"
+               "> age 0 s\n");
 }
 
 /* While no server is reachable, the mirror retains the last response, for hours if necessary, and
@@ -538,58 +538,58 @@ static void an_empty_result_is_accepted_only_from_the_leader(void **state)
 static void entries_are_retained_without_servers(void **state)
 {
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> news\n"
-         "> ask service web index=10\n"
-         "elapse 5\n"
-         "age\n"
-         "> age 0 s\n"
-         "offline\n"
-         "fail service web\n"
-         "elapse 7200\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.1\n"
-         "age\n"
-         "> age 7205 s\n"
-         "restart\n"
-         "elapse 2\n"
-         "> news\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.1\n"
-         "age\n"
-         "> age not known\n"
-         "online\n"
-         "elapse 1\n"
-         /* After a restart, the first query has no index and so does not block, because the data
-          * may have changed. */
-         "> ask service web\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> ask service web index=10\n"
-         "age\n"
-         "> age 0 s\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> news\n"
+               "> ask service web index=10\n"
+               "elapse 5\n"
+               "age\n"
+               "> age 0 s\n"
+               "offline\n"
+               "fail service web\n"
+               "elapse 7200\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.1\n"
+               "age\n"
+               "> age 7205 s\n"
+               "restart\n"
+               "elapse 2\n"
+               "> news\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.1\n"
+               "age\n"
+               "> age not known\n"
+               "online\n"
+               "elapse 1\n"
+               /* After a restart, the first query has no index and so does not block, because the
+                * data may have changed. */
+               "> ask service web\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> ask service web index=10\n"
+               "age\n"
+               "> age 0 s\n");
 }
 
 static void unused_entries_are_dropped(void **state)
 {
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> news\n"
-         "> ask service web index=10\n"
-         "elapse 500\n"
-         "dns service web\n"
-         "elapse 500\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.1\n"
-         "elapse 200\n"
-         "> cancel service web\n"
-         "show service web\n"
-         "> service web: unknown\n"
-         "nodes\n"
-         "> 0 nodes\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> news\n"
+               "> ask service web index=10\n"
+               "elapse 500\n"
+               "dns service web\n"
+               "elapse 500\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.1\n"
+               "elapse 200\n"
+               "> cancel service web\n"
+               "show service web\n"
+               "> service web: unknown\n"
+               "nodes\n"
+               "> 0 nodes\n");
 }
 
 /* The mirror delays its next query for an entry that changes too often. A blocking query for a node
@@ -600,20 +600,20 @@ static void an_unchanged_response_does_not_increase_the_backoff(void **state)
     char line[64];
 
     (void)state;
-    tell("want node n1\n"
-         "> ask node n1 for a second\n"
-         "answer node n1 10 n1@1.1.1.1\n"
-         "> news\n"
-         "> ask node n1 index=10\n");
+    run_script("want node n1\n"
+               "> ask node n1 for a second\n"
+               "answer node n1 10 n1@1.1.1.1\n"
+               "> news\n"
+               "> ask node n1 index=10\n");
     for (int i = 0; i < 100; i++) {
         (void)snprintf(line, sizeof(line), "answer node n1 %d n1@1.1.1.1\n", 11 + i);
-        tell(line);
+        run_script(line);
         elapse(10); /* Give the mirror time to send its next query. */
     }
     /* The 100 unchanged responses have not used up the rate limit, so after a real change the
      * mirror sends its next query without delay. */
-    tell("answer node n1 200 n1@1.1.1.2\n"
-         "> ask node n1 index=200\n");
+    run_script("answer node n1 200 n1@1.1.1.2\n"
+               "> ask node n1 index=200\n");
 }
 
 /* A cluster that was rebuilt starts its indexes from the beginning. The mirror must accept its
@@ -621,15 +621,15 @@ static void an_unchanged_response_does_not_increase_the_backoff(void **state)
 static void a_rebuilt_cluster_is_accepted_despite_lower_indexes(void **state)
 {
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 1000 n1@1.1.1.1/web~critical\n"
-         "> news\n"
-         "> ask service web index=1000\n"
-         "answer service web 7 n1@2.2.2.2/web\n"
-         "> ask service web index=7\n"
-         "show service web\n"
-         "> service web: n1@2.2.2.2\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 1000 n1@1.1.1.1/web~critical\n"
+               "> news\n"
+               "> ask service web index=1000\n"
+               "answer service web 7 n1@2.2.2.2/web\n"
+               "> ask service web index=7\n"
+               "show service web\n"
+               "> service web: n1@2.2.2.2\n");
 }
 
 /* After the agent reconnects to a server ("refresh"), the mirror must forget the indexes of all
@@ -640,27 +640,27 @@ static void a_rebuilt_cluster_is_accepted_despite_lower_indexes(void **state)
 static void a_refresh_forgets_all_indexes(void **state)
 {
     (void)state;
-    tell("want service db\n"
-         "> ask service db for a second\n"
-         "answer service db 5 n1@1.1.1.1/db\n"
-         "> news\n"
-         "> ask service db index=5\n"
-         "want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 1000 n1@1.1.1.2/web#id~critical\n"
-         "> news\n"
-         "> ask service web index=1000\n"
-         "refresh\n"
-         "> cancel service db\n"
-         "> cancel service web\n"
-         "> ask service db\n"
-         "> ask service web\n"
-         "answer service db 7 n1@1.1.1.1/db n1@1.1.1.1/db#id\n"
-         "> ask service db index=7\n"
-         "answer service web 8\n"
-         "> ask service web index=8\n"
-         "show service db\n"
-         "> service db: n1@1.1.1.1 n1@1.1.1.1\n");
+    run_script("want service db\n"
+               "> ask service db for a second\n"
+               "answer service db 5 n1@1.1.1.1/db\n"
+               "> news\n"
+               "> ask service db index=5\n"
+               "want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 1000 n1@1.1.1.2/web#id~critical\n"
+               "> news\n"
+               "> ask service web index=1000\n"
+               "refresh\n"
+               "> cancel service db\n"
+               "> cancel service web\n"
+               "> ask service db\n"
+               "> ask service web\n"
+               "answer service db 7 n1@1.1.1.1/db n1@1.1.1.1/db#id\n"
+               "> ask service db index=7\n"
+               "answer service web 8\n"
+               "> ask service web index=8\n"
+               "show service db\n"
+               "> service db: n1@1.1.1.1 n1@1.1.1.1\n");
 }
 
 /* Another datacenter may be rebuilt during an outage, and its new indexes need not be lower. The
@@ -669,22 +669,22 @@ static void another_datacenter_is_fetched_again_after_a_failure(void **state)
 {
     (void)state;
     world.silence_ms = 10 * 1000;
-    tell("restart\n"
-         "want service db\n"
-         "> ask service db for a second\n"
-         "answer service db 5 n1@1.1.1.1/db\n"
-         "> news\n"
-         "> ask service db index=5\n"
-         "elapse 50\n"
-         "fail service db\n"
-         "age\n"
-         "> age 10 s\n"
-         "elapse 1\n"
-         "> ask service db\n"
-         "answer service db 5 n2@1.1.1.2/db\n"
-         "> ask service db index=5\n"
-         "show service db\n"
-         "> service db: n2@1.1.1.2\n");
+    run_script("restart\n"
+               "want service db\n"
+               "> ask service db for a second\n"
+               "answer service db 5 n1@1.1.1.1/db\n"
+               "> news\n"
+               "> ask service db index=5\n"
+               "elapse 50\n"
+               "fail service db\n"
+               "age\n"
+               "> age 10 s\n"
+               "elapse 1\n"
+               "> ask service db\n"
+               "answer service db 5 n2@1.1.1.2/db\n"
+               "> ask service db index=5\n"
+               "show service db\n"
+               "> service db: n2@1.1.1.2\n");
 }
 
 /* However long the servers have been failing, the mirror retries within a second. The retry is not
@@ -692,15 +692,15 @@ static void another_datacenter_is_fetched_again_after_a_failure(void **state)
 static void retries_stay_frequent(void **state)
 {
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> news\n"
-         "> ask service web index=10\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> news\n"
+               "> ask service web index=10\n");
     for (int i = 0; i < 10; i++) {
-        tell("fail service web\n"
-             "elapse 1\n"
-             "> ask service web\n");
+        run_script("fail service web\n"
+                   "elapse 1\n"
+                   "> ask service web\n");
     }
 }
 
@@ -710,46 +710,46 @@ static void retries_stay_frequent(void **state)
 static void saved_entries_wait_for_a_server(void **state)
 {
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> news\n"
-         "> ask service web index=10\n"
-         "want service db\n"
-         "> ask service db for a second\n"
-         "answer service db 10 n1@1.1.1.1/db\n"
-         "> news\n"
-         "> ask service db index=10\n"
-         "restart\n"
-         "> cancel service web\n"
-         "> cancel service db\n"
-         "> ask service db for a second\n"
-         "> ask service web for a second\n"
-         "show service db\n"
-         "> service db: unknown\n"
-         "answer service db 20 n2@2.2.2.2/db\n"
-         "> news\n"
-         "> ask service db index=20\n"
-         "show service db\n"
-         "> service db: n2@2.2.2.2\n"
-         "fail service web\n"
-         "> ask service web of any server\n"
-         /* This response is ignored, because it is older than the saved entry (index 10). */
-         "answer service web 9 n9@9.9.9.9/web\n"
-         "elapse 1\n"
-         "> ask service web\n"
-         "show service web\n"
-         "> service web: unknown\n"
-         "elapse 1\n"
-         "> news\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.1\n"
-         "fail service web\n"
-         "> ask service web of any server\n"
-         "answer service web 11 n2@2.2.2.2/web\n"
-         "> ask service web\n"
-         "show service web\n"
-         "> service web: n2@2.2.2.2\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> news\n"
+               "> ask service web index=10\n"
+               "want service db\n"
+               "> ask service db for a second\n"
+               "answer service db 10 n1@1.1.1.1/db\n"
+               "> news\n"
+               "> ask service db index=10\n"
+               "restart\n"
+               "> cancel service web\n"
+               "> cancel service db\n"
+               "> ask service db for a second\n"
+               "> ask service web for a second\n"
+               "show service db\n"
+               "> service db: unknown\n"
+               "answer service db 20 n2@2.2.2.2/db\n"
+               "> news\n"
+               "> ask service db index=20\n"
+               "show service db\n"
+               "> service db: n2@2.2.2.2\n"
+               "fail service web\n"
+               "> ask service web of any server\n"
+               /* This response is ignored, because it is older than the saved entry (index 10). */
+               "answer service web 9 n9@9.9.9.9/web\n"
+               "elapse 1\n"
+               "> ask service web\n"
+               "show service web\n"
+               "> service web: unknown\n"
+               "elapse 1\n"
+               "> news\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.1\n"
+               "fail service web\n"
+               "> ask service web of any server\n"
+               "answer service web 11 n2@2.2.2.2/web\n"
+               "> ask service web\n"
+               "show service web\n"
+               "> service web: n2@2.2.2.2\n");
 }
 
 /* Restarts the mirror with an empty store that holds only 1 MiB. */
@@ -792,7 +792,7 @@ static void mirror_large_service(unsigned number)
     mirror_want(world.mirror, world.now_ms, DNS_MIRROR_SERVICE,
                 slice_from_text(entry + strlen("service ")));
     elapse(1000);
-    answer(entry, 10, records, 100);
+    respond(entry, 10, records, 100);
     assert_true(is_mirrored(number));
 }
 
@@ -801,7 +801,7 @@ static void a_full_store_evicts_the_least_recently_queried(void **state)
     (void)state;
     start_small();
     for (unsigned number = 0; number < 60; number++) {
-        note_asked("service s0");
+        record_query("service s0");
         mirror_large_service(number);
     }
     assert_true(is_mirrored(0));
@@ -826,19 +826,19 @@ static void check_output_takes_no_space(void **state)
 static void a_malformed_response_changes_nothing(void **state)
 {
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> news\n"
-         "> ask service web index=10\n"
-         "answer service web 11 n2@2.2.2.2/web garbage\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.1\n"
-         "elapse 8\n"
-         "> ask service web\n"
-         "answer service web 11 n2@2.2.2.2/other\n"
-         "show service web\n"
-         "> service web: n1@1.1.1.1\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> news\n"
+               "> ask service web index=10\n"
+               "answer service web 11 n2@2.2.2.2/web garbage\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.1\n"
+               "elapse 8\n"
+               "> ask service web\n"
+               "answer service web 11 n2@2.2.2.2/other\n"
+               "show service web\n"
+               "> service web: n1@1.1.1.1\n");
 }
 
 /* When DNS may not serve stale data (allow_stale is false or max_stale is exceeded), it asks the
@@ -847,30 +847,30 @@ static void a_malformed_response_changes_nothing(void **state)
 static void the_leader_confirms_entries_on_request(void **state)
 {
     (void)state;
-    tell("confirm\n"
-         "> confirmed\n"
-         "want service idle\n"
-         "> ask service idle for a second\n"
-         "answer service idle 10 n1@1.1.1.1/idle\n"
-         "> news\n"
-         "> ask service idle index=10\n"
-         "elapse 10\n"
-         "want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> news\n"
-         "> ask service web index=10\n"
-         "confirm\n"
-         "> cancel service web\n"
-         "> ask service web\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> confirmed\n"
-         "> ask service web index=10\n"
-         "confirm\n"
-         "> cancel service web\n"
-         "> ask service web\n"
-         "fail service web\n"
-         "> not confirmed\n");
+    run_script("confirm\n"
+               "> confirmed\n"
+               "want service idle\n"
+               "> ask service idle for a second\n"
+               "answer service idle 10 n1@1.1.1.1/idle\n"
+               "> news\n"
+               "> ask service idle index=10\n"
+               "elapse 10\n"
+               "want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> news\n"
+               "> ask service web index=10\n"
+               "confirm\n"
+               "> cancel service web\n"
+               "> ask service web\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> confirmed\n"
+               "> ask service web index=10\n"
+               "confirm\n"
+               "> cancel service web\n"
+               "> ask service web\n"
+               "fail service web\n"
+               "> not confirmed\n");
 }
 
 /* For reverse lookups, the mirror fetches the names of all addresses in one request. A lookup of an
@@ -879,7 +879,7 @@ static void the_leader_confirms_entries_on_request(void **state)
 static void reverse_lookups_are_fetched_in_one_request(void **state)
 {
     (void)state;
-    tell(
+    run_script(
         "want address 1.1.1.1\n"
         "> ask address all for a second\n"
         "want address 9.9.9.9\n"
@@ -907,19 +907,19 @@ static void reverse_lookups_are_fetched_in_one_request(void **state)
 static void an_id_prefix_follows_its_node(void **state)
 {
     (void)state;
-    tell("want node 1111\n"
-         "> ask node 1111 for a second\n"
-         "answer node 1111 10 n1@1.1.1.1\n"
-         "> news\n"
-         "> ask node 1111 index=10\n"
-         "show node 1111\n"
-         "> node 1111: n1@1.1.1.1\n"
-         "answer node 1111 11 renamed@1.1.1.1\n"
-         "> ask node 1111 index=11\n"
-         "show node 1111\n"
-         "> node 1111: renamed@1.1.1.1\n"
-         "nodes\n"
-         "> 1 nodes\n");
+    run_script("want node 1111\n"
+               "> ask node 1111 for a second\n"
+               "answer node 1111 10 n1@1.1.1.1\n"
+               "> news\n"
+               "> ask node 1111 index=10\n"
+               "show node 1111\n"
+               "> node 1111: n1@1.1.1.1\n"
+               "answer node 1111 11 renamed@1.1.1.1\n"
+               "> ask node 1111 index=11\n"
+               "show node 1111\n"
+               "> node 1111: renamed@1.1.1.1\n"
+               "nodes\n"
+               "> 1 nodes\n");
 }
 
 /* Clients query random names that do not exist. The mirror entries for those names evict only each
@@ -930,35 +930,35 @@ static void missing_names_evict_only_each_other(void **state)
     unsigned known = 0;
 
     (void)state;
-    tell("want service web\n"
-         "> ask service web for a second\n"
-         "answer service web 10 n1@1.1.1.1/web\n"
-         "> news\n"
-         "> ask service web index=10\n");
+    run_script("want service web\n"
+               "> ask service web for a second\n"
+               "answer service web 10 n1@1.1.1.1/web\n"
+               "> news\n"
+               "> ask service web index=10\n");
     for (unsigned i = 0; i < 1000; i++) {
         (void)snprintf(name, sizeof(name), "random%u", i);
         (void)snprintf(entry, sizeof(entry), "service random%u", i);
         mirror_want(world.mirror, world.now_ms, DNS_MIRROR_SERVICE, slice_from_text(name));
         elapse(200);
-        answer(entry, 10, NULL, 0);
+        respond(entry, 10, NULL, 0);
         elapse(1);
     }
     for (unsigned i = 0; i < MIRROR_ENTRIES_MAX; i++) {
         known += world.fetches[i].used;
     }
     assert_in_range(known, 2, 1 + MIRROR_ABSENT_MAX);
-    tell("show service web\n"
-         "> service web: n1@1.1.1.1\n"
-         "show service random1\n"
-         "> service random1: unknown\n"
-         "show service random999\n"
-         "> service random999:\n");
+    run_script("show service web\n"
+               "> service web: n1@1.1.1.1\n"
+               "show service random1\n"
+               "> service random1: unknown\n"
+               "show service random999\n"
+               "> service random999:\n");
     /* The number of pending queries to the servers must also stay bounded when none of them gets a
      * response. */
     for (unsigned i = 0; i < 1000; i++) {
         (void)snprintf(name, sizeof(name), "silent%u", i);
         mirror_want(world.mirror, world.now_ms, DNS_MIRROR_SERVICE, slice_from_text(name));
-        (void)mirror_turn(world.mirror, world.now_ms);
+        (void)mirror_tick(world.mirror, world.now_ms);
     }
     known = 0;
     for (unsigned i = 0; i < MIRROR_ENTRIES_MAX; i++) {
@@ -1064,7 +1064,7 @@ static void put_registration(struct buffer *out, struct store_txn *txn,
 
 /* Writes to `out` the response that a server with the catalog `store` would send for the name
  * random_names[entry], and returns the response's index. */
-static uint64_t read_answer(struct store *store, unsigned entry, struct buffer *out)
+static uint64_t read_response(struct store *store, unsigned entry, struct buffer *out)
 {
     const struct slice name = slice_from_text(random_names[entry]);
     struct store_txn txn;
@@ -1164,23 +1164,22 @@ static void the_mirror_converges_to_the_catalog(void **state)
                 const unsigned i = (first + k) % RANDOM_ENTRIES;
 
                 if (indexes[i] == 0) {
-                    const uint64_t index = read_answer(store, i, &bodies[i]);
+                    const uint64_t index = read_response(store, i, &bodies[i]);
 
                     indexes[i] = index > seen[i] ? index : 0;
                     moved = moved || indexes[i] != 0;
                     continue;
                 }
                 elapse(1000); /* Wait out any delay before the mirror's next query. */
-                for (unsigned place = 0; place < RANDOM_ENTRIES; place++) {
+                for (unsigned slot = 0; slot < RANDOM_ENTRIES; slot++) {
                     char entry[300];
 
                     entry_text(entry, random_kind(i), slice_from_text(random_names[i]));
-                    if (world.fetches[place].used &&
-                        strcmp(world.fetches[place].entry, entry) == 0) {
-                        world.fetches[place].used = false;
-                        mirror_answered(world.mirror, world.now_ms, place, indexes[i],
-                                        buffer_slice(&bodies[i]));
-                        note_asked(entry);
+                    if (world.fetches[slot].used && strcmp(world.fetches[slot].entry, entry) == 0) {
+                        world.fetches[slot].used = false;
+                        mirror_on_response(world.mirror, world.now_ms, slot, indexes[i],
+                                           buffer_slice(&bodies[i]));
+                        record_query(entry);
                         seen[i] = indexes[i];
                         indexes[i] = 0;
                     }

@@ -175,28 +175,28 @@ static void requests_parse_the_same_at_every_split(void **state)
 
 static void describe_response(const struct slice *parts, size_t count, struct buffer *out)
 {
-    struct answer response = {0};
+    struct http_response response = {0};
     const char *problem = NULL;
     bool stopped = false;
 
-    answer_begin(&response, false, 4, UINT64_MAX);
+    http_response_begin(&response, false, 4, UINT64_MAX);
     for (size_t i = 0; i < count && !stopped; i++) {
-        stopped = answer_feed(&response, parts[i], &problem);
+        stopped = http_response_feed(&response, parts[i], &problem);
     }
     if (problem != NULL) {
         buffer_append_text(out, strrchr(problem, ':') + 2);
-    } else if (answer_has_status(&response)) {
-        buffer_printf(out, "%u ", answer_status(&response));
-        buffer_append_slice(out, answer_reason(&response));
-        buffer_printf(out, " #%u @", (unsigned)answer_index(&response));
-        buffer_append_slice(out, answer_location(&response));
+    } else if (http_response_has_status(&response)) {
+        buffer_printf(out, "%u ", http_response_status(&response));
+        buffer_append_slice(out, http_response_reason(&response));
+        buffer_printf(out, " #%u @", (unsigned)http_response_index(&response));
+        buffer_append_slice(out, http_response_location(&response));
         buffer_append_text(out, response.filtered ? " filtered: " : ": ");
-        buffer_append_slice(out, answer_body(&response));
+        buffer_append_slice(out, http_response_body(&response));
     }
     if (!stopped) {
-        buffer_append_text(out, answer_end(&response) ? " (ends at EOF)" : " (truncated)");
+        buffer_append_text(out, http_response_end(&response) ? " (ends at EOF)" : " (truncated)");
     }
-    answer_deinit(&response);
+    http_response_deinit(&response);
 }
 
 static void responses_parse_the_same_at_every_split(void **state)
@@ -245,26 +245,27 @@ static void responses_parse_the_same_at_every_split(void **state)
 
 static void a_response_to_head_has_no_body(void **state)
 {
-    struct answer response = {0};
+    struct http_response response = {0};
     const char *problem = NULL;
 
     (void)state;
-    answer_begin(&response, true, 4, UINT64_MAX);
-    assert_true(answer_feed(
+    http_response_begin(&response, true, 4, UINT64_MAX);
+    assert_true(http_response_feed(
         &response, SLICE_LITERAL("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"), &problem));
     assert_true(response.complete);
-    answer_deinit(&response);
+    http_response_deinit(&response);
 }
 
 /* Feeds `start`, and then 1,024 bytes at a time until the parser stops. Returns how often. */
-static size_t feed_endlessly(struct answer *response, const char *start, const char **problem)
+static size_t feed_endlessly(struct http_response *response, const char *start,
+                             const char **problem)
 {
     char filler[1024];
     size_t count = 1;
 
     memset(filler, 'x', sizeof(filler));
-    assert_false(answer_feed(response, slice_from_text(start), problem));
-    while (!answer_feed(response, slice_from(filler, sizeof(filler)), problem)) {
+    assert_false(http_response_feed(response, slice_from_text(start), problem));
+    while (!http_response_feed(response, slice_from(filler, sizeof(filler)), problem)) {
         assert_in_range(++count, 0, 2048);
     }
     return count;
@@ -272,25 +273,25 @@ static size_t feed_endlessly(struct answer *response, const char *start, const c
 
 static void an_endless_response_stops_at_the_limits(void **state)
 {
-    struct answer response = {0};
+    struct http_response response = {0};
     const char *problem = NULL;
 
     (void)state;
-    answer_begin(&response, false, 4, 4096);
+    http_response_begin(&response, false, 4, 4096);
     assert_int_equal(feed_endlessly(&response, "HTTP/1.1 200 OK\r\n\r\n", &problem), 4);
     assert_null(problem);
-    assert_text(answer_body(&response), "xxxx");
+    assert_text(http_response_body(&response), "xxxx");
 
-    answer_begin(&response, false, 4, UINT64_MAX);
+    http_response_begin(&response, false, 4, UINT64_MAX);
     assert_int_equal(feed_endlessly(&response, "HTTP/1.1 200 OK\r\nA: ", &problem), 1024);
     assert_non_null(strstr(problem, "headers exceeded"));
-    assert_false(answer_has_status(&response));
-    answer_deinit(&response);
+    assert_false(http_response_has_status(&response));
+    http_response_deinit(&response);
 }
 
 static void too_long_a_reason_or_location_is_ignored(void **state)
 {
-    struct answer response = {0};
+    struct http_response response = {0};
     const char *problem = NULL;
 
     (void)state;
@@ -299,13 +300,13 @@ static void too_long_a_reason_or_location_is_ignored(void **state)
 
         buffer_printf(&head, "HTTP/1.1 302 %0*d\r\nLocation: %0*d\r\n\r\n", 256 + excess, 0,
                       4096 + excess, 0);
-        answer_begin(&response, true, 4, UINT64_MAX);
-        assert_true(answer_feed(&response, buffer_slice(&head), &problem));
-        assert_int_equal(answer_reason(&response).size, excess > 0 ? 0 : 256);
-        assert_int_equal(answer_location(&response).size, excess > 0 ? 0 : 4096);
+        http_response_begin(&response, true, 4, UINT64_MAX);
+        assert_true(http_response_feed(&response, buffer_slice(&head), &problem));
+        assert_int_equal(http_response_reason(&response).size, excess > 0 ? 0 : 256);
+        assert_int_equal(http_response_location(&response).size, excess > 0 ? 0 : 4096);
         buffer_deinit(&head);
     }
-    answer_deinit(&response);
+    http_response_deinit(&response);
 }
 
 /* --- lookups and writers --- */

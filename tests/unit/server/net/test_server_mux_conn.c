@@ -52,7 +52,7 @@ static void on_channel(struct mux_conn *mux_conn)
     if (!side->refuses) {
         struct end *end = &side->ends[side->count++];
 
-        end->room_bytes = ROOM_BYTES;
+        end->read_buffer_bytes = READ_BUFFER_BYTES;
         mux_conn_accept(mux_conn, &end->stream, &end_handlers, end);
         assert_int_equal(stream_read_start(&end->stream), 0);
     }
@@ -149,7 +149,7 @@ static struct end *open_channel(struct side *side)
 {
     struct end *end = &side->ends[side->count++];
 
-    end->room_bytes = ROOM_BYTES;
+    end->read_buffer_bytes = READ_BUFFER_BYTES;
     assert_true(mux_conn_open(side->mux_conn, &end->stream, &end_handlers, end));
     assert_int_equal(stream_read_start(&end->stream), 0);
     return end;
@@ -329,19 +329,19 @@ static void test_silent_peer_is_disconnected(void **state)
     (void)open_channel(client);
     loop_until(&fixture->loop, fixture->server.count == 1);
     mux_conn_tick(client->mux_conn, now_ms + MUX_CONN_SILENT_MS + 50, false);
-    assert_true(client->mux_conn->asked_ms != 0);
+    assert_true(client->mux_conn->pinged_ms != 0);
     /* The peer has responded to the ping that the tick sent. */
-    loop_until(&fixture->loop, client->mux_conn->asked_ms == 0);
+    loop_until(&fixture->loop, client->mux_conn->pinged_ms == 0);
 
     stream_read_stop(&fixture->server.mux_conn->stream);
     mux_conn_tick(client->mux_conn, now_ms + 10000, false);
-    mux_conn_tick(client->mux_conn, now_ms + 10000 + MUX_CONN_ANSWER_MS,
+    mux_conn_tick(client->mux_conn, now_ms + 10000 + MUX_CONN_PING_TIMEOUT_MS,
                   /* `true` reports that the local process was stalled, so the timeout for the
                    * peer's response to the ping starts again. */
                   true);
-    mux_conn_tick(client->mux_conn, now_ms + 9999 + 2 * MUX_CONN_ANSWER_MS, false);
+    mux_conn_tick(client->mux_conn, now_ms + 9999 + 2 * MUX_CONN_PING_TIMEOUT_MS, false);
     assert_null(client->down);
-    mux_conn_tick(client->mux_conn, now_ms + 10000 + 2 * MUX_CONN_ANSWER_MS, false);
+    mux_conn_tick(client->mux_conn, now_ms + 10000 + 2 * MUX_CONN_PING_TIMEOUT_MS, false);
     assert_string_equal(client->down, "no response to ping");
     loop_until(&fixture->loop, client->ends[0].status == UV_ECONNRESET);
     fixture_close(fixture);
@@ -349,10 +349,10 @@ static void test_silent_peer_is_disconnected(void **state)
 
 /* Stream repair does not schedule a check for a routine ping. It relies on the next ping to notice
  * a loss. */
-static void test_unanswered_ping_is_repeated(void **state)
+static void test_unacknowledged_ping_is_repeated(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
-    const uint64_t asked_ms = uv_now(&fixture->loop) + 10000;
+    const uint64_t pinged_ms = uv_now(&fixture->loop) + 10000;
 
     (void)state;
     (void)open_channel(&fixture->client);
@@ -360,9 +360,9 @@ static void test_unanswered_ping_is_repeated(void **state)
     struct mux_conn *conn = fixture->client.mux_conn;
 
     for (uint64_t tick = 0; tick < 3; tick++) {
-        mux_conn_tick(conn, asked_ms + tick * MUX_CONN_TICK_MS, false);
+        mux_conn_tick(conn, pinged_ms + tick * MUX_CONN_TICK_MS, false);
         assert_true(mux_out_is_routine(&conn->mux));
-        assert_int_equal(conn->asked_ms, asked_ms);
+        assert_int_equal(conn->pinged_ms, pinged_ms);
         mux_conn_flush(conn);
     }
     /* A new status must not wait for the next write if it is lost. */
@@ -471,7 +471,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_channels_fail_with_their_connection),
         cmocka_unit_test(test_refused_hello_is_explained),
         cmocka_unit_test(test_silent_peer_is_disconnected),
-        cmocka_unit_test(test_unanswered_ping_is_repeated),
+        cmocka_unit_test(test_unacknowledged_ping_is_repeated),
         cmocka_unit_test(test_deferred_frames_are_sent_at_the_next_tick),
         cmocka_unit_test(test_failed_connect_is_reported),
         cmocka_unit_test(test_port_closes_untrusted_and_excess_connections),

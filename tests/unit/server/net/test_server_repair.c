@@ -123,8 +123,8 @@ int stream_try_write(struct stream *stream, const uv_buf_t *parts, unsigned coun
     if (end->socket.size >= SOCKET_BYTES) {
         return UV_EAGAIN;
     }
-    const size_t room = SOCKET_BYTES - end->socket.size;
-    const size_t size = parts->len < room ? parts->len : room;
+    const size_t space = SOCKET_BYTES - end->socket.size;
+    const size_t size = parts->len < space ? parts->len : space;
 
     buffer_append(&end->socket, parts->base, size);
     return (int)size;
@@ -430,11 +430,11 @@ static void an_outage_costs_few_datagrams_and_ends_promptly(void **state)
     network.tcp_loss = network.udp_loss = 100;
     run(5000, 100);
     assert_in_range(ends[0].sent, 1, REPAIR_QUICK_TRIES + 5000 / REPAIR_PROBE_MS);
-    assert_true(repair_is_unanswered(&ends[0].repair));
+    assert_true(repair_awaits_response(&ends[0].repair));
     network.udp_loss = 0;
     run(2 * REPAIR_PROBE_MS, 0);
     assert_all_delivered();
-    assert_false(repair_is_unanswered(&ends[0].repair));
+    assert_false(repair_awaits_response(&ends[0].repair));
     /* TCP's own timeout is now long, so repair must detect a peer that is gone. */
     network.udp_loss = 100;
     run(TIMEOUT_MS, 100);

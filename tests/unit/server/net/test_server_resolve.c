@@ -386,7 +386,7 @@ static void the_next_server_replaces_one_that_fails(void **state)
     assert_string_equal(look_up("db.example")->text, "192.0.2.2");
 }
 
-static void servers_are_asked_in_order(void **state)
+static void servers_are_queried_in_order(void **state)
 {
     (void)state;
     write_file("/etc/resolv.conf", FIRST SECOND "options rotate\n");
@@ -526,7 +526,7 @@ int main(int argc, char **argv)
         TEST(changed_files_apply_to_the_next_lookup),
         TEST(a_truncated_response_is_fetched_over_tcp_and_limited),
         TEST(the_next_server_replaces_one_that_fails),
-        TEST(servers_are_asked_in_order),
+        TEST(servers_are_queried_in_order),
         TEST(a_server_failure_ends_the_search_and_is_not_a_missing_name),
         TEST(a_lost_query_is_repeated_whatever_resolv_conf_says),
         TEST(a_slow_server_is_given_enough_time),

@@ -124,7 +124,7 @@ static void links_go_on_after_a_failed_allocation(void **state)
         link_dial(&fixture->loop, "127.0.0.1", fixture->port, &other, &handlers, &dialled, &err),
         0);
     for (int i = 0; i < CLIENT_WAIT_MS_MAX * 2 && up_count < 2; i++) {
-        loop_turn(fixture);
+        loop_step(fixture);
     }
     /* A new server-to-server connection works: both of its ends have called on_up(). */
     assert_int_equal(up_count, 2);

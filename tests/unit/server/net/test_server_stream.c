@@ -96,7 +96,7 @@ static void many_small_writes_of_all_kinds_arrive_in_order(void **state)
     for_both(secure)
     {
         struct pair pair;
-        unsigned written = 0, asked = 0;
+        unsigned written = 0, requested = 0;
         size_t sent = 0;
         int status = 0;
 
@@ -117,7 +117,7 @@ static void many_small_writes_of_all_kinds_arrive_in_order(void **state)
                 sent += rc > 0 ? (size_t)rc : 0;
             } else {
                 counted_write(&pair.client.stream, sent, size, &written, &status);
-                asked++;
+                requested++;
                 sent += size;
             }
             buffer_deinit(&bytes);
@@ -125,7 +125,7 @@ static void many_small_writes_of_all_kinds_arrive_in_order(void **state)
                 (void)uv_run(&pair.loop, UV_RUN_NOWAIT);
             }
         }
-        loop_until(&pair.loop, pair.server.in.size >= sent && written == asked);
+        loop_until(&pair.loop, pair.server.in.size >= sent && written == requested);
         assert_pattern(&pair.server.in, sent);
         assert_int_equal(status, 0);
         pair_shut(&pair);
@@ -184,7 +184,7 @@ static void a_paused_reader_loses_nothing(void **state)
 
         pair_open(&pair, secure);
         pair.server.stops = true;
-        pair.server.room_bytes = 99;
+        pair.server.read_buffer_bytes = 99;
         assert_int_equal(stream_send(&pair.client.stream, &bytes), 0);
         assert_int_equal(stream_shutdown(&pair.client.stream), 0);
         while (pair.server.status != UV_EOF) {
@@ -212,7 +212,7 @@ static void a_half_closed_stream_still_reads(void **state)
     {
         struct pair pair;
         struct buffer question = pattern_bytes(0, MUCH_BYTES);
-        struct buffer answer = pattern_bytes(0, 1000);
+        struct buffer response = pattern_bytes(0, 1000);
 
         pair_open(&pair, secure);
         assert_int_equal(stream_read_start(&pair.client.stream), 0);
@@ -224,7 +224,7 @@ static void a_half_closed_stream_still_reads(void **state)
         loop_until(&pair.loop, pair.server.status != 0);
         assert_int_equal(pair.server.status, UV_EOF);
         assert_pattern(&pair.server.in, MUCH_BYTES);
-        assert_int_equal(stream_send(&pair.server.stream, &answer), 0);
+        assert_int_equal(stream_send(&pair.server.stream, &response), 0);
         loop_until(&pair.loop, pair.client.in.size >= 1000);
         assert_pattern(&pair.client.in, 1000);
         assert_int_equal(pair.client.status, 0);
@@ -420,7 +420,7 @@ static void a_unix_socket_is_a_stream_like_others(void **state)
 
     (void)state;
     pair_init(&pair);
-    (void)snprintf(name.sun_path, sizeof(name.sun_path), "%s/socket", pair.folder);
+    (void)snprintf(name.sun_path, sizeof(name.sun_path), "%s/socket", pair.directory);
     const int listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     assert_int_equal(bind(listener, (struct sockaddr *)&name, sizeof(name)), 0);
     assert_int_equal(listen(listener, 1), 0);

@@ -134,7 +134,7 @@ static void invalid_certificate_files_are_reported(void **state)
 {
     const struct tls_options cases[] = {
         {.ca_file = "/nowhere/a"},
-        {.ca_folder = "/nowhere/a"},
+        {.ca_directory = "/nowhere/a"},
         {.certificate_file = "/nowhere/a"},
         {.key_file = "/nowhere/a"},
     };

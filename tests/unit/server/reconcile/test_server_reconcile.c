@@ -197,14 +197,14 @@ static void apply(struct fixture *fixture, struct buffer *command)
     buffer_deinit(command);
 }
 
-static const char *service_says(struct fixture *fixture, const char *node)
+static const char *service_has(struct fixture *fixture, const char *node)
 {
-    return fake_service_says(&fixture->http.replica, node, "consul");
+    return fake_service_has(&fixture->http.replica, node, "consul");
 }
 
-static const char *health_says(struct fixture *fixture, const char *node)
+static const char *health_has(struct fixture *fixture, const char *node)
 {
-    return fake_check_says(&fixture->http.replica, node, "serfHealth");
+    return fake_check_has(&fixture->http.replica, node, "serfHealth");
 }
 
 static void the_leader_keeps_the_servers_health(void **state)
@@ -212,8 +212,8 @@ static void the_leader_keeps_the_servers_health(void **state)
     struct fixture *fixture = *state;
 
     look_at_servers(fixture);
-    assert_string_equal(service_says(fixture, "node2"), "consul consul  8300");
-    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+    assert_string_equal(service_has(fixture, "node2"), "consul consul  8300");
+    assert_string_equal(health_has(fixture, "node2"), "passing: Agent alive and reachable");
 
     fixture->membership.members[1].status = MEMBER_FAILED;
     fixture->membership.members[1].silent = true;
@@ -221,11 +221,11 @@ static void the_leader_keeps_the_servers_health(void **state)
     assert_int_equal(failed_ids.size, UUID_BYTES);
     /* This server has reported node2 as unreachable, but one of three voters is not a majority, so
      * the node stays passing. */
-    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+    assert_string_equal(health_has(fixture, "node2"), "passing: Agent alive and reachable");
 
     reported_by_others = fixture->membership.members[1].id;
     look_at_servers(fixture);
-    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    assert_string_equal(health_has(fixture, "node2"), "critical: Agent not live or unreachable");
     const uint64_t index = fixture->http.replica.index;
     look_at_servers(fixture);
     /* Nothing has changed, so the second pass has written nothing to the catalog. */
@@ -234,10 +234,10 @@ static void the_leader_keeps_the_servers_health(void **state)
     fixture->membership.members[1].status = MEMBER_ALIVE;
     fixture->membership.members[1].silent = false;
     look_at_servers(fixture);
-    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    assert_string_equal(health_has(fixture, "node2"), "critical: Agent not live or unreachable");
     reported_by_others = (struct uuid){{0}};
     look_at_servers(fixture);
-    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+    assert_string_equal(health_has(fixture, "node2"), "passing: Agent alive and reachable");
 }
 
 /* When a failed node returns, its serfHealth check stays critical for as long as its gossip tags
@@ -251,16 +251,16 @@ static void a_returning_node_stays_critical_until_its_agent_has_synced(void **st
     look_at_servers(fixture);
     member->tags = SLICE_LITERAL("1");
     look_at_servers(fixture);
-    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+    assert_string_equal(health_has(fixture, "node2"), "passing: Agent alive and reachable");
 
     reported_by_others = member->id;
     look_at_servers(fixture);
     reported_by_others = (struct uuid){{0}};
     look_at_servers(fixture);
-    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    assert_string_equal(health_has(fixture, "node2"), "critical: Agent not live or unreachable");
     member->tags = SLICE_EMPTY;
     look_at_servers(fixture);
-    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+    assert_string_equal(health_has(fixture, "node2"), "passing: Agent alive and reachable");
 }
 
 /* When a server leaves gracefully, its node must stay in the catalog while it has sessions.
@@ -287,15 +287,15 @@ static void a_server_that_left_keeps_its_node_while_its_sessions_live(void **sta
     look_at_servers(fixture);
     /* The node stays, but its service is removed, because no agent is left to run health checks for
      * it. */
-    assert_string_equal(service_says(fixture, "node2"), "");
-    assert_string_equal(health_says(fixture, "node2"),
+    assert_string_equal(service_has(fixture, "node2"), "");
+    assert_string_equal(health_has(fixture, "node2"),
                         "critical: Agent left, the node stays for its sessions");
 
     command_encode_session_destroy(&command, &session.id, SLICE_LITERAL("done"));
     apply(fixture, &command);
     look_at_servers(fixture);
-    assert_string_equal(service_says(fixture, "node2"), "");
-    assert_string_equal(health_says(fixture, "node2"), "");
+    assert_string_equal(service_has(fixture, "node2"), "");
+    assert_string_equal(health_has(fixture, "node2"), "");
 }
 
 /* --- reconciliation rules with a simulated clock --- */
@@ -361,14 +361,14 @@ static void a_node_unknown_to_gossip_gets_a_grace_period(void **state)
     look_at_servers(fixture);
     compare_at(fixture, 5 * MINUTE, &orphans, SLICE_EMPTY);
     compare_at(fixture, 5 * MINUTE + 29 * S, &orphans, SLICE_EMPTY);
-    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+    assert_string_equal(health_has(fixture, "node2"), "passing: Agent alive and reachable");
     compare_at(fixture, 5 * MINUTE + 30 * S, &orphans, SLICE_EMPTY);
-    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    assert_string_equal(health_has(fixture, "node2"), "critical: Agent not live or unreachable");
     compare_at(fixture, 64 * MINUTE, &orphans, SLICE_EMPTY);
-    assert_string_equal(service_says(fixture, "node2"), "consul consul  8300");
+    assert_string_equal(service_has(fixture, "node2"), "consul consul  8300");
     compare_at(fixture, 65 * MINUTE, &orphans, SLICE_EMPTY);
-    assert_string_equal(service_says(fixture, "node2"), "");
-    assert_string_equal(service_says(fixture, "node1"), "consul consul  8300");
+    assert_string_equal(service_has(fixture, "node2"), "");
+    assert_string_equal(service_has(fixture, "node1"), "consul consul  8300");
     reconcile_orphans_deinit(&orphans);
 }
 
@@ -382,7 +382,7 @@ static void a_server_in_the_raft_configuration_is_never_removed(void **state)
     look_at_servers(fixture);
     compare_at(fixture, 0, &orphans, slice_from_text(id));
     compare_at(fixture, 600 * MINUTE, &orphans, slice_from_text(id));
-    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    assert_string_equal(health_has(fixture, "node2"), "critical: Agent not live or unreachable");
     reconcile_orphans_deinit(&orphans);
 }
 
@@ -425,12 +425,12 @@ static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, 0);
 
-    age_orphans(&fixture->reconcile.surveyed, RECONCILE_SEEK_AFTER_MS);
+    age_orphans(&fixture->reconcile.scanned, RECONCILE_SEEK_AFTER_MS);
     look_at_servers(fixture);
     assert_string_equal(fixture->membership.joined, "10.0.0.2");
     assert_int_equal(failed_ids.size, 0);
 
-    age_orphans(&fixture->reconcile.surveyed, RECONCILE_UNSEEN_MS);
+    age_orphans(&fixture->reconcile.scanned, RECONCILE_UNSEEN_MS);
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, UUID_BYTES);
     assert_memory_equal(failed_ids.data, fixture->membership.members[1].id.bytes, UUID_BYTES);
@@ -447,7 +447,7 @@ static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
     /* If the follower's gossip does not even know the leader, its member list cannot be trusted, so
      * it reports no failures. */
     fixture->http.replica.leader_id = fixture->membership.members[1].id;
-    age_orphans(&fixture->reconcile.surveyed, RECONCILE_UNSEEN_MS);
+    age_orphans(&fixture->reconcile.scanned, RECONCILE_UNSEEN_MS);
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, 0);
 }
@@ -456,12 +456,12 @@ static void members_are_evaluated_from_the_known_facts(void **state)
 {
     static const struct {
         const char *name;
-        /* The inputs to reconcile_judge(), in this order: the member's gossip status, the time in
-         * that status, the number of voters that report it as failed, the total number of voters,
-         * whether its agent has yet to sync its services, session_check_grace_ms and
+        /* The inputs to reconcile_evaluate(), in this order: the member's gossip status, the time
+         * in that status, the number of voters that report it as failed, the total number of
+         * voters, whether its agent has yet to sync its services, session_check_grace_ms and
          * leave_ends_sessions. */
         struct reconcile_evidence known;
-        struct reconcile_verdict verdict;
+        struct reconcile_decision decision;
     } rows[] = {
 #define ALIVE CATALOG_MEMBER_ALIVE
 #define FAILED CATALOG_MEMBER_FAILED
@@ -508,13 +508,13 @@ static void members_are_evaluated_from_the_known_facts(void **state)
 
     (void)state;
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        const struct reconcile_verdict verdict = reconcile_judge(&rows[i].known);
+        const struct reconcile_decision decision = reconcile_evaluate(&rows[i].known);
 
-        if (verdict.status != rows[i].verdict.status ||
-            verdict.unsynced != rows[i].verdict.unsynced ||
-            verdict.until_ms != rows[i].verdict.until_ms) {
-            fail_msg("%s: %d %d %llu", rows[i].name, (int)verdict.status, verdict.unsynced,
-                     (unsigned long long)verdict.until_ms);
+        if (decision.status != rows[i].decision.status ||
+            decision.unsynced != rows[i].decision.unsynced ||
+            decision.until_ms != rows[i].decision.until_ms) {
+            fail_msg("%s: %d %d %llu", rows[i].name, (int)decision.status, decision.unsynced,
+                     (unsigned long long)decision.until_ms);
         }
     }
 }
@@ -528,8 +528,8 @@ static void results_may_arrive_after_the_stop(void **state)
         (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
     }
     reconcile_stop(&fixture->reconcile);
-    fake_turn(&fixture->http.replica.turn);
-    assert_string_equal(service_says(fixture, "node2"), "consul consul  8300");
+    fake_step(&fixture->http.replica.step_timer);
+    assert_string_equal(service_has(fixture, "node2"), "consul consul  8300");
 }
 
 int main(int argc, char **argv)

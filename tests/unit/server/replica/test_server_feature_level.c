@@ -136,8 +136,8 @@ static bool leader_removes_the_target(struct cluster *cluster)
         (void)replica_membership_remove(cluster->servers[leader].replica,
                                         raft_id_of(cluster, cluster->target), &index);
     }
-    return place_of(cluster, 0, cluster->target) == NULL &&
-           place_of(cluster, 1, cluster->target) == NULL;
+    return configured_server(cluster, 0, cluster->target) == NULL &&
+           configured_server(cluster, 1, cluster->target) == NULL;
 }
 
 /* Stops the server that holds the level down, and removes it as autopilot would. */
@@ -162,7 +162,7 @@ static void a_command_is_refused_until_the_cluster_has_its_level(void **state)
         command_encode_feature_level(&command, FEATURE_LEVEL_MAX);
         cluster_propose(cluster, i, &command);
     }
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     assert_int_equal(cluster->writes_failed, 6);
     assert_string_equal(cluster->write_failure, replica_strerror(REPLICA_EUPGRADING));
 

@@ -77,7 +77,7 @@ static bool other_has_heard_choice_8(struct cluster *cluster)
     const struct replica_peer_status *peer_status =
         replica_peer_status_of(cluster->servers[1].replica, raft_id_of(cluster, 0));
 
-    return peer_status != NULL && peer_status->said.choice == 8;
+    return peer_status != NULL && peer_status->status.choice == 8;
 }
 
 /* Before a cluster exists, each server announces which server it has chosen to create the initial
@@ -224,14 +224,14 @@ struct operation {
     struct replica_health health;
 };
 
-static void on_operated(void *context, const char *failure, struct slice answer)
+static void on_operated(void *context, const char *failure, struct slice response)
 {
     struct operation *operation = context;
 
     (void)snprintf(operation->failure, sizeof(operation->failure), "%s",
                    failure == NULL ? "" : failure);
-    if (answer.size > 0) {
-        assert_true(replica_health_decode(answer, &operation->health));
+    if (response.size > 0) {
+        assert_true(replica_health_decode(response, &operation->health));
     }
     operation->cluster->open--;
 }
@@ -245,7 +245,7 @@ static struct operation operate(struct cluster *cluster, int which, enum replica
     cluster->open++;
     replica_operate(cluster->servers[which].replica, what, slice_from_text(argument), on_operated,
                     &operation);
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     return operation;
 }
 
@@ -253,16 +253,16 @@ static void a_server_that_joins_gets_a_vote_once_it_is_stable(void **state)
 {
     struct cluster *cluster = cluster_new(3);
     raft_id ids[RAFT_SERVERS_MAX];
-    struct operation asked;
+    struct operation requested;
 
     (void)state;
     cluster_fill(cluster);
     cluster->target = cluster_grow(cluster);
     cluster_wait(cluster, target_votes);
     assert_int_equal(voters_of(cluster, leader_of(cluster), ids), 4);
-    asked = operate(cluster, cluster->target, REPLICA_HEALTH, "");
-    assert_string_equal(asked.failure, "");
-    assert_int_equal(asked.health.count, 4);
+    requested = operate(cluster, cluster->target, REPLICA_HEALTH, "");
+    assert_string_equal(requested.failure, "");
+    assert_int_equal(requested.health.count, 4);
     cluster_wait(cluster, all_stores_equal);
     /* Every server, including the new one, must have the autopilot configuration that the first
      * leader wrote to the replicated state from its own settings. */
@@ -294,8 +294,8 @@ static bool two_clusters_have_met(struct cluster *cluster)
         const struct replica_peer_status *other =
             replica_peer_status_of(target, raft_id_of(cluster, i));
 
-        met =
-            met && peer_status != NULL && peer_status->said.led && other != NULL && other->said.led;
+        met = met && peer_status != NULL && peer_status->status.led && other != NULL &&
+              other->status.led;
     }
     return met;
 }
@@ -306,8 +306,8 @@ static void check_newcomers(struct cluster *cluster)
 
     assert_int_equal(voters_of(cluster, cluster->target, ids), 1);
     for (int i = 0; i < cluster->target; i++) {
-        assert_null(place_of(cluster, i, cluster->target));
-        assert_null(place_of(cluster, cluster->target, i));
+        assert_null(configured_server(cluster, i, cluster->target));
+        assert_null(configured_server(cluster, cluster->target, i));
     }
 }
 
@@ -436,7 +436,7 @@ static bool target_is_configured(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
 
-    return leader >= 0 && place_of(cluster, leader, cluster->target) != NULL;
+    return leader >= 0 && configured_server(cluster, leader, cluster->target) != NULL;
 }
 
 static bool target_is_not_configured(struct cluster *cluster)

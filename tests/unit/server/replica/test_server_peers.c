@@ -20,8 +20,8 @@
 #include "server/replica/peers.h"
 #include "tests/unit/support/unit.h"
 
-/* TURNS_MAX is the number of loop iterations after which a wait fails. */
-enum { TURNS_MAX = 60000, PING = LINK_TYPE_FIRST };
+/* ITERATIONS_MAX is the number of loop iterations after which a wait fails. */
+enum { ITERATIONS_MAX = 60000, PING = LINK_TYPE_FIRST };
 
 /* One server's listener for peer connections, and a client (the "speaker") that connects to the
  * listener. */
@@ -164,7 +164,7 @@ static void dial(struct fixture *fixture)
 /* Runs the loop until `*count` is nonzero. */
 static void wait_for(struct fixture *fixture, const unsigned *count)
 {
-    for (int i = 0; i < TURNS_MAX && *count == 0; i++) {
+    for (int i = 0; i < ITERATIONS_MAX && *count == 0; i++) {
         (void)uv_run(&fixture->loop, UV_RUN_ONCE);
     }
     assert_true(*count > 0);

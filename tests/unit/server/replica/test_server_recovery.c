@@ -15,9 +15,9 @@
 
 /* --- wiped servers --- */
 
-static bool target_has_a_place(struct cluster *cluster)
+static bool target_is_configured(struct cluster *cluster)
 {
-    return place_of(cluster, cluster->target, cluster->target) != NULL;
+    return configured_server(cluster, cluster->target, cluster->target) != NULL;
 }
 
 static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
@@ -36,7 +36,7 @@ static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
     /* The cluster removes the server's old ID and then adds the server as a non-voter. If the old
      * ID stayed as a dead fourth voter, the next failure would cost the cluster its majority. */
     cluster->target = wiped;
-    cluster_wait(cluster, target_has_a_place);
+    cluster_wait(cluster, target_is_configured);
     assert_int_equal(voters_of(cluster, wiped, ids), 2);
     cluster_run(cluster, 2500);
     assert_int_equal(voters_of(cluster, wiped, ids), 2);

@@ -51,7 +51,7 @@ static void check_value(struct cluster *cluster, int which, enum replica_consist
 
     cluster->open++;
     replica_read(reading.server->replica, &reading.read, consistency, on_read, &reading);
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     assert_string_equal(reading.value, value);
 }
 
@@ -150,7 +150,7 @@ static void without_a_quorum_a_write_fails_after_the_hold_time(void **state)
     cluster->servers[alone].options.rpc_hold_timeout_ms = 1500;
     cluster_start(cluster, alone);
     cluster_put(cluster, alone, "k", "v");
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     assert_int_equal(cluster->writes_failed, 1);
     assert_string_equal(cluster->write_failure, "No cluster leader");
     cluster_free(cluster);
@@ -161,28 +161,28 @@ static void without_a_quorum_a_write_fails_after_the_hold_time(void **state)
 static void on_read_noted(void *context, enum replica_error error,
                           const struct replica_freshness *freshness)
 {
-    bool *answered = context;
+    bool *responded = context;
 
     (void)error;
     (void)freshness;
-    *answered = true;
+    *responded = true;
 }
 
 /* Returns true if the leader serves a read immediately, using its lease. */
-static bool lease_answers(struct cluster *cluster)
+static bool lease_serves_read(struct cluster *cluster)
 {
     struct replica *replica = cluster->servers[leader_of(cluster)].replica;
     struct replica_read read;
-    bool answered = false;
+    bool responded = false;
 
-    replica_read(replica, &read, REPLICA_DEFAULT, on_read_noted, &answered);
+    replica_read(replica, &read, REPLICA_DEFAULT, on_read_noted, &responded);
     replica_read_cancel(replica, &read);
-    return answered;
+    return responded;
 }
 
-static bool a_lease_answers(struct cluster *cluster)
+static bool a_lease_serves_reads(struct cluster *cluster)
 {
-    return leader_of(cluster) >= 0 && lease_answers(cluster);
+    return leader_of(cluster) >= 0 && lease_serves_read(cluster);
 }
 
 /* Regression test: a leader that was paused in the middle of a loop iteration checked its lease
@@ -193,12 +193,12 @@ static void a_paused_leader_does_not_use_its_expired_lease(void **state)
     struct cluster *cluster = cluster_new(3);
 
     (void)state;
-    cluster_wait(cluster, a_lease_answers);
+    cluster_wait(cluster, a_lease_serves_reads);
     /* Pause for longer than the lease. The event loop does not run, so its cached time does not
      * advance. */
     (void)usleep((REPLICA_LEASE_MS + 200) * 1000);
-    assert_false(lease_answers(cluster));
-    cluster_wait(cluster, a_lease_answers);
+    assert_false(lease_serves_read(cluster));
+    cluster_wait(cluster, a_lease_serves_reads);
     cluster_free(cluster);
 }
 
@@ -223,7 +223,7 @@ static bool renew(struct cluster *cluster, const struct uuid *id)
 
     cluster->open++;
     replica_session_renew(cluster->servers[0].replica, id, NULL, on_renewed, &renewal);
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     return renewal.found;
 }
 
@@ -250,7 +250,7 @@ static struct uuid create_session(struct cluster *cluster)
 
 /* Runs 20 event loop iterations without blocking, which is about as long as the server would need
  * to process a session renewal that is waiting on a socket. */
-static void turn(struct cluster *cluster)
+static void loop_step(struct cluster *cluster)
 {
     for (int pass = 0; pass < 20; pass++) {
         (void)uv_run(&cluster->loop, UV_RUN_NOWAIT);
@@ -270,7 +270,7 @@ static void a_pause_of_the_server_ends_no_session(void **state)
     id = create_session(cluster);
     /* Pause for more than twice the session's TTL, after which it would normally expire. */
     (void)usleep(2500 * 1000);
-    turn(cluster);
+    loop_step(cluster);
     assert_true(renew(cluster, &id));
     cluster_free(cluster);
 }
@@ -291,7 +291,7 @@ static void a_full_store_ends_no_session(void **state)
     cluster_run(cluster, 2500);
     replica->apply.retry_ms = 0;
     replica_wake(replica);
-    turn(cluster);
+    loop_step(cluster);
     assert_true(renew(cluster, &id));
     cluster_free(cluster);
 }
@@ -318,7 +318,7 @@ static void a_session_that_is_about_to_end_is_not_renewed(void **state)
     /* Pretend that the expiry could not be committed. The session survives, so the waiting renewal
      * must succeed. */
     assert_int_equal(session_timers_retry(replica->sessions.timers, &id, UINT64_MAX), 0);
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     assert_true(renewal.found);
     cluster_free(cluster);
 }
@@ -338,7 +338,7 @@ static bool server_0_has_applied_all(struct cluster *cluster)
  * that limit, the leader dropped the excess commands but reported the whole batch as appended. */
 static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
 {
-    static const uint32_t counts[] = {REPLICA_TURN_COMMANDS_MAX, MESSAGE_COMMANDS_MAX, 1, 2000,
+    static const uint32_t counts[] = {REPLICA_ITERATION_COMMANDS_MAX, MESSAGE_COMMANDS_MAX, 1, 2000,
                                       100};
     struct cluster *cluster = cluster_new(1);
     struct replica *replica = cluster->servers[0].replica;

@@ -41,7 +41,7 @@ static raft_id removal_after(struct replica *replica, raft_id id, uint64_t catch
     const uint64_t now_ms = replica_now_ms(replica);
 
     replica->autopilot.next_ms = 0;
-    replica_autopilot_turn(replica, now_ms);
+    replica_autopilot_tick(replica, now_ms);
     for (size_t i = 0; i < replica->autopilot.count; i++) {
         struct replica_watched *watched = &replica->autopilot.servers[i];
 
@@ -81,13 +81,13 @@ static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
     /* The new server's status now arrives and says that it is catching up. However long that takes,
      * it must not be removed. */
     peer_status->id = id;
-    peer_status->said.catching_up = true;
+    peer_status->status.catching_up = true;
     assert_int_equal(removal_after(replica, id, 2 * REPLICA_WIPED_MS), 0);
 
     /* A server that had caught up and is catching up again must have lost its log. */
-    peer_status->said.catching_up = false;
+    peer_status->status.catching_up = false;
     assert_int_equal(removal_after(replica, id, 0), 0);
-    peer_status->said.catching_up = true;
+    peer_status->status.catching_up = true;
     assert_int_equal(removal_after(replica, id, REPLICA_WIPED_MS / 2), 0);
     assert_int_equal(removal_after(replica, id, REPLICA_WIPED_MS), id);
     cluster_free(cluster);

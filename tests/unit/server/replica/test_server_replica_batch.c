@@ -151,10 +151,10 @@ static void an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it
     (void)state;
     cluster->servers[0].replica->apply.batch.txn.failure = STORE_EFULL;
     start_reading(cluster, &first, REPLICA_DEFAULT);
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     assert_true(first.error == REPLICA_EFULLHERE || first.keys == keys);
     start_reading(cluster, &second, REPLICA_DEFAULT);
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     assert_int_equal(second.error, REPLICA_OK);
     assert_int_equal(second.keys, keys);
     cluster_free(cluster);
@@ -180,7 +180,7 @@ static void batched_reads_see_all_earlier_writes(void **state)
                 (void)uv_run(&cluster->loop, UV_RUN_NOWAIT);
             }
         }
-        cluster_wait(cluster, all_is_answered);
+        cluster_wait(cluster, all_have_responses);
         for (size_t i = 0; i < MANY; i++) {
             assert_int_equal(readings[i].error, REPLICA_OK);
             assert_int_equal(readings[i].keys, keys);
@@ -191,7 +191,7 @@ static void batched_reads_see_all_earlier_writes(void **state)
 
 static bool follower_has_all(struct cluster *cluster)
 {
-    return all_is_answered(cluster) && all_stores_equal(cluster);
+    return all_have_responses(cluster) && all_stores_equal(cluster);
 }
 
 /* The leader must replicate a batch of writes in a few messages. Regression test: the Raft core
@@ -290,25 +290,25 @@ static void on_renewed(void *context, enum replica_error error, bool found)
     assert_int_equal(error, REPLICA_OK);
 }
 
-static void on_health(void *context, const char *failure, struct slice answer)
+static void on_health(void *context, const char *failure, struct slice response)
 {
-    (void)answer;
+    (void)response;
     ((struct cluster *)context)->open--;
     assert_null(failure);
 }
 
 /* Issues new requests from a completion callback, as the HTTP server does for a pipelined request
  * or after a token lookup. */
-static void ask_again_later_in_the_turn(void *context, enum replica_error error,
-                                        const struct command_result *result)
+static void read_again_later_in_the_iteration(void *context, enum replica_error error,
+                                              const struct command_result *result)
 {
     struct cluster *cluster = context;
     struct replica *replica = cluster->servers[0].replica;
-    const uint64_t turn_ms = replica_now_ms(replica);
+    const uint64_t iteration_ms = replica_now_ms(replica);
 
     (void)result;
     assert_int_equal(error, REPLICA_OK);
-    while (replica_clock_ms(replica) == turn_ms) {
+    while (replica_clock_ms(replica) == iteration_ms) {
         (void)sched_yield();
     }
     /* Force a check for timed-out requests in this event loop iteration. The requests below are
@@ -328,7 +328,7 @@ static void a_request_newer_than_the_loop_time_has_not_timed_out(void **state)
     command_encode_kv(&command, COMMAND_KV_SET, SLICE_LITERAL("k"), SLICE_EMPTY, 0, 0, NULL);
     cluster->open = 2;
     replica_propose(cluster->servers[0].replica, buffer_slice(&command),
-                    ask_again_later_in_the_turn, cluster);
+                    read_again_later_in_the_iteration, cluster);
     buffer_deinit(&command);
     cluster_written(cluster);
     cluster_free(cluster);
@@ -355,7 +355,7 @@ static void a_write_that_follows_a_refusal_is_checked_too(void **state)
     (void)state;
     cluster->open = 3;
     replica_propose(cluster->servers[0].replica, SLICE_LITERAL("bad"), on_refused, cluster);
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     cluster_free(cluster);
 }
 

@@ -53,13 +53,13 @@ static void on_failure_report(void *context)
 static void servers_exchange_failure_reports(void **state)
 {
     struct cluster *cluster = cluster_new(3);
-    int told = 0;
+    int reported = 0;
     size_t voters;
 
     (void)state;
     cluster->target = 2;
     cluster->servers[2].replica->options.on_failure_report = on_failure_report;
-    cluster->servers[2].replica->options.context = &told;
+    cluster->servers[2].replica->options.context = &reported;
     report_failures(cluster, 0, 0, 3);
     report_failures(cluster, 1, 0, 1);
     cluster_wait(cluster, all_hear_two_against_the_first);
@@ -68,7 +68,7 @@ static void servers_exchange_failure_reports(void **state)
     assert_int_equal(reporters(cluster, 2, 1), 1);
     assert_int_equal(reporters(cluster, 2, 2), 1);
     assert_int_equal(reporters(cluster, 2, 3), 0);
-    assert_int_equal(told, 2);
+    assert_int_equal(reported, 2);
 
     /* A restarted server has lost the others' failure reports, so they must send them again when
      * they reconnect. */

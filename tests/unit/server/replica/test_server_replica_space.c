@@ -62,7 +62,7 @@ static void put_in_the_end(struct cluster *cluster, int which, const char *key)
     for (int round = 0; round < 600; round++) {
         cluster->writes_failed = 0;
         cluster_put(cluster, which, key, "1");
-        cluster_wait(cluster, all_is_answered);
+        cluster_wait(cluster, all_have_responses);
         if (cluster->writes_failed == 0) {
             return;
         }
@@ -177,7 +177,7 @@ static void the_leader_stays_if_all_disks_are_full_and_resumes_writes_later(void
     cluster_wait(cluster, leader_counts_on_nobody);
     fill(cluster, leader, true);
     cluster_put(cluster, leader, "k", "1");
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     assert_non_null(strstr(cluster->write_failure, "no space left on the Raft log's disk"));
     cluster_wait(cluster, each_counts_on_nobody);
     for (int i = 0; i < 3; i++) {
@@ -202,7 +202,7 @@ static bool target_follows_a_full_leader(struct cluster *cluster)
 
     return leader >= 0 && leader != cluster->target && all_know_a_leader(cluster) &&
            cluster->servers[leader].replica->space.store_full && all_stores_equal(cluster) &&
-           place_of(cluster, cluster->target, cluster->target) != NULL;
+           configured_server(cluster, cluster->target, cluster->target) != NULL;
 }
 
 /* Regression test: a leader whose store was full rejected a forwarded batch as a whole. Deleting a
@@ -230,7 +230,7 @@ static void a_full_leader_evaluates_each_forwarded_write_separately(void **state
     cluster_wait(cluster, target_follows_a_full_leader);
 
     struct replica *follower = cluster->servers[cluster->target].replica;
-    const uint64_t asked = follower->last_request;
+    const uint64_t requested = follower->last_request;
 
     cluster_put(cluster, cluster->target, "more", "1");
     command_encode_kv(&command, COMMAND_KV_DELETE, slice_from_text(key), SLICE_EMPTY, 0, 0, NULL);
@@ -239,10 +239,10 @@ static void a_full_leader_evaluates_each_forwarded_write_separately(void **state
     command_encode_session_destroy(&command, &session, slice_from_text("test"));
     cluster_propose(cluster, cluster->target, &command);
     buffer_deinit(&command);
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     /* The follower has sent at least five requests: the batch of four commands, and then each
      * command alone after the leader rejected the batch. */
-    assert_true(follower->last_request >= asked + 1 + 4);
+    assert_true(follower->last_request >= requested + 1 + 4);
     assert_int_equal(cluster->writes_failed, 2);
     assert_non_null(strstr(cluster->write_failure, "no space left for the state"));
     struct store_txn txn;
@@ -262,7 +262,7 @@ static bool leader_sees_that_target_is_catching_up(struct cluster *cluster)
                    : replica_peer_status_of(cluster->servers[leader].replica,
                                             raft_id_of(cluster, cluster->target));
 
-    return peer_status != NULL && peer_status->said.catching_up;
+    return peer_status != NULL && peer_status->status.catching_up;
 }
 
 static void on_handed_over(void *context)
@@ -307,7 +307,7 @@ static void a_follower_that_lost_its_log_is_not_a_transfer_target(void **state)
         cluster_run(cluster, 100);
     }
     assert_true(target_leads(cluster));
-    cluster_wait(cluster, all_is_answered);
+    cluster_wait(cluster, all_have_responses);
     cluster_free(cluster);
 }
 
@@ -325,13 +325,13 @@ static void count_failures(void *context, const struct log_event *event)
 static void a_snapshot_that_cannot_be_received_is_logged_once(void **state)
 {
     struct cluster *cluster = cluster_new(1);
-    const struct message_snapshot piece = {.index = 9, .term = 1, .bytes = 1, .data = SLICE_EMPTY};
+    const struct message_snapshot chunk = {.index = 9, .term = 1, .bytes = 1, .data = SLICE_EMPTY};
     struct buffer payload = {0};
     atomic_int count = 0;
 
     (void)state;
     struct replica *replica = cluster->servers[cluster_leader(cluster)].replica;
-    message_put_snapshot(&payload, &piece);
+    message_put_snapshot(&payload, &chunk);
     log_tap_set(count_failures, &count, LOG_ERROR);
     for (int i = 0; i < 3; i++) {
         replica_snapshot_want(replica, 7, 1);

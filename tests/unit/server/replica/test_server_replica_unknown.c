@@ -249,7 +249,7 @@ static int alone_run(struct alone *alone, char *text)
 
 struct unknown {
     const char *name;
-    const char *told;
+    const char *expected_output;
     uint8_t version, type;
     uint8_t more[9];
     size_t more_bytes;
@@ -298,7 +298,7 @@ static void a_server_stops_at_an_unknown_command_and_continues_after_an_upgrade(
         (void)snprintf(expected, sizeof(expected), "entry %llu of the Raft log",
                        (unsigned long long)index);
         assert_non_null(strstr(text, expected));
-        assert_non_null(strstr(text, cases[i].told));
+        assert_non_null(strstr(text, cases[i].expected_output));
         assert_non_null(strstr(text, "upgrade this server"));
         assert_true(alone_applied(&alone, "before", &found) < index);
         assert_true(found);

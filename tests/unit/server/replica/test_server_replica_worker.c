@@ -17,7 +17,7 @@
 #include "tests/unit/support/replica_fixture.h"
 #include "tests/unit/support/unit.h"
 
-enum { KEYS = REPLICA_TURN_RECORDS_MAX + 100 };
+enum { KEYS = REPLICA_ITERATION_RECORDS_MAX + 100 };
 
 static const struct uuid session_id = {{1, 2, 3}};
 
@@ -30,7 +30,7 @@ struct work {
     bool done;
     bool ok;
     bool woken;
-    size_t answer_bytes;
+    size_t response_bytes;
 };
 
 static void on_wake(struct watch *watch)
@@ -45,7 +45,7 @@ static void on_done(void *context, enum replica_error error, const struct comman
     assert_int_equal(error, REPLICA_OK);
     work->done = true;
     work->ok = result->ok;
-    work->answer_bytes = command_answer(result).size;
+    work->response_bytes = command_response(result).size;
 }
 
 /* Proposes `command` on server 0 with a watch on `key`, waits for the result, and records the
@@ -113,7 +113,7 @@ static void create_session(struct cluster *cluster)
     cluster_written(cluster);
 }
 
-static void a_large_tree_is_deleted_beside_the_loop(void **state)
+static void a_large_tree_is_deleted_on_a_worker(void **state)
 {
     struct cluster *cluster = cluster_new(1);
     struct buffer command = {0};
@@ -141,7 +141,7 @@ static void a_large_tree_is_deleted_beside_the_loop(void **state)
     cluster_free(cluster);
 }
 
-static void a_transaction_that_goes_through_a_large_tree_is_answered(void **state)
+static void a_transaction_over_a_large_tree_completes(void **state)
 {
     const struct txn_op ops[] = {
         {.kind = TXN_KV,
@@ -168,7 +168,7 @@ static void a_transaction_that_goes_through_a_large_tree_is_answered(void **stat
      * transaction fails and rolls back. */
     assert_false(work.ok);
     assert_false(work.woken);
-    assert_true(work.answer_bytes > 0);
+    assert_true(work.response_bytes > 0);
     assert_int_equal(count(cluster, STORE_KV), KEYS);
 
     buffer_clear(&encoded);
@@ -180,13 +180,13 @@ static void a_transaction_that_goes_through_a_large_tree_is_answered(void **stat
     assert_true(work.held);
     assert_true(work.ok);
     assert_true(work.woken);
-    assert_true(work.answer_bytes > 0);
+    assert_true(work.response_bytes > 0);
     assert_int_equal(count(cluster, STORE_KV), 1);
     buffer_deinit(&encoded);
     cluster_free(cluster);
 }
 
-static void a_session_with_many_locks_ends_beside_the_loop(void **state)
+static void a_session_with_many_locks_ends_on_a_worker(void **state)
 {
     struct cluster *cluster = cluster_new(1);
     struct replica *replica = cluster->servers[0].replica;
@@ -213,9 +213,9 @@ static void a_session_with_many_locks_ends_beside_the_loop(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_large_tree_is_deleted_beside_the_loop),
-        cmocka_unit_test(a_transaction_that_goes_through_a_large_tree_is_answered),
-        cmocka_unit_test(a_session_with_many_locks_ends_beside_the_loop),
+        cmocka_unit_test(a_large_tree_is_deleted_on_a_worker),
+        cmocka_unit_test(a_transaction_over_a_large_tree_completes),
+        cmocka_unit_test(a_session_with_many_locks_ends_on_a_worker),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -37,14 +37,14 @@ static void put(struct fixture *fixture, uint64_t index, const char *key, struct
 }
 
 /* Like archive_open(), but reads the archive from memory. */
-static int open_bytes(struct slice bytes, const char *folder, uint64_t limit,
+static int open_bytes(struct slice bytes, const char *directory, uint64_t limit,
                       struct archive **archive, struct errmsg *err)
 {
     int fd = -1;
 
-    assert_int_equal(archive_file_open(folder, &fd, err), SNAPSHOT_OK);
-    assert_int_equal(archive_file_write(folder, fd, bytes, 0, err), SNAPSHOT_OK);
-    const int rc = archive_open(fd, folder, limit, NULL, archive, err);
+    assert_int_equal(archive_file_open(directory, &fd, err), SNAPSHOT_OK);
+    assert_int_equal(archive_file_write(directory, fd, bytes, 0, err), SNAPSHOT_OK);
+    const int rc = archive_open(fd, directory, limit, NULL, archive, err);
 
     assert_int_equal(close(fd), 0);
     return rc;
@@ -117,12 +117,12 @@ static void saved_archives_can_be_read_back(void **state)
     fixture_close(&fixture);
 }
 
-static void refused(const char *folder, struct slice bytes, uint64_t limit, const char *reason)
+static void refused(const char *directory, struct slice bytes, uint64_t limit, const char *reason)
 {
     struct archive *archive = NULL;
     struct errmsg err = {""};
 
-    assert_int_equal(open_bytes(bytes, folder, limit, &archive, &err), SNAPSHOT_ECORRUPT);
+    assert_int_equal(open_bytes(bytes, directory, limit, &archive, &err), SNAPSHOT_ECORRUPT);
     if (strstr(err.text, reason) == NULL) {
         fail_msg("\"%s\" lacks \"%s\"", err.text, reason);
     }
@@ -207,29 +207,29 @@ static void trailing_padding_is_limited(void **state)
 
 static void only_the_leftovers_of_a_crash_are_removed(void **state)
 {
-    char folder[] = "/tmp/proconsul-archive-XXXXXX";
+    char directory[] = "/tmp/proconsul-archive-XXXXXX";
     char path[128];
     static const char *const names[] = {"archive-abc123", "archive-long-name", "other"};
     static const char *const files[] = {"archive-abc123/state.bin", "archive-def456"};
 
     (void)state;
-    assert_non_null(mkdtemp(folder));
+    assert_non_null(mkdtemp(directory));
     for (size_t i = 0; i < 3; i++) {
-        (void)snprintf(path, sizeof(path), "%s/%s", folder, names[i]);
+        (void)snprintf(path, sizeof(path), "%s/%s", directory, names[i]);
         assert_int_equal(mkdir(path, 0700), 0);
     }
     for (size_t i = 0; i < 2; i++) {
-        (void)snprintf(path, sizeof(path), "%s/%s", folder, files[i]);
+        (void)snprintf(path, sizeof(path), "%s/%s", directory, files[i]);
         FILE *file = fopen(path, "w");
         assert_non_null(file);
         (void)fclose(file);
     }
-    archive_clean(folder);
+    archive_clean(directory);
     for (size_t i = 0; i < 3; i++) {
-        (void)snprintf(path, sizeof(path), "%s/%s", folder, names[i]);
+        (void)snprintf(path, sizeof(path), "%s/%s", directory, names[i]);
         assert_int_equal(rmdir(path), i == 0 ? -1 : 0);
     }
-    assert_int_equal(rmdir(folder), 0);
+    assert_int_equal(rmdir(directory), 0);
 }
 
 static void sha256_matches_the_test_vectors(void **state)

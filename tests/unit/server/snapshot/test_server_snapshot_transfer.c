@@ -419,7 +419,7 @@ static void test_an_open_snapshot_outlives_its_file(void **state)
     (void)state;
     struct snapshot_meta meta;
     struct snapshot_file file;
-    char piece[100];
+    char chunk[100];
     size_t got;
 
     snapshot_fill(fixture.store.store, 3, 20, false, 4, 90);
@@ -434,7 +434,7 @@ static void test_an_open_snapshot_outlives_its_file(void **state)
     uint64_t sum = 0;
     do {
         check_snapshot(&fixture,
-                       snapshot_file_read(&file, sum, piece, sizeof(piece), &got, &fixture.err),
+                       snapshot_file_read(&file, sum, chunk, sizeof(chunk), &got, &fixture.err),
                        SNAPSHOT_OK);
         sum += got;
     } while (got > 0);
@@ -460,7 +460,7 @@ static char *inspect(const char *name, bool records, int expected_rc)
     return text;
 }
 
-static void check_says(const char *text, const char *words)
+static void check_message(const char *text, const char *words)
 {
     if (strstr(text, words) == NULL) {
         fail_msg("no \"%s\" in\n%s", words, text);
@@ -475,12 +475,12 @@ static void test_inspecting_distinguishes_sound_from_damaged(void **state)
     snapshot_fill(fixture.store.store, 3, 5, false, 4, 90);
     check_snapshot(&fixture, take(&meta), SNAPSHOT_OK);
     char *text = inspect(NULL, true, SNAPSHOT_OK);
-    check_says(text, "snapshot 4-90.snapshot index=90 term=4");
-    check_says(text, "server 0000000000000003 voter\n");
-    check_says(text, "server 0000000000000009 non-voter\n");
-    check_says(text, "    kv \"00000002\" size=");
-    check_says(text, "  table kv records=5 bytes=");
-    check_says(text, "valid: all checksums match");
+    check_message(text, "snapshot 4-90.snapshot index=90 term=4");
+    check_message(text, "server 0000000000000003 voter\n");
+    check_message(text, "server 0000000000000009 non-voter\n");
+    check_message(text, "    kv \"00000002\" size=");
+    check_message(text, "  table kv records=5 bytes=");
+    check_message(text, "valid: all checksums match");
     free(text);
     free(inspect("4-90.snapshot", false, SNAPSHOT_OK));
     free(inspect("../4-90.snapshot", false, SNAPSHOT_EINVAL));
@@ -492,9 +492,9 @@ static void test_inspecting_distinguishes_sound_from_damaged(void **state)
     snapshot_fill(fixture.store.store, 3, 5, false, 4, 91);
     check_snapshot(&fixture, take(&meta), SNAPSHOT_OK);
     text = inspect(NULL, false, SNAPSHOT_ECORRUPT);
-    check_says(text, "INVALID: ");
-    check_says(text, "snapshot 4-91.snapshot");
-    check_says(text, "valid: all checksums match");
+    check_message(text, "INVALID: ");
+    check_message(text, "snapshot 4-91.snapshot");
+    check_message(text, "valid: all checksums match");
     free(text);
     free(bytes.data);
 }

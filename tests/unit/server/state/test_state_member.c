@@ -239,8 +239,8 @@ static void test_members_are_matched_by_their_id(void **state)
     }
 }
 
-/* The leader keeps proposing a member's status until the catalog reflects it ("settled"). A status
- * must therefore be settled as soon as it is applied, or the leader would fill the log with
+/* The leader keeps proposing a member's status until the catalog reflects it. A status
+ * must therefore count as current as soon as it is applied, or the leader would fill the log with
  * repeated commands. */
 static void test_an_applied_status_is_not_proposed_again(void **state)
 {
@@ -266,12 +266,12 @@ static void test_an_applied_status_is_not_proposed_again(void **state)
         struct buffer ended = {0};
         struct errmsg err = {""};
 
-        assert_false(catalog_member_is_settled(&fixture.txn, statuses[i], &registration));
+        assert_false(catalog_member_is_current(&fixture.txn, statuses[i], &registration));
         assert_int_equal(catalog_member_set(&fixture.txn, ++index,
                                             (struct session_stamp){.term = 1, .now_ms = 1},
                                             statuses[i], &registration, &ended, &err),
                          0);
-        assert_true(catalog_member_is_settled(&fixture.txn, statuses[i], &registration));
+        assert_true(catalog_member_is_current(&fixture.txn, statuses[i], &registration));
         buffer_deinit(&ended);
         buffer_deinit(&checks);
     }

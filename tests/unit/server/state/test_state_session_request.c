@@ -105,7 +105,7 @@ static void only_one_list_of_checks_is_used(void **state)
         struct session session = {.checks = list_from(&old, lists[i].old),
                                   .node_checks = list_from(&new, lists[i].new)};
 
-        session_request_settle_checks(&session);
+        session_request_resolve_checks(&session);
         assert_list(session.checks, lists[i].old_after);
         assert_list(session.node_checks, lists[i].new_after);
         buffer_deinit(&old);

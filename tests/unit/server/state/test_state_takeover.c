@@ -7,7 +7,7 @@
 
 static const struct {
     const char *name;
-    struct takeover change, kept;
+    struct takeover change, stored;
     bool done;
 } story[] = {
     {"a serial number from the future",
@@ -30,17 +30,18 @@ static void a_change_needs_the_current_serial_number(void **state)
     for (size_t i = 0; i < sizeof(story) / sizeof(story[0]); i++) {
         struct buffer command = {0};
         struct command_result result;
-        struct takeover kept;
+        struct takeover stored;
 
         command_encode_takeover(&command, &story[i].change);
         fixture_begin(&fixture);
         assert_int_equal(
             command_apply(&fixture.txn, 1, i + 1, buffer_slice(&command), NULL, &result), 0);
-        assert_int_equal(takeover_get(&fixture.txn, &kept), STORE_OK);
-        if (result.ok != story[i].done || kept.phase != story[i].kept.phase ||
-            kept.hidden != story[i].kept.hidden || kept.serial != story[i].kept.serial) {
+        assert_int_equal(takeover_get(&fixture.txn, &stored), STORE_OK);
+        if (result.ok != story[i].done || stored.phase != story[i].stored.phase ||
+            stored.hidden != story[i].stored.hidden || stored.serial != story[i].stored.serial) {
             fail_msg("%s: done %d, phase %s, hidden %d, serial %llu", story[i].name, result.ok,
-                     takeover_phase_name(kept.phase), kept.hidden, (unsigned long long)kept.serial);
+                     takeover_phase_name(stored.phase), stored.hidden,
+                     (unsigned long long)stored.serial);
         }
         fixture_commit(&fixture);
         buffer_deinit(&command);

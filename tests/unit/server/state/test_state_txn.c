@@ -34,9 +34,9 @@ static void put_step(struct buffer *ops, const struct step *step)
 }
 
 /* Prints the result of a transaction as "ok key=value@index ..." or as "no 1:error 2:error". */
-static void answer_print(struct buffer *out, struct slice answer)
+static void response_print(struct buffer *out, struct slice response)
 {
-    struct reader it = reader_from(answer);
+    struct reader it = reader_from(response);
     struct txn_result result;
     enum txn_part part;
     struct slice words;
@@ -72,10 +72,10 @@ static void apply(struct fixture *fixture, uint64_t index, const char *name, str
                   const char *expected)
 {
     struct buffer command = {0};
-    struct buffer answers = {0};
+    struct buffer responses = {0};
     struct buffer printed = {0};
     struct command_result result;
-    const struct command_observer observer = {.answers = &answers};
+    const struct command_observer observer = {.responses = &responses};
     const uint64_t before = fixture_checksum(&fixture->txn);
     const size_t noted = fixture->txn.changes.size;
 
@@ -84,7 +84,7 @@ static void apply(struct fixture *fixture, uint64_t index, const char *name, str
     assert_int_equal(
         command_apply(&fixture->txn, 1, index, buffer_slice(&command), &observer, &result), 0);
     assert_int_equal(result.status, COMMAND_DONE);
-    answer_print(&printed, command_answer(&result));
+    response_print(&printed, command_response(&result));
     if (strcmp(printed.data, expected) != 0) {
         fail_msg("%s: got \"%s\", expected \"%s\"", name, printed.data, expected);
     }
@@ -94,7 +94,7 @@ static void apply(struct fixture *fixture, uint64_t index, const char *name, str
         assert_int_equal(fixture->txn.changes.size, noted);
     }
     buffer_deinit(&command);
-    buffer_deinit(&answers);
+    buffer_deinit(&responses);
     buffer_deinit(&printed);
 }
 
@@ -212,8 +212,8 @@ static void an_undone_node_delete_ends_no_session(void **state)
     struct command_result result;
     struct session session;
     struct fixture fixture;
-    unsigned told = 0;
-    const struct command_observer observer = {.context = &told, .session_ended = ended};
+    unsigned reported = 0;
+    const struct command_observer observer = {.context = &reported, .session_ended = ended};
 
     (void)state;
     fixture_open(&fixture);
@@ -226,7 +226,7 @@ static void an_undone_node_delete_ends_no_session(void **state)
     assert_int_equal(command_apply(&fixture.txn, 1, 10, buffer_slice(&command), &observer, &result),
                      0);
     assert_false(result.ok);
-    assert_int_equal(told, 0);
+    assert_int_equal(reported, 0);
     assert_int_equal(session_get(&fixture.txn, &sid, &session), 0);
 
     buffer_clear(&command);
@@ -234,7 +234,7 @@ static void an_undone_node_delete_ends_no_session(void **state)
     assert_int_equal(command_apply(&fixture.txn, 1, 11, buffer_slice(&command), &observer, &result),
                      0);
     assert_true(result.ok);
-    assert_int_equal(told, 1);
+    assert_int_equal(reported, 1);
     assert_int_equal(session_get(&fixture.txn, &sid, &session), STORE_ENOTFOUND);
     buffer_deinit(&ops);
     buffer_deinit(&command);

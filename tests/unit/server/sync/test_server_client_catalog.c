@@ -22,18 +22,18 @@ struct fixture {
     struct agent *agent; /* NULL unless the test starts one */
     /* a transcript of the catalog callbacks so far, one per line, which the tests compare with the
      * expected text */
-    char said[1024];
+    char transcript[1024];
 };
 
 static void say(struct fixture *fixture, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 static void say(struct fixture *fixture, const char *format, ...)
 {
-    const size_t size = strlen(fixture->said);
+    const size_t size = strlen(fixture->transcript);
     va_list list;
 
     va_start(list, format);
-    (void)vsnprintf(fixture->said + size, sizeof(fixture->said) - size, format, list);
+    (void)vsnprintf(fixture->transcript + size, sizeof(fixture->transcript) - size, format, list);
     va_end(list);
 }
 
@@ -123,10 +123,10 @@ static const char *fetch(struct fixture *fixture, const char *node)
                                                 .on_check = on_check,
                                                 .on_done = on_read};
 
-    fixture->said[0] = '\0';
+    fixture->transcript[0] = '\0';
     catalog.fetch(catalog.context, slice_from_text(node), false, &reader);
-    turn_until(&fixture->http, strstr(fixture->said, "done") != NULL);
-    return fixture->said;
+    step_until(&fixture->http, strstr(fixture->transcript, "done") != NULL);
+    return fixture->transcript;
 }
 
 /* --- writing --- */
@@ -172,12 +172,12 @@ static void send_service(struct fixture *fixture, const char *address, const cha
 
 static const char *write_service(struct fixture *fixture, const char *address)
 {
-    fixture->said[0] = '\0';
+    fixture->transcript[0] = '\0';
     send_service(fixture, address, "web");
     /* The result callback must not run before send_service() has returned. */
-    assert_string_equal(fixture->said, "");
-    turn_until(&fixture->http, fixture->said[0] != '\0');
-    return fixture->said;
+    assert_string_equal(fixture->transcript, "");
+    step_until(&fixture->http, fixture->transcript[0] != '\0');
+    return fixture->transcript;
 }
 
 static void written_records_are_read_back(void **state)
@@ -189,11 +189,11 @@ static void written_records_are_read_back(void **state)
     assert_string_equal(write_service(fixture, "10.0.0.1"), "written\n");
     assert_string_equal(fetch(fixture, "agent1"),
                         "node Agent1 10.0.0.1\nservice web 80\ncheck c passing\ndone \n");
-    fixture->said[0] = '\0';
+    fixture->transcript[0] = '\0';
     catalog.send_deregister(catalog.context, SLICE_EMPTY, SLICE_LITERAL("agent1"),
                             SLICE_LITERAL("web"), SLICE_EMPTY, on_written, fixture);
-    turn_until(&fixture->http, fixture->said[0] != '\0');
-    assert_string_equal(fixture->said, "written\n");
+    step_until(&fixture->http, fixture->transcript[0] != '\0');
+    assert_string_equal(fixture->transcript, "written\n");
     assert_string_equal(fetch(fixture, "agent1"), "node Agent1 10.0.0.1\ndone \n");
 }
 
@@ -227,10 +227,10 @@ static void all_pending_calls_complete_at_shutdown(void **state)
         send_service(fixture, "10.0.0.1", "web");
     }
     catalog.fetch(catalog.context, SLICE_LITERAL("agent1"), false, &reader);
-    turns(&fixture->http, 20);
-    assert_string_equal(fixture->said, "");
+    loop_steps(&fixture->http, 20);
+    assert_string_equal(fixture->transcript, "");
     client_catalog_deinit(&fixture->catalog);
-    assert_string_equal(fixture->said,
+    assert_string_equal(fixture->transcript,
                         "done the agent is shutting down\nfailed: the agent is shutting down\n"
                         "failed: the agent is shutting down\nfailed: the agent is shutting down\n"
                         "failed: the agent is shutting down\n");
@@ -258,7 +258,7 @@ static void catalog_write(struct fixture *fixture, const char *node, uint32_t po
 
 static bool is_repaired(struct fixture *fixture)
 {
-    return fake_service_says(&fixture->http.replica, "node1", "foreign")[0] == '\0';
+    return fake_service_has(&fixture->http.replica, "node1", "foreign")[0] == '\0';
 }
 
 /* The agent watches its node in the catalog with a blocking query, and pauses between queries. Runs
@@ -267,7 +267,7 @@ static uint64_t await_pause(struct fixture *fixture)
 {
     const struct blocking_query *watch = &fixture->catalog.watch;
 
-    turn_until(&fixture->http, watch->call == NULL && watch->index == 0);
+    step_until(&fixture->http, watch->call == NULL && watch->index == 0);
     return uv_timer_get_due_in(&watch->timer);
 }
 
@@ -303,9 +303,9 @@ static void start_agent(struct fixture *fixture)
     /* A huge cluster size makes the agent's periodic full sync so rare that only its blocking query
      * can notice catalog changes during the test. */
     agent_cluster_size(fixture->agent, 1000000);
-    turn_until(&fixture->http, agent_is_settled(fixture->agent));
+    step_until(&fixture->http, agent_is_synced(fixture->agent));
     client_catalog_watch(&fixture->catalog, fixture->agent, "node1");
-    turn_until(&fixture->http, watch_waits(fixture));
+    step_until(&fixture->http, watch_waits(fixture));
 }
 
 /* The agent watches its node in the catalog with blocking queries. The pause between them may grow
@@ -326,12 +326,12 @@ static void the_watch_backs_off_only_from_repeated_repairs(void **state)
         json_decref(json);
         assert_true(await_pause(fixture) <= 500);
         catalog_write(fixture, "other", i);
-        turn_until(&fixture->http, watch_waits(fixture));
+        step_until(&fixture->http, watch_waits(fixture));
     }
     for (uint32_t i = 1; i <= 50 && pause_ms <= 2000; i++) {
-        turn_until(&fixture->http, watch_waits(fixture));
+        step_until(&fixture->http, watch_waits(fixture));
         catalog_write(fixture, "node1", i);
-        turn_until(&fixture->http, is_repaired(fixture));
+        step_until(&fixture->http, is_repaired(fixture));
         end_pause(fixture);
         pause_ms = await_pause(fixture);
     }
@@ -347,17 +347,17 @@ static void the_watch_starts_again_on_a_new_connection(void **state)
     struct fixture *fixture = *state;
 
     start_agent(fixture);
-    turns(&fixture->http, 50);
+    loop_steps(&fixture->http, 50);
     end_pause(fixture);
     upstream_cancel(fixture->catalog.watch.call);
     fixture->catalog.watch.call = NULL;
     fixture->catalog.watch.index = 1000000;
     end_pause(fixture);
-    turns(&fixture->http, 50);
+    loop_steps(&fixture->http, 50);
     catalog_write(fixture, "node1", 1);
     set_servers(fixture, 0);
     set_servers(fixture, 1);
-    turn_until(&fixture->http, is_repaired(fixture));
+    step_until(&fixture->http, is_repaired(fixture));
 }
 
 int main(int argc, char **argv)

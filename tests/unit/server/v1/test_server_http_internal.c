@@ -40,8 +40,8 @@ static int agents_setup(void **state)
 
 /* Sends one request on a new connection. Returns the status and stores the response body in
  * `out`. */
-static unsigned ask(struct http_fixture *fixture, const char *method, const char *target,
-                    struct slice body, struct buffer *out)
+static unsigned send_request(struct http_fixture *fixture, const char *method, const char *target,
+                             struct slice body, struct buffer *out)
 {
     struct client client;
     char head[512];
@@ -68,15 +68,16 @@ static void put_json(struct http_fixture *fixture, const char *json)
 {
     struct buffer out = {0};
 
-    assert_int_equal(ask(fixture, "PUT", "/v1/catalog/register", slice_from_text(json), &out), 200);
+    assert_int_equal(
+        send_request(fixture, "PUT", "/v1/catalog/register", slice_from_text(json), &out), 200);
     buffer_deinit(&out);
 }
 
-/* Applies the registration commands in `answer`, the body of a response from an internal endpoint,
- * to the catalog of `fixture`. Returns the number of commands. */
-static unsigned apply_all(struct http_fixture *fixture, const struct buffer *answer)
+/* Applies the registration commands in `response`, the body of a response from an internal
+ * endpoint, to the catalog of `fixture`. Returns the number of commands. */
+static unsigned apply_all(struct http_fixture *fixture, const struct buffer *response)
 {
-    struct reader it = reader_from(buffer_slice(answer));
+    struct reader it = reader_from(buffer_slice(response));
     unsigned count = 0;
 
     while (it.at < it.end) {
@@ -116,18 +117,18 @@ static char *without_indexes(const struct buffer *json)
 
 static void assert_same(struct http_fixture *one, struct http_fixture *other, const char *target)
 {
-    struct buffer answers[2] = {{0}, {0}};
+    struct buffer responses[2] = {{0}, {0}};
 
-    assert_int_equal(ask(one, "GET", target, SLICE_EMPTY, &answers[0]), 200);
-    assert_int_equal(ask(other, "GET", target, SLICE_EMPTY, &answers[1]), 200);
-    char *expected = without_indexes(&answers[0]);
-    char *found = without_indexes(&answers[1]);
+    assert_int_equal(send_request(one, "GET", target, SLICE_EMPTY, &responses[0]), 200);
+    assert_int_equal(send_request(other, "GET", target, SLICE_EMPTY, &responses[1]), 200);
+    char *expected = without_indexes(&responses[0]);
+    char *found = without_indexes(&responses[1]);
 
     assert_string_equal(found, expected);
     free(expected);
     free(found);
-    buffer_deinit(&answers[0]);
-    buffer_deinit(&answers[1]);
+    buffer_deinit(&responses[0]);
+    buffer_deinit(&responses[1]);
 }
 
 static void add_records(struct http_fixture *fixture)
@@ -167,7 +168,7 @@ static void returned_registrations_rebuild_the_catalog(void **state)
         {"/v1/internal/addresses", 4, {NULL}},
     };
     struct http_fixture *fixture = *state;
-    struct buffer answer = {0};
+    struct buffer response = {0};
 
     add_records(fixture);
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
@@ -175,15 +176,16 @@ static void returned_registrations_rebuild_the_catalog(void **state)
 
         assert_non_null(mirror);
         http_fixture_open(mirror, 0);
-        assert_int_equal(ask(fixture, "GET", cases[i].target, SLICE_EMPTY, &answer), 200);
-        assert_int_equal(apply_all(mirror, &answer), cases[i].commands);
+        assert_int_equal(send_request(fixture, "GET", cases[i].target, SLICE_EMPTY, &response),
+                         200);
+        assert_int_equal(apply_all(mirror, &response), cases[i].commands);
         for (size_t k = 0; cases[i].same[k] != NULL; k++) {
             assert_same(fixture, mirror, cases[i].same[k]);
         }
         http_fixture_close(mirror);
         free(mirror);
     }
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
 }
 
 /* The responses must be complete for a node that has more service instances than the server reads
@@ -191,11 +193,11 @@ static void returned_registrations_rebuild_the_catalog(void **state)
 static void a_large_node_is_returned_whole(void **state)
 {
     struct http_fixture *fixture = *state;
-    struct buffer answer = {0};
+    struct buffer response = {0};
     char json[256];
 
     fake_begin(&fixture->replica);
-    for (int i = 0; i < LISTING_PIECE_COUNT_MAX + 10; i++) {
+    for (int i = 0; i < LISTING_CHUNK_COUNT_MAX + 10; i++) {
         struct catalog_registration registration = {.has_service = true};
         struct buffer command = {0};
         struct command_result result;
@@ -211,11 +213,13 @@ static void a_large_node_is_returned_whole(void **state)
         buffer_deinit(&command);
     }
     fake_commit(&fixture->replica);
-    assert_int_equal(ask(fixture, "GET", "/v1/internal/node/big", SLICE_EMPTY, &answer), 200);
-    assert_int_equal(apply_all(fixture, &answer), 1 + LISTING_PIECE_COUNT_MAX + 10);
-    assert_int_equal(ask(fixture, "GET", "/v1/internal/service/many", SLICE_EMPTY, &answer), 200);
-    assert_int_equal(apply_all(fixture, &answer), LISTING_PIECE_COUNT_MAX + 10);
-    buffer_deinit(&answer);
+    assert_int_equal(send_request(fixture, "GET", "/v1/internal/node/big", SLICE_EMPTY, &response),
+                     200);
+    assert_int_equal(apply_all(fixture, &response), 1 + LISTING_CHUNK_COUNT_MAX + 10);
+    assert_int_equal(
+        send_request(fixture, "GET", "/v1/internal/service/many", SLICE_EMPTY, &response), 200);
+    assert_int_equal(apply_all(fixture, &response), LISTING_CHUNK_COUNT_MAX + 10);
+    buffer_deinit(&response);
 }
 
 /* A blocking query for a node returns when that node changes, but not when another node does. */
@@ -231,7 +235,7 @@ static void changes_of_a_node_end_the_wait(void **state)
                    "GET /v1/internal/node/db1?index=%llu&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n",
                    (unsigned long long)fixture->replica.index);
     client_send(fixture, &client, request);
-    turn_until(fixture, watch_table_count(fixture->server.watches) > 0);
+    step_until(fixture, watch_table_count(fixture->server.watches) > 0);
     put_json(fixture, "{\"Node\":\"db2\",\"Address\":\"10.0.0.2\","
                       "\"Service\":{\"Service\":\"other\"}}");
     client_read(&client);
@@ -251,31 +255,32 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
     struct buffer out = {0};
 
     command_encode_register(&command, &registration);
-    assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out),
-                     200);
-    assert_int_equal(ask(fixture, "GET", "/v1/internal/node/db9", SLICE_EMPTY, &out), 200);
+    assert_int_equal(
+        send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 200);
+    assert_int_equal(send_request(fixture, "GET", "/v1/internal/node/db9", SLICE_EMPTY, &out), 200);
     assert_int_equal(apply_all(fixture, &out), 1);
 
     fixture->replica.failure = REPLICA_ENOLEADER;
-    assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out),
-                     500);
+    assert_int_equal(
+        send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 500);
     fixture->replica.failure = REPLICA_OK;
 
     command.data[0] = FEATURE_LEVEL_0_5; /* The fixture's cluster has not reached this level. */
-    assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out),
-                     409);
+    assert_int_equal(
+        send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 409);
 
     buffer_clear(&command);
     registration.node.address = SLICE_EMPTY;
     command_encode_register(&command, &registration);
-    assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out),
-                     409);
+    assert_int_equal(
+        send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 409);
 
     buffer_clear(&command); /* Commands other than catalog writes are rejected. */
     command_encode_leader_start(&command);
-    assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out),
-                     400);
-    assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", SLICE_LITERAL("{}"), &out), 400);
+    assert_int_equal(
+        send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 400);
+    assert_int_equal(
+        send_request(fixture, "PUT", "/v1/internal/catalog", SLICE_LITERAL("{}"), &out), 400);
     buffer_deinit(&command);
     buffer_deinit(&out);
 }
@@ -289,8 +294,10 @@ static void internal_endpoints_are_hidden_on_the_http_port(void **state)
     struct buffer out = {0};
 
     http_routes_set(fixture->server.http, tables);
-    assert_int_equal(ask(fixture, "GET", "/v1/internal/node/node1", SLICE_EMPTY, &out), 404);
-    assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", SLICE_LITERAL("x"), &out), 404);
+    assert_int_equal(send_request(fixture, "GET", "/v1/internal/node/node1", SLICE_EMPTY, &out),
+                     404);
+    assert_int_equal(send_request(fixture, "PUT", "/v1/internal/catalog", SLICE_LITERAL("x"), &out),
+                     404);
     buffer_deinit(&out);
 }
 

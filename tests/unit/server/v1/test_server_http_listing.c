@@ -15,7 +15,7 @@
 #include "server/v1/listing.h"
 #include "tests/unit/support/unit.h"
 
-enum { NODES = LISTING_PIECE_COUNT_MAX + 100, OUTPUT_BYTES = 700, INSTANCES = 600 };
+enum { NODES = LISTING_CHUNK_COUNT_MAX + 100, OUTPUT_BYTES = 700, INSTANCES = 600 };
 
 /* Registers a node with one service instance and a check for that instance. */
 static void add(struct http_fixture *fixture, const char *node, const char *service,
@@ -102,7 +102,7 @@ static void take_body(struct client *client, struct buffer *out)
 
 /* Requests `target` on a new connection and stores the response body in `body`. Returns the parsed
  * JSON, which the caller releases. */
-static json_t *ask(struct http_fixture *fixture, const char *target, struct buffer *body)
+static json_t *send_request(struct http_fixture *fixture, const char *target, struct buffer *body)
 {
     struct client client;
     char request[512];
@@ -155,7 +155,7 @@ static void listings_of_many_chunks_are_whole_and_in_order(void **state)
 
     add_nodes(fixture, "web");
     for (size_t i = 0; i < sizeof(targets) / sizeof(targets[0]); i++) {
-        json_t *list = ask(fixture, targets[i], &body);
+        json_t *list = send_request(fixture, targets[i], &body);
 
         assert_in_range(json_array_size(list), NODES, NODES + 1);
         assert_nodes_in_order(list, "Node");
@@ -174,16 +174,17 @@ static void an_empty_chunk_does_not_end_the_response(void **state)
      * checks that do not match that a whole read step of the listing finds nothing. The one
      * matching check after them must still be listed. */
     add_nodes(fixture, "a");
-    for (int i = 0; i < 2 * LISTING_PIECE_COUNT_MAX; i++) {
+    for (int i = 0; i < 2 * LISTING_CHUNK_COUNT_MAX; i++) {
         (void)snprintf(node, sizeof(node), "o%05d", i);
         add(fixture, node, "b", "b", "warning");
     }
     add(fixture, "p", "a", "a", "passing");
-    json_t *list = ask(fixture, "/v1/health/checks/a", &body);
+    json_t *list = send_request(fixture, "/v1/health/checks/a", &body);
 
     assert_int_equal(json_array_size(list), NODES + 1);
     json_decref(list);
-    list = ask(fixture, "/v1/health/state/any?filter=Status!=warning+and+ServiceID==a", &body);
+    list = send_request(fixture, "/v1/health/state/any?filter=Status!=warning+and+ServiceID==a",
+                        &body);
     assert_int_equal(json_array_size(list), NODES + 1);
     json_decref(list);
     buffer_deinit(&body);
@@ -195,10 +196,10 @@ static void a_filter_that_nothing_passes_leaves_an_empty_list(void **state)
     struct buffer body = {0};
 
     add_nodes(fixture, "web");
-    json_t *list = ask(fixture, "/v1/health/state/any?filter=Status==absent", &body);
+    json_t *list = send_request(fixture, "/v1/health/state/any?filter=Status==absent", &body);
     assert_string_equal(body.data, "[]");
     json_decref(list);
-    list = ask(fixture, "/v1/catalog/services?filter=ServiceName==absent", &body);
+    list = send_request(fixture, "/v1/catalog/services?filter=ServiceName==absent", &body);
     assert_string_equal(body.data, "{}");
     json_decref(list);
     buffer_deinit(&body);
@@ -268,7 +269,7 @@ static void coordinates_come_in_chunks_and_in_order(void **state)
     assert_nodes_in_order(list, "Node");
     json_decref(list);
     client_close(&client);
-    list = ask(fixture, "/v1/coordinate/nodes?segment=other", &body);
+    list = send_request(fixture, "/v1/coordinate/nodes?segment=other", &body);
     assert_string_equal(body.data, "[]");
     json_decref(list);
     buffer_deinit(&batch);
@@ -290,7 +291,7 @@ static void nearest_nodes_come_first_across_chunks(void **state)
         put_coordinate(&batch, node, (100 - i) * 1e-3);
     }
     store_coordinates(fixture, &batch);
-    json_t *list = ask(fixture, "/v1/health/service/web?near=n01980", &body);
+    json_t *list = send_request(fixture, "/v1/health/service/web?near=n01980", &body);
 
     assert_int_equal(json_array_size(list), NODES);
     for (size_t i = 0; i < 100; i++) {
@@ -322,7 +323,7 @@ static void names_of_services_come_sorted_by_their_bytes(void **state)
         (void)snprintf(name, sizeof(name), "%c-%05d", i % 2 == 0 ? 'a' : 'B', (i * 7919) % 50000);
         add(fixture, "n", name, name, "passing");
     }
-    json_t *names = ask(fixture, "/v1/catalog/services", &body);
+    json_t *names = send_request(fixture, "/v1/catalog/services", &body);
     const char *key;
     const char *before = "";
     json_t *tags;
@@ -342,13 +343,13 @@ static void names_of_services_come_sorted_by_their_bytes(void **state)
 static void assert_usage(struct http_fixture *fixture, const char *member, json_int_t count)
 {
     struct buffer body = {0};
-    json_t *answer = ask(fixture, "/v1/operator/usage", &body);
+    json_t *response = send_request(fixture, "/v1/operator/usage", &body);
     const json_t *usage =
-        json_object_get(json_object_get(json_object_get(answer, "Usage"), "dc1"), member);
+        json_object_get(json_object_get(json_object_get(response, "Usage"), "dc1"), member);
 
     assert_true(json_is_integer(usage));
     assert_int_equal(json_integer_value(usage), count);
-    json_decref(answer);
+    json_decref(response);
     buffer_deinit(&body);
 }
 
@@ -366,7 +367,7 @@ static void usage_counts_each_name_once_across_chunks(void **state)
     add(fixture, "n00002", "Consul", "consul", "passing");
     add(fixture, "n00003", "WEB", "web2", "passing");
     add(fixture, "n00004", "web2", "web2", "passing");
-    nodes = ask(fixture, "/v1/catalog/nodes", &body);
+    nodes = send_request(fixture, "/v1/catalog/nodes", &body);
     assert_usage(fixture, "Nodes", (json_int_t)json_array_size(nodes));
     assert_usage(fixture, "Services", 3);
     assert_usage(fixture, "ServiceInstances", NODES + 4);
@@ -385,7 +386,7 @@ static void each_instance_of_a_node_has_its_own_checks(void **state)
         (void)snprintf(id, sizeof(id), "%s-%03d", i % 2 == 0 ? "Web" : "web", i);
         add(fixture, "n", "web", id, i % 3 == 0 ? "critical" : "passing");
     }
-    json_t *list = ask(fixture, "/v1/health/service/web", &body);
+    json_t *list = send_request(fixture, "/v1/health/service/web", &body);
     size_t at;
     json_t *element;
 
@@ -400,14 +401,14 @@ static void each_instance_of_a_node_has_its_own_checks(void **state)
             json_string_value(json_object_get(json_object_get(element, "Service"), "ID")));
     }
     json_decref(list);
-    list = ask(fixture, "/v1/health/service/web?passing", &body);
+    list = send_request(fixture, "/v1/health/service/web?passing", &body);
     assert_int_equal(json_array_size(list), INSTANCES - INSTANCES / 3);
     json_decref(list);
-    list = ask(fixture, "/v1/catalog/node-services/n", &body);
+    list = send_request(fixture, "/v1/catalog/node-services/n", &body);
     assert_int_equal(json_array_size(json_object_get(list, "Services")), INSTANCES);
     assert_non_null(json_object_get(list, "Node"));
     json_decref(list);
-    list = ask(fixture, "/v1/catalog/node/n", &body);
+    list = send_request(fixture, "/v1/catalog/node/n", &body);
     assert_int_equal(json_object_size(json_object_get(list, "Services")), INSTANCES);
     json_decref(list);
     buffer_deinit(&body);
@@ -418,7 +419,7 @@ static struct http_conn *run_until(struct http_fixture *fixture, bool parked)
     for (int i = 0; i < CLIENT_WAIT_MS_MAX * 2; i++) {
         struct http_conn *conn = fixture->server.http->conns;
 
-        loop_turn(fixture);
+        loop_step(fixture);
         if (conn != NULL &&
             (parked ? conn->private.phase == HTTP_PHASE_PARKED : conn->state == HTTP_CONN_WRITE)) {
             return conn;
@@ -490,7 +491,7 @@ static void all_waiters_get_the_whole_new_listing(void **state)
         json_decref(list);
         client_close(&clients[i]);
     }
-    assert_false(fixture->server.http->shared.kept);
+    assert_false(fixture->server.http->shared.cached);
     buffer_deinit(&body);
 }
 
@@ -499,7 +500,7 @@ static void run_until_all_are_parked(struct http_fixture *fixture, size_t count)
     for (int i = 0; i < CLIENT_WAIT_MS_MAX * 2; i++) {
         size_t parked = 0;
 
-        loop_turn(fixture);
+        loop_step(fixture);
         for (const struct http_conn *conn = fixture->server.http->conns; conn != NULL;
              conn = conn->next) {
             parked += conn->private.phase == HTTP_PHASE_PARKED;
@@ -581,7 +582,7 @@ static void a_stalled_client_holds_one_chunk_and_no_snapshot(void **state)
     for (int ms = 0; ms <= HTTP_STREAM_STALL_MS; ms += HTTP_STREAM_TICK_MS) {
         http_stream_tick(conn->private.stream);
     }
-    turn_until(fixture, fixture->server.http->stream_snapshots == 0);
+    step_until(fixture, fixture->server.http->stream_snapshots == 0);
     assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_STREAM_COPY_BYTES_MAX);
 
     /* A client that reads only a byte at a time must not extend its write timeout. When that
@@ -592,12 +593,12 @@ static void a_stalled_client_holds_one_chunk_and_no_snapshot(void **state)
 
     for (int i = 0; i < 50; i++) {
         assert_int_equal(read(client.fd, &byte, 1), 1);
-        loop_turn(fixture);
+        loop_step(fixture);
     }
     assert_int_equal(conn->deadline_ms, deadline_ms);
     assert_true(deadline_ms <= uv_now(&fixture->loop) + HTTP_WRITE_TIMEOUT_MS);
     http_conn_set_deadline(conn, 1);
-    turn_until(fixture, fixture->server.http->conns == NULL);
+    step_until(fixture, fixture->server.http->conns == NULL);
     assert_int_equal(fixture->server.http->stream_copied_bytes, 0);
     client_close(&client);
 }
@@ -637,7 +638,7 @@ static void a_waiter_is_woken_only_by_relevant_changes(void **state)
                        (unsigned long long)fixture->replica.index);
         client_open(fixture, &client);
         client_send(fixture, &client, text);
-        turn_until(fixture, watch_table_count(watches) > 0);
+        step_until(fixture, watch_table_count(watches) > 0);
         const size_t count = watch_table_count(watches);
 
         add(fixture, cases[i].other_node, cases[i].other_service, cases[i].other_service,

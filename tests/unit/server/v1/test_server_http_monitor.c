@@ -56,7 +56,7 @@ static void client_forget(struct client *client)
 
 static void wait_for_followers(struct http_fixture *fixture, size_t count)
 {
-    turn_until(fixture, monitor_count(fixture->server.v1.monitor) == count);
+    step_until(fixture, monitor_count(fixture->server.v1.monitor) == count);
 }
 
 /* Returns the number of bytes that the server has queued for all its clients. */
@@ -96,7 +96,7 @@ static void a_stalled_monitor_is_closed_and_others_continue(void **state)
         (void)snprintf(last, sizeof(last), "round %d\n", round);
         write_lines();
         log_write(LOG_DEBUG, "test", "%.*s", (int)strlen(last) - 1, last);
-        loop_turn(fixture);
+        loop_step(fixture);
         assert_in_range(unsent_bytes(fixture), 0, UNSENT_BYTES_MAX);
         /* Wait until the client that reads has received these lines, so that it keeps up even on a
          * slow machine. */
@@ -131,13 +131,13 @@ static void clients_may_disconnect_while_lines_are_sent(void **state)
          * connection. */
         write_lines();
         if (i % 2 == 0) {
-            loop_turn(fixture);
+            loop_step(fixture);
         }
         client_close(&clients[i]);
         write_lines();
     }
     wait_for_followers(fixture, 0);
-    turn_until(fixture, unsent_bytes(fixture) == 0);
+    step_until(fixture, unsent_bytes(fixture) == 0);
 }
 
 /* A client pipelines a monitor request behind a large read, and closes its sending side while the
@@ -160,7 +160,7 @@ static void a_half_closed_client_starts_no_monitor(void **state)
     client_send(fixture, &client, "GET /v1/kv/big?raw HTTP/1.1\r\nHost: x\r\n\r\n");
     client_send(fixture, &client, FOLLOW);
     assert_int_equal(shutdown(client.fd, SHUT_WR), 0);
-    turns(fixture, 50);
+    loop_steps(fixture, 50);
     /* The server is still sending the first response, so it has not started on the monitor
      * request. */
     assert_int_equal(monitor_count(fixture->server.v1.monitor), 0);
@@ -285,7 +285,7 @@ static size_t stream_count(const struct http_fixture *fixture)
 
 static void wait_for_streams(struct http_fixture *fixture, size_t count)
 {
-    turn_until(fixture, stream_count(fixture) == count);
+    step_until(fixture, stream_count(fixture) == count);
 }
 
 static void stream(struct http_fixture *fixture, struct client *client, const char *request)
@@ -332,7 +332,7 @@ static void each_interval_is_a_line_of_json(void **state)
     client_expect(fixture, &client, "Transfer-Encoding: chunked\r\n\r\n", 1);
     client_expect(fixture, &old, "Connection: close\r\n\r\n", 1);
     for (unsigned i = 1; i <= 3; i++) {
-        v1_metrics_turned(&fixture->server.v1);
+        v1_metrics_rotated(&fixture->server.v1);
         client_expect(fixture, &client, "\r\n{\"Timestamp\":\"\",", i);
         client_expect(fixture, &client, "\"Samples\":[]}\n\r\n", i);
         client_expect(fixture, &old, "\"Samples\":[]}\n", i);
@@ -358,7 +358,7 @@ static void a_stalled_metrics_reader_is_closed_and_others_continue(void **state)
     wait_for_streams(fixture, 2);
     for (int i = 0; i < LINES_MAX && stream_count(fixture) == 2; i++) {
         reader.size = 0;
-        v1_metrics_turned(&fixture->server.v1);
+        v1_metrics_rotated(&fixture->server.v1);
         client_expect(fixture, &reader, "]}\n\r\n", 1);
         assert_in_range(reader.size, 240 * 1024, SIZE_MAX);
         assert_in_range(unsent_bytes(fixture), 0, 1024 * 1024);
@@ -408,7 +408,7 @@ static void metrics_streams_end_gracefully_when_the_server_stops(void **state)
     http_server_drain(fixture->server.http, 60000, on_drained, &drained);
     client_expect(fixture, &client, "\r\n0\r\n\r\n", 1);
     client_expect_close(fixture, &client);
-    turn_until(fixture, drained);
+    step_until(fixture, drained);
     assert_int_equal(stream_count(fixture), 0);
     client_close(&client);
 }

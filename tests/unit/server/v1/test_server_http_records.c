@@ -102,13 +102,13 @@ static void readers_survive_a_stored_record_and_a_restore_repairs_it(void **stat
         buffer_append_char(&report, '\0');
         if (consul_format && strcmp(invalid[i / 2].name, "port") == 0) {
             assert_non_null(strstr(report.data, "Left out: the invalid service \"web\" on node"));
-            assert_string_equal(fake_check_says(&fixture->replica, "n", "c"), "");
+            assert_string_equal(fake_check_has(&fixture->replica, "n", "c"), "");
             continue;
         }
         if (!consul_format && strstr(report.data, "Restored without its invalid fields") == NULL) {
             fail_msg("not reported: %s", invalid[i / 2].name);
         }
-        assert_string_equal(fake_check_says(&fixture->replica, "n", "c"), "passing: ");
+        assert_string_equal(fake_check_has(&fixture->replica, "n", "c"), "passing: ");
         buffer_clear(&report);
         assert_true(records_restore(fixture, false, &report));
         assert_int_equal(report.size, 0);

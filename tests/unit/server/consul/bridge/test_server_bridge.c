@@ -75,17 +75,17 @@ static void reply(struct bridge_call *call, const json_t *recorded)
 }
 
 /* Parses the response and frees the call. The result is valid until the next use. */
-static const struct answer *response_of(struct bridge_call *call)
+static const struct http_response *response_of(struct bridge_call *call)
 {
-    static struct answer answer;
+    static struct http_response response;
     const char *problem = NULL;
 
     assert_int_equal(call->phase, BRIDGE_DONE);
-    answer_begin(&answer, false, SIZE_MAX / 2, UINT64_MAX);
-    assert_true(answer_feed(&answer, buffer_slice(&call->to_client), &problem));
-    assert_true(answer.complete);
+    http_response_begin(&response, false, SIZE_MAX / 2, UINT64_MAX);
+    assert_true(http_response_feed(&response, buffer_slice(&call->to_client), &problem));
+    assert_true(response.complete);
     bridge_call_deinit(call);
-    return &answer;
+    return &response;
 }
 
 /* Removes the members that `ignored` lists, and the empty ones if `compact` is set. Times lose
@@ -176,15 +176,17 @@ static bool replay(const json_t *recorded)
                           true);
 
     reply(&call, recorded);
-    const struct answer *answer = response_of(&call);
+    const struct http_response *response = response_of(&call);
 
     /* Consul's agent fills in ConsistencyLevel, and rounds StableSince. */
     text += strncmp(text, prefix, strlen(prefix)) == 0 ? strlen(prefix) : 0;
-    same &= same_json(trigger, answer_body(answer), slice_from_text(text),
+    same &= same_json(trigger, http_response_body(response), slice_from_text(text),
                       " ConsistencyLevel StableSince ", false);
-    if (answer_status(answer) != (unsigned)json_number_value(json_object_get(http, "status")) ||
-        (index > 1 && answer_index(answer) != index)) {
-        print_error("%s: status %u or its index is wrong\n", trigger, answer_status(answer));
+    if (http_response_status(response) !=
+            (unsigned)json_number_value(json_object_get(http, "status")) ||
+        (index > 1 && http_response_index(response) != index)) {
+        print_error("%s: status %u or its index is wrong\n", trigger,
+                    http_response_status(response));
         same = false;
     }
     buffer_deinit(&bytes);
@@ -236,7 +238,7 @@ static void test_bad_requests_reach_no_server(void **state)
         struct bridge_call call = request(cases[i].line, "", cases[i].body);
 
         assert_int_equal(call.to_server.size, 0);
-        if (answer_status(response_of(&call)) != cases[i].status) {
+        if (http_response_status(response_of(&call)) != cases[i].status) {
             fail_msg("%s %s", cases[i].line, cases[i].body);
         }
     }
@@ -257,7 +259,7 @@ static void test_a_chunked_body_is_decoded_and_limited(void **state)
 
     bridge_call_request(&large, slice_from_text(head));
     bridge_call_request(&large, SLICE_LITERAL("7ffff\r\n"));
-    assert_int_equal(answer_status(response_of(&large)), 413);
+    assert_int_equal(http_response_status(response_of(&large)), 413);
 }
 
 static void test_an_endless_or_truncated_reply_fails(void **state)
@@ -273,7 +275,7 @@ static void test_an_endless_or_truncated_reply_fails(void **state)
         assert_true(bridge_call_reply(&call, slice_from(filler, sizeof(filler))));
     }
     assert_int_equal(size, BRIDGE_REPLY_BYTES_MAX);
-    assert_int_equal(answer_status(response_of(&call)), 500);
+    assert_int_equal(http_response_status(response_of(&call)), 500);
 }
 
 static void test_addresses_are_translated_on_request(void **state)
@@ -283,7 +285,7 @@ static void test_addresses_are_translated_on_request(void **state)
 
     (void)state;
     reply(&call, recorded_for("GET /v1/catalog/service/pg"));
-    const struct slice body = answer_body(response_of(&call));
+    const struct slice body = http_response_body(response_of(&call));
     json_t *list = json_loadb(body.data, body.size, 0, NULL);
     const json_t *first = json_array_get(list, 0);
 
@@ -302,7 +304,7 @@ static void test_the_mirror_gets_instances_with_their_checks(void **state)
 
     (void)state;
     reply(&call, recorded_for("GET /v1/health/service/pg"));
-    struct reader it = reader_from(answer_body(response_of(&call)));
+    struct reader it = reader_from(http_response_body(response_of(&call)));
 
     assert_true(command_registration(reader_string(&it), &first));
     assert_true(command_registration(reader_string(&it), &second));
@@ -328,11 +330,11 @@ static void test_an_unknown_token_empties_the_mirror_without_a_busy_loop(void **
     }
     reply(&call, json_array_get(calls, i));
     assert_true(call.delay_ms >= 1000);
-    const struct answer *answer = response_of(&call);
+    const struct http_response *response = response_of(&call);
 
-    assert_int_equal(answer_status(answer), 200);
-    assert_int_equal(answer_index(answer), 1);
-    assert_int_equal(answer_body(answer).size, 0);
+    assert_int_equal(http_response_status(response), 200);
+    assert_int_equal(http_response_index(response), 1);
+    assert_int_equal(http_response_body(response).size, 0);
 }
 
 int main(int argc, char **argv)

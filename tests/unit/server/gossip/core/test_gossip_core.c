@@ -16,11 +16,11 @@
 #define START_US ((uint64_t)1000 * SECOND)
 
 /* The test fixture: a gossip member named "me" that communicates only with the test. The messages
- * that it sends and the events that it reports are recorded as text in `said`. */
+ * that it sends and the events that it reports are recorded as text in `transcript`. */
 struct story {
     struct gossip *core;
     uint64_t now_us;
-    struct buffer said;
+    struct buffer transcript;
     struct buffer called; /* last request sent over TCP */
     uint32_t ping_number; /* sequence number of the last ping sent */
     uint32_t query_id;    /* query ID of the last response sent */
@@ -45,12 +45,12 @@ static void say_message(struct story *story, struct slice bytes)
     assert_true(message_read(&reader, &message));
     story->ping_number = type == MESSAGE_PING ? message.seq_no : story->ping_number;
     story->query_id = type == MESSAGE_RESPONSE ? message.id : story->query_id;
-    buffer_printf(&story->said, " %s", type_names[type]);
+    buffer_printf(&story->transcript, " %s", type_names[type]);
     if (message.node.size > 0) {
-        buffer_printf(&story->said, ":%.*s", (int)message.node.size, message.node.data);
+        buffer_printf(&story->transcript, ":%.*s", (int)message.node.size, message.node.data);
     }
     if (type == MESSAGE_SUSPECT || type == MESSAGE_ALIVE || type == MESSAGE_DEAD) {
-        buffer_printf(&story->said, "/%u", message.incarnation);
+        buffer_printf(&story->transcript, "/%u", message.incarnation);
     }
 }
 
@@ -58,7 +58,7 @@ static void on_send(void *context, const struct gossip_address *to, struct slice
 {
     struct story *story = context;
 
-    buffer_printf(&story->said, ">%u", to->ip[3]);
+    buffer_printf(&story->transcript, ">%u", to->ip[3]);
     if (packet.data[0] != MESSAGE_COMPOUND) {
         say_message(story, packet);
     } else {
@@ -70,19 +70,19 @@ static void on_send(void *context, const struct gossip_address *to, struct slice
             at += sizes[0] << 8 | sizes[1];
         }
     }
-    buffer_append_text(&story->said, "\n");
+    buffer_append_text(&story->transcript, "\n");
 }
 
 static void on_call(void *context, const struct gossip_address *to, struct slice request)
 {
     struct story *story = context;
 
-    buffer_printf(&story->said, ">%u tcp %s\n", to->ip[3], type_names[(int)request.data[0]]);
+    buffer_printf(&story->transcript, ">%u tcp %s\n", to->ip[3], type_names[(int)request.data[0]]);
     buffer_clear(&story->called);
     buffer_append_slice(&story->called, request);
 }
 
-static void on_tell(void *context, const struct gossip_event *event)
+static void on_notify(void *context, const struct gossip_event *event)
 {
     static const char *const names[] = {"",         "joined",  "updated", "failed",
                                         "left",     "reaped",  "refused", "user-event",
@@ -90,7 +90,7 @@ static void on_tell(void *context, const struct gossip_event *event)
     struct story *story = context;
     const struct slice name = event->member != NULL ? event->member->name : event->name;
 
-    buffer_printf(&story->said, "%s %.*s\n", names[event->type], (int)name.size, name.data);
+    buffer_printf(&story->transcript, "%s %.*s\n", names[event->type], (int)name.size, name.data);
 }
 
 static struct gossip_address address(uint8_t last)
@@ -109,7 +109,7 @@ static void story_init_as(struct story *story, bool observe)
         .timing = GOSSIP_TIMING_LAN,
         .observe = observe,
         .seed = 7,
-        .callbacks = {.context = story, .send = on_send, .call = on_call, .tell = on_tell},
+        .callbacks = {.context = story, .send = on_send, .call = on_call, .notify = on_notify},
     };
 
     *story = (struct story){.now_us = START_US};
@@ -125,22 +125,22 @@ static void story_init(struct story *story)
 static void story_deinit(struct story *story)
 {
     gossip_free(story->core);
-    buffer_deinit(&story->said);
+    buffer_deinit(&story->transcript);
     buffer_deinit(&story->called);
 }
 
-/* Asserts that `said` equals the transcript of the messages sent and events reported by the member
- * under test, and then clears the transcript. */
-static void expect(struct story *story, const char *said)
+/* Asserts that `transcript` equals the transcript of the messages sent and events reported by the
+ * member under test, and then clears the transcript. */
+static void expect(struct story *story, const char *transcript)
 {
-    buffer_append_char(&story->said, '\0');
-    assert_string_equal(story->said.data, said);
-    buffer_clear(&story->said);
+    buffer_append_char(&story->transcript, '\0');
+    assert_string_equal(story->transcript.data, transcript);
+    buffer_clear(&story->transcript);
 }
 
 static void forget(struct story *story)
 {
-    buffer_clear(&story->said);
+    buffer_clear(&story->transcript);
 }
 
 static void hear(struct story *story, enum message_type type, const struct message *message)
@@ -287,7 +287,7 @@ static void test_a_member_refutes_claims_about_itself(void **state)
 static void test_broadcasts_are_not_sent_to_dead_members(void **state)
 {
     struct story story;
-    unsigned told = 0;
+    unsigned broadcasts = 0;
 
     (void)state;
     story_init(&story);
@@ -298,14 +298,15 @@ static void test_broadcasts_are_not_sent_to_dead_members(void **state)
     forget(&story);
     hear_alive(&story, "c", 4, 1, "dc1", "id-c");
     elapse(&story, 3000);
-    buffer_append_char(&story.said, '\0');
-    for (char *line = strtok(story.said.data, "\n"); line != NULL; line = strtok(NULL, "\n")) {
-        const bool news = strstr(line, "alive:c") != NULL;
+    buffer_append_char(&story.transcript, '\0');
+    for (char *line = strtok(story.transcript.data, "\n"); line != NULL;
+         line = strtok(NULL, "\n")) {
+        const bool has_broadcast = strstr(line, "alive:c") != NULL;
 
-        assert_false(news && strncmp(line, ">3 ", 3) == 0);
-        told += news && strncmp(line, ">2 ", 3) == 0;
+        assert_false(has_broadcast && strncmp(line, ">3 ", 3) == 0);
+        broadcasts += has_broadcast && strncmp(line, ">2 ", 3) == 0;
     }
-    assert_true(told > 0);
+    assert_true(broadcasts > 0);
     story_deinit(&story);
 }
 
@@ -405,7 +406,7 @@ static void test_a_foreign_member_is_refused(void **state)
     static const struct {
         const char *name, *node, *dc, *id;
         uint8_t last;
-        const char *said;
+        const char *transcript;
     } cases[] = {
         {"another datacenter", "b", "dc2", "id-b", 3, "refused b\n"},
         {"a copy of our data folder", "b", "dc1", "id-me", 3, "refused b\n"},
@@ -423,7 +424,7 @@ static void test_a_foreign_member_is_refused(void **state)
         hear_alive(&story, "a", 2, 1, "dc1", "id-a");
         expect(&story, "joined a\n");
         hear_alive(&story, cases[i].node, cases[i].last, 2, cases[i].dc, cases[i].id);
-        expect(&story, cases[i].said);
+        expect(&story, cases[i].transcript);
         story_deinit(&story);
     }
 }
@@ -496,7 +497,8 @@ static void test_a_member_that_responds_over_tcp_stays_alive(void **state)
             (void)reader_u8(&reader);
             assert_true(message_read(&reader, &ping));
             message_write(&ack, MESSAGE_ACK, &(struct message){.seq_no = ping.seq_no});
-            assert_true(gossip_answer(story.core, story.now_us, buffer_slice(&ack), &err));
+            assert_true(
+                gossip_receive_response(story.core, story.now_us, buffer_slice(&ack), &err));
             buffer_deinit(&ack);
         }
     }
@@ -521,8 +523,8 @@ static void test_an_observer_pings_suspected_members(void **state)
     hear_of(&story, MESSAGE_SUSPECT, "a", 1, "b");
     elapse(&story, 0);
     /* Only the start of the packet is compared, because piggybacked broadcasts may follow. */
-    static const char asked[] = ">2 suspect:a/1 ping:a";
-    assert_memory_equal(story.said.data, asked, sizeof(asked) - 1);
+    static const char pinged[] = ">2 suspect:a/1 ping:a";
+    assert_memory_equal(story.transcript.data, pinged, sizeof(pinged) - 1);
     const struct message ack = {.seq_no = story.ping_number};
     elapse(&story, 2499);
     assert_false(member(&story, "a")->silent);
@@ -601,17 +603,17 @@ static void test_a_leave_intent_is_sent_before_the_dead_message(void **state)
      * leave. */
     struct buffer join = {0};
     gossip_join(story.core, &join);
-    assert_true(gossip_answer(story.core, story.now_us, buffer_slice(&join), NULL));
+    assert_true(gossip_receive_response(story.core, story.now_us, buffer_slice(&join), NULL));
     buffer_deinit(&join);
     elapse(&story, 100);
     hear(&story, MESSAGE_ACK, &(struct message){.seq_no = 1});
-    const struct slice before = buffer_slice(&story.said);
+    const struct slice before = buffer_slice(&story.transcript);
     assert_null(memmem(before.data, before.size, "dead:me", 7));
     elapse(&story, 15000);
-    buffer_append_char(&story.said, '\0');
-    const char *intent = strstr(story.said.data, "leave:me");
-    const char *death = strstr(story.said.data, "dead:me/1");
-    const char *gone = strstr(story.said.data, "gone me");
+    buffer_append_char(&story.transcript, '\0');
+    const char *intent = strstr(story.transcript.data, "leave:me");
+    const char *death = strstr(story.transcript.data, "dead:me/1");
+    const char *gone = strstr(story.transcript.data, "gone me");
     assert_non_null(intent);
     assert_non_null(death);
     assert_non_null(gone);
@@ -681,10 +683,10 @@ static void test_an_isolated_member_does_not_spread_its_view(void **state)
     assert_int_equal(member(&story, "b")->status, GOSSIP_FAILED);
     forget(&story);
     elapse(&story, 250);
-    buffer_append_char(&story.said, '\0');
-    assert_non_null(strstr(story.said.data, " ping:"));
-    assert_null(strstr(story.said.data, "suspect"));
-    assert_null(strstr(story.said.data, "dead"));
+    buffer_append_char(&story.transcript, '\0');
+    assert_non_null(strstr(story.transcript.data, " ping:"));
+    assert_null(strstr(story.transcript.data, "suspect"));
+    assert_null(strstr(story.transcript.data, "dead"));
     buffer_clear(&story.called);
     hear(&story, MESSAGE_ACK, &(struct message){.seq_no = story.ping_number});
     assert_int_equal(gossip_alive(story.core), 2);
@@ -733,12 +735,12 @@ static void test_no_event_is_redelivered_after_hundreds_of_others(void **state)
     story_deinit(&story);
 }
 
-static void test_the_name_query_is_answered(void **state)
+static void test_the_name_query_gets_a_response(void **state)
 {
-    const struct gossip_address asker = address(9);
+    const struct gossip_address requester = address(9);
     struct message query = {.ltime = 1,
                             .id = 1,
-                            .addr = gossip_address_ip(&asker),
+                            .addr = gossip_address_ip(&requester),
                             .port = 8301,
                             .name = SLICE_LITERAL("_serf_conflict"),
                             .payload = SLICE_LITERAL("a")};
@@ -763,10 +765,10 @@ static void test_the_name_query_is_answered(void **state)
  * member must count the duplicates only once. */
 static void test_a_relayed_response_counts_once(void **state)
 {
-    const struct gossip_address asker = address(9);
+    const struct gossip_address requester = address(9);
     const struct message query = {.ltime = 1,
                                   .id = 1,
-                                  .addr = gossip_address_ip(&asker),
+                                  .addr = gossip_address_ip(&requester),
                                   .port = 8301,
                                   .source_node = SLICE_LITERAL("asker"),
                                   .relay_factor = 1,
@@ -814,7 +816,7 @@ static void test_a_push_pull_marks_no_member_dead(void **state)
     struct story story;
     struct story other;
     struct buffer request = {0};
-    struct buffer answer = {0};
+    struct buffer response = {0};
     struct errmsg err;
     const struct gossip_address from = address(9);
 
@@ -828,15 +830,15 @@ static void test_a_push_pull_marks_no_member_dead(void **state)
     gossip_join(other.core, &request);
     struct gossip_scan scan = {0};
     assert_true(gossip_scan_stream(&scan, buffer_slice(&request)));
-    gossip_serve(story.core, story.now_us, &from, buffer_slice(&request), &answer);
+    gossip_serve(story.core, story.now_us, &from, buffer_slice(&request), &response);
     expect(&story, "");
     assert_int_equal(gossip_member_find(story.core, SLICE_LITERAL("a"))->state, STATE_SUSPECT);
     forget(&other);
-    assert_true(gossip_answer(other.core, other.now_us, buffer_slice(&answer), &err));
+    assert_true(gossip_receive_response(other.core, other.now_us, buffer_slice(&response), &err));
     expect(&other, ">2 suspect:a/1 ping:a\n");
     assert_int_equal(member(&other, "a")->status, GOSSIP_FAILED);
     buffer_deinit(&request);
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     story_deinit(&story);
     story_deinit(&other);
 }
@@ -846,7 +848,7 @@ static void test_a_push_pull_that_overtakes_a_leave_is_not_a_failure(void **stat
     const struct message leave = {.node = SLICE_LITERAL("a"), .ltime = 9};
     const struct gossip_address from = address(9);
     struct story story, other;
-    struct buffer request = {0}, answer = {0};
+    struct buffer request = {0}, response = {0};
 
     (void)state;
     story_init(&story);
@@ -859,7 +861,7 @@ static void test_a_push_pull_that_overtakes_a_leave_is_not_a_failure(void **stat
      * so that it does not refute what `other` says about "me". */
     gossip_leave(story.core, story.now_us);
     gossip_join(other.core, &request);
-    gossip_serve(story.core, story.now_us, &from, buffer_slice(&request), &answer);
+    gossip_serve(story.core, story.now_us, &from, buffer_slice(&request), &response);
     hear(&story, MESSAGE_LEAVE, &leave);
     hear_of(&story, MESSAGE_DEAD, "a", 1, "a");
     assert_int_equal(member(&story, "a")->status, GOSSIP_LEFT);
@@ -867,7 +869,7 @@ static void test_a_push_pull_that_overtakes_a_leave_is_not_a_failure(void **stat
      * issued for "me". */
     assert_true(story.core->self->ltime < other.core->self->ltime);
     buffer_deinit(&request);
-    buffer_deinit(&answer);
+    buffer_deinit(&response);
     story_deinit(&story);
     story_deinit(&other);
 }
@@ -918,7 +920,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_an_isolated_member_does_not_spread_its_view),
         cmocka_unit_test(test_a_user_event_is_delivered_once),
         cmocka_unit_test(test_no_event_is_redelivered_after_hundreds_of_others),
-        cmocka_unit_test(test_the_name_query_is_answered),
+        cmocka_unit_test(test_the_name_query_gets_a_response),
         cmocka_unit_test(test_a_relayed_response_counts_once),
         cmocka_unit_test(test_a_push_pull_marks_no_member_dead),
         cmocka_unit_test(test_a_push_pull_that_overtakes_a_leave_is_not_a_failure),

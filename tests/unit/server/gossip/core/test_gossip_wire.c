@@ -103,7 +103,7 @@ static void again_packet(const char *name, const char *hex, const struct gossip_
     char bytes[64 * 1024];
     struct slice packet = slice_from(bytes, bytes_from_hex(hex, bytes, sizeof(bytes)));
     struct buffer opened = {0};
-    struct buffer sealed = {0};
+    struct buffer encrypted = {0};
     struct buffer inflated = {0};
     struct slice message;
 
@@ -120,10 +120,10 @@ static void again_packet(const char *name, const char *hex, const struct gossip_
         const struct slice extra = slice_from(bytes, head);
         const struct slice body = slice_from(bytes + head, packet.size - head);
 
-        assert_true(keyring_open(keyring, body, extra, &opened));
-        keyring_seal(keyring, (const uint8_t *)body.data + 1, buffer_slice(&opened), extra,
-                     &sealed);
-        expect_same(name, buffer_slice(&sealed), body);
+        assert_true(keyring_decrypt(keyring, body, extra, &opened));
+        keyring_encrypt(keyring, (const uint8_t *)body.data + 1, buffer_slice(&opened), extra,
+                        &encrypted);
+        expect_same(name, buffer_slice(&encrypted), body);
         packet = buffer_slice(&opened);
     }
     if (!gossip_unwrap(packet, INFLATED_MAX, &inflated, &message)) {
@@ -142,7 +142,7 @@ static void again_packet(const char *name, const char *hex, const struct gossip_
         again_message(name, message);
     }
     buffer_deinit(&opened);
-    buffer_deinit(&sealed);
+    buffer_deinit(&encrypted);
     buffer_deinit(&inflated);
 }
 
@@ -174,19 +174,19 @@ static size_t again_scene(const char *path)
 
 static void test_real_packets_are_read_and_written_again(void **state)
 {
-    DIR *folder = opendir(GOSSIP_VECTORS);
+    DIR *directory = opendir(GOSSIP_VECTORS);
     struct dirent *entry;
     size_t count = 0;
 
     (void)state;
-    assert_non_null(folder);
-    while ((entry = readdir(folder)) != NULL) {
+    assert_non_null(directory);
+    while ((entry = readdir(directory)) != NULL) {
         char path[1024];
 
         (void)snprintf(path, sizeof(path), "%s/%s", GOSSIP_VECTORS, entry->d_name);
         count += strstr(path, ".json") != NULL ? again_scene(path) : 0;
     }
-    (void)closedir(folder);
+    (void)closedir(directory);
     assert_int_equal(count, VECTORS);
 }
 

@@ -1,6 +1,6 @@
 /* Finds the Patroni clusters in the store and reports on each of them. */
 
-#include "server/explain/survey.h"
+#include "server/explain/patroni_scan.h"
 
 #include "kv/catalog/primary.h"
 #include "kv/kv.h"
@@ -11,7 +11,7 @@
 #define DEFAULT_NAMESPACE "service/"
 
 enum {
-    /* Limits the work of one patroni_survey_step() call. Once it has read this many records, it
+    /* Limits the work of one patroni_scan_step() call. Once it has read this many records, it
      * finishes the current cluster and returns. */
     STEP_RECORDS = 2048,
     /* maximum number of cluster names examined under Patroni's default key prefix, "service/" */
@@ -53,27 +53,26 @@ static struct slice key_of(struct key *key, struct slice prefix, const char *suf
 
 /* --- finding the clusters --- */
 
-/* Adds a Patroni cluster to the survey. Its leader key is `prefix` followed by `suffix`. Skips the
- * cluster if the survey is full or the caller may not see that key. */
-static int survey_add(struct patroni_survey *survey, struct slice prefix, const char *suffix)
+/* Adds a Patroni cluster to the scan. Its leader key is `prefix` followed by `suffix`. Skips the
+ * cluster if the scan is full or the caller may not see that key. */
+static int scan_add(struct patroni_scan *scan, struct slice prefix, const char *suffix)
 {
     struct key key;
     const struct slice leader = key_of(&key, prefix, suffix);
 
     if (leader.size == 0 || strlen(key.text) != leader.size ||
-        json_object_size(survey->keys) >= PATRONI_CLUSTERS_MAX ||
-        !caller_may(survey->caller, RESOURCE_KEY, leader, survey->key_access)) {
+        json_object_size(scan->keys) >= PATRONI_CLUSTERS_MAX ||
+        !caller_may(scan->caller, RESOURCE_KEY, leader, scan->key_access)) {
         return STORE_OK;
     }
-    return json_object_set_new_nocheck(survey->keys, key.text, json_null()) == 0 ? STORE_OK
-                                                                                 : STORE_ENOMEM;
+    return json_object_set_new_nocheck(scan->keys, key.text, json_null()) == 0 ? STORE_OK
+                                                                               : STORE_ENOMEM;
 }
 
 /* Examines one locked key. `record` is its STORE_SESSION_KEY key: a session ID followed by the KV
  * key. If it is a Patroni member key that is locked by the member's own session, adds the member's
- * cluster to the survey. */
-static int survey_add_member(struct patroni_survey *survey, struct store_txn *txn,
-                             struct slice record)
+ * cluster to the scan. */
+static int scan_add_member(struct patroni_scan *scan, struct store_txn *txn, struct slice record)
 {
     const struct slice key = slice_from(record.data + UUID_BYTES, record.size - UUID_BYTES);
     struct slice prefix = SLICE_EMPTY, member, scope;
@@ -92,7 +91,7 @@ static int survey_add_member(struct patroni_survey *survey, struct store_txn *tx
     }
     do {
         if (patroni_session_matches(session.name, prefix, member, &scope)) {
-            return survey_add(survey, prefix, PATRONI_LEADER.data);
+            return scan_add(scan, prefix, PATRONI_LEADER.data);
         }
     } while (patroni_member_key_next(key, &prefix, &member));
     return STORE_OK;
@@ -100,64 +99,64 @@ static int survey_add_member(struct patroni_survey *survey, struct store_txn *tx
 
 /* Examines the next batch of locked keys, and adds the clusters of the running Patroni members that
  * hold them. Returns STORE_ENOTFOUND once all locked keys have been examined. */
-static int survey_search_locks(struct patroni_survey *survey, struct store_txn *txn)
+static int scan_search_locks(struct patroni_scan *scan, struct store_txn *txn)
 {
-    struct store_scan scan;
+    struct store_scan cursor;
     struct slice key, value;
     int rc =
-        store_scan_from(&scan, txn, STORE_SESSION_KEY, SLICE_EMPTY, buffer_slice(&survey->from));
+        store_scan_from(&cursor, txn, STORE_SESSION_KEY, SLICE_EMPTY, buffer_slice(&scan->from));
 
     if (rc != STORE_OK) {
         return rc;
     }
-    for (int i = 0; rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
+    for (int i = 0; rc == STORE_OK && (rc = store_scan_next(&cursor, &key, &value)) == STORE_OK;
          i++) {
         if (i == STEP_RECORDS) {
-            buffer_clear(&survey->from);
-            buffer_append_slice(&survey->from, key);
+            buffer_clear(&scan->from);
+            buffer_append_slice(&scan->from, key);
             break;
         }
-        rc = survey_add_member(survey, txn, key);
+        rc = scan_add_member(scan, txn, key);
     }
-    store_scan_end(&scan);
-    return survey->from.failed ? STORE_ENOMEM : rc;
+    store_scan_end(&cursor);
+    return scan->from.failed ? STORE_ENOMEM : rc;
 }
 
-static int survey_search_ties(struct patroni_survey *survey, struct store_txn *txn)
+static int scan_search_ties(struct patroni_scan *scan, struct store_txn *txn)
 {
-    struct primary_scan scan;
+    struct primary_scan cursor;
     struct primary_tie tie;
-    int rc = primary_scan_cluster(&scan, txn, SLICE_EMPTY);
+    int rc = primary_scan_cluster(&cursor, txn, SLICE_EMPTY);
 
     if (rc != STORE_OK) {
         return rc;
     }
     for (int i = 0; i < 4 * PATRONI_CLUSTERS_MAX && rc == STORE_OK &&
-                    (rc = primary_scan_next(&scan, &tie)) == STORE_OK;
+                    (rc = primary_scan_next(&cursor, &tie)) == STORE_OK;
          i++) {
-        rc = survey_add(survey, tie.leader_key, "");
+        rc = scan_add(scan, tie.leader_key, "");
     }
-    primary_scan_end(&scan);
+    primary_scan_end(&cursor);
     return unless_missing(rc);
 }
 
 /* Adds the Patroni cluster with this key prefix if its "initialize" and "config" keys exist. Those
  * two keys remain even when no member is running. */
-static int survey_add_initialized(struct patroni_survey *survey, struct store_txn *txn,
-                                  struct slice prefix)
+static int scan_add_initialized(struct patroni_scan *scan, struct store_txn *txn,
+                                struct slice prefix)
 {
     struct kv_entry entry;
     struct key key;
     int rc = kv_get(txn, key_of(&key, prefix, "/initialize"), &entry);
 
     rc = rc != STORE_OK ? rc : kv_get(txn, key_of(&key, prefix, "/config"), &entry);
-    return rc != STORE_OK ? unless_missing(rc) : survey_add(survey, prefix, PATRONI_LEADER.data);
+    return rc != STORE_OK ? unless_missing(rc) : scan_add(scan, prefix, PATRONI_LEADER.data);
 }
 
 /* Searches for clusters under Patroni's default key prefix, "service/". This finds clusters whose
  * members are all down. Their member keys have expired and their services are deregistered, so the
  * searches through locks and services miss them. */
-static int survey_search_namespace(struct patroni_survey *survey, struct store_txn *txn)
+static int scan_search_namespace(struct patroni_scan *scan, struct store_txn *txn)
 {
     const struct slice root = SLICE_LITERAL(DEFAULT_NAMESPACE);
     struct buffer from = {0};
@@ -165,27 +164,27 @@ static int survey_search_namespace(struct patroni_survey *survey, struct store_t
 
     buffer_append_slice(&from, root);
     for (int i = 0; i < SCOPES_REACH && rc == STORE_OK; i++) {
-        struct kv_scan scan;
+        struct kv_scan cursor;
         struct kv_entry entry;
 
-        rc = from.failed ? STORE_ENOMEM : kv_scan_from(&scan, txn, root, buffer_slice(&from));
+        rc = from.failed ? STORE_ENOMEM : kv_scan_from(&cursor, txn, root, buffer_slice(&from));
         if (rc != STORE_OK) {
             break;
         }
-        if ((rc = kv_scan_next(&scan, &entry)) == STORE_OK) {
+        if ((rc = kv_scan_next(&cursor, &entry)) == STORE_OK) {
             const char *slash = memchr(entry.key.data + root.size, '/', entry.key.size - root.size);
             const struct slice prefix = slice_from(
                 entry.key.data, slash != NULL ? (size_t)(slash - entry.key.data) : entry.key.size);
 
             if (slash != NULL && prefix.size <= PRIMARY_KEY_BYTES_MAX) {
-                rc = survey_add_initialized(survey, txn, prefix);
+                rc = scan_add_initialized(scan, txn, prefix);
             }
             /* Continue after all keys below this prefix. */
             buffer_clear(&from);
             buffer_append_slice(&from, prefix);
             buffer_append_char(&from, slash != NULL ? '/' + 1 : '\0');
         }
-        kv_scan_end(&scan);
+        kv_scan_end(&cursor);
     }
     buffer_deinit(&from);
     return unless_missing(rc);
@@ -194,7 +193,7 @@ static int survey_search_namespace(struct patroni_survey *survey, struct store_t
 /* --- reporting on one cluster --- */
 
 struct cluster {
-    const struct patroni_survey *survey;
+    const struct patroni_scan *scan;
     struct store_txn *txn;
     struct buffer *out;
     bool detailed;  /* True if the caller wants the JSON report, not only the cluster's status. */
@@ -227,7 +226,7 @@ static int cluster_put_node(const struct cluster *cluster, const char *name,
     const int rc = session_get(cluster->txn, &entry->session, &session);
 
     if (rc == STORE_OK &&
-        caller_may(cluster->survey->caller, RESOURCE_SESSION, session.node, ACCESS_READ)) {
+        caller_may(cluster->scan->caller, RESOURCE_SESSION, session.node, ACCESS_READ)) {
         json_member_string(cluster->out, name, session.node);
     }
     return unless_missing(rc);
@@ -255,9 +254,9 @@ static int cluster_put_member(const struct cluster *cluster, const struct kv_ent
 
 static int cluster_put_members(struct cluster *cluster, struct slice leader_key)
 {
-    const struct patroni_survey *survey = cluster->survey;
+    const struct patroni_scan *scan = cluster->scan;
     struct slice base;
-    struct kv_scan scan;
+    struct kv_scan cursor;
     struct kv_entry entry;
     struct key key;
 
@@ -265,23 +264,23 @@ static int cluster_put_members(struct cluster *cluster, struct slice leader_key)
         return STORE_OK;
     }
     const struct slice prefix = key_of(&key, base, PATRONI_MEMBERS.data);
-    int rc = prefix.size > 0 ? kv_scan_begin(&scan, cluster->txn, prefix) : STORE_ENOTFOUND;
+    int rc = prefix.size > 0 ? kv_scan_begin(&cursor, cluster->txn, prefix) : STORE_ENOTFOUND;
 
     if (rc != STORE_OK) {
         return unless_missing(rc);
     }
     for (int i = 0;
-         i < STEP_RECORDS && rc == STORE_OK && (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
+         i < STEP_RECORDS && rc == STORE_OK && (rc = kv_scan_next(&cursor, &entry)) == STORE_OK;
          i++) {
         /* Count a large value as several records, because parsing its JSON takes most of the
          * time. */
         cluster->records += 1 + entry.value.size / 64;
         if (!uuid_is_zero(&entry.session) &&
-            caller_may(survey->caller, RESOURCE_KEY, entry.key, survey->key_access)) {
+            caller_may(scan->caller, RESOURCE_KEY, entry.key, scan->key_access)) {
             rc = cluster_put_member(cluster, &entry, prefix.size);
         }
     }
-    kv_scan_end(&scan);
+    kv_scan_end(&cursor);
     return unless_missing(rc);
 }
 
@@ -290,20 +289,20 @@ static int cluster_put_checks(struct cluster *cluster, const struct catalog_serv
                               unsigned flags, bool *healthy)
 {
     struct buffer *out = cluster->out;
-    struct catalog_scan scan;
+    struct catalog_scan cursor;
     struct catalog_check check;
-    int rc = catalog_checks_begin(&scan, cluster->txn, service->node);
+    int rc = catalog_checks_begin(&cursor, cluster->txn, service->node);
 
     if (rc != STORE_OK) {
         return rc;
     }
     *healthy = true;
     json_member_open(out, "Checks", '[');
-    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+    while ((rc = catalog_checks_next(&cursor, &check)) == STORE_OK) {
         cluster->records++;
         if (catalog_check_concerns(&check, service) && !primary_ignores_check(flags, &check) &&
-            (cluster->survey->only_passing ? !catalog_check_is_passing(&check)
-                                           : catalog_check_is_critical(&check))) {
+            (cluster->scan->only_passing ? !catalog_check_is_passing(&check)
+                                         : catalog_check_is_critical(&check))) {
             *healthy = false;
             json_open(out, '{');
             json_member_string(out, "CheckID", check.id);
@@ -314,7 +313,7 @@ static int cluster_put_checks(struct cluster *cluster, const struct catalog_serv
         }
     }
     buffer_append_char(out, ']');
-    catalog_scan_end(&scan);
+    catalog_scan_end(&cursor);
     return unless_missing(rc);
 }
 
@@ -333,7 +332,7 @@ static int cluster_put_instance(struct cluster *cluster, const struct catalog_se
     struct catalog_node node;
     bool healthy = false;
 
-    if (!caller_sees(cluster->survey->caller, service->node, service->name)) {
+    if (!caller_sees(cluster->scan->caller, service->node, service->name)) {
         cluster->hidden = true;
         return STORE_OK;
     }
@@ -374,15 +373,15 @@ static int cluster_put_instance(struct cluster *cluster, const struct catalog_se
 
 static int cluster_put_tied(struct cluster *cluster, struct slice leader_key)
 {
-    struct primary_scan scan;
+    struct primary_scan cursor;
     struct primary_tie tie;
     struct catalog_service service;
-    int rc = primary_scan_cluster(&scan, cluster->txn, leader_key);
+    int rc = primary_scan_cluster(&cursor, cluster->txn, leader_key);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    while (rc == STORE_OK && (rc = primary_scan_next(&cursor, &tie)) == STORE_OK) {
         cluster->records += 4;
         if ((rc = catalog_service_get(cluster->txn, tie.node, tie.service_id, &service)) ==
             STORE_OK) {
@@ -392,7 +391,7 @@ static int cluster_put_tied(struct cluster *cluster, struct slice leader_key)
         }
         rc = unless_missing(rc);
     }
-    primary_scan_end(&scan);
+    primary_scan_end(&cursor);
     return unless_missing(rc);
 }
 
@@ -401,16 +400,16 @@ static int cluster_put_tied(struct cluster *cluster, struct slice leader_key)
  * lock. */
 static int cluster_put_untied(struct cluster *cluster)
 {
-    struct catalog_scan scan;
+    struct catalog_scan cursor;
     struct catalog_service service;
     struct primary_tie tie;
-    int rc = catalog_instances_begin(&scan, cluster->txn, cluster->service);
+    int rc = catalog_instances_begin(&cursor, cluster->txn, cluster->service);
 
     if (rc != STORE_OK) {
         return rc;
     }
     for (int i = 0; i < STEP_RECORDS && rc == STORE_OK &&
-                    (rc = catalog_instances_next(&scan, &service, NULL)) == STORE_OK;
+                    (rc = catalog_instances_next(&cursor, &service, NULL)) == STORE_OK;
          i++) {
         cluster->records++;
         if (has_leader_tag(service.tags) &&
@@ -419,7 +418,7 @@ static int cluster_put_untied(struct cluster *cluster)
             rc = cluster_put_instance(cluster, &service, &(struct primary_tie){0});
         }
     }
-    catalog_scan_end(&scan);
+    catalog_scan_end(&cursor);
     return unless_missing(rc);
 }
 
@@ -470,58 +469,55 @@ static int cluster_put(struct cluster *cluster, struct slice leader_key)
     return rc;
 }
 
-/* --- the survey --- */
+/* --- the scan --- */
 
-static int survey_search(struct patroni_survey *survey, struct store_txn *txn)
+static int scan_search(struct patroni_scan *scan, struct store_txn *txn)
 {
-    if (survey->keys == NULL && (survey->keys = json_object()) == NULL) {
+    if (scan->keys == NULL && (scan->keys = json_object()) == NULL) {
         return STORE_ENOMEM;
     }
-    int rc = survey_search_locks(survey, txn);
+    int rc = scan_search_locks(scan, txn);
 
     if (rc != STORE_ENOTFOUND) {
         return rc;
     }
-    rc = survey_search_ties(survey, txn);
-    rc = rc != STORE_OK ? rc : survey_search_namespace(survey, txn);
-    survey->searched = true;
-    survey->next = json_object_iter(survey->keys);
-    buffer_append_char(&survey->report, '[');
+    rc = scan_search_ties(scan, txn);
+    rc = rc != STORE_OK ? rc : scan_search_namespace(scan, txn);
+    scan->searched = true;
+    scan->next = json_object_iter(scan->keys);
+    buffer_append_char(&scan->report, '[');
     return rc;
 }
 
-int patroni_survey_step(struct patroni_survey *survey, struct store_txn *txn, struct buffer *out,
-                        bool *done)
+int patroni_scan_step(struct patroni_scan *scan, struct store_txn *txn, struct buffer *out,
+                      bool *done)
 {
-    int rc = survey->searched ? STORE_OK : survey_search(survey, txn);
+    int rc = scan->searched ? STORE_OK : scan_search(scan, txn);
 
-    for (size_t records = 0; rc == STORE_OK && survey->next != NULL && records < STEP_RECORDS;) {
-        struct cluster cluster = {.survey = survey,
-                                  .txn = txn,
-                                  .out = &survey->report,
-                                  .detailed = out != NULL,
-                                  .records = 4};
+    for (size_t records = 0; rc == STORE_OK && scan->next != NULL && records < STEP_RECORDS;) {
+        struct cluster cluster = {
+            .scan = scan, .txn = txn, .out = &scan->report, .detailed = out != NULL, .records = 4};
 
-        rc = cluster_put(&cluster, slice_from_text(json_object_iter_key(survey->next)));
-        survey->counts[cluster_status(&cluster)]++;
-        survey->next = json_object_iter_next(survey->keys, survey->next);
+        rc = cluster_put(&cluster, slice_from_text(json_object_iter_key(scan->next)));
+        scan->counts[cluster_status(&cluster)]++;
+        scan->next = json_object_iter_next(scan->keys, scan->next);
         records += cluster.records;
         if (out == NULL) {
-            buffer_clear(&survey->report);
+            buffer_clear(&scan->report);
         }
     }
-    *done = rc == STORE_OK && survey->searched && survey->next == NULL;
+    *done = rc == STORE_OK && scan->searched && scan->next == NULL;
     if (*done && out != NULL) {
-        buffer_append_slice(out, buffer_slice(&survey->report));
+        buffer_append_slice(out, buffer_slice(&scan->report));
         buffer_append_char(out, ']');
     }
-    return survey->report.failed ? STORE_ENOMEM : rc;
+    return scan->report.failed ? STORE_ENOMEM : rc;
 }
 
-void patroni_survey_deinit(struct patroni_survey *survey)
+void patroni_scan_deinit(struct patroni_scan *scan)
 {
-    json_decref(survey->keys);
-    buffer_deinit(&survey->from);
-    buffer_deinit(&survey->report);
-    *survey = (struct patroni_survey){0};
+    json_decref(scan->keys);
+    buffer_deinit(&scan->from);
+    buffer_deinit(&scan->report);
+    *scan = (struct patroni_scan){0};
 }

@@ -13,15 +13,15 @@
 #include "tests/unit/support/http_client.h"
 #include "tests/unit/support/unit.h"
 
-struct answer_case {
+struct response_case {
     const char *method, *target, *body;
     int status;
     const char *text; /* text that the response must contain, or NULL */
 };
 
-static void check_answer(struct http_fixture *fixture, const struct answer_case *asked)
+static void check_response(struct http_fixture *fixture, const struct response_case *test)
 {
-    const size_t size = strlen(asked->body);
+    const size_t size = strlen(test->body);
     struct client client;
     char head[512];
     char line[32];
@@ -29,32 +29,32 @@ static void check_answer(struct http_fixture *fixture, const struct answer_case 
     client_open(fixture, &client);
     (void)snprintf(head, sizeof(head),
                    "%s %s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %zu\r\n\r\n",
-                   asked->method, asked->target, size);
+                   test->method, test->target, size);
     client_send(fixture, &client, head);
-    client_send(fixture, &client, asked->body);
+    client_send(fixture, &client, test->body);
     client_expect_close(fixture, &client);
-    const int length = snprintf(line, sizeof(line), "HTTP/1.1 %d ", asked->status);
+    const int length = snprintf(line, sizeof(line), "HTTP/1.1 %d ", test->status);
 
     if (client.data == NULL || strncmp(client.data, line, (size_t)length) != 0 ||
-        (asked->text != NULL && strstr(client.data, asked->text) == NULL)) {
-        fail_msg("%s %s %s: \"%s\"", asked->method, asked->target, asked->body, client.data);
+        (test->text != NULL && strstr(client.data, test->text) == NULL)) {
+        fail_msg("%s %s %s: \"%s\"", test->method, test->target, test->body, client.data);
     }
     client_close(&client);
 }
 
-static void check_answers(struct http_fixture *fixture, const struct answer_case *asked,
-                          size_t count)
+static void check_responses(struct http_fixture *fixture, const struct response_case *test,
+                            size_t count)
 {
     for (size_t i = 0; i < count; i++) {
-        check_answer(fixture, &asked[i]);
+        check_response(fixture, &test[i]);
     }
 }
 
-#define CHECK(fixture, cases) check_answers(fixture, cases, sizeof(cases) / sizeof((cases)[0]))
+#define CHECK(fixture, cases) check_responses(fixture, cases, sizeof(cases) / sizeof((cases)[0]))
 
 static void unsupported_features_return_a_clear_error(void **state)
 {
-    static const struct answer_case cases[] = {
+    static const struct response_case cases[] = {
         {"GET", "/v1/connect/ca/roots", "", 501, "Connect: not supported"},
         {"GET", "/v1/connect/intentions/x", "", 501, "Connect (intentions)"},
         {"PUT", "/v1/config", "{}", 501, "configuration entries"},
@@ -71,19 +71,19 @@ static void unsupported_features_return_a_clear_error(void **state)
         {"GET", "/v1/query/x?stale&consistent", "", 400, NULL},
         {"GET", "/v1/acl/list", "", 401, "ACL support disabled"},
     };
-    static const struct answer_case with_acls = {"GET", "/v1/acl/list", "", 403,
-                                                 "Permission denied"};
+    static const struct response_case with_acls = {"GET", "/v1/acl/list", "", 403,
+                                                   "Permission denied"};
     struct http_fixture *fixture = *state;
 
     CHECK(fixture, cases);
     fixture->config.acl.enabled = true;
-    check_answer(fixture, &with_acls);
+    check_response(fixture, &with_acls);
     fixture->config.acl.enabled = false;
 }
 
 static void invalid_coordinates_are_refused(void **state)
 {
-    static const struct answer_case cases[] = {
+    static const struct response_case cases[] = {
         {"PUT", "/v1/coordinate/update", "{\"Node\":\"n\"}", 400, NULL},
         {"PUT", "/v1/coordinate/update", "{\"Coord\":{\"Vec\":5}}", 400, "cannot unmarshal number"},
         {"PUT", "/v1/coordinate/update", "{\"Coord\":{\"Vec\":[\"x\"]}}", 400, "float64"},
@@ -110,7 +110,7 @@ static void invalid_coordinates_are_refused(void **state)
 
 static void operator_requests_are_validated(void **state)
 {
-    static const struct answer_case cases[] = {
+    static const struct response_case cases[] = {
         {"DELETE", "/v1/operator/raft/peer", "", 400, NULL},
         {"DELETE", "/v1/operator/raft/peer?id=x&address=y", "", 400, NULL},
         {"DELETE", "/v1/operator/raft/peer?id=x&dc=nosuch", "", 500, "No path to datacenter"},
@@ -145,13 +145,13 @@ static void operator_requests_are_validated(void **state)
 
 static void the_leaders_error_reaches_the_operator(void **state)
 {
-    static const struct answer_case cases[] = {
+    static const struct response_case cases[] = {
         {"DELETE", "/v1/operator/raft/peer?id=x", "", 500, "no such peer"},
         {"POST", "/v1/operator/raft/transfer-leader", "", 500, "no such peer"},
         {"GET", "/v1/operator/autopilot/health", "", 500, "no such peer"},
         {"GET", "/v1/operator/autopilot/state", "", 500, "no such peer"},
     };
-    static const struct answer_case garbled[] = {
+    static const struct response_case garbled[] = {
         {"GET", "/v1/operator/autopilot/health", "", 500, "cannot decode"},
         {"GET", "/v1/operator/autopilot/state", "", 500, "cannot decode"},
     };
@@ -167,7 +167,7 @@ static void the_leaders_error_reaches_the_operator(void **state)
 
 static void the_servers_health_is_shown_as_the_leader_sees_it(void **state)
 {
-    static const struct answer_case unwell[] = {
+    static const struct response_case unwell[] = {
         {"GET", "/v1/operator/autopilot/health", "", 429, "\"Healthy\":false"},
         {"GET", "/v1/operator/autopilot/health", "", 429, "\"SerfStatus\":\"failed\""},
         {"GET", "/v1/operator/autopilot/health", "", 429, "\"SerfStatus\":\"left\""},
@@ -178,7 +178,7 @@ static void the_servers_health_is_shown_as_the_leader_sees_it(void **state)
         {"GET", "/v1/operator/autopilot/state", "", 200, "\"OptimisticFailureTolerance\":"},
         {"GET", "/v1/operator/autopilot/state", "", 200, "\"Status\":\"non-voter\""},
     };
-    static const struct answer_case well[] = {
+    static const struct response_case well[] = {
         {"GET", "/v1/operator/autopilot/health", "", 200, "\"SerfStatus\":\"alive\""},
         {"GET", "/v1/operator/autopilot/state", "", 200, "\"Healthy\":true"},
     };

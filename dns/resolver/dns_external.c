@@ -22,7 +22,7 @@ static void want(struct dns_resolver *r, const struct dns_name_text *name)
             return;
         }
     }
-    if (r->wanted_count < DNS_CHASED_MAX) {
+    if (r->wanted_count < DNS_EXTERNAL_MAX) {
         r->wanted[r->wanted_count].size = name->size;
         memcpy(r->wanted[r->wanted_count].wire, name->wire, name->size);
         r->wanted_count++;
@@ -45,9 +45,9 @@ static struct dns_name *name_from_wire(struct dns_resolver *r, const struct dns_
 
 /* Fills in `record` from its data in the recursor's response. Returns false if the record is to be
  * skipped. */
-static bool chase_data(struct dns_resolver *r, const struct dns_reader *message,
-                       const uint8_t *data, uint16_t size, bool addresses_only,
-                       struct dns_record *record)
+static bool external_data(struct dns_resolver *r, const struct dns_reader *message,
+                          const uint8_t *data, uint16_t size, bool addresses_only,
+                          struct dns_record *record)
 {
     struct dns_reader reader = *message;
     struct dns_name_text target;
@@ -79,10 +79,10 @@ static bool chase_data(struct dns_resolver *r, const struct dns_reader *message,
     }
 }
 
-static size_t chase_records(struct dns_resolver *r, const struct dns_chased *chased,
-                            bool addresses_only, struct dns_record *records, size_t records_max)
+static size_t external_records(struct dns_resolver *r, const struct dns_external *external,
+                               bool addresses_only, struct dns_record *records, size_t records_max)
 {
-    struct dns_reader reader = dns_reader_from(chased->answer, chased->answer_size);
+    struct dns_reader reader = dns_reader_from(external->response, external->response_size);
     struct dns_name_text owner;
     size_t count = 0;
 
@@ -109,7 +109,8 @@ static size_t chase_records(struct dns_resolver *r, const struct dns_chased *cha
         if (data == NULL) { /* The message is truncated; keep the records read so far. */
             break;
         }
-        if (class != DNS_CLASS_IN || !chase_data(r, &reader, data, size, addresses_only, &record)) {
+        if (class != DNS_CLASS_IN ||
+            !external_data(r, &reader, data, size, addresses_only, &record)) {
             continue;
         }
         record.owner = name_from_wire(r, &owner);
@@ -120,19 +121,19 @@ static size_t chase_records(struct dns_resolver *r, const struct dns_chased *cha
     return count;
 }
 
-size_t dns_chase(struct dns_resolver *r, const struct dns_name_text *name, bool addresses_only,
-                 struct dns_record *records, size_t records_max)
+size_t dns_external_add(struct dns_resolver *r, const struct dns_name_text *name,
+                        bool addresses_only, struct dns_record *records, size_t records_max)
 {
     if (r->zone->config.recursor_count == 0) {
         return 0;
     }
-    for (size_t i = 0; i < r->chased_count; i++) {
-        const struct dns_chased *chased = &r->chased[i];
+    for (size_t i = 0; i < r->external_count; i++) {
+        const struct dns_external *external = &r->external[i];
 
-        if (names_equal(chased->name, chased->name_size, name->wire, name->size)) {
-            return chased->answer == NULL
+        if (names_equal(external->name, external->name_size, name->wire, name->size)) {
+            return external->response == NULL
                        ? 0
-                       : chase_records(r, chased, addresses_only, records, records_max);
+                       : external_records(r, external, addresses_only, records, records_max);
         }
     }
     want(r, name);

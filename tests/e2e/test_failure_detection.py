@@ -32,11 +32,11 @@ class Fleet(network.NetworkCluster):
         super().__init__(3)
         self.extra = {"session_check_grace": "%ds" % GRACE, "limits": {"http_max_conns_per_client": 1000}}
         self.agents = [NetworkAgent(self, 10 + number) for number in range(2)]
-        self.stranger = NetworkAgent(self, 20)
-        self.stranger.extra = {"retry_join": []}
+        self.outsider = NetworkAgent(self, 20)
+        self.outsider.extra = {"retry_join": []}
 
     def hosts(self):
-        return super().hosts() + [self.stranger]
+        return super().hosts() + [self.outsider]
 
     def start(self):
         super().start()
@@ -59,8 +59,8 @@ class Fleet(network.NetworkCluster):
     def passing(self, service):
         """Returns the nodes with a passing instance of the service, which are the ones that DNS
         returns."""
-        answer = self.servers[0].get_json("/v1/health/service/%s?passing&stale" % service)
-        return {one["Node"]["Node"] for one in answer or []}
+        response = self.servers[0].get_json("/v1/health/service/%s?passing&stale" % service)
+        return {one["Node"]["Node"] for one in response or []}
 
     def create_session(self, agent, **session):
         status, _, body = self.servers[0].request("PUT", "/v1/session/create", json.dumps({"Node": agent.name, **session}))
@@ -191,7 +191,7 @@ def test_servers_without_gossip_state_keep_the_catalog_nodes(fleet):
 
 def test_the_leader_finds_members_at_the_addresses_of_their_nodes(fleet):
     """Simulates a restore into new servers, which the agents do not know about."""
-    agent = fleet.stranger
+    agent = fleet.outsider
     agent.start()
     try:
         path = os.path.join(agent.data_dir, "node-id")

@@ -1,7 +1,7 @@
-#ifndef SERVER_EXPLAIN_SURVEY_H
-#define SERVER_EXPLAIN_SURVEY_H
+#ifndef SERVER_EXPLAIN_PATRONI_SCAN_H
+#define SERVER_EXPLAIN_PATRONI_SCAN_H
 
-/* Surveys the Patroni clusters in the store, and compares the holder of each leader lock with the
+/* Scans the Patroni clusters in the store, and compares the holder of each leader lock with the
  * instances that DNS names as primary. The web UI and the patroni.* metrics show the result
  * (docs/reference/patroni-status.md). It has no influence on any lookup. */
 
@@ -25,8 +25,8 @@ enum patroni_status {
     PATRONI_STATUSES
 };
 
-/* A survey in progress. Set the public fields and zero the rest. */
-struct patroni_survey {
+/* A scan in progress. Set the public fields and zero the rest. */
+struct patroni_scan {
     const struct caller *caller;   /* Borrowed. What this caller may not read is omitted. */
     enum caller_access key_access; /* the access that the caller needs to see a key */
     bool only_passing; /* dns_config.only_passing: DNS also omits instances with a warning */
@@ -42,9 +42,9 @@ struct patroni_survey {
 /* Does a few milliseconds of work at most. Call it until it sets `*done`; each call may use another
  * transaction. The last call appends a JSON array of the clusters to `out`. If only the counts are
  * needed, pass NULL for `out` in every call. Returns 0 or a store error. */
-int patroni_survey_step(struct patroni_survey *survey, struct store_txn *txn, struct buffer *out,
-                        bool *done);
-/* Frees the survey's memory and zeroes it. */
-void patroni_survey_deinit(struct patroni_survey *survey);
+int patroni_scan_step(struct patroni_scan *scan, struct store_txn *txn, struct buffer *out,
+                      bool *done);
+/* Frees the scan's memory and zeroes it. */
+void patroni_scan_deinit(struct patroni_scan *scan);
 
 #endif

@@ -22,8 +22,8 @@ void dns_resolver_free(struct dns_resolver *resolver)
 }
 
 /* Writes an error response: the header, and the question if it could be parsed. */
-static size_t answer_error(const struct dns_query *query, enum dns_rcode rcode, uint8_t opcode,
-                           void *out, size_t out_bytes)
+static size_t respond_error(const struct dns_query *query, enum dns_rcode rcode, uint8_t opcode,
+                            void *out, size_t out_bytes)
 {
     struct dns_writer writer = {.data = out, .limit = out_bytes};
     const unsigned flags = DNS_FLAG_QR | (unsigned)(opcode << DNS_OPCODE_SHIFT) |
@@ -57,7 +57,7 @@ static void resolver_begin(struct dns_resolver *r)
     r->list_count = 0;
     r->look_count = 0;
     r->arena_used = 0;
-    r->service_answer = false;
+    r->service_response = false;
     r->clipped = false;
     r->failed = false;
     r->from_store = r->target.kind != DNS_TARGET_FOREIGN;
@@ -82,7 +82,7 @@ static struct dns_record uncacheable_ns(struct dns_resolver *r)
 }
 
 /* Answers an NS query with the domain's name servers, whichever name in the domain was queried. */
-static void answer_ns(struct dns_resolver *r)
+static void respond_ns(struct dns_resolver *r)
 {
     struct dns_record servers[DNS_NAME_SERVERS_MAX];
     const size_t count = dns_lookup_name_servers(r, servers);
@@ -95,7 +95,7 @@ static void answer_ns(struct dns_resolver *r)
 /* Answers an SOA query for any name in the domain. PgBouncer polls the SOA serial to notice a
  * failover, so its resolver (c-ares) must not cache the response. The response therefore always
  * includes an NS record with TTL 0. */
-static void answer_soa(struct dns_resolver *r)
+static void respond_soa(struct dns_resolver *r)
 {
     struct dns_record servers[DNS_NAME_SERVERS_MAX];
     struct dns_record soa = dns_record_soa(r);
@@ -133,7 +133,7 @@ static void add_negative_ns(struct dns_resolver *r)
     dns_add_authority(r, &ns);
 }
 
-static void answer_in_domain(struct dns_resolver *r)
+static void respond_in_domain(struct dns_resolver *r)
 {
     const struct dns_target *target = &r->target;
     const struct dns_record soa = dns_record_soa(r);
@@ -165,7 +165,7 @@ static void answer_in_domain(struct dns_resolver *r)
 /* Prepares an error response for a name that this server cannot answer itself, and marks the query
  * for forwarding if recursors are configured. The error is sent only if no recursor responds. Its
  * rcode is SERVFAIL for a reverse lookup or if recursors are configured, and otherwise REFUSED. */
-static void answer_not_ours(struct dns_resolver *r)
+static void respond_outside_domain(struct dns_resolver *r)
 {
     const bool reverse = r->target.kind == DNS_TARGET_REVERSE;
 
@@ -180,17 +180,17 @@ static void answer_not_ours(struct dns_resolver *r)
     }
 }
 
-static void answer_question(struct dns_resolver *r)
+static void respond_to_question(struct dns_resolver *r)
 {
     const uint16_t type = r->query.type;
 
     switch (r->target.kind) {
     case DNS_TARGET_FOREIGN:
-        answer_not_ours(r);
+        respond_outside_domain(r);
         break;
     case DNS_TARGET_REVERSE:
         if (r->txn == NULL || !dns_lookup_reverse(r)) {
-            answer_not_ours(r);
+            respond_outside_domain(r);
         }
         break;
     case DNS_TARGET_INVALID:
@@ -204,11 +204,11 @@ static void answer_question(struct dns_resolver *r)
         } else if (r->txn == NULL && !r->from_remote) {
             r->failed = true;
         } else if (type == DNS_SOA) {
-            answer_soa(r);
+            respond_soa(r);
         } else if (type == DNS_NS) {
-            answer_ns(r);
+            respond_ns(r);
         } else {
-            answer_in_domain(r);
+            respond_in_domain(r);
             dns_site_use(r, NULL);
         }
         if (r->zone->config.negative_ns) {
@@ -224,11 +224,11 @@ static void answer_question(struct dns_resolver *r)
     }
 }
 
-size_t dns_resolver_answer(struct dns_resolver *r, struct dns_zone *zone, struct store_txn *txn,
-                           const void *query, size_t query_size, bool tcp, uint64_t now_s,
-                           uint64_t *random, void *out, size_t out_bytes)
+size_t dns_resolver_respond(struct dns_resolver *r, struct dns_zone *zone, struct store_txn *txn,
+                            const void *query, size_t query_size, bool tcp, uint64_t now_s,
+                            uint64_t *random, void *out, size_t out_bytes)
 {
-    const enum dns_verdict verdict = dns_query_parse(query, query_size, &r->query);
+    const enum dns_parse_result result = dns_query_parse(query, query_size, &r->query);
 
     r->forward = false;
     r->view.missing = false;
@@ -238,15 +238,15 @@ size_t dns_resolver_answer(struct dns_resolver *r, struct dns_zone *zone, struct
     r->sites.remembered = false;
     r->omitted_meta = false;
     r->denied = false;
-    switch (verdict) {
+    switch (result) {
     case DNS_QUERY_IGNORE:
         return 0;
     case DNS_QUERY_BAD:
-        return answer_error(&r->query, DNS_FORMERR, DNS_OPCODE_QUERY, out, out_bytes);
+        return respond_error(&r->query, DNS_FORMERR, DNS_OPCODE_QUERY, out, out_bytes);
     case DNS_QUERY_NOTIMP:
-        return answer_error(&r->query, DNS_NOTIMP, r->query.opcode, out, out_bytes);
+        return respond_error(&r->query, DNS_NOTIMP, r->query.opcode, out, out_bytes);
     case DNS_QUERY_NO_NAME:
-        return answer_error(&r->query, DNS_REFUSED, r->query.opcode, out, out_bytes);
+        return respond_error(&r->query, DNS_REFUSED, r->query.opcode, out, out_bytes);
     case DNS_QUERY_GOOD:
         break;
     }
@@ -257,21 +257,21 @@ size_t dns_resolver_answer(struct dns_resolver *r, struct dns_zone *zone, struct
     r->random = random;
     dns_target_parse(zone, &r->query.name, r->query.type, &r->target);
     resolver_begin(r);
-    answer_question(r);
+    respond_to_question(r);
     return dns_message_write(r, out, out_bytes);
 }
 
-size_t dns_answer(struct store_txn *txn, const struct dns_config *config, const void *query,
-                  size_t query_size, bool tcp, uint64_t now_s, uint64_t *random, void *out,
-                  size_t out_bytes)
+size_t dns_respond(struct store_txn *txn, const struct dns_config *config, const void *query,
+                   size_t query_size, bool tcp, uint64_t now_s, uint64_t *random, void *out,
+                   size_t out_bytes)
 {
     struct dns_zone *zone = dns_zone_new(config);
     struct dns_resolver *resolver = dns_resolver_new();
     size_t size = 0;
 
     if (zone != NULL && resolver != NULL) {
-        size = dns_resolver_answer(resolver, zone, txn, query, query_size, tcp, now_s, random, out,
-                                   out_bytes);
+        size = dns_resolver_respond(resolver, zone, txn, query, query_size, tcp, now_s, random, out,
+                                    out_bytes);
     }
     dns_resolver_free(resolver);
     dns_zone_free(zone);

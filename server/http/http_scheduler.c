@@ -15,7 +15,7 @@ static void shared_drop(struct http_shared *shared)
 {
     http_body_unref(shared->body);
     shared->body = NULL;
-    shared->kept = false;
+    shared->cached = false;
     shared->is_long = false;
     buffer_clear(&shared->headers);
 }
@@ -25,8 +25,9 @@ static void shared_drop(struct http_shared *shared)
  * are left out, because they only affect when the response is sent. */
 static void shared_identity(struct buffer *out, const struct http_request *request)
 {
-    buffer_put_string(out, request->caller.rights == NULL ? SLICE_EMPTY
-                                                          : request->caller.rights->accessor);
+    buffer_put_string(out, request->caller.permissions == NULL
+                               ? SLICE_EMPTY
+                               : request->caller.permissions->accessor);
     buffer_put_u8(out, http_is_call(request));
     buffer_put_u8(out, http_shows_wan_addresses(request));
     buffer_put_string(out, request->path);
@@ -71,8 +72,8 @@ bool http_shared_find(struct http_request *request)
     /* Borrow the command buffer for the cache key. Only handlers use it, and none is running. */
     struct buffer *identity = &http->command;
 
-    if (!shared->kept || shared->run != request->private->spec.run ||
-        shared->piece != request->private->spec.piece) {
+    if (!shared->cached || shared->run != request->private->spec.run ||
+        shared->chunk != request->private->spec.chunk) {
         return false;
     }
     buffer_clear(identity);
@@ -104,10 +105,10 @@ void http_shared_keep(struct http_request *request, const struct http_read_resul
     if (shared->identity.failed || shared->headers.failed) {
         return;
     }
-    shared->kept = true;
+    shared->cached = true;
     shared->applied_index = shared_applied(request->conn->http);
     shared->run = request->private->spec.run;
-    shared->piece = request->private->spec.piece;
+    shared->chunk = request->private->spec.chunk;
     shared->result = *result;
     shared->result.body = (struct buffer){0};
     shared->body = body == NULL ? NULL : http_body_ref(body);
@@ -129,7 +130,7 @@ void http_wake_add(struct http_request *request)
 
     request->private->phase = HTTP_PHASE_WOKEN;
     TAILQ_INSERT_TAIL(&http->woken, request->conn, private.wait.woken);
-    http_turn_start(http);
+    http_scheduler_start(http);
 }
 
 void http_wake_remove(struct http_request *request)
@@ -137,7 +138,7 @@ void http_wake_remove(struct http_request *request)
     TAILQ_REMOVE(&request->conn->http->woken, request->conn, private.wait.woken);
 }
 
-static void wake_turn(struct http_server *http, uint64_t until_ns)
+static void scheduler_run_woken(struct http_server *http, uint64_t until_ns)
 {
     do {
         struct http_conn *conn = TAILQ_FIRST(&http->woken);
@@ -169,7 +170,7 @@ static bool streams_can_step(const struct http_server *http)
 }
 
 /* Steps the runnable streams round-robin until `until_ns`. */
-static void streams_turn(struct http_server *http, uint64_t until_ns)
+static void scheduler_run_streams(struct http_server *http, uint64_t until_ns)
 {
     do {
         struct http_stream *stream = http_stream_next(http);
@@ -193,16 +194,16 @@ static void streams_turn(struct http_server *http, uint64_t until_ns)
 
 /* --- scheduling --- */
 
-static void turn_on_idle(uv_idle_t *idle)
+static void scheduler_on_idle(uv_idle_t *idle)
 {
     struct http_server *http = idle->data;
-    const uint64_t until_ns = uv_hrtime() + (uint64_t)HTTP_TURN_US_MAX * NS_PER_US;
+    const uint64_t until_ns = uv_hrtime() + (uint64_t)HTTP_ITERATION_US_MAX * NS_PER_US;
 
-    wake_turn(http, until_ns);
+    scheduler_run_woken(http, until_ns);
     if (streams_can_step(http)) {
-        streams_turn(http, until_ns);
+        scheduler_run_streams(http, until_ns);
     }
-    http_defer_turn(http);
+    http_defer_run(http);
     if (TAILQ_EMPTY(&http->woken) && TAILQ_EMPTY(&http->queues) && !streams_can_step(http)) {
         (void)uv_idle_stop(idle);
     }
@@ -211,7 +212,7 @@ static void turn_on_idle(uv_idle_t *idle)
     }
 }
 
-static void turn_on_tick(uv_timer_t *timer)
+static void scheduler_on_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;
     struct http_stream *stream;
@@ -222,22 +223,22 @@ static void turn_on_tick(uv_timer_t *timer)
     }
 }
 
-void http_turn_start(struct http_server *http)
+void http_scheduler_start(struct http_server *http)
 {
     if (!uv_is_closing((uv_handle_t *)&http->idle)) {
-        (void)uv_idle_start(&http->idle, turn_on_idle);
+        (void)uv_idle_start(&http->idle, scheduler_on_idle);
     }
 }
 
-void http_turn_tick(struct http_server *http)
+void http_scheduler_start_timer(struct http_server *http)
 {
     if (!uv_is_active((uv_handle_t *)&http->stream_timer)) {
-        (void)uv_timer_start(&http->stream_timer, turn_on_tick, HTTP_STREAM_TICK_MS,
+        (void)uv_timer_start(&http->stream_timer, scheduler_on_timer, HTTP_STREAM_TICK_MS,
                              HTTP_STREAM_TICK_MS);
     }
 }
 
-void http_turn_init(struct http_server *http)
+void http_scheduler_init(struct http_server *http)
 {
     TAILQ_INIT(&http->woken);
     TAILQ_INIT(&http->queues);
@@ -253,7 +254,7 @@ void http_turn_init(struct http_server *http)
     http->handles += 3;
 }
 
-void http_turn_close(struct http_server *http, uv_close_cb closed)
+void http_scheduler_close(struct http_server *http, uv_close_cb closed)
 {
     assert(TAILQ_EMPTY(&http->woken));
     assert(TAILQ_EMPTY(&http->queues));

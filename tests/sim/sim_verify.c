@@ -13,7 +13,7 @@
 /* Returns a lower bound on the simulator time that passes while a server's clock advances by `ms`.
  * The bound allows for drift and jumps: clocks drift by up to 6.7%, and jump at most once per 3 *
  * election_ms, each time by less than election_ms / 16. */
-static uint64_t judge_at_least(const struct sim *sim, uint64_t ms)
+static uint64_t verify_at_least(const struct sim *sim, uint64_t ms)
 {
     const uint64_t slack_ms = ms / 8 + sim->parameters.election_ms / 16 + 2;
 
@@ -22,7 +22,7 @@ static uint64_t judge_at_least(const struct sim *sim, uint64_t ms)
 
 /* --- state machine safety --- */
 
-static uint64_t *judge_cell(struct sim *sim, uint64_t **cells, size_t *capacity, raft_index index)
+static uint64_t *verify_cell(struct sim *sim, uint64_t **cells, size_t *capacity, raft_index index)
 {
     const size_t before = *capacity;
 
@@ -34,10 +34,10 @@ static uint64_t *judge_cell(struct sim *sim, uint64_t **cells, size_t *capacity,
     return &(*cells)[index];
 }
 
-void sim_judge_result(struct sim *sim, size_t node, raft_index index,
-                      const struct command_result *result)
+void sim_verify_result(struct sim *sim, size_t node, raft_index index,
+                       const struct command_result *result)
 {
-    uint64_t *known = judge_cell(sim, &sim->full->results, &sim->full->result_capacity, index);
+    uint64_t *known = verify_cell(sim, &sim->full->results, &sim->full->result_capacity, index);
     uint64_t hash = 1 + (uint64_t)result->status * 2 + (result->ok ? 1 : 0);
 
     for (const char *at = result->error.text; result->status == COMMAND_REFUSED && *at != '\0';
@@ -50,14 +50,14 @@ void sim_judge_result(struct sim *sim, size_t node, raft_index index,
     *known = hash;
 }
 
-void sim_judge_state(struct sim *sim, size_t node, struct store_txn *txn)
+void sim_verify_state(struct sim *sim, size_t node, struct store_txn *txn)
 {
     const struct sim_server *server = &sim->full->servers[node];
     uint64_t checksum = 0;
 
     sim_require(sim, store_checksum(txn, &checksum) == STORE_OK, "no checksum");
     uint64_t *known =
-        judge_cell(sim, &sim->full->checksums, &sim->full->checksum_capacity, server->applied);
+        verify_cell(sim, &sim->full->checksums, &sim->full->checksum_capacity, server->applied);
     checksum = checksum == 0 ? 1 : checksum;
     sim_require(sim, *known == 0 || *known == checksum,
                 "state machine safety: server %zu has another state at entry %" PRIu64, node + 1,
@@ -67,7 +67,7 @@ void sim_judge_state(struct sim *sim, size_t node, struct store_txn *txn)
 
 /* --- reads --- */
 
-void sim_judge_read(struct sim *sim, const struct sim_op *op, raft_index index)
+void sim_verify_read(struct sim *sim, const struct sim_op *op, raft_index index)
 {
     struct sim_server *server = &sim->full->servers[op->node];
 
@@ -85,7 +85,7 @@ void sim_judge_read(struct sim *sim, const struct sim_op *op, raft_index index)
 
 /* --- locks and sessions in the committed log --- */
 
-static size_t judge_holder(struct sim *sim, struct store_txn *txn, size_t lock)
+static size_t verify_holder(struct sim *sim, struct store_txn *txn, size_t lock)
 {
     struct kv_entry entry;
     char key[16];
@@ -96,12 +96,12 @@ static size_t judge_holder(struct sim *sim, struct store_txn *txn, size_t lock)
     return rc == STORE_OK && !uuid_is_zero(&entry.session) ? sim_session_of(&entry.session) : 0;
 }
 
-static void judge_lock(struct sim *sim, struct store_txn *txn, size_t at,
-                       const struct sim_command *command)
+static void verify_lock(struct sim *sim, struct store_txn *txn, size_t at,
+                        const struct sim_command *command)
 {
     struct sim_full *full = sim->full;
     struct sim_lock *lock = &full->locks[at];
-    const size_t holder = judge_holder(sim, txn, at);
+    const size_t holder = verify_holder(sim, txn, at);
 
     if (holder == lock->holder) {
         return;
@@ -120,20 +120,20 @@ static void judge_lock(struct sim *sim, struct store_txn *txn, size_t at,
         lock->free_ms = 0;
         if (!released && full->sessions[lock->holder].lock_delay_ms > 0) {
             lock->free_ms = command->proposed_ms +
-                            judge_at_least(sim, full->sessions[lock->holder].lock_delay_ms);
+                            verify_at_least(sim, full->sessions[lock->holder].lock_delay_ms);
             sim->stats.lock_delays++;
         }
     }
     lock->holder = holder;
 }
 
-static void judge_session_end(struct sim *sim, const struct sim_command *command)
+static void verify_session_end(struct sim *sim, const struct sim_command *command)
 {
     struct sim_session *session = &sim->full->sessions[command->session];
 
     if (command->by_ttl && !session->ended) {
         const uint64_t lived_ms = command->proposed_ms - command->renewed_ms;
-        sim_require(sim, lived_ms >= judge_at_least(sim, 2 * session->ttl_ms),
+        sim_require(sim, lived_ms >= verify_at_least(sim, 2 * session->ttl_ms),
                     "session %zu is ended %" PRIu64 " ms after its renewal, its TTL is %" PRIu64,
                     command->session, lived_ms, session->ttl_ms);
         sim->stats.expired++;
@@ -142,7 +142,7 @@ static void judge_session_end(struct sim *sim, const struct sim_command *command
 }
 
 /* Checks that a critical check has ended all sessions that depend on it. */
-static void judge_check(struct sim *sim, struct store_txn *txn)
+static void verify_check(struct sim *sim, struct store_txn *txn)
 {
     for (size_t i = 1; i < sim->full->session_count; i++) {
         const struct sim_session *session = &sim->full->sessions[i];
@@ -154,8 +154,8 @@ static void judge_check(struct sim *sim, struct store_txn *txn)
     }
 }
 
-void sim_judge_applied(struct sim *sim, struct store_txn *txn, raft_index index, uint64_t value,
-                       const struct command_result *result)
+void sim_verify_applied(struct sim *sim, struct store_txn *txn, raft_index index, uint64_t value,
+                        const struct command_result *result)
 {
     struct sim_full *full = sim->full;
     struct sim_command *command = &full->commands[value];
@@ -164,10 +164,10 @@ void sim_judge_applied(struct sim *sim, struct store_txn *txn, raft_index index,
     sim_require(sim, !command->applied, "entry %" PRIu64 " is applied twice", index);
     command->applied = true;
     for (size_t i = 0; i < SIM_LOCKS; i++) {
-        judge_lock(sim, txn, i, command);
+        verify_lock(sim, txn, i, command);
     }
     if (op != NULL && op->kind == SIM_OP_CHECK && op->critical && result->status == COMMAND_DONE) {
-        judge_check(sim, txn);
+        verify_check(sim, txn);
     }
     if (command->session == 0) {
         return;
@@ -176,14 +176,14 @@ void sim_judge_applied(struct sim *sim, struct store_txn *txn, raft_index index,
         full->sessions[command->session].created = result->status == COMMAND_DONE;
         sim->stats.sessions++;
     } else if (command->by_ttl || (op != NULL && op->kind == SIM_OP_DESTROY)) {
-        judge_session_end(sim, command);
+        verify_session_end(sim, command);
     }
 }
 
 /* A client that renewed its session within the TTL may assume that it still holds its lock, so no
  * other client may be granted that lock. Sessions that depend on a check are exempt, because they
  * can end at any time. */
-void sim_judge_granted(struct sim *sim, size_t client, size_t lock)
+void sim_verify_granted(struct sim *sim, size_t client, size_t lock)
 {
     const struct sim_full *full = sim->full;
 
@@ -200,7 +200,7 @@ void sim_judge_granted(struct sim *sim, size_t client, size_t lock)
 
 /* --- final checks --- */
 
-static size_t judge_leader(const struct sim *sim)
+static size_t verify_leader(const struct sim *sim)
 {
     size_t leader = SIM_NODES_MAX;
 
@@ -215,7 +215,7 @@ static size_t judge_leader(const struct sim *sim)
     return leader;
 }
 
-static void judge_sessions(struct sim *sim, size_t leader)
+static void verify_sessions(struct sim *sim, size_t leader)
 {
     for (size_t i = 1; i < sim->full->session_count; i++) {
         sim_require(sim, !sim_state_session(sim, leader, i),
@@ -223,7 +223,7 @@ static void judge_sessions(struct sim *sim, size_t leader)
     }
 }
 
-static void judge_members(struct sim *sim, size_t leader)
+static void verify_members(struct sim *sim, size_t leader)
 {
     const struct raft_configuration *configuration = raft_configuration(sim->nodes[leader].raft);
     const raft_index applied = sim->full->servers[leader].applied;
@@ -238,7 +238,7 @@ static void judge_members(struct sim *sim, size_t leader)
 
 /* Shortens the linearizability search. If a client never learned the outcome of an operation and no
  * server applied it, the operation had no effect and is dropped from the history. */
-static void judge_drop(struct sim *sim)
+static void verify_drop(struct sim *sim)
 {
     struct sim_full *full = sim->full;
 
@@ -250,27 +250,27 @@ static void judge_drop(struct sim *sim)
     }
 }
 
-static void judge_history(struct sim *sim)
+static void verify_history(struct sim *sim)
 {
     struct sim_full *full = sim->full;
 
-    judge_drop(sim);
+    verify_drop(sim);
     const struct sim_linear_result result = sim_linear_check(full->history, SIM_LINEAR_STATES_MAX);
     sim->stats.linear_states += result.states;
-    if (result.verdict == SIM_LINEAR_NO && sim->options.verbose) {
+    if (result.result == SIM_LINEAR_NO && sim->options.verbose) {
         sim_linear_print(full->history, result.key, stdout);
     }
-    sim->stats.undecided += result.verdict == SIM_LINEAR_UNDECIDED ? 1 : 0;
-    sim_require(sim, result.verdict != SIM_LINEAR_NO, "key %" PRIu64 " is not linearizable",
+    sim->stats.undecided += result.result == SIM_LINEAR_UNDECIDED ? 1 : 0;
+    sim_require(sim, result.result != SIM_LINEAR_NO, "key %" PRIu64 " is not linearizable",
                 result.key);
 }
 
-void sim_judge_end(struct sim *sim)
+void sim_verify_end(struct sim *sim)
 {
-    const size_t leader = judge_leader(sim);
+    const size_t leader = verify_leader(sim);
 
     sim_require(sim, sim->full->looked == SIM_KEYS, "reads are not answered at the end");
-    judge_sessions(sim, leader);
-    judge_members(sim, leader);
-    judge_history(sim);
+    verify_sessions(sim, leader);
+    verify_members(sim, leader);
+    verify_history(sim);
 }

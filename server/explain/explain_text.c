@@ -15,7 +15,7 @@
 
 enum { FLAPS_MIN = 4, OUTAGE_S = 3 };
 
-struct verdict {
+struct diagnosis {
     const char *name; /* value of the Cause field; NULL to use the name of the journal's cause */
     const char *reason;
     const char *advice;
@@ -55,7 +55,7 @@ static const char *const summaries[JOURNAL_KINDS] = {
                               "because it still renews the session of its lock"),
 };
 
-static const struct verdict causes[JOURNAL_CAUSES] = {
+static const struct diagnosis causes[JOURNAL_CAUSES] = {
     [JOURNAL_DESTROYED] = {NULL, "a client destroyed the session", NULL},
     [JOURNAL_CHECK_CRITICAL] =
         {NULL, "the session depends on a health check that became critical",
@@ -89,41 +89,42 @@ static const struct verdict causes[JOURNAL_CAUSES] = {
 };
 
 /* The following causes are not recorded in the journal. They are inferred from related entries. */
-static const struct verdict paused = {
+static const struct diagnosis paused = {
     "machine-paused", "the machine {Node} was paused",
     "Find out what paused the machine. Common causes are a migration or snapshot of the virtual "
     "machine, swapping, and CPU throttling."};
-static const struct verdict stopped = {"agent-stopped",
-                                       "the agent on {Node} was stopped or left the cluster",
-                                       "Start the agent. Next time, run `patronictl switchover` or "
-                                       "`patronictl pause` before you stop it."};
-static const struct verdict server_gone = {
+static const struct diagnosis stopped = {
+    "agent-stopped", "the agent on {Node} was stopped or left the cluster",
+    "Start the agent. Next time, run `patronictl switchover` or "
+    "`patronictl pause` before you stop it."};
+static const struct diagnosis server_gone = {
     "server-gone", "the client connects directly to a server, {Node}, which became unavailable",
     "Restart {Node}. To avoid this, connect the client to a client agent on its own host. A client "
     "agent switches to another server automatically."};
-static const struct verdict unreachable = {
+static const struct diagnosis unreachable = {
     "host-unreachable", "{Node} became unreachable (host down, network partition or agent crash)",
     "Check {Node} and its network. If the host and its agent were running the whole time, the "
     "cause was the network."};
-static const struct verdict silent = {
+static const struct diagnosis silent = {
     "holder-stopped",
     "the client stopped renewing the session, although the agent on {Node} was still running",
     "The client process (for example, Patroni) crashed or hung. Check its log on {Node}, and check "
     "the kernel log for out-of-memory kills."};
-static const struct verdict lossy = {
+static const struct diagnosis lossy = {
     "packet-loss", "the network between {Node} and the servers was losing packets",
     "Check the network of {Node}. The metric consul.net.packet_loss shows the affected hosts."};
-static const struct verdict unknown = {
+static const struct diagnosis unknown = {
     "unknown", "the session was not renewed in time, for an unknown reason",
     "Check the log of the session's client on {Node}, starting at the last renewal."};
-static const struct verdict omitted = {
+static const struct diagnosis omitted = {
     "not-lock-holder", NULL,
     "This is normal after a change of primary. If the instance stays omitted, check that "
     "PostgreSQL on {Node} is stopped or read-only."};
-static const struct verdict flapping = {"check-flapping", "check {Check} is flapping",
-                                        "Increase the check's timeout or failures_before_critical, "
-                                        "and do not make sessions depend on this check."};
-static const struct verdict outage = {
+static const struct diagnosis flapping = {
+    "check-flapping", "check {Check} is flapping",
+    "Increase the check's timeout or failures_before_critical, "
+    "and do not make sessions depend on this check."};
+static const struct diagnosis outage = {
     "no-majority", "the servers had lost quorum",
     "Find out why several servers were unavailable at the same time. Locks do not expire while "
     "quorum is lost, but Patroni demotes the primary after retry_timeout unless failsafe_mode is "
@@ -212,7 +213,7 @@ static bool is_of_silence(const struct explain_case *found)
            (entry->cause == JOURNAL_NODE_REMOVED && found->findings.node_left);
 }
 
-static const struct verdict *judge(const struct explain_case *found)
+static const struct diagnosis *diagnose(const struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
 
@@ -331,13 +332,13 @@ static void put_silence(struct buffer *out, const struct explain_case *found)
 }
 
 static void put_evidence(struct buffer *out, const struct explain_case *found,
-                         const struct verdict *verdict)
+                         const struct diagnosis *diagnosis)
 {
     const struct journal_entry *entry = &found->entry;
 
     if (is_of_silence(found)) {
         put_silence(out, found);
-    } else if (verdict == &outage) {
+    } else if (diagnosis == &outage) {
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
     } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_PRIMARY_KEPT) {
         /* Show no evidence. In these entries, the Check and Status fields hold a service ID and a
@@ -352,7 +353,7 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
                  "The request came from {Address}[, through agent {Agent}][, with token "
                  "{Accessor}][ ({Token})].");
     }
-    if (verdict == &flapping) {
+    if (diagnosis == &flapping) {
         json_next(out);
         buffer_printf(out, "\"The check changed status %u times in ten minutes.\"",
                       found->findings.flaps);
@@ -362,23 +363,23 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
 void explain_put_words(struct buffer *out, const struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
-    const struct verdict *verdict = judge(found);
+    const struct diagnosis *diagnosis = diagnose(found);
     struct buffer text = {0};
 
     json_member_text(out, "Cause",
-                     verdict->name != NULL ? verdict->name : journal_cause_names[entry->cause]);
+                     diagnosis->name != NULL ? diagnosis->name : journal_cause_names[entry->cause]);
     say(&text, summary_sentence(entry), entry, 0);
-    if (verdict->reason != NULL) {
+    if (diagnosis->reason != NULL) {
         buffer_append_text(&text, ": ");
-        say(&text, verdict->reason, entry, 0);
+        say(&text, diagnosis->reason, entry, 0);
     }
     buffer_append_char(&text, '.');
     json_member_string(out, "Summary", buffer_slice(&text));
     json_member_open(out, "Evidence", '[');
-    put_evidence(out, found, verdict);
+    put_evidence(out, found, diagnosis);
     buffer_append_char(out, ']');
     buffer_clear(&text);
-    say(&text, verdict->advice != NULL ? verdict->advice : "", entry, 0);
+    say(&text, diagnosis->advice != NULL ? diagnosis->advice : "", entry, 0);
     json_member_string(out, "Advice", buffer_slice(&text));
     buffer_deinit(&text);
 }

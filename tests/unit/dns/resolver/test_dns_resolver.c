@@ -126,8 +126,8 @@ static const struct dns_fixture_entry entries[] = {
 static struct dns_fixture fixture;
 
 /* Resolves a question and returns the response as text. The text is valid until the next call. */
-static const char *ask_as(const struct dns_config *config, const char *question, bool tcp,
-                          uint16_t edns_size, size_t *size)
+static const char *query_as(const struct dns_config *config, const char *question, bool tcp,
+                            uint16_t edns_size, size_t *size)
 {
     static struct buffer text;
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
@@ -136,8 +136,8 @@ static const char *ask_as(const struct dns_config *config, const char *question,
     const size_t query_size = dns_fixture_query(question, edns_size, query, sizeof(query));
 
     DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
-    *size = dns_answer(&fixture.txn, config, query, query_size, tcp, DNS_FIXTURE_NOW_S, &random,
-                       out, sizeof(out));
+    *size = dns_respond(&fixture.txn, config, query, query_size, tcp, DNS_FIXTURE_NOW_S, &random,
+                        out, sizeof(out));
     store_read_end(&fixture.txn);
     assert_true(*size > 0);
     assert_true(tcp || *size <= (edns_size > DNS_UDP_BYTES_DEFAULT ? edns_size : 512));
@@ -146,17 +146,17 @@ static const char *ask_as(const struct dns_config *config, const char *question,
     return text.data;
 }
 
-static const char *ask(const char *question)
+static const char *resolve(const char *question)
 {
     size_t size;
 
-    return ask_as(&fixture.config, question, false, 0, &size);
+    return query_as(&fixture.config, question, false, 0, &size);
 }
 
 static void queries_get_the_recorded_responses(void **state)
 {
     static const struct {
-        const char *question, *answer;
+        const char *question, *response;
     } cases[] = {
         /* Nodes. */
         {"n1.node.consul A", "NOERROR aa rd|an n1.node.consul 0 A 10.0.0.1"
@@ -298,10 +298,10 @@ static void queries_get_the_recorded_responses(void **state)
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const char *answer = ask(cases[i].question);
+        const char *response = resolve(cases[i].question);
 
-        if (strcmp(answer, cases[i].answer) != 0) {
-            fail_msg("%s\n got %s\nwant %s", cases[i].question, answer, cases[i].answer);
+        if (strcmp(response, cases[i].response) != 0) {
+            fail_msg("%s\n got %s\nwant %s", cases[i].question, response, cases[i].response);
         }
     }
 }
@@ -313,7 +313,7 @@ static void settings_change_responses(void **state)
 
     (void)state;
     config.only_passing = true;
-    assert_string_equal(ask_as(&config, "pg.service.consul A", false, 0, &size),
+    assert_string_equal(query_as(&config, "pg.service.consul A", false, 0, &size),
                         "NOERROR aa rd|an pg.service.consul 0 A 10.1.9.1");
     config.domain = "Corp.Example.";
     config.alt_domain = "alt";
@@ -331,7 +331,7 @@ static void settings_change_responses(void **state)
     config.recursors[0] = "192.0.2.1";
     config.recursor_count = 1;
     static const struct {
-        const char *question, *answer;
+        const char *question, *response;
     } cases[] = {
         {"n1.node.corp.example A", "NOERROR aa rd ra|an n1.node.corp.example 30 A 10.0.0.1"},
         {"n1.node.east.ALT A", "NOERROR aa rd ra|an n1.node.east.ALT 30 A 10.0.0.1"},
@@ -346,10 +346,10 @@ static void settings_change_responses(void **state)
     };
 
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const char *answer = ask_as(&config, cases[i].question, false, 0, &size);
+        const char *response = query_as(&config, cases[i].question, false, 0, &size);
 
-        if (strcmp(answer, cases[i].answer) != 0) {
-            fail_msg("%s\n got %s\nwant %s", cases[i].question, answer, cases[i].answer);
+        if (strcmp(response, cases[i].response) != 0) {
+            fail_msg("%s\n got %s\nwant %s", cases[i].question, response, cases[i].response);
         }
     }
 }
@@ -372,24 +372,24 @@ static size_t count_of(const char *text, const char *part)
 static void soa_responses_have_an_ns_record_with_ttl_zero(void **state)
 {
     struct dns_config config = fixture.config;
-    struct buffer no_rights = {0};
+    struct buffer no_permissions = {0};
     size_t size;
 
     (void)state;
     config.node_ttl_s = 30;
-    assert_string_equal(ask_as(&config, "pg.service.consul SOA", false, 0, &size),
+    assert_string_equal(query_as(&config, "pg.service.consul SOA", false, 0, &size),
                         "NOERROR aa rd|an consul" SOA_DATA
                         "|ar n1.node.dc1.consul 30 A 10.0.0.1|ns consul 0 NS n1.node.dc1.consul");
-    assert_string_equal(ask_as(&config, "consul NS", false, 0, &size),
+    assert_string_equal(query_as(&config, "consul NS", false, 0, &size),
                         "NOERROR aa rd|an consul 30 NS n1.node.dc1.consul"
                         "|ar n1.node.dc1.consul 30 A 10.0.0.1");
 
-    rights_put_head(&no_rights, SLICE_EMPTY, 0, false);
+    permissions_put_head(&no_permissions, SLICE_EMPTY, 0, false);
     config.restricted = true;
-    config.rights = buffer_slice(&no_rights);
-    assert_string_equal(ask_as(&config, "pg.service.consul SOA", false, 0, &size),
+    config.permissions = buffer_slice(&no_permissions);
+    assert_string_equal(query_as(&config, "pg.service.consul SOA", false, 0, &size),
                         "NOERROR aa rd|an consul" SOA_DATA PLACEHOLDER_NS);
-    buffer_deinit(&no_rights);
+    buffer_deinit(&no_permissions);
 }
 
 static void the_queried_name_can_own_the_soa(void **state)
@@ -399,16 +399,16 @@ static void the_queried_name_can_own_the_soa(void **state)
 
     (void)state;
     config.soa.use_query_name = true;
-    assert_string_equal(ask_as(&config, "Pg.service.consul SOA", false, 0, &size),
+    assert_string_equal(query_as(&config, "Pg.service.consul SOA", false, 0, &size),
                         "NOERROR aa rd|an Pg.service.consul" SOA_DATA
                         "|ar n1.node.dc1.consul 0 A 10.0.0.1|ns consul 0 NS n1.node.dc1.consul");
-    assert_string_equal(ask_as(&config, "none.service.consul A", false, 0, &size), UNKNOWN);
+    assert_string_equal(query_as(&config, "none.service.consul A", false, 0, &size), UNKNOWN);
 }
 
 static void negative_responses_can_have_an_ns_record(void **state)
 {
     static const struct {
-        const char *question, *answer;
+        const char *question, *response;
     } cases[] = {
         {"none.service.consul A", "NXDOMAIN aa rd" PLACEHOLDER_NS SOA},
         {"none.node.consul A", "NXDOMAIN aa rd" PLACEHOLDER_NS SOA},
@@ -430,7 +430,8 @@ static void negative_responses_can_have_an_ns_record(void **state)
     config.negative_ns = true;
     config.node_ttl_s = 30;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        assert_string_equal(ask_as(&config, cases[i].question, false, 0, &size), cases[i].answer);
+        assert_string_equal(query_as(&config, cases[i].question, false, 0, &size),
+                            cases[i].response);
     }
 }
 
@@ -468,49 +469,49 @@ static void responses_are_truncated_to_the_size_that_the_client_accepts(void **s
         config.udp_answer_limit = cases[i].udp_limit;
         config.a_record_limit = cases[i].a_limit;
         config.enable_truncate = cases[i].truncate;
-        const char *answer =
-            ask_as(&config, cases[i].question, cases[i].tcp, cases[i].edns_size, &size);
-        const size_t count = count_of(answer, "|an ");
+        const char *response =
+            query_as(&config, cases[i].question, cases[i].tcp, cases[i].edns_size, &size);
+        const size_t count = count_of(response, "|an ");
         const bool srv = strstr(cases[i].question, "SRV") != NULL;
 
         if (count < cases[i].count_min || count > cases[i].count_max ||
-            (strstr(answer, " tc") != NULL) != cases[i].tc ||
-            (srv && count_of(answer, " A 10.5.1.") != count)) {
+            (strstr(response, " tc") != NULL) != cases[i].tc ||
+            (srv && count_of(response, " A 10.5.1.") != count)) {
             fail_msg("case %zu, %s: %zu answers, %zu bytes: %.60s", i, cases[i].question, count,
-                     size, answer);
+                     size, response);
         }
     }
 }
 
 /* To shorten a response, the resolver first drops the TXT records with node metadata, and only then
- * answer records. ask_as checks that no response exceeds the client's buffer size. */
+ * answer records. query_as checks that no response exceeds the client's buffer size. */
 static void metadata_is_dropped_before_answer_records(void **state)
 {
     size_t size;
-    const char *answer;
+    const char *response;
 
     (void)state;
-    answer = ask_as(&fixture.config, "meta.service.consul SRV", true, 0, &size);
-    assert_int_equal(count_of(answer, " TXT "), 12);
-    answer = ask_as(&fixture.config, "meta.service.consul SRV", false, 0, &size);
-    assert_int_equal(count_of(answer, " SRV "), 3);
-    assert_int_equal(count_of(answer, "|ar "), 3);
-    assert_int_equal(count_of(answer, " TXT "), 0);
+    response = query_as(&fixture.config, "meta.service.consul SRV", true, 0, &size);
+    assert_int_equal(count_of(response, " TXT "), 12);
+    response = query_as(&fixture.config, "meta.service.consul SRV", false, 0, &size);
+    assert_int_equal(count_of(response, " SRV "), 3);
+    assert_int_equal(count_of(response, "|ar "), 3);
+    assert_int_equal(count_of(response, " TXT "), 0);
     /* The node "big" has more metadata than fits into a UDP response. Its single answer record must
      * still be returned. */
-    answer = ask_as(&fixture.config, "big.service.consul SRV", false, 0, &size);
-    assert_int_equal(count_of(answer, " SRV "), 1);
-    assert_true(count_of(answer, "|ar ") >= 1);
-    answer = ask_as(&fixture.config, "big.node.consul A", false, 0, &size);
-    assert_int_equal(count_of(answer, "|an "), 1);
-    assert_null(strstr(answer, " tc"));
+    response = query_as(&fixture.config, "big.service.consul SRV", false, 0, &size);
+    assert_int_equal(count_of(response, " SRV "), 1);
+    assert_true(count_of(response, "|ar ") >= 1);
+    response = query_as(&fixture.config, "big.node.consul A", false, 0, &size);
+    assert_int_equal(count_of(response, "|an "), 1);
+    assert_null(strstr(response, " tc"));
     /* If the client explicitly asked for the metadata, the TC flag makes the client retry over
      * TCP. */
-    answer = ask_as(&fixture.config, "big.node.consul TXT", false, 0, &size);
-    assert_non_null(strstr(answer, " tc"));
-    answer = ask_as(&fixture.config, "big.node.consul TXT", true, 0, &size);
-    assert_int_equal(count_of(answer, " TXT "), 10);
-    assert_null(strstr(answer, " tc"));
+    response = query_as(&fixture.config, "big.node.consul TXT", false, 0, &size);
+    assert_non_null(strstr(response, " tc"));
+    response = query_as(&fixture.config, "big.node.consul TXT", true, 0, &size);
+    assert_int_equal(count_of(response, " TXT "), 10);
+    assert_null(strstr(response, " tc"));
 }
 
 static void every_instance_is_eventually_returned(void **state)
@@ -520,7 +521,7 @@ static void every_instance_is_eventually_returned(void **state)
 
     (void)state;
     for (unsigned i = 0; i < 2000; i++) {
-        const char *at = ask("many.service.consul A");
+        const char *at = resolve("many.service.consul A");
 
         while ((at = strstr(at, "10.5.1.")) != NULL) {
             const long number = strtol(at + 7, NULL, 10);
@@ -540,12 +541,12 @@ static void without_compression_names_are_written_out(void **state)
     size_t compressed, plain;
 
     (void)state;
-    (void)ask_as(&config, "pg.service.consul SRV", false, 0, &compressed);
+    (void)query_as(&config, "pg.service.consul SRV", false, 0, &compressed);
     config.disable_compression = true;
-    const char *answer = ask_as(&config, "pg.service.consul SRV", false, 0, &plain);
+    const char *response = query_as(&config, "pg.service.consul SRV", false, 0, &plain);
 
-    assert_int_equal(count_of(answer, "|an "), 3);
-    assert_int_equal(count_of(answer, "|ar "), 3);
+    assert_int_equal(count_of(response, "|an "), 3);
+    assert_int_equal(count_of(response, "|ar "), 3);
     assert_true(plain > compressed);
 }
 
@@ -566,8 +567,8 @@ static void labels_with_special_bytes_match_nothing(void **state)
         dns_writer_u8(&writer, (uint8_t)strlen(labels[i]));
         dns_writer_bytes(&writer, labels[i], strlen(labels[i]));
         dns_writer_bytes(&writer, "\4node\6consul\0\0\1\0\1", 17);
-        const size_t size = dns_answer(&fixture.txn, &fixture.config, query, writer.size, false,
-                                       DNS_FIXTURE_NOW_S, &random, out, sizeof(out));
+        const size_t size = dns_respond(&fixture.txn, &fixture.config, query, writer.size, false,
+                                        DNS_FIXTURE_NOW_S, &random, out, sizeof(out));
 
         assert_true(size > DNS_HEADER_BYTES);
         if ((out[3] & 0xf) != DNS_NXDOMAIN) {
@@ -590,8 +591,8 @@ static void queries_fail_without_a_store(void **state)
     (void)state;
     for (size_t i = 0; i < sizeof(questions) / sizeof(questions[0]); i++) {
         const size_t query_size = dns_fixture_query(questions[i], 0, query, sizeof(query));
-        const size_t size = dns_answer(NULL, &fixture.config, query, query_size, false, 1, &random,
-                                       out, sizeof(out));
+        const size_t size = dns_respond(NULL, &fixture.config, query, query_size, false, 1, &random,
+                                        out, sizeof(out));
 
         buffer_clear(&text);
         dns_fixture_print(out, size, &text);

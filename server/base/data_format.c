@@ -2,7 +2,9 @@
 
 #include "server/base/data_format.h"
 
+#include <dirent.h>
 #include <errno.h>
+#include <fnmatch.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -20,6 +22,26 @@ static bool format_dir_has(const char *data_dir, const char *name)
 
     (void)snprintf(path, sizeof(path), "%s/%s", data_dir, name);
     return access(path, F_OK) == 0;
+}
+
+/* The directory raft/ alone proves nothing, because it may be the mount point of an empty volume.
+ */
+static bool format_dir_has_log(const char *data_dir)
+{
+    char path[PATH_MAX];
+    bool found = false;
+
+    (void)snprintf(path, sizeof(path), "%s/raft", data_dir);
+    DIR *directory = opendir(path);
+
+    if (directory == NULL) {
+        return errno != ENOENT; /* Never mark a directory as new that may have a log. */
+    }
+    for (const struct dirent *entry; !found && (entry = readdir(directory)) != NULL;) {
+        found = fnmatch("*.wal", entry->d_name, 0) == 0;
+    }
+    (void)closedir(directory);
+    return found;
 }
 
 /* Sets `*format` to the number in the file, or to 0 if there is no file. */
@@ -65,7 +87,7 @@ int data_format_check(const char *data_dir, struct errmsg *err)
                           "uses %d): run the later version; see docs/reference/changes.md",
                           data_dir, format, FEATURE_LEVEL_MAX);
     }
-    if (!format_dir_has(data_dir, "raft")) {
+    if (!format_dir_has_log(data_dir)) {
         return format == FEATURE_LEVEL_MIN ? 0
                                            : data_format_write(data_dir, FEATURE_LEVEL_MIN, err);
     }

@@ -8,7 +8,7 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/feature_level.h"
 
-/* Checks that this version can use `data_dir`, and marks a directory without Raft state with
+/* Checks that this version can use `data_dir`, and marks a directory without a Raft log with
  * FEATURE_LEVEL_MIN. Call it before anything else writes to the directory. Returns 0, or -1 with
  * `err` set if the file cannot be read or written, or if the directory belongs to Consul, to a
  * later version or to a version before 0.4.0. */

@@ -159,7 +159,8 @@ def as_server(node_id, kind=None):
     """Returns a hello that claims to be the server `node_id`, optionally followed by a frame of
     type `kind`."""
     texts = b"".join(struct.pack("<I", len(text)) + text for text in (b"stranger", b"dc1", b"127.0.0.99"))
-    hello = frame(1, struct.pack("<H", 1) + uuid.UUID(node_id).bytes + texts + struct.pack("<HH", 8301, 8300) + bytes(16))
+    any_cluster, any_feature_level = bytes(16), b"\xff"
+    hello = frame(1, struct.pack("<H", 1) + uuid.UUID(node_id).bytes + texts + struct.pack("<HH", 8301, 8300) + any_cluster + any_feature_level)
     return b"P" + hello + (frame(kind, bytes(32)) if kind else b"")
 
 

@@ -42,7 +42,7 @@ static void field_set_number(struct config *config, const struct config_field *f
         *(int64_t *)member = value;
         break;
     case CONFIG_FIELD_TEXT:
-        assert(!"only a string key can have a string member");
+        assert(false); /* Only a string key can have a string member. */
     }
 }
 
@@ -60,7 +60,7 @@ static int64_t field_get_number(const struct config *config, const struct config
     case CONFIG_FIELD_I64:
         return *(const int64_t *)member;
     case CONFIG_FIELD_TEXT:
-        assert(!"only a string key can have a string member");
+        assert(false); /* Only a string key can have a string member. */
     }
     return 0;
 }

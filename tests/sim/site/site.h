@@ -15,7 +15,14 @@
  * timeouts and the agent's own to expire. */
 #define CONTACT_TIME_MAX (12 * SECOND)
 
-enum { DATABASES = 3, APPLICATIONS = 2, BURST_NAMES = 150 };
+#define SYNC_TIME_MAX (5 * SECOND) /* the slowest sync with which elections must succeed */
+
+enum {
+    DATABASES = 3,
+    APPLICATIONS = 2,
+    BURST_NAMES = 150,
+    PATRONI_TRIES = 3, /* Patroni gives each request this fraction of its retry_timeout. */
+};
 
 enum role { ROLE_UNKNOWN, ROLE_REPLICA, ROLE_PRIMARY };
 enum health { HEALTH_UNKNOWN, HEALTH_CRITICAL, HEALTH_PASSING };
@@ -29,7 +36,8 @@ struct patroni {
     enum health reported;
     bool switchover_requested; /* A switchover has been requested. */
     uint64_t yields_until;
-    uint64_t renewed_at;
+    /* When its last successful cycle began, and the result of promise_trouble at that time. */
+    uint64_t cycle_at, cycle_trouble;
     uint64_t
         session_at;   /* when it sent the last successful request to create or renew its session */
     char session[40]; /* the id of its Consul session; empty if it has none */
@@ -47,6 +55,7 @@ struct node {
     /* Selects the agent's data directory. Incrementing it gives the agent an empty one at its next
      * start. */
     unsigned generation;
+    unsigned multiplier;     /* the raft_multiplier of a server */
     struct replica *replica; /* non-NULL while a server's replica runs */
     struct patroni *patroni; /* NULL unless this is a database host */
 };
@@ -55,8 +64,10 @@ struct site {
     /* Command-line options. */
     uint64_t seed;
     const char *directory;
-    /* Restrict the run to the fault or the check of this name. NULL selects all. */
-    const char *only_fault, *only_check;
+    const char *only_fault;  /* Restricts the run to the fault of this name. NULL selects all. */
+    unsigned skipped_checks; /* bit mask of the checks that report nothing */
+    bool probes;             /* The probes and the checks of site_promise.c run. */
+    bool random_settings;    /* The servers do not use the default settings. */
     bool verbose, summary;
     /* Parameters that the seed determines. */
     /* State of the scenario's random generator. It is separate from the simulated kernel's, so that
@@ -66,6 +77,10 @@ struct site {
     bool busy;      /* An application changes the catalog twice a second. */
     bool eager;     /* Patroni registers a new role even if it cannot reach the servers. */
     bool snapshots; /* The servers take snapshots often, and keep no entries that one contains. */
+    uint64_t disk_bytes; /* If not 0, the servers have small volumes of this size. */
+    struct {
+        uint64_t ttl, loop_wait, retry_timeout;
+    } patroni; /* the settings of Patroni */
     size_t server_count, node_count;
     struct node nodes[HOSTS_MAX]; /* the servers, then the databases, then the applications */
     struct node *databases, *applications;
@@ -76,6 +91,7 @@ struct site {
     /* Since when nothing but its TTL can have ended a session. NEVER from a restore, a rebuild or
      * an agent's graceful leave until the site has settled. */
     uint64_t sessions_safe_since;
+    bool rewound; /* A restore or a rebuild has begun, and the site has not settled since. */
     bool partitioned, write_failed, finished;
 };
 
@@ -94,6 +110,10 @@ void fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void nodes_create(void);
 /* Returns whether the node's agent is running. */
 bool node_runs(const struct node *node);
+/* Returns the node's bit in a set of nodes. */
+unsigned node_bit(const struct node *node);
+/* Returns the set of the voters in the Raft configuration of a running server. */
+unsigned node_voters(const struct node *server);
 /* Turns the host on, and starts its agent and its Patroni unless they are already running. */
 void node_start(struct node *node);
 /* Kills the node's agent. If `power` is set, the whole host loses power. */
@@ -123,11 +143,47 @@ void patroni_main(void *context);
 void scenario_main(void *context);
 /* Returns whether `name` is a kind of fault. */
 bool fault_exists(const char *name);
-/* Returns whether the fault `name` needs site.snapshots. Returns false for NULL. */
-bool fault_needs_snapshots(const char *name);
+/* Sets the parameters of the run that site.only_fault needs. */
+void fault_prepare(void);
 
 /* --- site_check.c --- */
 
+enum check {
+    CHECK_GUARANTEE,
+    CHECK_DNS,
+    CHECK_START,
+    CHECK_CATALOG,
+    CHECK_RETURN,
+    CHECK_DEAD,
+    CHECK_WRITES,
+    CHECK_MOVE,
+    CHECK_BURST,
+    CHECK_EXIT,
+    CHECK_SESSION,
+    CHECK_LEADER,
+    CHECK_READ,
+    CHECK_STATE,
+    CHECK_AVAILABLE,
+    CHECK_REROUTE,
+    CHECK_REJOIN,
+    CHECK_TIMELY,
+    CHECK_RENEWAL,
+    CHECK_DEMOTION,
+    CHECK_ELECTION,
+    CHECK_VOTER,
+    CHECK_SPACE,
+    CHECKS
+};
+
+/* Tracks in `*since` when `condition` became true. Returns for how long it has been true, plus 1 so
+ * that the result is never 0. Returns 0 if it is false. */
+uint64_t check_lasting(bool condition, uint64_t *since);
+/* Records that `check` has been violated for `duration`. Returns true if the caller must report
+ * this: the violation has lasted longer than allowed, and the check is enabled and has not been
+ * reported before. */
+bool check_exceeds(enum check check, uint64_t duration);
+/* Returns the name that the command line uses for `check`. */
+const char *check_name(enum check check);
 /* Starts the checks. */
 void check_start(void);
 /* Checks the site after a step of `process`, which may be NULL. */
@@ -159,7 +215,39 @@ void check_read(const struct node *node, const char *key);
 void check_states(void);
 /* Prints the longest time for which each check was violated. */
 void check_print_summary(void);
-/* Returns whether `name` is a check. */
-bool check_exists(const char *name);
+/* Adds the checks in the comma-separated `list` to the bit mask `*set`. Returns false if a name is
+ * unknown. */
+bool check_parse(const char *list, unsigned *set);
+
+/* --- site_promise.c. These checks run only with site.probes. --- */
+
+/* Evaluates the faults and the leadership. Must be called regularly. */
+void promise_update(void);
+/* Returns how long the disks of the fastest majority take for a sync, or NEVER if the faults
+ * prevent commits. */
+uint64_t promise_commit_time(void);
+/* Returns the latest term in which a leader has committed an entry. */
+uint64_t promise_term(void);
+/* Returns the total time for which the faults have given requests through `node` a reason to fail.
+ */
+uint64_t promise_trouble(const struct node *node);
+/* Reports a violation unless the faults explain the failure of a read or a renewal. */
+void promise_request_failed(const struct node *node, const char *what, uint64_t began_at,
+                            int status);
+/* Reports a violation unless the faults explain why the node's Patroni has demoted its primary. */
+void promise_demoted(const struct node *node, const char *cause);
+
+/* --- site_probe.c --- */
+
+/* Starts the threads of the probes in the running process. */
+void probes_start(void);
+/* Reports a violation if a probe's session has ended early in the store of `server`. */
+void sessions_read(const struct node *server);
+/* Reports a violation if a probe's session should have ended. Must be called regularly. */
+void sessions_update(void);
+/* Records an unplanned change of leader, which may restart all session timers. */
+void sessions_restart_timers(void);
+/* Records that the leader of `term` has appended `entry` to its log. */
+void sessions_proposed(struct slice entry, uint64_t term);
 
 #endif

@@ -4,7 +4,6 @@
 
 #include <arpa/inet.h>
 #include <inttypes.h>
-#include <lmdb.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -19,7 +18,9 @@
 #define CONVERGENCE (2 * SECOND)
 
 enum {
-    FOLLOWER_CONTACT_MS = 300, /* A healthy follower has heard from the leader within this time. */
+    /* A healthy follower has heard from the leader within this time, multiplied by the leader's
+       raft_multiplier. */
+    FOLLOWER_CONTACT_MS = 300,
     /* A newly started agent gets this many rounds of DNS queries, one every millisecond. */
     START_QUERIES = 20,
     /* A DNS answer is represented as a bit mask of the hosts whose addresses it contains. Two extra
@@ -30,24 +31,6 @@ enum {
 };
 
 enum name { NAME_MASTER, NAME_REPLICA, NAMES };
-
-enum check {
-    CHECK_GUARANTEE,
-    CHECK_DNS,
-    CHECK_START,
-    CHECK_CATALOG,
-    CHECK_RETURN,
-    CHECK_DEAD,
-    CHECK_WRITES,
-    CHECK_MOVE,
-    CHECK_BURST,
-    CHECK_EXIT,
-    CHECK_SESSION,
-    CHECK_LEADER,
-    CHECK_READ,
-    CHECK_STATE,
-    CHECKS
-};
 
 static struct {
     const char *name;
@@ -69,6 +52,15 @@ static struct {
     [CHECK_LEADER] = {.name = "leader"},
     [CHECK_READ] = {.name = "read"},
     [CHECK_STATE] = {.name = "state"},
+    [CHECK_AVAILABLE] = {.name = "available"},
+    [CHECK_REROUTE] = {.name = "reroute"},
+    [CHECK_REJOIN] = {.name = "rejoin"},
+    [CHECK_TIMELY] = {.name = "timely"},
+    [CHECK_RENEWAL] = {.name = "renewal"},
+    [CHECK_DEMOTION] = {.name = "demotion"},
+    [CHECK_ELECTION] = {.name = "election", .allowed = 60 * SECOND},
+    [CHECK_VOTER] = {.name = "voter"},
+    [CHECK_SPACE] = {.name = "space", .allowed = 5 * SECOND},
 };
 
 static const char *const names[NAMES] = {"master." SCOPE, "replica." SCOPE};
@@ -77,7 +69,7 @@ static const char *const names[NAMES] = {"master." SCOPE, "replica." SCOPE};
  * became true, or 0 while the condition is false. */
 struct view {
     int socket;
-    bool committed; /* The node has committed to its store during this step. */
+
     unsigned start_queries;
     /* All servers have been healthy and reachable ever since the node's agent started. */
     bool started_in_reach;
@@ -115,43 +107,46 @@ static struct view *view_of(const struct node *node)
     return &views[node->host->index];
 }
 
-static unsigned bit_of(const struct node *node)
-{
-    return 1U << node->host->index;
-}
-
-/* Tracks in `*since` when `condition` became true. Returns for how long it has been true, plus 1 so
- * that the result is never 0. Returns 0 if it is false. */
-static uint64_t lasting(bool condition, uint64_t *since)
+uint64_t check_lasting(bool condition, uint64_t *since)
 {
     *since = !condition ? 0 : *since != 0 ? *since : now;
     return condition ? now - *since + 1 : 0;
 }
 
-/* Records that `check` has been violated for `duration`. Returns true if the caller must report
- * this: the violation has lasted longer than allowed, and the check is enabled and has not been
- * reported before. */
-static bool exceeds(enum check check, uint64_t duration)
+bool check_exceeds(enum check check, uint64_t duration)
 {
     if (duration > checks[check].longest) {
         checks[check].longest = duration;
     }
     if (duration <= checks[check].allowed || checks[check].reported ||
-        (site.only_check != NULL && strcmp(site.only_check, checks[check].name) != 0)) {
+        (site.skipped_checks >> check & 1) != 0) {
         return false;
     }
     checks[check].reported = true;
     return true;
 }
 
-bool check_exists(const char *name)
+const char *check_name(enum check check)
 {
-    for (size_t i = 0; i < CHECKS; i++) {
-        if (strcmp(checks[i].name, name) == 0) {
-            return true;
+    return checks[check].name;
+}
+
+bool check_parse(const char *list, unsigned *set)
+{
+    for (size_t size; *list != '\0'; list += size + (list[size] == ',')) {
+        size_t i = 0;
+
+        size = strcspn(list, ",");
+        while (i < CHECKS &&
+               !slice_equal(slice_from(list, size), slice_from_text(checks[i].name))) {
+            i++;
         }
+        if (i == CHECKS) {
+            return false;
+        }
+        *set |= 1U << i;
     }
-    return false;
+    return true;
 }
 
 void check_print_summary(void)
@@ -170,7 +165,7 @@ void check_print_summary(void)
 static bool server_works(const struct node *node)
 {
     return node_runs(node) && node->wanted && node->replica != NULL && !node->host->disk_full &&
-           !node->host->disk_hangs && !node->host->commits_fail;
+           disk_delay(node->host) == 0 && !node->host->commits_fail;
 }
 
 static unsigned followers_of(const struct node *candidate)
@@ -183,9 +178,10 @@ static unsigned followers_of(const struct node *candidate)
         if (server_works(node) && net_passes(node->host, candidate->host, TRAFFIC_SERVER)) {
             replica_freshness(node->replica, &freshness);
         }
-        if (freshness.known_leader && freshness.last_contact_ms <= FOLLOWER_CONTACT_MS &&
+        if (freshness.known_leader &&
+            freshness.last_contact_ms <= FOLLOWER_CONTACT_MS * candidate->multiplier &&
             (node == candidate || !replica_is_leader(node->replica))) {
-            set |= bit_of(node);
+            set |= node_bit(node);
         }
     }
     return set;
@@ -194,18 +190,9 @@ static unsigned followers_of(const struct node *candidate)
 /* Returns true if `set` contains a majority of the voters in the configuration of `candidate`. */
 static bool is_quorum(const struct node *candidate, unsigned set)
 {
-    struct replica_peer peers[HOSTS_MAX];
-    const size_t count = replica_peers(candidate->replica, peers, HOSTS_MAX);
-    size_t voters = 0, present = 0;
+    const unsigned voters = node_voters(candidate);
 
-    for (size_t i = 0; i < count; i++) {
-        voters += peers[i].voter;
-        for (const struct node *node = site.nodes; node < site.databases; node++) {
-            present += peers[i].voter && (set & bit_of(node)) != 0 &&
-                       strcmp(peers[i].name, node->host->name) == 0;
-        }
-    }
-    return present > voters / 2;
+    return 2 * __builtin_popcount(set & voters) > __builtin_popcount(voters);
 }
 
 static void find_leader(void)
@@ -239,7 +226,7 @@ static unsigned servers_in_reach(const struct node *node, enum traffic traffic)
     unsigned set = 0;
 
     for (const struct node *server = site.nodes; server < site.databases; server++) {
-        set |= net_passes(node->host, server->host, traffic) ? bit_of(server) : 0;
+        set |= net_passes(node->host, server->host, traffic) ? node_bit(server) : 0;
     }
     return set & healthy;
 }
@@ -253,7 +240,7 @@ static void find_contact(const struct node *node)
     const unsigned reachable = runs ? servers_in_reach(node, TRAFFIC_ALL) : 0;
     const unsigned repaired = runs && !node->server ? net_repaired_servers_of(node->agent) : 0;
     const bool was = view->contact_since != 0;
-    bool contact = (healthy & bit_of(node)) != 0, stalled = false;
+    bool contact = (healthy & node_bit(node)) != 0, stalled = false;
 
     if (!node->server && runs) {
         const unsigned used = net_servers_of(node->agent, &stalled);
@@ -268,17 +255,18 @@ static void find_contact(const struct node *node)
     }
     view->repaired = repaired;
     view->reachable = reachable;
-    contact |= lasting(reachable != 0 && !node->server, &view->reachable_since) > CONTACT_TIME_MAX;
+    contact |=
+        check_lasting(reachable != 0 && !node->server, &view->reachable_since) > CONTACT_TIME_MAX;
     if (contact != was) {
         trace("%s is %s contact", node->host->name, contact ? "in" : "out of");
     }
-    (void)lasting(contact, &view->contact_since);
+    (void)check_lasting(contact, &view->contact_since);
     bool cut_off = runs;
 
     for (const struct node *server = site.nodes; server < site.databases; server++) {
         cut_off &= !net_passes(node->host, server->host, TRAFFIC_SERVER);
     }
-    (void)lasting(cut_off, &view->cut_off_since);
+    (void)check_lasting(cut_off, &view->cut_off_since);
     view->started_in_reach &= reachable == (1U << site.server_count) - 1;
 }
 
@@ -295,12 +283,12 @@ static void find_freedom(const struct node *node)
         const bool in_reach =
             node_runs(server) && net_passes(node->host, server->host, TRAFFIC_ALL);
 
-        if (lasting(in_reach, &view->server_since[server->host->index]) > CONTACT_TIME_MAX) {
-            known |= bit_of(server);
+        if (check_lasting(in_reach, &view->server_since[server->host->index]) > CONTACT_TIME_MAX) {
+            known |= node_bit(server);
         }
-        stalled |= (used & bit_of(server)) != 0 && !in_reach;
+        stalled |= (used & node_bit(server)) != 0 && !in_reach;
     }
-    (void)lasting(used != 0 && !stalled && (known & healthy) != 0, &view->free_since);
+    (void)check_lasting(used != 0 && !stalled && (known & healthy) != 0, &view->free_since);
 }
 
 /* --- the catalog --- */
@@ -335,7 +323,7 @@ static void read_node(struct store_txn *txn, const struct node *node)
         serf_before == HEALTH_CRITICAL && view->serf == HEALTH_PASSING && !restoring();
 
     if (returns && view->cut_off_since != 0 && now - view->cut_off_since > CONTACT_TIME_MAX &&
-        exceeds(CHECK_RETURN, 1)) {
+        check_exceeds(CHECK_RETURN, 1)) {
         fail("return: %s is passing again, although its agent cannot have synced",
              node->host->name);
     }
@@ -353,7 +341,7 @@ static void read_node(struct store_txn *txn, const struct node *node)
 
     if (returns && view->role != ROLE_UNKNOWN && patroni->registered != ROLE_UNKNOWN &&
         view->role != patroni->registered && now - patroni->registered_at > CONVERGENCE &&
-        exceeds(CHECK_RETURN, 1)) {
+        check_exceeds(CHECK_RETURN, 1)) {
         fail("return: %s is passing again, but the catalog still has its former role",
              node->host->name);
     }
@@ -385,13 +373,24 @@ static void read_catalog(void)
     }
 }
 
+static void find_contacts(void)
+{
+    find_leader();
+    read_catalog();
+    for (size_t i = 0; i < site.node_count; i++) {
+        find_contact(&site.nodes[i]);
+        find_freedom(&site.nodes[i]);
+    }
+}
+
 static void check_catalog(const struct node *node)
 {
     struct view *view = view_of(node);
     const struct patroni *patroni = node->patroni;
     const bool dead = !node_runs(node) && view->serf == HEALTH_PASSING;
 
-    if (exceeds(CHECK_DEAD, lasting(dead && leader != NULL && !site.partitioned && !restoring(),
+    if (check_exceeds(CHECK_DEAD,
+                      check_lasting(dead && leader != NULL && !site.partitioned && !restoring(),
                                     &view->dead_since))) {
         fail("dead: %s is still passing", node->host->name);
     }
@@ -400,13 +399,13 @@ static void check_catalog(const struct node *node)
     }
     const bool known = view->contact_since != 0 && patroni->registered != ROLE_UNKNOWN;
 
-    if (exceeds(CHECK_CATALOG,
-                lasting(known && view->role != patroni->registered, &view->role_wrong_since))) {
+    if (check_exceeds(CHECK_CATALOG, check_lasting(known && view->role != patroni->registered,
+                                                   &view->role_wrong_since))) {
         fail("catalog: %s has other tags than its agent", node->host->name);
     }
-    if (exceeds(CHECK_CATALOG, lasting(known && patroni->reported != HEALTH_UNKNOWN &&
-                                           view->health != patroni->reported,
-                                       &view->health_wrong_since))) {
+    if (check_exceeds(CHECK_CATALOG, check_lasting(known && patroni->reported != HEALTH_UNKNOWN &&
+                                                       view->health != patroni->reported,
+                                                   &view->health_wrong_since))) {
         fail("catalog: the check of %s has another status than on its agent", node->host->name);
     }
 }
@@ -498,25 +497,28 @@ static void check_response(const struct node *node, enum name name)
     if (view->stuck_since[name] < catalog_changed_at[name]) {
         view->stuck_since[name] = 0;
     }
-    if (exceeds(CHECK_MOVE, lasting(wrong && view->free_since != 0, &view->stuck_since[name]))) {
+    if (check_exceeds(CHECK_MOVE,
+                      check_lasting(wrong && view->free_since != 0, &view->stuck_since[name]))) {
         fail("move: %s answers %s with %s, although it can reach a healthy server",
              node->host->name, names[name], response_text(response, text));
     }
-    if (exceeds(CHECK_DNS, lasting(wrong && view->contact_since != 0, &view->wrong_since[name]))) {
+    if (check_exceeds(CHECK_DNS,
+                      check_lasting(wrong && view->contact_since != 0, &view->wrong_since[name]))) {
         fail("dns: %s answers %s with %s, and the leader with %s", node->host->name, names[name],
              response_text(response, text), response_text(catalog_responses[name], other));
     }
     if (wrong && response != RESPONSE_FAILURE && !node->server && view->started_in_reach &&
-        catalog_changed_at[name] + CONVERGENCE < node->started_at && exceeds(CHECK_START, 1)) {
+        catalog_changed_at[name] + CONVERGENCE < node->started_at &&
+        check_exceeds(CHECK_START, 1)) {
         fail("start: %s answers %s with %s from its saved data, although the servers are reachable",
              node->host->name, names[name], response_text(response, text));
     }
     /* A node that has only just regained contact is covered by the check above. During a restore,
      * a follower may have the restored lock before the leader does. */
     if (name == NAME_MASTER && site.rule && site.restored_at != NEVER && holder != NULL &&
-        response != RESPONSE_FAILURE && (response & ~bit_of(holder)) != 0 &&
+        response != RESPONSE_FAILURE && (response & ~node_bit(holder)) != 0 &&
         view->contact_since != 0 && now - view->contact_since > CONVERGENCE &&
-        exceeds(CHECK_GUARANTEE, now - holder_since)) {
+        check_exceeds(CHECK_GUARANTEE, now - holder_since)) {
         fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,
              response_text(response, text), holder->host->name);
     }
@@ -538,7 +540,7 @@ void check_burst(const struct node *node, unsigned first)
         responded += response == RESPONSE_ELSEWHERE;
     }
     net_close(socket);
-    if (exceeds(CHECK_BURST, BURST_NAMES - responded)) {
+    if (check_exceeds(CHECK_BURST, BURST_NAMES - responded)) {
         fail("burst: %s has resolved only %u of %d new names", node->host->name, responded,
              BURST_NAMES);
     }
@@ -547,6 +549,10 @@ void check_burst(const struct node *node, unsigned first)
 void check_write(uint64_t began_at, bool failed)
 {
     static uint64_t first_failed_at;
+
+    if (failed) {
+        find_contacts(); /* The leader may have crashed since the last tick. */
+    }
     const uint64_t free_since = view_of(site.applications)->free_since;
 
     site.write_failed = failed;
@@ -554,7 +560,7 @@ void check_write(uint64_t began_at, bool failed)
         first_failed_at = 0;
     } else if (first_failed_at == 0 || first_failed_at < free_since) {
         first_failed_at = began_at;
-    } else if (exceeds(CHECK_MOVE, began_at - first_failed_at)) {
+    } else if (check_exceeds(CHECK_MOVE, began_at - first_failed_at)) {
         fail("move: writes through %s fail, although it can reach a healthy server",
              site.applications->host->name);
     }
@@ -575,8 +581,8 @@ const char *check_unsettled(void)
         if (view->serf != HEALTH_PASSING) {
             return "a node is not passing";
         }
-        if (view->responses[NAME_MASTER] != bit_of(holder) ||
-            view->responses[NAME_REPLICA] != (databases & ~bit_of(holder))) {
+        if (view->responses[NAME_MASTER] != node_bit(holder) ||
+            view->responses[NAME_REPLICA] != (databases & ~node_bit(holder))) {
             return "DNS does not name the primary and both replicas";
         }
     }
@@ -590,7 +596,7 @@ void check_session_ended(const struct node *node, uint64_t ttl)
     const uint64_t renewed_at = node->patroni->session_at;
 
     if (renewed_at >= site.sessions_safe_since && now - renewed_at < ttl &&
-        exceeds(CHECK_SESSION, 1)) {
+        check_exceeds(CHECK_SESSION, 1)) {
         fail("session: the session of %s has ended, although it was renewed %" PRIu64 " ms ago",
              node->host->name, (now - renewed_at) / MS);
     }
@@ -601,7 +607,8 @@ void check_leader_kept(const struct node *server, uint64_t term)
     struct replica_stats stats;
 
     replica_stats(server->replica, &stats);
-    if ((!replica_is_leader(server->replica) || stats.term != term) && exceeds(CHECK_LEADER, 1)) {
+    if ((!replica_is_leader(server->replica) || stats.term != term) &&
+        check_exceeds(CHECK_LEADER, 1)) {
         fail("leader: %s has lost its leadership in an outage that was shorter than an election "
              "timeout",
              server->host->name);
@@ -614,7 +621,7 @@ void check_read(const struct node *node, const char *key)
 
     (void)snprintf(target, sizeof(target), "/v1/kv/%s", key);
     if (http_call(node->host, "GET", target, SLICE_EMPTY, SECOND, NULL) == 404 &&
-        exceeds(CHECK_READ, 1)) {
+        check_exceeds(CHECK_READ, 1)) {
         fail("read: %s does not have the acknowledged key %s", node->host->name, key);
     }
 }
@@ -647,7 +654,7 @@ void check_states(void)
         }
         for (size_t k = 0; k < i; k++) {
             if (indexes[k] == indexes[i] && checksums[k] != checksums[i] &&
-                exceeds(CHECK_STATE, 1)) {
+                check_exceeds(CHECK_STATE, 1)) {
                 fail("state: %s and %s differ at index %" PRIu64, hosts[k].name, hosts[i].name,
                      indexes[i]);
             }
@@ -657,25 +664,14 @@ void check_states(void)
 
 /* --- scheduling --- */
 
-WRAP(int, mdb_txn_commit, (MDB_txn * txn))
-{
-    views[process_current()->host->index].committed = true;
-    return REAL(mdb_txn_commit)(txn);
-}
-
-static void find_contacts(void)
-{
-    find_leader();
-    read_catalog();
-    for (size_t i = 0; i < site.node_count; i++) {
-        find_contact(&site.nodes[i]);
-        find_freedom(&site.nodes[i]);
-    }
-}
-
 static void check_tick(void *context)
 {
     const bool queries = now % QUERY_INTERVAL == 0;
+
+    if (site.probes) {
+        promise_update();
+        sessions_update();
+    }
 
     find_contacts();
     for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
@@ -686,9 +682,10 @@ static void check_tick(void *context)
             query_node(node);
         }
     }
-    if (exceeds(CHECK_WRITES,
-                lasting(site.write_failed && view_of(site.applications)->contact_since != 0,
-                        &writes_failing_since))) {
+    if (check_exceeds(
+            CHECK_WRITES,
+            check_lasting(site.write_failed && view_of(site.applications)->contact_since != 0,
+                          &writes_failing_since))) {
         fail("writes: every write through %s fails", site.applications->host->name);
     }
     kernel_at(now + TICK, check_tick, context);
@@ -738,12 +735,16 @@ void check_step(const struct process *process)
     unsigned response;
     uint16_t name;
 
-    if (process->dead && node->wanted && !node->host->disk_full && !node->host->disk_hangs &&
-        !node->terminated && exceeds(CHECK_EXIT, 1)) {
+    if (process->dead && node->wanted && !node->host->disk_full &&
+        disk_delay(node->host) != NEVER && !node->terminated && check_exceeds(CHECK_EXIT, 1)) {
         fail("exit: %s has exited without a reason", node->host->name);
+        site.finished = true; /* With --summary, the agent might exit again and again. */
     }
-    if (view->committed) {
-        view->committed = false;
+    if (node->host->committed) {
+        node->host->committed = false;
+        if (node->server && site.probes) {
+            sessions_read(node);
+        }
         if (node->server) {
             find_leader();
             read_catalog();

@@ -3,7 +3,15 @@
  * that. */
 
 #include <errno.h>
+#include <fcntl.h>
+#include <ftw.h>
+#include <limits.h>
+#include <lmdb.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <sys/stat.h>
 #include <sys/statvfs.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 #include "kv/store.h"
@@ -14,27 +22,176 @@ enum {
     SEGMENT_BYTES = 64 * 1024,
     MIRROR_BYTES = 2 << 20,
     BLOCK_BYTES = 4096,
-    FREE_BLOCKS = 1 << 24
+    FREE_BLOCKS = 1 << 24,
+    STAT_BLOCK_BYTES = 512,
+    OPEN_DIRECTORIES_MAX = 8
 };
 
-static bool disk_is_full(void)
+/* Returns the host of the running thread. The checks run outside any thread, and get a host whose
+ * disk has no fault. */
+static struct host *disk_host(void)
 {
-    return process_current() != NULL && process_current()->host->disk_full;
+    static struct host faultless;
+
+    return process_current() != NULL ? process_current()->host : &faultless;
 }
 
-bool disk_refuses(int fd)
+uint64_t disk_delay(const struct host *host)
 {
-    if (fd <= STDERR_FILENO || !disk_is_full()) {
+    return host->disk_hangs || host->disk_frozen ? NEVER : host->sync_time;
+}
+
+static void disk_await_thaw(void)
+{
+    while (disk_host()->disk_frozen) {
+        thread_sleep(50 * MS);
+    }
+}
+
+/* --- space --- */
+
+static uint64_t used_bytes; /* the result of disk_count; nftw passes no context */
+
+static int disk_count(const char *path, const struct stat *status, int type, struct FTW *walk)
+{
+    (void)path;
+    (void)type;
+    (void)walk;
+    used_bytes += (uint64_t)status->st_blocks * STAT_BLOCK_BYTES;
+    return 0;
+}
+
+static uint64_t disk_free_bytes(void)
+{
+    const struct host *host = disk_host();
+
+    if (host->disk_full || host->disk_bytes == 0) {
+        return host->disk_full ? 0 : (uint64_t)FREE_BLOCKS * BLOCK_BYTES;
+    }
+    used_bytes = 0;
+    (void)nftw(host->directory, disk_count, OPEN_DIRECTORIES_MAX, FTW_PHYS);
+    return used_bytes < host->disk_bytes ? host->disk_bytes - used_bytes : 0;
+}
+
+/* Returns whether a small volume lacks the space to extend a file without holes to `end` bytes. */
+static bool disk_lacks_space(int fd, uint64_t end)
+{
+    struct stat status;
+
+    if (disk_host()->disk_bytes == 0 || fstat(fd, &status) != 0) {
+        return false;
+    }
+    const uint64_t allocated = (uint64_t)status.st_blocks * STAT_BLOCK_BYTES;
+
+    return end > allocated && end - allocated > disk_free_bytes();
+}
+
+bool disk_refuses(int fd, off_t offset, size_t bytes)
+{
+    if (fd <= STDERR_FILENO) {
+        return false;
+    }
+    disk_await_thaw();
+    if (!disk_host()->disk_full && !disk_lacks_space(fd, (uint64_t)offset + bytes)) {
         return false;
     }
     errno = ENOSPC;
     return true;
 }
 
+/* --- writes --- */
+
+/* Like disk_refuses, but for a write that usually goes to space that has been allocated already. */
+static bool disk_refuses_overwrite(int fd, off_t offset, size_t bytes)
+{
+    disk_await_thaw();
+    return !disk_host()->disk_full && disk_refuses(fd, offset, bytes);
+}
+
+WRAP(ssize_t, pwrite, (int fd, const void *data, size_t bytes, off_t offset))
+{
+    return disk_refuses_overwrite(fd, offset, bytes) ? -1 : REAL(pwrite)(fd, data, bytes, offset);
+}
+
+WRAP(ssize_t, pwritev, (int fd, const struct iovec *parts, int count, off_t offset))
+{
+    size_t bytes = 0;
+
+    for (int i = 0; i < count; i++) {
+        bytes += parts[i].iov_len;
+    }
+    return disk_refuses_overwrite(fd, offset, bytes) ? -1 : REAL(pwritev)(fd, parts, count, offset);
+}
+
+/* Returns the mode among the `arguments` of a call to open. Blocks if the call is a write. */
+static mode_t disk_prepare_open(int flags, va_list arguments)
+{
+    if ((flags & (O_CREAT | O_TRUNC)) != 0) {
+        disk_await_thaw();
+    }
+    return (flags & O_CREAT) != 0 ? va_arg(arguments, mode_t) : S_IRUSR | S_IWUSR;
+}
+
+WRAP(int, open, (const char *path, int flags, ...))
+{
+    va_list arguments;
+
+    va_start(arguments, flags);
+    const mode_t mode = disk_prepare_open(flags, arguments);
+
+    va_end(arguments);
+    return REAL(open)(path, flags, mode);
+}
+
+WRAP(int, openat, (int directory, const char *path, int flags, ...))
+{
+    va_list arguments;
+
+    va_start(arguments, flags);
+    const mode_t mode = disk_prepare_open(flags, arguments);
+
+    va_end(arguments);
+    return REAL(openat)(directory, path, flags, mode);
+}
+
+WRAP(int, mkdir, (const char *path, mode_t mode))
+{
+    disk_await_thaw();
+    return REAL(mkdir)(path, mode);
+}
+
+WRAP(int, rename, (const char *from, const char *to))
+{
+    disk_await_thaw();
+    return REAL(rename)(from, to);
+}
+
+WRAP(int, renameat, (int from_directory, const char *from, int to_directory, const char *to))
+{
+    disk_await_thaw();
+    return REAL(renameat)(from_directory, from, to_directory, to);
+}
+
+WRAP(int, unlink, (const char *path))
+{
+    disk_await_thaw();
+    return REAL(unlink)(path);
+}
+
+WRAP(int, unlinkat, (int directory, const char *path, int flags))
+{
+    disk_await_thaw();
+    return REAL(unlinkat)(directory, path, flags);
+}
+
 static int disk_sync(void)
 {
-    thread_sleep(kernel_random(200 * US, 3 * MS));
-    while (process_current()->host->disk_hangs) {
+    const struct host *host = disk_host();
+    const uint64_t slow = host->sync_time;
+
+    thread_sleep(slow == 0 ? kernel_random(200 * US, 3 * MS)
+                           : kernel_random(slow - slow / 8, slow));
+    while (disk_delay(host) == NEVER) {
         thread_sleep(50 * MS);
     }
     return 0;
@@ -54,24 +211,33 @@ WRAP(int, fdatasync, (int fd))
 
 WRAP(int, posix_fallocate, (int fd, off_t offset, off_t bytes))
 {
-    return disk_refuses(fd) || ftruncate(fd, offset + bytes) != 0 ? errno : 0;
+    if (disk_refuses(fd, offset, (size_t)bytes)) {
+        return errno;
+    }
+    if (disk_host()->disk_bytes != 0) {
+        return REAL(posix_fallocate)(fd, offset, bytes);
+    }
+    return ftruncate(fd, offset + bytes) != 0 ? errno : 0;
 }
 
-/* The agent uses fallocate only to reserve space beyond the end of a file. */
+/* The agent uses fallocate only to reserve space beyond the end of a file. That matters only on a
+ * small volume. */
 WRAP(int, fallocate, (int fd, int mode, off_t offset, off_t bytes))
 {
-    (void)mode;
-    (void)offset;
-    (void)bytes;
-    return disk_refuses(fd) ? -1 : 0;
+    if (disk_refuses(fd, offset, (size_t)bytes)) {
+        return -1;
+    }
+    return disk_host()->disk_bytes == 0 ? 0 : REAL(fallocate)(fd, mode, offset, bytes);
 }
 
 static int disk_describe(struct statvfs *out)
 {
+    const uint64_t bytes = disk_host()->disk_bytes;
+
     *out = (struct statvfs){.f_bsize = BLOCK_BYTES,
                             .f_frsize = BLOCK_BYTES,
-                            .f_blocks = FREE_BLOCKS,
-                            .f_bavail = disk_is_full() ? 0 : FREE_BLOCKS};
+                            .f_blocks = bytes == 0 ? FREE_BLOCKS : bytes / BLOCK_BYTES,
+                            .f_bavail = disk_free_bytes() / BLOCK_BYTES};
     return 0;
 }
 
@@ -87,6 +253,67 @@ WRAP(int, fstatvfs, (int fd, struct statvfs *out))
     return disk_describe(out);
 }
 
+/* --- LMDB. It is a shared library, so its own system calls cannot be replaced. --- */
+
+/* Returns whether the file `name` of `env` is in the data directory of the running agent. */
+static bool disk_holds(MDB_env *env, const char *name)
+{
+    const char *directory = "";
+    char path[PATH_MAX];
+    struct stat status;
+
+    (void)mdb_env_get_path(env, &directory);
+    (void)snprintf(path, sizeof(path), "%s/%s", directory, name);
+    return slice_starts_with(slice_from_text(path), slice_from_text(disk_host()->directory)) &&
+           lstat(path, &status) == 0 && S_ISREG(status.st_mode);
+}
+
+/* Every transaction writes to the lock file, which LMDB maps into memory. */
+static void disk_touch_lock(MDB_env *env)
+{
+    unsigned flags = 0;
+
+    if (disk_host()->disk_frozen && mdb_env_get_flags(env, &flags) == 0 &&
+        (flags & MDB_NOLOCK) == 0 && disk_holds(env, "lock.mdb")) {
+        disk_await_thaw();
+    }
+}
+
+WRAP(int, mdb_txn_begin, (MDB_env * env, MDB_txn *parent, unsigned flags, MDB_txn **out))
+{
+    disk_touch_lock(env);
+    const int rc = REAL(mdb_txn_begin)(env, parent, flags, out);
+
+    if (rc == 0 && parent == NULL && (flags & MDB_RDONLY) == 0) {
+        disk_host()->transaction = *out;
+    }
+    return rc;
+}
+
+WRAP(int, mdb_txn_renew, (MDB_txn * txn))
+{
+    disk_touch_lock(mdb_txn_env(txn));
+    return REAL(mdb_txn_renew)(txn);
+}
+
+WRAP(int, mdb_txn_commit, (MDB_txn * txn))
+{
+    struct host *host = disk_host();
+
+    if (txn == host->transaction && (host->disk_frozen || host->disk_bytes != 0) &&
+        disk_holds(mdb_txn_env(txn), "data.mdb")) {
+        disk_await_thaw();
+        if (host->disk_bytes != 0 && disk_free_bytes() == 0) {
+            mdb_txn_abort(txn);
+            return ENOSPC;
+        }
+    }
+    host->committed = true;
+    return REAL(mdb_txn_commit)(txn);
+}
+
+/* --- locks and sizes --- */
+
 /* Makes file locking a no-op. A simulated process keeps its real descriptors when it is killed, so
  * real locks would prevent the restarted agent from opening its files. */
 WRAP(int, flock, (int fd, int operation))
@@ -97,13 +324,15 @@ WRAP(int, flock, (int fd, int operation))
 }
 
 /* Opens the Raft log with small segments. The log then soon needs a new segment, so that a full
- * disk affects it within one run. */
+ * disk affects it within one run. A small volume tests the sizes that the agent chooses. */
 WRAP(int, wal_open,
      (const struct wal_options *options, struct wal **out, struct raft_state *state, char *message))
 {
     struct wal_options small = *options;
 
-    small.segment_bytes = SEGMENT_BYTES;
+    if (disk_host()->disk_bytes == 0) {
+        small.segment_bytes = SEGMENT_BYTES;
+    }
     return REAL(wal_open)(&small, out, state, message);
 }
 

@@ -1,6 +1,7 @@
 /* The scenario of a run of the site simulator: it starts the site, and then injects a few faults.
  * After each one, it repairs everything and waits until the site has settled. */
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -15,13 +16,17 @@ enum {
     BULK_BYTES = 8192,
     BLIPS = 3,
     COMMIT_FAILURES = 5,
+    SMALL_VALUE_BYTES = 256 * 1024,
+    MIB = 1 << 20,
     TEXT_BYTES = 256
 };
 
 #define SETTLE_TIME_MAX (90 * SECOND)
 #define OPERATOR_TIMEOUT (10 * SECOND)
 #define LONG_OUTAGE (60 * SECOND)
-#define SESSION_LIFETIME (20 * SECOND) /* The leader allows twice the TTL of Patroni's session. */
+/* Autopilot removes or promotes a server within this time, whatever the settings. */
+#define AUTOPILOT_TIME_MAX (180 * SECOND)
+
 /* TCP retransmits after 200, 600 and 1400 ms. Without stream repair, an outage of this length
  * therefore silences a link for longer than the election timeout of one second. */
 #define BLIP_TIME (700 * MS)
@@ -227,6 +232,7 @@ static void restore(const struct buffer *snapshot)
     trace("a snapshot is being restored");
     site.paused_until = one_in(2) ? now + pick(10 * SECOND, 20 * SECOND) : 0;
     site.restored_at = site.sessions_safe_since = NEVER;
+    site.rewound = true;
     operate("PUT", "/v1/snapshot", buffer_slice(snapshot), NULL);
     site.restored_at = now;
     trace("the snapshot has been restored");
@@ -252,6 +258,7 @@ static void fault_rebuild(void)
     operate("GET", "/v1/snapshot", SLICE_EMPTY, &snapshot);
     endure(pick_duration());
     site.sessions_safe_since = NEVER;
+    site.rewound = true;
     for (struct node *node = site.nodes; node < site.databases; node++) {
         node_kill(node, power);
         node->generation++;
@@ -391,6 +398,7 @@ static void fault_freeze(void)
     trace("Patroni on %s freezes", node->host->name);
     node->patroni->process->stopped_until = now + duration;
     node->patroni->reported = HEALTH_UNKNOWN;
+
     thread_sleep(duration);
 }
 
@@ -475,9 +483,10 @@ static void fault_transfer(void)
     const size_t other = (first->host->index + pick(1, site.server_count - 1)) % site.server_count;
 
     transfer_to(&site.nodes[other]);
-    endure(pick(SESSION_LIFETIME, SESSION_LIFETIME + 5 * SECOND));
+    endure(pick(site.patroni.ttl, site.patroni.ttl + 5 * SECOND));
     transfer_to(first);
-    thread_sleep(3 * SECOND); /* Every Patroni renews its session within this time. */
+    thread_sleep(site.patroni.loop_wait +
+                 SECOND); /* Every Patroni renews its session within this time. */
 }
 
 static bool key_writer_runs;
@@ -534,6 +543,199 @@ static void fault_commit(void)
     key_writer_runs = false;
 }
 
+/* --- faults that must not cause a failover --- */
+
+/* Returns a set of servers: all, a majority that includes the leader, or any that is not empty. */
+static unsigned pick_servers(void)
+{
+    const unsigned all = (1U << site.server_count) - 1;
+    unsigned set = check_leader() != NULL ? node_bit(check_leader()) : 0;
+
+    if (one_in(3)) {
+        return all;
+    }
+    if (one_in(2)) {
+        return (unsigned)pick(1, all);
+    }
+    while ((size_t)__builtin_popcount(set) <= site.server_count / 2) {
+        set |= 1U << pick(0, site.server_count - 1);
+    }
+    return set;
+}
+
+/* Makes the syncs of some servers slow. Sometimes the leader also crashes, so that an election must
+ * succeed on these disks. */
+static void fault_slow(void)
+{
+    const unsigned servers = pick_servers();
+    const uint64_t common = one_in(3) ? 0 : pick(200 * MS, SYNC_TIME_MAX);
+    struct node *crashed = one_in(3) ? check_leader() : NULL;
+
+    for (size_t i = 0; i < site.server_count; i++) {
+        if ((servers >> i & 1) != 0) {
+            hosts[i].sync_time = common != 0 ? common : pick(200 * MS, SYNC_TIME_MAX);
+            trace("the syncs of %s take %" PRIu64 " ms", hosts[i].name, hosts[i].sync_time / MS);
+        }
+    }
+    thread_sleep(pick(15 * SECOND, 45 * SECOND));
+    if (crashed != NULL) {
+        crash_and_restart(crashed);
+        thread_sleep(LONG_OUTAGE + 2 * CONTACT_TIME_MAX);
+    }
+    trace("the disks are fast again");
+    for (size_t i = 0; i < site.server_count; i++) {
+        hosts[i].sync_time = 0;
+    }
+}
+
+/* Blocks the syncs of `servers` for `duration`, or all their writes if `frozen` is set. */
+static void stall(unsigned servers, bool frozen, uint64_t duration)
+{
+    for (size_t i = 0; i < site.server_count; i++) {
+        if ((servers >> i & 1) != 0) {
+            trace("the disk of %s %s", hosts[i].name, frozen ? "is frozen" : "hangs");
+            *(frozen ? &hosts[i].disk_frozen : &hosts[i].disk_hangs) = true;
+        }
+    }
+    thread_sleep(duration);
+    trace("the stall ends");
+    for (size_t i = 0; i < site.server_count; i++) {
+        hosts[i].disk_frozen = hosts[i].disk_hangs = false;
+    }
+}
+
+/* Stalls one disk after another for a few seconds, as the checkpoints of databases do. */
+static void fault_checkpoints(void)
+{
+    const uint64_t duration = pick(SECOND, 5 * SECOND), pause = pick(0, 5 * SECOND);
+
+    for (uint64_t end = now + LONG_OUTAGE, i = 0; now < end; i++) {
+        stall(1U << i % site.server_count, false, duration);
+        thread_sleep(pause);
+    }
+}
+
+/* Stalls several disks together. Sometimes a follower is down meanwhile. */
+static void stall_together(bool frozen)
+{
+    const unsigned servers = pick_servers();
+    struct node *down = &site.nodes[pick(0, site.server_count - 1)];
+    const bool stops = one_in(4) && down != check_leader();
+
+    if (stops) {
+        node_kill(down, false);
+        thread_sleep(pick(SECOND, 5 * SECOND));
+    }
+    stall(servers, frozen, pick_duration());
+    if (stops) {
+        node_start(down);
+    }
+}
+
+static void fault_stall(void)
+{
+    stall_together(false);
+}
+
+static void fault_frozen(void)
+{
+    stall_together(true);
+}
+
+/* Overwrites one key until more has been written than the servers' volumes hold. */
+static void fault_small(void)
+{
+    static const char value[SMALL_VALUE_BYTES];
+    uint64_t failing_since = 0;
+
+    for (uint64_t written = 0; written < site.disk_bytes; written += sizeof(value)) {
+        const int status = http_call(site.applications->host, "PUT", "/v1/kv/bulk",
+                                     slice_from(value, sizeof(value)), OPERATOR_TIMEOUT, NULL);
+
+        if (check_exceeds(CHECK_SPACE, check_lasting(status != 200, &failing_since))) {
+            fail("space: writes fail with status %d on volumes of %" PRIu64 " MiB", status,
+                 site.disk_bytes / MIB);
+            return;
+        }
+        thread_sleep(status == 200 ? 20 * MS : 200 * MS);
+    }
+}
+
+/* Waits for up to `limit` until the leader counts `server` as a voter, or no longer does. Returns
+ * false if that does not happen. */
+static bool await_voter(const struct node *server, bool votes, uint64_t limit)
+{
+    for (const uint64_t end = now + limit; now < end; thread_sleep(SECOND)) {
+        const struct node *leader = check_leader();
+
+        if (leader != NULL && node_runs(leader) && leader->replica != NULL &&
+            ((node_voters(leader) & node_bit(server)) != 0) == votes) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Keeps a server down until autopilot has removed it. It must vote again after its return. */
+static void fault_reboot(void)
+{
+    struct node *server = &site.nodes[pick(0, site.server_count - 1)];
+
+    node_kill(server, one_in(2));
+    if (await_voter(server, false, AUTOPILOT_TIME_MAX)) {
+        trace("%s has been removed", server->host->name);
+    }
+    thread_sleep(pick(0, 10 * SECOND));
+    node_start(server);
+    if (!await_voter(server, true, AUTOPILOT_TIME_MAX) && check_exceeds(CHECK_VOTER, 1)) {
+        fail("voter: %s does not vote again after its reboot", server->host->name);
+    }
+}
+
+/* Blocks only gossip, for long enough that each side declares the other failed. */
+static void fault_gossip(void)
+{
+    const unsigned side = one_in(2) ? node_bit(primary_or_first()) : pick_nodes();
+
+    partition(side, TRAFFIC_GOSSIP, pick(LONG_OUTAGE, 2 * LONG_OUTAGE));
+}
+
+/* Writes a key through another server, and then reads it through the isolated leader `context`.
+ * Followers whose connections have been reset elect a successor without waiting for a timeout. */
+static void write_elsewhere(void *context)
+{
+    const struct node *leader = context;
+    const struct host *other = &hosts[(leader->host->index + 1) % site.server_count];
+    char target[TEXT_BYTES];
+
+    net_reset_peers(leader->host);
+    (void)snprintf(target, sizeof(target), "/v1/kv/%" PRIu64, now);
+    thread_sleep(10 * MS);
+    if (http_call(other, "PUT", target, SLICE_EMPTY, 2 * SECOND, NULL) == 200) {
+        check_read(leader, strrchr(target, '/') + 1);
+    }
+}
+
+/* Cuts off the leader's host. It must not serve reads from its lease once another leader has
+ * committed a write. */
+static void fault_isolate(void)
+{
+    const struct node *leader = check_leader() != NULL ? check_leader() : site.nodes;
+    const struct node *slowest = leader;
+
+    /* The lease is at risk if the leader has a higher multiplier than its followers. Such a server
+     * seldom wins an election. */
+    for (const struct node *server = site.nodes; server < site.databases; server++) {
+        slowest = server->multiplier > slowest->multiplier ? server : slowest;
+    }
+    if (slowest != leader) {
+        transfer_to(slowest);
+        thread_sleep(pick(SECOND, 3 * SECOND));
+    }
+    (void)thread_start(write_elsewhere, &site.nodes[slowest->host->index]);
+    partition(node_bit(slowest), TRAFFIC_ALL, pick(5 * SECOND, 20 * SECOND));
+}
+
 /* Two faults can overlap if they are of different kinds, and neither is KIND_ALONE. */
 enum kind { KIND_ALONE, KIND_NETWORK, KIND_PROCESS, KIND_STATE, KIND_DISK, KIND_PATRONI };
 
@@ -565,24 +767,42 @@ static struct fault server_faults[] = {
     {"commit", fault_commit, KIND_ALONE},
 };
 
-enum {
-    FAULTS = sizeof(faults) / sizeof(faults[0]),
-    SERVER_FAULTS = sizeof(server_faults) / sizeof(server_faults[0])
+/* These faults run with the probes. `small` is the last, because it runs only if it is selected. */
+static struct fault probed_faults[] = {
+    {"slow", fault_slow, KIND_DISK},        {"checkpoints", fault_checkpoints, KIND_DISK},
+    {"stall", fault_stall, KIND_DISK},      {"frozen", fault_frozen, KIND_DISK},
+    {"reboot", fault_reboot, KIND_ALONE},   {"gossip", fault_gossip, KIND_NETWORK},
+    {"isolate", fault_isolate, KIND_ALONE}, {"small", fault_small, KIND_ALONE},
 };
 
-static struct fault *fault_named(const char *name)
+enum {
+    FAULTS = sizeof(faults) / sizeof(faults[0]),
+    SERVER_FAULTS = sizeof(server_faults) / sizeof(server_faults[0]),
+    PROBED_FAULTS = sizeof(probed_faults) / sizeof(probed_faults[0]),
+};
+
+static struct fault *fault_among(struct fault *list, size_t count, const char *name)
 {
-    for (size_t i = 0; i < FAULTS; i++) {
-        if (strcmp(faults[i].name, name) == 0) {
-            return &faults[i];
-        }
-    }
-    for (size_t i = 0; i < SERVER_FAULTS; i++) {
-        if (strcmp(server_faults[i].name, name) == 0) {
-            return &server_faults[i];
+    for (size_t i = 0; i < count && name != NULL; i++) {
+        if (strcmp(list[i].name, name) == 0) {
+            return &list[i];
         }
     }
     return NULL;
+}
+
+static struct fault *fault_named(const char *name)
+{
+    struct fault *fault = fault_among(faults, FAULTS, name);
+
+    fault = fault != NULL ? fault : fault_among(server_faults, SERVER_FAULTS, name);
+    return fault != NULL ? fault : fault_among(probed_faults, PROBED_FAULTS, name);
+}
+
+static struct fault *pick_fault(void)
+{
+    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 2)]
+                                    : &faults[pick(0, FAULTS - 1)];
 }
 
 bool fault_exists(const char *name)
@@ -590,9 +810,20 @@ bool fault_exists(const char *name)
     return fault_named(name) != NULL;
 }
 
-bool fault_needs_snapshots(const char *name)
+void fault_prepare(void)
 {
-    return name != NULL && fault_named(name)->inject == fault_commit;
+    const struct fault *fault = fault_named(site.only_fault);
+
+    site.probes |= fault_among(probed_faults, PROBED_FAULTS, site.only_fault) != NULL;
+    site.snapshots = fault != NULL && fault->inject == fault_commit;
+    if (fault != NULL && fault->inject == fault_small) {
+        site.disk_bytes = (uint64_t)MIB << pick(6, 8);
+    }
+    /* The promise of availability is made for Patroni's default ttl and retry_timeout. The other
+     * runs use shorter ones, which makes failovers more frequent. */
+    site.patroni.ttl = site.probes ? 30 * SECOND : 20 * SECOND;
+    site.patroni.retry_timeout = site.probes ? 10 * SECOND : 5 * SECOND;
+    site.patroni.loop_wait = site.probes && one_in(2) ? 10 * SECOND : 2 * SECOND;
 }
 
 /* --- the scenario --- */
@@ -612,9 +843,8 @@ static void fault_start(struct fault *fault)
 
 static void episode(void)
 {
-    struct fault *first =
-        site.only_fault != NULL ? fault_named(site.only_fault) : &faults[pick(0, FAULTS - 1)];
-    struct fault *second = &faults[pick(0, FAULTS - 1)];
+    struct fault *first = site.only_fault != NULL ? fault_named(site.only_fault) : pick_fault();
+    struct fault *second = pick_fault();
 
     fault_start(first);
     if (site.only_fault == NULL && first->kind != KIND_ALONE && second->kind != KIND_ALONE &&
@@ -644,6 +874,7 @@ static void settle(void)
     }
     trace("the site has settled");
     check_states();
+    site.rewound = false;
     if (site.sessions_safe_since == NEVER) {
         site.sessions_safe_since = now;
     }
@@ -679,7 +910,13 @@ void scenario_main(void *context)
         (void)thread_start(writer_main, NULL);
     }
     settle();
+    if (site.probes) {
+        probes_start();
+    }
     for (unsigned i = 0; i < EPISODES; i++) {
+        if (site.probes) {
+            thread_sleep(CONTACT_TIME_MAX); /* The probes excuse agents that have just started. */
+        }
         episode();
         settle();
     }

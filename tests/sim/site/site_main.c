@@ -19,7 +19,8 @@ enum { RUN_CPU_S_MAX = 60, EXIT_USAGE = 2, LINE_BYTES = 1024, OPEN_DIRECTORIES_M
 
 static const char USAGE[] =
     "usage: site_sim [--seeds COUNT] [--first SEED] [--seed SEED] [-v] [--keep-going] [--summary]\n"
-    "                [--fault NAME] [--check NAME] [--rule on|off]\n"
+    "                [--fault NAME] [--check NAMES] [--skip NAMES] [--rule on|off]\n"
+    "                [--probes] [--random-settings]\n"
     "See docs/internals/site-simulator.md.\n";
 
 struct site site;
@@ -84,7 +85,7 @@ static int run(const char *rule)
     kernel_seed(~site.seed);
     site.random = site.seed;
     site.rule = rule != NULL ? strcmp(rule, "on") == 0 : site.seed % 2 == 1;
-    site.snapshots = fault_needs_snapshots(site.only_fault);
+    fault_prepare();
     site.busy = random_from(&site.random, 0, 2) > 0;
     site.eager = random_from(&site.random, 0, 3) > 0;
     site.server_count = random_from(&site.random, 0, 5) > 0 ? 3 : 5;
@@ -146,17 +147,16 @@ static bool parse_number(const char *text, uint64_t *out)
 
 int main(int argc, char **argv)
 {
-    static const struct option options[] = {{"seeds", required_argument, NULL, 'n'},
-                                            {"first", required_argument, NULL, 's'},
-                                            {"seed", required_argument, NULL, 's'},
-                                            {"fault", required_argument, NULL, 'f'},
-                                            {"check", required_argument, NULL, 'c'},
-                                            {"rule", required_argument, NULL, 'r'},
-                                            {"keep-going", no_argument, NULL, 'k'},
-                                            {"summary", no_argument, NULL, 'a'},
-                                            {NULL, 0, NULL, 0}};
+    static const struct option options[] = {
+        {"seeds", required_argument, NULL, 'n'}, {"first", required_argument, NULL, 's'},
+        {"seed", required_argument, NULL, 's'},  {"fault", required_argument, NULL, 'f'},
+        {"check", required_argument, NULL, 'c'}, {"skip", required_argument, NULL, 'x'},
+        {"probes", no_argument, NULL, 'p'},      {"random-settings", no_argument, NULL, 'm'},
+        {"rule", required_argument, NULL, 'r'},  {"keep-going", no_argument, NULL, 'k'},
+        {"summary", no_argument, NULL, 'a'},     {NULL, 0, NULL, 0}};
     uint64_t first = 1, count = 1, failures = 0;
     const char *rule = NULL;
+    unsigned selected = 0;
     bool keep_going = false, valid = true;
 
     for (int option; valid && (option = getopt_long(argc, argv, "v", options, NULL)) != -1;) {
@@ -165,7 +165,9 @@ int main(int argc, char **argv)
         } else if (option == 'f') {
             valid = fault_exists(site.only_fault = optarg);
         } else if (option == 'c') {
-            valid = check_exists(site.only_check = optarg);
+            valid = check_parse(optarg, &selected);
+        } else if (option == 'x') {
+            valid = check_parse(optarg, &site.skipped_checks);
         } else if (option == 'r') {
             rule = optarg;
             valid = strcmp(rule, "on") == 0 || strcmp(rule, "off") == 0;
@@ -173,6 +175,8 @@ int main(int argc, char **argv)
             keep_going |= option == 'k' || option == 'a';
             site.summary |= option == 'a';
             site.verbose |= option == 'v';
+            site.probes |= option == 'p';
+            site.random_settings |= option == 'm';
             valid = option != '?';
         }
     }
@@ -180,6 +184,7 @@ int main(int argc, char **argv)
         (void)fputs(USAGE, stderr);
         return EXIT_USAGE;
     }
+    site.skipped_checks |= selected == 0 ? 0 : ~selected;
     for (uint64_t i = 0; i < count && (keep_going || failures == 0); i++) {
         site.seed = first + i;
         if (!run_in_child(rule)) {

@@ -240,6 +240,17 @@ static void stream_fail(struct file *file, int error)
     thread_wake(file->waiter);
 }
 
+void net_reset_peers(const struct host *host)
+{
+    for (int i = 0; i < descriptor_count; i++) {
+        struct file *file = descriptors[i].file;
+
+        if (file != NULL && file->peer != NULL && file->peer->host == host && file->host != host) {
+            stream_fail(file, ECONNRESET);
+        }
+    }
+}
+
 static void stream_establish(struct file *file, struct host *target)
 {
     struct file *last = file_bound(target, KIND_LISTENER, file->remote.sin_port);
@@ -687,7 +698,7 @@ WRAP(ssize_t, read, (int fd, void *out, size_t bytes))
 WRAP(ssize_t, write, (int fd, const void *data, size_t bytes))
 {
     if (fd < FIRST_FD) {
-        return disk_refuses(fd) ? -1 : REAL(write)(fd, data, bytes);
+        return disk_refuses(fd, lseek(fd, 0, SEEK_CUR), bytes) ? -1 : REAL(write)(fd, data, bytes);
     }
     assert(file_of(fd)->kind == KIND_EVENT);
     file_of(fd)->value++;

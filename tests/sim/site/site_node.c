@@ -16,12 +16,25 @@
 
 #define RESTART_DELAY SECOND
 
+enum { MULTIPLIER_MAX = 10 };
+
 static struct patroni patronis[DATABASES];
+/* The generator of the random settings, and the raft_multiplier of all servers, or 0 if each server
+ * draws its own. */
+static uint64_t settings_random;
+static unsigned common_multiplier;
+
+static unsigned pick_setting(unsigned low, unsigned high)
+{
+    return (unsigned)random_from(&settings_random, low, high);
+}
 
 void nodes_create(void)
 {
     const size_t servers = site.server_count;
 
+    settings_random = site.seed << 32;
+    common_multiplier = pick_setting(0, 2) == 0 ? pick_setting(1, MULTIPLIER_MAX) : 0;
     site.node_count = servers + DATABASES + APPLICATIONS;
     site.databases = &site.nodes[servers];
     site.applications = site.databases + DATABASES;
@@ -30,6 +43,7 @@ void nodes_create(void)
         const size_t before = i < servers ? 0 : database ? servers : servers + DATABASES;
 
         hosts[i].index = i;
+        hosts[i].disk_bytes = i < servers ? site.disk_bytes : 0;
         (void)snprintf(hosts[i].address, sizeof(hosts[i].address), "10.0.0.%u", i + 1);
         (void)snprintf(hosts[i].name, sizeof(hosts[i].name), "%s%u",
                        i < servers ? "s"
@@ -38,6 +52,7 @@ void nodes_create(void)
                        (unsigned char)(i - before + 1));
         site.nodes[i] = (struct node){.host = &hosts[i],
                                       .server = i < servers,
+                                      .multiplier = 1,
                                       .patroni = database ? &patronis[i - servers] : NULL};
     }
 }
@@ -52,18 +67,50 @@ bool node_runs(const struct node *node)
     return node->agent != NULL && !node->agent->dead;
 }
 
-static void node_put_directory(struct buffer *out, const struct node *node)
+unsigned node_bit(const struct node *node)
 {
-    buffer_printf(out, "%s/%s-%u", site.directory, node->host->name, node->generation);
+    return 1U << node->host->index;
+}
+
+unsigned node_voters(const struct node *server)
+{
+    struct replica_peer peers[HOSTS_MAX];
+    const size_t count = replica_peers(server->replica, peers, HOSTS_MAX);
+    unsigned voters = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        for (const struct node *node = site.nodes; node < site.databases; node++) {
+            voters |=
+                peers[i].voter && strcmp(peers[i].name, node->host->name) == 0 ? node_bit(node) : 0;
+        }
+    }
+    return voters;
+}
+
+/* Appends settings that are drawn at each start of a server, as if an operator changed them one
+ * server at a time. */
+static void node_put_random_settings(struct buffer *out, struct node *node)
+{
+    node->multiplier = common_multiplier != 0 ? common_multiplier : pick_setting(1, MULTIPLIER_MAX);
+    trace("%s has raft_multiplier %u", node->host->name, node->multiplier);
+    buffer_printf(out, "performance { raft_multiplier = %u\n", node->multiplier);
+    buffer_printf(out, "rpc_hold_timeout = \"%us\" }\n", pick_setting(3, 15));
+    buffer_printf(out, "autopilot { server_stabilization_time = \"%us\"\n", pick_setting(1, 15));
+    buffer_printf(out, "max_trailing_logs = %u }\n", pick_setting(50, 1000));
+    if (!site.snapshots && pick_setting(0, 1) == 0) {
+        buffer_printf(out, "raft_snapshot_threshold = %u\n", pick_setting(16, 256));
+        buffer_printf(out, "raft_snapshot_interval = \"%us\"\n", pick_setting(1, 30));
+        buffer_printf(out, "raft_trailing_logs = %u\n", pick_setting(1, 256));
+    }
 }
 
 /* Appends the node's configuration to `out`, as an -hcl command-line argument. Every setting that
  * is not listed here keeps its default value, including all timeouts. */
-static void node_put_config(struct buffer *out, const struct node *node)
+static void node_put_config(struct buffer *out, struct node *node)
 {
     buffer_printf(out, "-hcl=node_name = \"%s\"\nbind_addr = \"%s\"\ndata_dir = \"",
                   node->host->name, node->host->address);
-    node_put_directory(out, node);
+    buffer_append_text(out, node->host->directory);
     buffer_append_text(out, "\"\nretry_interval = \"1s\"\nretry_join = [");
     for (size_t i = 0; i < site.server_count; i++) {
         buffer_printf(out, "\"%s\",", hosts[i].address);
@@ -78,19 +125,22 @@ static void node_put_config(struct buffer *out, const struct node *node)
         buffer_append_text(out, "raft_snapshot_threshold = 32\nraft_snapshot_interval = \"1s\"\n"
                                 "raft_trailing_logs = 1\n");
     }
+    if (node->server && site.random_settings) {
+        node_put_random_settings(out, node);
+    }
     buffer_append_char(out, '\0');
 }
 
 static void agent_main(void *context)
 {
-    const struct node *node = context;
+    struct node *node = context;
     struct buffer argument = {0}, lock = {0};
     struct config *config;
     struct errmsg err;
 
     /* Remove LMDB's lock file, so that the server creates a new one. A killed server ran in this
      * same real process, and still has the old file mapped. */
-    node_put_directory(&lock, node);
+    buffer_append_text(&lock, node->host->directory);
     buffer_append(&lock, "/state/lock.mdb", sizeof("/state/lock.mdb"));
     (void)unlink(lock.data);
     buffer_deinit(&lock);
@@ -126,6 +176,8 @@ void node_start(struct node *node)
         trace("%s starts", node->host->name);
         node->replica = NULL;
         node->started_at = now;
+        (void)snprintf(node->host->directory, sizeof(node->host->directory), "%s/%s-%u",
+                       site.directory, node->host->name, node->generation);
         node->terminated = false;
         node->agent = process_start(node->host, agent_main, node);
         check_started(node);

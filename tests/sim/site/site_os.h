@@ -37,11 +37,17 @@ struct host {
     unsigned index;
     bool off; /* The host has no power, so it does not even reset connections. */
     bool disk_full;
-    bool disk_hangs;
-    bool commits_fail; /* The store cannot commit, although the disk reports free space. */
+    bool disk_hangs;     /* Syncs block. */
+    bool disk_frozen;    /* Syncs and all other writes block. */
+    uint64_t sync_time;  /* If not 0, each sync takes up to this long. */
+    uint64_t disk_bytes; /* If not 0, the size of a small volume that holds `directory`. */
+    char directory[64];  /* the agent's data directory */
+    bool commits_fail;   /* The store cannot commit, although the disk reports free space. */
     /* For each other host, the kinds of traffic (an enum traffic mask) that cannot pass between it
      * and this host. */
     unsigned blocked[HOSTS_MAX];
+    const void *transaction; /* the latest write transaction that is not nested in another */
+    bool committed;          /* A store transaction has been committed during this step. */
     uint16_t last_port;
 };
 
@@ -122,6 +128,8 @@ void net_keep_alive(int fd, uint64_t interval);
  * woken when the descriptor's state changes. If `fd` is a timer that expires before `*deadline`,
  * lowers `*deadline` to that time. */
 bool net_readable(int fd, uint64_t *deadline);
+/* Resets the other hosts' ends of all connections with `host`, as a firewall can. */
+void net_reset_peers(const struct host *host);
 /* Closes all descriptors of a process. */
 void net_close_all(const struct process *process);
 /* Returns a bit mask of the hosts to whose server port `process` is connected. Sets `*stalled` if
@@ -133,9 +141,13 @@ unsigned net_repaired_servers_of(const struct process *process);
 
 /* --- site_disk.c --- */
 
-/* Returns true, and sets errno to ENOSPC, if a write to `fd` must fail because the disk of the
- * running process is full. */
-bool disk_refuses(int fd);
+/* Returns the longest time that a write to the host's disk can take: 0 for a normal disk, and NEVER
+ * for one that is stalled. */
+uint64_t disk_delay(const struct host *host);
+/* Prepares a write of `bytes` bytes at `offset` in the file `fd`. Blocks while the disk of the
+ * running process is frozen. Returns true, and sets errno to ENOSPC, if the write must fail because
+ * that disk is full. */
+bool disk_refuses(int fd, off_t offset, size_t bytes);
 
 /* --- site_uv.c --- */
 

@@ -8,13 +8,9 @@
 
 #include "tests/sim/site/site.h"
 
-/* The next three values correspond to Patroni's settings ttl: 20, loop_wait: 2 and retry_timeout:
- * 5. Patroni gives its Consul session half of its ttl. */
-#define SESSION_TTL_S 10
-#define LOOP_WAIT (2 * SECOND)
-#define RETRY_TIMEOUT (5 * SECOND)
 /* After a switchover, the former primary does not compete for the leader lock for this long. */
-#define YIELD_TIME (3 * LOOP_WAIT)
+#define YIELD_TIME (3 * site.patroni.loop_wait)
+#define RETRY_DELAY_MAX SECOND
 
 enum { PORT_REST = 8008, TEXT_BYTES = 512 };
 
@@ -48,20 +44,49 @@ static void patroni_become(const struct node *node, enum role role)
     }
 }
 
+/* Sends a request once. */
 static int call(const char *method, const char *target, const char *body, struct buffer *response)
 {
-    return http_call(NULL, method, target, slice_from_text(body), RETRY_TIMEOUT, response);
+    return http_call(NULL, method, target, slice_from_text(body),
+                     site.patroni.retry_timeout / PATRONI_TRIES, response);
+}
+
+/* Repeats a request after a timeout, a connection error or status 500, until retry_timeout has
+ * passed. Any other status is final, including 429 and 503. */
+static int call_with_retries(const char *method, const char *target, const char *body,
+                             struct buffer *response)
+{
+    const uint64_t deadline = now + site.patroni.retry_timeout;
+
+    for (uint64_t delay = 100 * MS;;
+         delay = 2 * delay < RETRY_DELAY_MAX ? 2 * delay : RETRY_DELAY_MAX) {
+        const int status = call(method, target, body, response);
+
+        if ((status != 0 && status != 500) || now + delay >= deadline) {
+            return status;
+        }
+        thread_sleep(delay);
+    }
+}
+
+/* Sends a request for `key`. Patroni retries only those for the leader key. */
+static int call_for_key(const char *key, const char *method, const char *target, const char *body,
+                        struct buffer *response)
+{
+    return strcmp(key, LEADER_KEY) == 0 ? call_with_retries(method, target, body, response)
+                                        : call(method, target, body, response);
 }
 
 static bool patroni_keep_session(const struct node *node, struct buffer *response)
 {
     struct patroni *patroni = node->patroni;
     const uint64_t began = now;
+    const uint64_t ttl = site.patroni.ttl / 2; /* Patroni expects the leader to double it. */
     char text[TEXT_BYTES];
 
     if (patroni->session[0] != '\0') {
         (void)snprintf(text, sizeof(text), "/v1/session/renew/%s", patroni->session);
-        const int status = call("PUT", text, "", NULL);
+        const int status = call_with_retries("PUT", text, "", NULL);
 
         if (status == 200) {
             patroni->session_at = began;
@@ -69,14 +94,14 @@ static bool patroni_keep_session(const struct node *node, struct buffer *respons
         if (status != 404) {
             return status == 200;
         }
-        check_session_ended(node, SESSION_TTL_S * SECOND);
+        check_session_ended(node, ttl);
         patroni->session[0] = '\0';
     }
     (void)snprintf(text, sizeof(text),
                    "{\"Name\":\"" SCOPE "-%s\",\"TTL\":\"%ds\",\"Checks\":[],"
                    "\"LockDelay\":\"0.001s\",\"Behavior\":\"delete\"}",
-                   node->host->name, SESSION_TTL_S);
-    if (call("PUT", "/v1/session/create", text, response) != 200) {
+                   node->host->name, (int)(ttl / SECOND));
+    if (call_with_retries("PUT", "/v1/session/create", text, response) != 200) {
         return false;
     }
     json_t *created = json_loadb(response->data, response->size, 0, NULL);
@@ -95,7 +120,7 @@ static bool patroni_read_owner(const struct node *node, const char *key, enum ow
     char target[TEXT_BYTES];
 
     (void)snprintf(target, sizeof(target), "/v1/kv/%s", key);
-    const int status = call("GET", target, "", response);
+    const int status = call_for_key(key, "GET", target, "", response);
 
     *owner = OWNER_NOBODY;
     if (status == 200) {
@@ -132,7 +157,7 @@ static bool patroni_acquire(const struct node *node, const char *key, enum owner
     (void)snprintf(target, sizeof(target), "/v1/kv/%s?acquire=%s&flags=%u", key,
                    node->patroni->session, node->host->index);
     return (owner != OWNER_FORMER_SESSION || patroni_delete(key)) &&
-           call("PUT", target, value, response) == 200 &&
+           call_for_key(key, "PUT", target, value, response) == 200 &&
            slice_starts_with(buffer_slice(response), SLICE_LITERAL("true"));
 }
 
@@ -173,7 +198,8 @@ static void patroni_register(const struct node *node)
         node->host->address, PORT_REST, primary ? "primary" : "replica");
     patroni->registered = ROLE_UNKNOWN;
     patroni->reported = HEALTH_UNKNOWN;
-    if (call("PUT", "/v1/agent/service/register", body, NULL) == 200) {
+    if (http_call(NULL, "PUT", "/v1/agent/service/register", slice_from_text(body),
+                  site.patroni.retry_timeout, NULL) == 200) {
         trace("%s has registered as %s", node->host->name, primary ? "primary" : "replica");
         patroni->registered = patroni->role;
         patroni->registered_at = now;
@@ -210,9 +236,16 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
     } else if (!holds && owner != OWNER_OTHER && now >= patroni->yields_until) {
         holds = patroni_acquire(node, LEADER_KEY, owner, node->host->name, response);
     }
+    if (before == ROLE_PRIMARY && !holds && !patroni->switchover_requested) {
+        promise_demoted(node, "it has lost the lock");
+    }
     patroni->switchover_requested = false;
     patroni_become(node, holds ? ROLE_PRIMARY : ROLE_REPLICA);
     patroni_touch_member(node, before, response);
+    if (holds && site.probes && site.busy) {
+        /* The primary publishes its WAL position. A write that hangs delays its next renewal. */
+        (void)call("PUT", "/v1/kv/service/" SCOPE "/status", "{}", NULL);
+    }
     return true;
 }
 
@@ -225,17 +258,22 @@ void patroni_main(void *context)
     *patroni = (struct patroni){.process = process_current(), .role = ROLE_REPLICA};
     (void)thread_start(patroni_serve, patroni);
     for (;;) {
-        const uint64_t began = now;
+        const uint64_t began = now, trouble = promise_trouble(node);
         const bool reached = patroni_cycle(node, &response);
 
         if (reached) {
-            patroni->renewed_at = began;
-        } else if (now - patroni->renewed_at > LOOP_WAIT + RETRY_TIMEOUT) {
+            patroni->cycle_at = began;
+            patroni->cycle_trouble = trouble;
+        } else if (patroni->role == ROLE_PRIMARY) {
+            promise_demoted(node, "a read or a renewal has failed");
             patroni_become(node, ROLE_REPLICA);
         }
         if (reached || site.eager) {
             patroni_register(node);
         }
-        thread_sleep(LOOP_WAIT + kernel_random(0, 100 * MS));
+        /* A cycle that has taken longer than loop_wait is followed by the next one at once. */
+        const uint64_t next = began + site.patroni.loop_wait;
+
+        thread_sleep((next > now ? next - now : 0) + kernel_random(MS, 100 * MS));
     }
 }

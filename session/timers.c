@@ -14,14 +14,6 @@ enum {
     TIMERS_SLOTS_PER_TIMER = 2,
 };
 
-struct session_timer {
-    struct uuid id;
-    uint64_t due_ms;
-    size_t slot; /* the hash table slot that points to this timer */
-    /* Details of the session's last renewal; owned, and may be NULL. */
-    struct session_renewal *renewal;
-};
-
 struct session_timers {
     struct session_timer *heap;
     size_t count;
@@ -60,6 +52,14 @@ void session_timers_clear(struct session_timers *timers)
     if (timers->slots != NULL) {
         memset(timers->slots, 0, timers->slot_count * sizeof(*timers->slots));
     }
+}
+
+void session_timers_swap(struct session_timers *a, struct session_timers *b)
+{
+    const struct session_timers former_a = *a;
+
+    *a = *b;
+    *b = former_a;
 }
 
 /* --- the hash table --- */
@@ -240,16 +240,24 @@ bool session_timers_has(const struct session_timers *timers, const struct uuid *
     return timers->count > 0 && timers->slots[timers_slot_find(timers, id)] != 0;
 }
 
-void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
-                            struct slice sender)
+struct session_timer *session_timers_find(struct session_timers *timers, const struct uuid *id)
 {
-    assert(session_timers_has(timers, id));
-    struct session_timer *timer = &timers->heap[timers->slots[timers_slot_find(timers, id)] - 1];
+    const size_t position = timers->count == 0 ? 0 : timers->slots[timers_slot_find(timers, id)];
 
+    return position == 0 ? NULL : &timers->heap[position - 1];
+}
+
+void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
+                            uint64_t index, struct slice sender)
+{
+    struct session_timer *timer = session_timers_find(timers, id);
+
+    assert(timer != NULL);
     free(timer->renewal);
     timer->renewal = malloc(sizeof(*timer->renewal) + sender.size);
     if (timer->renewal != NULL) {
-        *timer->renewal = (struct session_renewal){.at_ms = now_ms, .size = sender.size};
+        *timer->renewal =
+            (struct session_renewal){.at_ms = now_ms, .index = index, .size = sender.size};
         memcpy(timer->renewal->sender, sender.data, sender.size);
     }
 }
@@ -257,18 +265,14 @@ void session_timers_renewed(struct session_timers *timers, const struct uuid *id
 struct session_renewal *session_timers_last_renewal(struct session_timers *timers,
                                                     const struct uuid *id)
 {
-    return session_timers_has(timers, id)
-               ? timers->heap[timers->slots[timers_slot_find(timers, id)] - 1].renewal
-               : NULL;
+    const struct session_timer *timer = session_timers_find(timers, id);
+
+    return timer == NULL ? NULL : timer->renewal;
 }
 
-struct session_renewal *session_timers_take_renewal(struct session_timers *timers)
+struct session_timer *session_timers_first(struct session_timers *timers)
 {
-    assert(timers->count > 0);
-    struct session_renewal *renewal = timers->heap[0].renewal;
-
-    timers->heap[0].renewal = NULL;
-    return renewal;
+    return timers->count == 0 ? NULL : &timers->heap[0];
 }
 
 uint64_t session_timers_next_ms(const struct session_timers *timers)

@@ -13,6 +13,21 @@
 
 struct session_timers;
 
+/* One session's timer. The caller may change `ending_index` and `provisional`. Both are cleared
+ * whenever the timer is set. */
+struct session_timer {
+    struct uuid id;
+    uint64_t due_ms;
+    /* If not 0, the end of the session has been proposed, and the Raft log may hold that command at
+     * an index up to this one. */
+    uint64_t ending_index;
+    /* A new leader started the timer with the full TTL, without knowing the last renewal. */
+    bool provisional;
+    size_t slot; /* the hash table slot that points to this timer */
+    /* Details of the session's last renewal; owned, and may be NULL. */
+    struct session_renewal *renewal;
+};
+
 /* Creates an empty set of timers, which the caller frees with session_timers_free. Returns 0 or
  * STORE_ENOMEM. */
 int session_timers_new(struct session_timers **out);
@@ -20,6 +35,8 @@ int session_timers_new(struct session_timers **out);
 void session_timers_free(struct session_timers *timers);
 /* Removes all timers and frees their renewal records. Cannot fail. */
 void session_timers_clear(struct session_timers *timers);
+/* Exchanges the contents of two sets. Cannot fail. */
+void session_timers_swap(struct session_timers *a, struct session_timers *b);
 
 /* Starts or restarts a session's timer, to expire at now_ms + 2 * ttl_ms. A ttl_ms of 0 removes the
  * timer. Returns 0, or STORE_ENOMEM without changing anything. */
@@ -30,33 +47,33 @@ int session_timers_reset(struct session_timers *timers, const struct uuid *id, u
 void session_timers_remove(struct session_timers *timers, const struct uuid *id);
 /* Returns true if the session has a timer. */
 bool session_timers_has(const struct session_timers *timers, const struct uuid *id);
+/* Returns the session's timer, or NULL if it has none. The result is valid until any timer is set
+ * or removed. */
+struct session_timer *session_timers_find(struct session_timers *timers, const struct uuid *id);
+/* Like session_timers_find, but returns the timer that expires next. */
+struct session_timer *session_timers_first(struct session_timers *timers);
 
 /* The details of a session's last renewal. They are reported if the session expires, to help
  * explain why. */
 struct session_renewal {
     uint64_t at_ms;
-    uint64_t index; /* The last applied Raft index at the time of the renewal; set by the caller. */
+    uint64_t index; /* The last applied Raft index at the time of the renewal. */
     size_t size;
     char sender[]; /* `size` opaque bytes that identify who sent the renewal. */
 };
 /* Records a renewal with a copy of `sender`, replacing the previous record. The session must have a
  * timer. If memory runs out, the timer is left without a renewal record. */
 void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
-                            struct slice sender);
+                            uint64_t index, struct slice sender);
 /* Returns the session's renewal record, or NULL if it has none. The record is valid until the
  * session's timer is renewed or removed. */
 struct session_renewal *session_timers_last_renewal(struct session_timers *timers,
                                                     const struct uuid *id);
-/* Takes the record of the last renewal from the timer that expires next, so that the record
- * outlives that timer. The caller frees the result with free(). Returns NULL if the timer has no
- * record. At least one timer must exist. */
-struct session_renewal *session_timers_take_renewal(struct session_timers *timers);
 
 /* Returns when the next timer expires, or UINT64_MAX if there are no timers. */
 uint64_t session_timers_next_ms(const struct session_timers *timers);
 /* Removes one timer that has expired at `now_ms` and stores its session's id in `*id`. Returns
- * false if none has expired. The caller then proposes a Raft command that ends the session. If the
- * proposal fails, the caller sets the timer again with session_timers_retry. */
+ * false if none has expired. */
 bool session_timers_expire(struct session_timers *timers, uint64_t now_ms, struct uuid *id);
 /* Sets a session's timer to expire at `due_ms`, and creates the timer if necessary. Returns 0, or
  * STORE_ENOMEM without changing anything. */

@@ -187,12 +187,17 @@ static void link_put_u32(char *at, uint32_t value)
     }
 }
 
+size_t link_queue_bytes(const struct link *link)
+{
+    return link->out.size + repair_queue_bytes(&link->repair);
+}
+
 static bool link_queue(struct link *link, uint8_t type, struct slice payload)
 {
     char *header;
 
     assert(payload.size <= LINK_FRAME_BYTES_MAX);
-    if (link->out.size + repair_queue_bytes(&link->repair) > LINK_QUEUE_BYTES_MAX) {
+    if (link_queue_bytes(link) > LINK_QUEUE_BYTES_MAX) {
         return false;
     }
     header = buffer_reserve(&link->out, LINK_FRAME_HEADER_BYTES + payload.size);

@@ -131,6 +131,8 @@ void *link_context(const struct link *link);
 /* Queues a frame with a copy of `payload`. `type` must be at least LINK_TYPE_FIRST. Drops the frame
  * and returns false if the link is down, its queue is full or memory runs out. */
 bool link_send(struct link *link, uint8_t type, struct slice payload);
+/* Returns how many bytes of frames wait to be passed to the kernel. */
+size_t link_queue_bytes(const struct link *link);
 /* Starts writing the queued frames. A write error takes the link down, possibly during this
  * call. */
 void link_flush(struct link *link);

@@ -303,3 +303,71 @@ bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *ses
     memcpy(session->bytes, id.data, UUID_BYTES);
     return true;
 }
+
+void message_put_timers(struct buffer *out, uint64_t term, uint64_t index)
+{
+    buffer_put_u64(out, term);
+    buffer_put_u64(out, index);
+}
+
+bool message_put_timer(struct buffer *out, const struct message_timer *timer)
+{
+    const size_t size_before = out->size;
+
+    buffer_append(out, timer->session.bytes, UUID_BYTES);
+    buffer_put_u64(out, timer->remaining_ms);
+    buffer_put_u64(out, timer->renewal_index);
+    if (timer->renewal_index != 0) {
+        buffer_put_u64(out, timer->renewal_age_ms);
+        buffer_put_string(out, timer->sender.size <= MESSAGE_TIMER_SENDER_BYTES_MAX ? timer->sender
+                                                                                    : SLICE_EMPTY);
+    }
+    if (out->size > MESSAGE_TIMERS_BYTES_MAX) {
+        out->size = size_before;
+        return false;
+    }
+    return true;
+}
+
+bool message_next_timer(struct reader *reader, struct message_timer *timer)
+{
+    if (reader_done(reader)) {
+        return false;
+    }
+    const struct slice id = reader_bytes(reader, UUID_BYTES);
+
+    *timer = (struct message_timer){.sender = SLICE_EMPTY};
+    timer->remaining_ms = reader_u64(reader);
+    timer->renewal_index = reader_u64(reader);
+    if (timer->renewal_index != 0) {
+        timer->renewal_age_ms = reader_u64(reader);
+        timer->sender = reader_string(reader);
+    }
+    if (reader->failed) {
+        return false;
+    }
+    memcpy(timer->session.bytes, id.data, UUID_BYTES);
+    return true;
+}
+
+bool message_get_timers(struct slice payload, uint64_t *term, uint64_t *index,
+                        struct reader *reader)
+{
+    struct reader rest = reader_from(payload);
+    struct message_timer timer;
+    struct journal_entry evidence;
+
+    if (payload.size > MESSAGE_TIMERS_BYTES_MAX) {
+        return false;
+    }
+    *term = reader_u64(&rest);
+    *index = reader_u64(&rest);
+    *reader = rest;
+    while (message_next_timer(&rest, &timer)) {
+        if (timer.sender.size > MESSAGE_TIMER_SENDER_BYTES_MAX ||
+            (timer.sender.size > 0 && !journal_decode(timer.sender, &evidence))) {
+            return false;
+        }
+    }
+    return reader_done(&rest);
+}

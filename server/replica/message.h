@@ -53,11 +53,17 @@ enum message_type {
      * servers (removed_servers.h). It is sent after each MESSAGE_PEER_STATUS until the cluster has
      * reached the sender's FEATURE_LEVEL_MAX. */
     MESSAGE_FEATURE_LEVEL,
+    /* Some of the session timers of a leader that has stepped down, for its successor
+     * (replica_succession.c). It has no response. */
+    MESSAGE_TIMERS,
 };
 
 enum {
     MESSAGE_ENTRIES_MAX = 4096,  /* most log entries in one append request */
     MESSAGE_COMMANDS_MAX = 4096, /* most commands in one forwarded proposal */
+    /* Size limits of a MESSAGE_TIMERS, and of the `sender` of each timer in it. */
+    MESSAGE_TIMERS_BYTES_MAX = 64 * 1024,
+    MESSAGE_TIMER_SENDER_BYTES_MAX = 4096,
 };
 
 /* Appends a Raft message without its entries. The caller must then call message_put_entry
@@ -175,5 +181,31 @@ void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *
  * journal_entry. Returns false if the message is malformed. */
 bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *session,
                        struct slice *sender);
+
+/* One timer in a MESSAGE_TIMERS. It holds only durations, because the clocks of two servers are not
+ * comparable. */
+struct message_timer {
+    struct uuid session;
+    uint64_t remaining_ms;
+    /* The last renewal: the applied index at that time, how long ago it was, and who sent it (as in
+     * message_put_renew). `renewal_index` is 0 if no renewal is known. */
+    uint64_t renewal_index;
+    uint64_t renewal_age_ms;
+    struct slice sender;
+};
+/* Appends the header of a MESSAGE_TIMERS. `term` is the term in which the sender was the leader.
+ * The timers belong to the state at the log index `index`. */
+void message_put_timers(struct buffer *out, uint64_t term, uint64_t index);
+/* Appends a timer to the MESSAGE_TIMERS that is being encoded in `out`. An oversized sender is
+ * omitted. Returns false, and appends nothing, if the message is full. */
+bool message_put_timer(struct buffer *out, const struct message_timer *timer);
+/* Decodes the header of a MESSAGE_TIMERS and checks all its timers. The caller reads them with
+ * message_next_timer from `*reader`, which points into `payload`. Returns false if the message is
+ * malformed. */
+bool message_get_timers(struct slice payload, uint64_t *term, uint64_t *index,
+                        struct reader *reader);
+/* Decodes the next timer. timer->sender points into the reader's input. Returns false if no
+ * complete timer is left. */
+bool message_next_timer(struct reader *reader, struct message_timer *timer);
 
 #endif

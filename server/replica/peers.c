@@ -314,6 +314,11 @@ bool peers_reaches(const struct peers *peers, raft_id id)
     return peers_is_up(peers, id) && link_delivers(peers_find(peers, id)->link);
 }
 
+size_t peers_queue_bytes(const struct peers *peers, raft_id id)
+{
+    return peers_is_up(peers, id) ? link_queue_bytes(peers_find(peers, id)->link) : 0;
+}
+
 static void peers_identity_changed(struct peers *peers)
 {
     for (size_t i = 0; i < peers->count; i++) {

@@ -61,6 +61,8 @@ size_t peers_list(const struct peers *peers, raft_id *out);
 bool peers_is_up(const struct peers *peers, raft_id id);
 /* Returns true if the link to server `id` is up and delivers its frames (link_delivers). */
 bool peers_reaches(const struct peers *peers, raft_id id);
+/* Returns link_queue_bytes for the link to server `id`, or 0 if that link is not connected. */
+size_t peers_queue_bytes(const struct peers *peers, raft_id id);
 /* Copies a frame into the queue for server `to`; the next peers_flush writes it. Returns false if
  * the frame was dropped because the link is down or its queue is full. */
 bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payload);

@@ -37,6 +37,7 @@
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_snapshot.h"
 #include "server/replica/replica_space.h"
+#include "server/replica/replica_succession.h"
 #include "server/replica/replica_write.h"
 
 static void replica_end_iteration(struct replica *replica);
@@ -218,6 +219,9 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
     if (!peers_is_up(replica->peers, sent.to) || !replica_catch_up_sends(replica, message)) {
         return; /* The message would be dropped, so do not read its entries. */
     }
+    if (sent.type == RAFT_TIMEOUT_NOW) {
+        replica_succession_offered(replica, message);
+    }
     buffer_clear(out);
     if (sent.entry_count > MESSAGE_ENTRIES_MAX) {
         /* Sending fewer entries is safe, because the follower acknowledges only those that it
@@ -292,6 +296,7 @@ static void replica_act_on_leader_changed(struct replica *replica)
     replica->leader_changed = false;
     replica_write_leader_changed(replica);
     replica_read_leader_changed(replica);
+    replica_succession_leader_changed(replica); /* Takes the timers before they are cleared. */
     replica_session_leader_changed(replica);
     replica_acl_tick(replica, replica_now_ms(replica));
     replica_journal_tick(replica);
@@ -447,6 +452,9 @@ static void replica_schedule(struct replica *replica)
     if (replica_session_next_ms(replica) < due_ms) {
         due_ms = replica_session_next_ms(replica);
     }
+    if (replica_succession_is_sending(replica) && now_ms + REPLICA_TIMERS_SEND_MS < due_ms) {
+        due_ms = now_ms + REPLICA_TIMERS_SEND_MS;
+    }
     (void)uv_timer_start(replica->loop.timer, replica_on_timer, duration_until_ms(due_ms, now_ms),
                          0);
 }
@@ -474,6 +482,7 @@ static void replica_end_iteration(struct replica *replica)
     replica_write_tick(replica);
     replica_read_tick(replica);
     replica_session_tick(replica);
+    replica_succession_tick(replica);
     const bool sweeps = duration_since_ms(replica->loop.last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS;
 
     if (sweeps) {
@@ -547,8 +556,13 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
     event.entries = replica->entries;
     event.entry_count = message.entry_count;
     const uint64_t start_ns = uv_hrtime();
+    const raft_term term_before = replica->term;
 
     replica_step(replica, &event, &rc);
+    if (message.type == RAFT_TIMEOUT_NOW && message.term == term_before &&
+        replica->term == term_before + 1) {
+        replica_succession_accepted(replica, from);
+    }
     replica_metrics_message(replica, &message, start_ns);
     if (rc == RAFT_EINVAL) {
         log_write(LOG_WARN, REPLICA_LOG, "rejected an invalid Raft message: type=%d term=%llu",
@@ -590,6 +604,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_RENEWED:
         replica_on_renewed(replica, payload);
+        break;
+    case MESSAGE_TIMERS:
+        replica_on_timers(replica, from, payload);
         break;
     case MESSAGE_OPERATE:
         replica_on_operate(replica, from, payload);
@@ -755,7 +772,7 @@ int replica_open(const struct replica_options *options, struct replica **out, st
     random_bytes(&replica->last_request, sizeof(replica->last_request));
     replica->entries = calloc(MESSAGE_ENTRIES_MAX, sizeof(*replica->entries));
     const bool writes_ready = replica_write_init(replica);
-    const bool sessions_ready = replica_session_init(replica);
+    const bool sessions_ready = replica_session_init(replica) && replica_succession_init(replica);
 
     if (!writes_ready || !sessions_ready || replica->entries == NULL) {
         rc = errmsg_set(err, STORE_ENOMEM, "out of memory");
@@ -770,6 +787,7 @@ int replica_open(const struct replica_options *options, struct replica **out, st
         replica_free(replica);
         return rc;
     }
+    replica_session_replaced(replica);
     store_before_read(replica->store, replica_on_store_read, replica);
     *out = replica;
     return 0;
@@ -870,6 +888,7 @@ void replica_free(struct replica *replica)
     replica_snapshot_deinit(replica);
     store_close(replica->store);
     replica_session_deinit(replica);
+    replica_succession_deinit(replica);
     replica_failure_report_deinit(replica);
     replica_journal_deinit(replica);
     replica_write_deinit(replica);

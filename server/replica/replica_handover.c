@@ -8,6 +8,7 @@
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_space.h"
+#include "server/replica/replica_succession.h"
 
 static int handover_step(struct replica *replica, const raft_id *avoid, size_t avoid_count)
 {
@@ -80,7 +81,9 @@ void replica_hand_over_check(struct replica *replica, uint64_t now_ms)
         replica->hand_over.started = false;
         replica->hand_over.deadline_ms = now_ms + REPLICA_LINGER_MS;
     }
-    if (now_ms < replica->hand_over.deadline_ms) {
+    if (now_ms < replica->hand_over.deadline_ms ||
+        (replica_succession_is_sending(replica) &&
+         now_ms < replica->hand_over.deadline_ms + REPLICA_TIMERS_WAIT_MS)) {
         return;
     }
     replica->hand_over.done = NULL;

@@ -11,6 +11,8 @@ enum {
     REPLICA_LINGER_MS = 200,
     /* how long a leader that is shutting down waits for another server to take over */
     REPLICA_HAND_OVER_MS = 1000,
+    /* how much longer it waits while it is still sending the session timers to its successor */
+    REPLICA_TIMERS_WAIT_MS = 1000,
 };
 
 /* The leadership transfer that precedes a graceful stop. */

@@ -46,6 +46,7 @@
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_snapshot.h"
 #include "server/replica/replica_space.h"
+#include "server/replica/replica_succession.h"
 #include "server/replica/replica_write.h"
 
 #define REPLICA_LOG "agent.server.raft"
@@ -132,6 +133,7 @@ struct replica {
     struct replica_apply apply;                     /* replica_apply.c */
     struct replica_worker_job *worker_job;          /* replica_worker.c */
     struct replica_sessions sessions;               /* replica_session.c */
+    struct replica_succession succession;           /* replica_succession.c */
     struct replica_snapshots snapshots;             /* replica_snapshot.c */
     struct replica_pace pace;                       /* replica_pace.c */
     struct replica_disk disk;                       /* replica_disk.c */

@@ -13,8 +13,15 @@
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_primary.h"
 #include "server/replica/replica_read.h"
+#include "server/replica/replica_succession.h"
+#include "server/replica/replica_write.h"
 
 #define SESSION_LOG "agent.server.session"
+
+static bool session_timers_run(const struct replica *replica)
+{
+    return replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term;
+}
 
 /* --- callbacks from applying commands --- */
 
@@ -22,8 +29,7 @@ static void session_on_created(void *context, const struct session *session)
 {
     struct replica *replica = context;
 
-    if (replica->sessions.timers_term == replica->term && replica->role == RAFT_LEADER &&
-        session->ttl_ms > 0 &&
+    if (session_timers_run(replica) && session->ttl_ms > 0 &&
         session_timers_reset(replica->sessions.timers, &session->id, session->ttl_ms,
                              replica_now_ms(replica)) != STORE_OK) {
         replica_fatal("out of memory");
@@ -58,42 +64,89 @@ const struct command_observer replica_observer_template = {
     .session_end_recorded = session_on_end_record,
     .primary_changed = replica_primary_report};
 
-/* Starts the timers of all sessions with their full TTL, because a new leader cannot know when the
- * sessions were last renewed. Call this function once the store has everything that earlier terms
- * committed. */
-void replica_session_start_timers(struct replica *replica)
+/* --- starting the timers --- */
+
+/* Sets the timer of a session that has expired. The session cannot be renewed until the entry at
+ * `ending_index` has been applied. */
+static void session_set_ending(struct session_timers *timers, const struct uuid *id,
+                               uint64_t due_ms, raft_index ending_index)
 {
-    const uint64_t now_ms = replica_now_ms(replica);
+    if (session_timers_retry(timers, id, due_ms) != STORE_OK) {
+        replica_fatal("out of memory");
+    }
+    session_timers_find(timers, id)->ending_index = ending_index;
+}
+
+/* Adds a timer with the full TTL for `session` to `timers`. This leader does not know when the
+ * session was last renewed, by an earlier leader or in the cluster that a snapshot comes from. A
+ * session whose end this leader has already proposed keeps its timer. */
+static void session_load_timer(struct replica *replica, struct session_timers *timers,
+                               const struct session *session)
+{
+    const struct session_timer *old = session_timers_find(replica->sessions.timers, &session->id);
+
+    if (session_timers_run(replica) && old != NULL && old->ending_index > replica->apply.index) {
+        session_set_ending(timers, &session->id, old->due_ms, old->ending_index);
+        return;
+    }
+    if (session_timers_reset(timers, &session->id, session->ttl_ms, replica_now_ms(replica)) !=
+        STORE_OK) {
+        replica_fatal("out of memory");
+    }
+    session_timers_find(timers, &session->id)->provisional = true;
+}
+
+/* Replaces the timers by one for each session in the store that has a TTL. Returns false, and
+ * changes nothing, if the store cannot be read. */
+static bool session_load_timers(struct replica *replica)
+{
+    struct session_timers *timers;
     struct session_scan scan;
     struct session session;
     struct store_txn txn;
-    int rc = store_read_begin(replica->store, &txn);
 
     assert(replica->role == RAFT_LEADER);
-    assert(replica->sessions.timers_term <= replica->term);
-    if (rc != STORE_OK) {
-        return; /* timers_term stays unset, so the next iteration retries. */
+    if (store_read_begin(replica->store, &txn) != STORE_OK) {
+        return false;
     }
-    session_timers_clear(replica->sessions.timers);
-    rc = session_scan_begin(&scan, &txn);
+    if (session_timers_new(&timers) != STORE_OK) {
+        replica_fatal("out of memory");
+    }
+    int rc = session_scan_begin(&scan, &txn);
+
     if (rc == STORE_OK) {
         while ((rc = session_scan_next(&scan, &session)) == STORE_OK) {
-            if (session.ttl_ms > 0 && session_timers_reset(replica->sessions.timers, &session.id,
-                                                           session.ttl_ms, now_ms) != STORE_OK) {
-                replica_fatal("out of memory");
+            if (session.ttl_ms > 0) {
+                session_load_timer(replica, timers, &session);
             }
         }
         session_scan_end(&scan);
     }
     store_read_end(&txn);
     if (rc == STORE_ENOTFOUND) {
-        replica->sessions.timers_term = replica->term;
-        /* The timers have just started with their full TTL, so forget any earlier suspension of
-         * expiry, which would otherwise extend them. */
-        replica->sessions.held_ms = 0;
-        log_write(LOG_DEBUG, SESSION_LOG, "timers started: count=%zu",
-                  session_timers_count(replica->sessions.timers));
+        session_timers_swap(replica->sessions.timers, timers);
     }
+    session_timers_free(timers);
+    return rc == STORE_ENOTFOUND;
+}
+
+/* Starts the timers once a new leader has applied an entry of its own term, and again after a
+ * restore. If the store cannot be read, the next call tries again. */
+static void session_start_timers(struct replica *replica)
+{
+    if (replica->role != RAFT_LEADER ||
+        (session_timers_run(replica) && !replica->sessions.outdated) ||
+        raft_term_at(replica->raft, replica->apply.index) != replica->term ||
+        !session_load_timers(replica)) {
+        return;
+    }
+    replica->sessions.timers_term = replica->term;
+    replica->sessions.outdated = false;
+    /* The timers have just started, so an earlier hold must not extend them. */
+    replica->sessions.held_ms = 0;
+    log_write(LOG_DEBUG, SESSION_LOG, "timers started: count=%zu",
+              session_timers_count(replica->sessions.timers));
+    replica_succession_resume(replica);
 }
 
 /* --- expiry --- */
@@ -101,53 +154,65 @@ void replica_session_start_timers(struct replica *replica)
 struct session_expiry {
     struct replica *replica;
     struct uuid id;
+    raft_term term;    /* the term in which the timer expired */
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
 };
+
+/* The ending_index of a timer whose session's destruction has been proposed and has no outcome
+ * yet. */
+#define SESSION_EXPIRY_PENDING UINT64_MAX
 
 static void session_on_expiry_done(void *context, enum replica_error error,
                                    const struct command_result *result)
 {
     struct session_expiry *expiry = context;
     struct replica *replica = expiry->replica;
+    struct session_timers *timers = replica->sessions.timers;
+    const struct session_timer *timer = session_timers_find(timers, &expiry->id);
+    /* A timer of a later term has nothing to do with this expiry. */
+    const bool pending = expiry->term == replica->sessions.timers_term && timer != NULL &&
+                         timer->ending_index == SESSION_EXPIRY_PENDING;
 
     (void)result;
-    /* The session is destroyed, and applying that command has already removed its timer. */
     if (error == REPLICA_OK) {
         metrics_time_ns(replica->options.metrics, METRIC_SESSION_TTL_INVALIDATE,
                         uv_hrtime() - expiry->start_ns);
-    } else if (replica->role == RAFT_LEADER && !replica->stopping) {
-        (void)session_timers_retry(replica->sessions.timers, &expiry->id,
-                                   replica_now_ms(replica) + REPLICA_STALL_RETRY_MS);
+    }
+    if (pending && error == REPLICA_OK) {
+        session_timers_remove(timers, &expiry->id); /* The session was already gone. */
+    } else if (pending) {
+        /* A command that has timed out may still be in the log, and may be committed later. */
+        session_set_ending(timers, &expiry->id, replica_now_ms(replica) + REPLICA_STALL_RETRY_MS,
+                           raft_last_index(replica->raft));
     }
     assert(replica->sessions.expiries > 0);
     replica->sessions.expiries--;
     free(expiry);
 }
 
-/* Returns whether session expiry is suspended. While the store is full or a worker thread writes to
- * it, nothing is applied and renewals get no response. No session may expire during that time,
- * because its owner has no chance to renew it. */
-static bool session_waits(const struct replica *replica)
+/* Stops the timers while the next entry cannot be applied, because the store is full or a worker
+ * thread writes to it. Like a pause of the process, this extends the sessions only if it lasts
+ * longer than REPLICA_PAUSE_MS. Otherwise a series of slow commands would keep every session alive.
+ * Returns the time that the timers have reached. */
+static uint64_t session_hold(struct replica *replica, uint64_t now_ms)
 {
-    return replica->apply.stalled || replica->apply.held;
-}
+    struct replica_sessions *sessions = &replica->sessions;
+    const bool waits = replica->apply.stalled || replica->apply.held;
 
-static bool session_hold(struct replica *replica, uint64_t now_ms)
-{
-    assert(replica->role == RAFT_LEADER);
-    assert(replica->sessions.timers_term == replica->term);
-    if (session_waits(replica)) {
-        if (replica->sessions.held_ms == 0) {
-            replica->sessions.held_ms = now_ms;
+    assert(session_timers_run(replica));
+    if (sessions->held_ms != 0 && (!waits || replica->apply.index > sessions->held_index)) {
+        const uint64_t waited_ms = duration_since_ms(sessions->held_ms, now_ms);
+
+        if (waited_ms > REPLICA_PAUSE_MS) {
+            session_timers_extend(sessions->timers, waited_ms);
         }
-        return true;
+        sessions->held_ms = 0;
     }
-    if (replica->sessions.held_ms != 0) {
-        session_timers_extend(replica->sessions.timers,
-                              duration_since_ms(replica->sessions.held_ms, now_ms));
-        replica->sessions.held_ms = 0;
+    if (waits && sessions->held_ms == 0) {
+        sessions->held_ms = now_ms;
+        sessions->held_index = replica->apply.index;
     }
-    return false;
+    return waits ? sessions->held_ms : now_ms;
 }
 
 /* Returns the details that the journal records about an expired session. `last` is the session's
@@ -173,51 +238,41 @@ static struct journal_entry session_evidence(const struct replica *replica,
  * The next replica_end_iteration detects the pause and extends the timers first. */
 void replica_session_expire(struct replica *replica, uint64_t now_ms)
 {
-    struct uuid id;
-
     assert(replica->loop.in_iteration);
     assert(replica->sessions.expiries <= REPLICA_EXPIRIES_MAX);
-    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
-        replica->sessions.held_ms = 0;
+    if (!session_timers_run(replica) || replica->sessions.outdated) {
         return;
     }
-    if (session_hold(replica, now_ms)) {
-        return;
-    }
-    while (replica->sessions.expiries < REPLICA_EXPIRIES_MAX &&
-           session_timers_next_ms(replica->sessions.timers) <= now_ms) {
-        struct session_renewal *last = session_timers_take_renewal(replica->sessions.timers);
-        const struct journal_entry evidence = session_evidence(replica, last);
-        const bool expired = session_timers_expire(replica->sessions.timers, now_ms, &id);
-        struct session_expiry *expiry;
+    const uint64_t reached_ms = session_hold(replica, now_ms);
 
-        assert(expired); /* The loop condition checked that a timer is due. */
-        expiry = malloc(sizeof(*expiry));
-        if (expiry == NULL) {
-            replica_fatal("out of memory");
-        }
-        replica->sessions.expiries++;
-        expiry->replica = replica;
-        expiry->id = id;
-        expiry->start_ns = uv_hrtime();
+    while (replica->sessions.expiries < REPLICA_EXPIRIES_MAX &&
+           session_timers_next_ms(replica->sessions.timers) <= reached_ms) {
+        const struct session_timer *timer = session_timers_first(replica->sessions.timers);
+        const struct journal_entry evidence = session_evidence(replica, timer->renewal);
+        struct session_expiry *expiry = malloc(sizeof(*expiry));
+
         buffer_clear(&replica->command);
-        command_encode_session_destroy(&replica->command, &id, SLICE_LITERAL("ttl expired"));
-        if (replica->command.failed) {
+        command_encode_session_destroy(&replica->command, &timer->id, SLICE_LITERAL("ttl expired"));
+        if (expiry == NULL || replica->command.failed) {
             replica_fatal("out of memory");
         }
+        *expiry = (struct session_expiry){
+            .replica = replica, .id = timer->id, .term = replica->term, .start_ns = uv_hrtime()};
+        replica->sessions.expiries++;
+        session_set_ending(replica->sessions.timers, &expiry->id, UINT64_MAX,
+                           SESSION_EXPIRY_PENDING);
         replica_attest(replica, buffer_slice(&replica->command), &evidence, session_on_expiry_done,
                        expiry);
-        free(last);
     }
 }
 
 uint64_t replica_session_next_ms(const struct replica *replica)
 {
-    const uint64_t due_ms =
-        replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term &&
-                !session_waits(replica) && replica->sessions.expiries < REPLICA_EXPIRIES_MAX
-            ? session_timers_next_ms(replica->sessions.timers)
-            : UINT64_MAX;
+    const uint64_t due_ms = session_timers_run(replica) && !replica->sessions.outdated &&
+                                    replica->sessions.held_ms == 0 &&
+                                    replica->sessions.expiries < REPLICA_EXPIRIES_MAX
+                                ? session_timers_next_ms(replica->sessions.timers)
+                                : UINT64_MAX;
 
     return replica->role == RAFT_LEADER && replica->sessions.reap_next_ms < due_ms
                ? replica->sessions.reap_next_ms
@@ -289,9 +344,31 @@ void replica_session_reap(struct replica *replica)
 
 /* --- renewals on the leader --- */
 
-/* Error code for a session whose TTL has expired, but whose destruction is not committed yet. Such
- * a session may or may not survive. The value differs from all store error codes. */
-enum { SESSION_EENDING = -301 };
+/* Error code for a session that cannot be renewed yet. Either the timers have not started, or the
+ * session's TTL has expired and its destruction may still be committed. The value differs from all
+ * store error codes. */
+enum { SESSION_EAGAIN = -301 };
+
+/* Restarts the timer of a session that has a TTL. Returns 0 or SESSION_EAGAIN. */
+static int session_renew_timer(struct replica *replica, const struct session *session,
+                               struct slice sender)
+{
+    struct session_timers *timers = replica->sessions.timers;
+    const struct session_timer *timer = session_timers_find(timers, &session->id);
+    const uint64_t now_ms = replica_now_ms(replica);
+
+    /* Every acknowledged renewal must reach a running timer. Otherwise the timer that the previous
+     * leader passed on would replace it. */
+    if (!session_timers_run(replica) || timer == NULL ||
+        timer->ending_index > replica->apply.index) {
+        return SESSION_EAGAIN;
+    }
+    if (session_timers_reset(timers, &session->id, session->ttl_ms, now_ms) != STORE_OK) {
+        replica_fatal("out of memory");
+    }
+    session_timers_renewed(timers, &session->id, now_ms, replica->apply.index, sender);
+    return STORE_OK;
+}
 
 /* Restarts the session's timer and sets `*found` to whether the session exists. The store must be
  * up to date. After an error the session may still exist. The caller must then not report the
@@ -309,24 +386,23 @@ static int session_touch(struct replica *replica, const struct uuid *id, struct 
     }
     rc = session_get(&txn, id, &session);
     *found = rc == STORE_OK;
-    if (*found && session.ttl_ms > 0 && replica->sessions.timers_term == replica->term) {
-        if (!session_timers_has(replica->sessions.timers, id)) {
-            rc = SESSION_EENDING;
-        } else if (session_timers_reset(replica->sessions.timers, id, session.ttl_ms,
-                                        replica_now_ms(replica)) != STORE_OK) {
-            replica_fatal("out of memory");
-        } else {
-            session_timers_renewed(replica->sessions.timers, id, replica_now_ms(replica), sender);
-            struct session_renewal *last =
-                session_timers_last_renewal(replica->sessions.timers, id);
-
-            if (last != NULL) {
-                last->index = replica->apply.index;
-            }
-        }
+    if (*found && session.ttl_ms > 0) {
+        rc = session_renew_timer(replica, &session, sender);
     }
     store_read_end(&txn);
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+/* Restarts the timer as soon as a renewal arrives, if the renewal has to wait for entries to be
+ * applied. The session must not expire during that wait. */
+static void session_touch_early(struct replica *replica, const struct uuid *id, struct slice sender)
+{
+    bool found;
+
+    if (replica->apply.index < replica->apply_index) {
+        /* Only the second session_touch, after the wait, decides on the response. */
+        (void)session_touch(replica, id, sender, &found);
+    }
 }
 
 static void session_respond_remote(struct replica *replica,
@@ -396,6 +472,7 @@ void replica_on_renew(struct replica *replica, raft_id from, struct slice payloa
         return;
     }
     TAILQ_INSERT_TAIL(&replica->sessions.remote_renewals, remote, entry);
+    session_touch_early(replica, &id, sender);
     /* A renewal needs the same guarantees as a read: this server must still be the leader and must
      * have applied everything that is committed. */
     replica_read(replica, &remote->read, REPLICA_DEFAULT, session_on_remote_read, remote);
@@ -535,6 +612,7 @@ static void session_renew_locally(struct replica *replica, struct replica_renewa
     renewal->request = local->request;
     renewal->state = READ_SENT;
     TAILQ_INSERT_TAIL(&replica->sessions.remote_renewals, local, entry);
+    session_touch_early(replica, &renewal->id, buffer_slice(&renewal->sender));
     replica_read(replica, &local->read, REPLICA_DEFAULT, session_on_local_read, local);
 }
 
@@ -577,10 +655,7 @@ void replica_session_applied(struct replica *replica)
 {
     struct replica_renewal *next;
 
-    if (replica->role == RAFT_LEADER && replica->sessions.timers_term != replica->term &&
-        raft_term_at(replica->raft, replica->apply.index) == replica->term) {
-        replica_session_start_timers(replica);
-    }
+    session_start_timers(replica);
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
          renewal != NULL; renewal = next) {
         next = TAILQ_NEXT(renewal, entry);
@@ -592,9 +667,13 @@ void replica_session_applied(struct replica *replica)
 
 void replica_session_leader_changed(struct replica *replica)
 {
-    if (replica->role != RAFT_LEADER) {
+    if (!session_timers_run(replica)) {
         session_timers_clear(replica->sessions.timers);
         replica->sessions.timers_term = 0;
+        /* An expiry is valid only in its own term. The next leader may renew the session. */
+        replica_write_withdraw(replica, session_on_expiry_done);
+    }
+    if (replica->role != RAFT_LEADER) {
         replica->sessions.reap_mark_count = 0;
     }
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
@@ -657,4 +736,16 @@ void replica_session_deinit(struct replica *replica)
 void replica_session_paused(struct replica *replica, uint64_t pause_ms)
 {
     session_timers_extend(replica->sessions.timers, pause_ms);
+    if (replica->sessions.held_ms != 0) {
+        replica->sessions.held_ms += pause_ms; /* session_hold must not add the pause again. */
+    }
+}
+
+void replica_session_replaced(struct replica *replica)
+{
+    replica->sessions.replaced_index = replica->apply.index;
+    replica->sessions.outdated = true;
+    if (session_timers_run(replica)) {
+        session_start_timers(replica);
+    }
 }

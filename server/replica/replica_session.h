@@ -59,9 +59,14 @@ struct replica_sessions {
     uint64_t timers_term;
     /* commands to destroy expired sessions that were proposed and are not applied yet */
     size_t expiries;
-    /* When session expiry was suspended because this server could not apply entries, or 0 if expiry
-     * is not suspended. */
+    /* The last index at which the sessions may all have been replaced, and whether the timers have
+     * yet to be restarted for that. */
+    raft_index replaced_index;
+    bool outdated;
+    /* When the timers were stopped because this server could not apply the entry after
+     * `held_index`, or 0 if they are not stopped. */
     uint64_t held_ms;
+    raft_index held_index;
     struct {
         uint64_t at_ms;
         raft_index index;
@@ -80,7 +85,9 @@ void replica_session_sweep(struct replica *replica, uint64_t now_ms);
 void replica_session_leader_changed(struct replica *replica);
 void replica_session_stop(struct replica *replica);
 void replica_session_applied(struct replica *replica);
-void replica_session_start_timers(struct replica *replica);
+/* Records that a restore was applied, or that this server has loaded a state that may include one.
+ * The leader restarts its timers. */
+void replica_session_replaced(struct replica *replica);
 void replica_session_expire(struct replica *replica, uint64_t now_ms);
 void replica_session_reap(struct replica *replica);
 uint64_t replica_session_next_ms(const struct replica *replica);

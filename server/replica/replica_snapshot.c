@@ -15,6 +15,7 @@
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_read.h"
+#include "server/replica/replica_session.h"
 #include "server/replica/replica_write.h"
 #include "server/snapshot/archive.h"
 
@@ -538,6 +539,7 @@ static void snapshot_loaded(struct replica *replica, struct replica_snapshot_wor
     log_write(LOG_INFO, SNAPSHOT_LOG, "snapshot installed: index=%llu term=%llu",
               (unsigned long long)work->meta.index, (unsigned long long)work->meta.term);
     replica_apply_advance(replica, work->meta.index, work->meta.term);
+    replica_session_replaced(replica);
     replica_apply_hold(replica, false);
     memset(&replica->snapshots.load_waits, 0, sizeof(replica->snapshots.load_waits));
     replica_apply_succeeded(replica);

@@ -95,8 +95,8 @@ static void worker_failed(struct replica *replica, const struct replica_worker_j
     }
 }
 
-/* Logs the outcome of a restore. The restored state has different sessions, so the leader restarts
- * all timers with their full TTL. */
+/* Logs the outcome of a restore. The restored state has different sessions, so the leader must
+ * restart its timers. */
 static void worker_replaced(struct replica *replica, const struct replica_worker_job *job)
 {
     if (job->result.status == COMMAND_DONE) {
@@ -104,12 +104,10 @@ static void worker_replaced(struct replica *replica, const struct replica_worker
                         uv_hrtime() - job->start_ns);
         log_write(LOG_INFO, RESTORE_LOG, "restored the state from a snapshot: index=%llu",
                   (unsigned long long)job->index);
+        replica_session_replaced(replica);
     } else {
         log_write(LOG_WARN, RESTORE_LOG, "refused a snapshot restore, the state is unchanged: %s",
                   job->result.error.text);
-    }
-    if (replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term) {
-        replica_session_start_timers(replica);
     }
 }
 

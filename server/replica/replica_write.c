@@ -820,6 +820,20 @@ void replica_write_drop_queued(struct replica *replica)
     }
 }
 
+void replica_write_withdraw(struct replica *replica, replica_propose_done done)
+{
+    struct replica_proposal *next;
+
+    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued); proposal != NULL;
+         proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        if (proposal->done == done) {
+            write_unqueue(replica, proposal);
+            write_fail(proposal, REPLICA_ENOLEADER);
+        }
+    }
+}
+
 void replica_write_stop(struct replica *replica)
 {
     assert(replica->stopping);

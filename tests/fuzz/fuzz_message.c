@@ -39,6 +39,28 @@ static void check_removed_servers(struct slice payload)
     }
 }
 
+/* A valid message with timers must encode to the same bytes again. */
+static void check_timers(struct slice payload)
+{
+    struct message_timer timer;
+    struct buffer out = {0};
+    struct reader reader;
+    uint64_t term;
+    uint64_t index;
+
+    if (!message_get_timers(payload, &term, &index, &reader)) {
+        return;
+    }
+    message_put_timers(&out, term, index);
+    while (message_next_timer(&reader, &timer)) {
+        const bool fits = message_put_timer(&out, &timer);
+
+        assert(fits);
+    }
+    assert(slice_equal(buffer_slice(&out), payload));
+    buffer_deinit(&out);
+}
+
 static void check_rpc(struct slice payload)
 {
     struct message_response response;
@@ -81,6 +103,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     check_raft(payload, entries);
     check_rpc(payload);
+    check_timers(payload);
     check_removed_servers(payload);
     return 0;
 }

@@ -135,7 +135,7 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
     }
     raft->options = *options;
     if (raft->options.lease_guard_ms == 0) {
-        raft->options.lease_guard_ms = options->lease_ms + options->lease_ms / 10 + 2;
+        raft->options.lease_guard_ms = raft_lease_guard_ms(options->lease_ms);
     }
     if (raft->options.idle_heartbeat_ms < options->heartbeat_ms) {
         raft->options.idle_heartbeat_ms = options->heartbeat_ms;
@@ -539,7 +539,7 @@ static void raft_handle(struct raft *raft, const struct raft_event *event)
         raft_read(raft, event->read_token, event->read_quorum);
         break;
     case RAFT_EVENT_PEER_LOST:
-        raft_leader_lost(raft, event->peer);
+        raft_leader_lost(raft, event->peer, event->peer_lease_ms);
         break;
     case RAFT_EVENT_TRANSFER:
         raft_transfer(raft, event);

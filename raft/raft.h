@@ -200,7 +200,9 @@ enum raft_event_type {
      * peer's process has died. If `peer` is the known leader, this server does not wait for
      * election_ms, but starts an election as soon as lease_guard_ms allows. Any later message from
      * the leader cancels the early election. The caller must therefore deliver the messages already
-     * received on the connection before this event. Repeated or mistaken events are harmless. */
+     * received on the connection before this event. Repeated or mistaken events are harmless.
+     * If `peer` may hold a longer lease than this server's lease_ms, pass an upper bound in
+     * `peer_lease_ms`. The server then waits for that lease, but at most for election_ms. */
     RAFT_EVENT_PEER_LOST,
     /* Transfers leadership to the voter `peer`. If `peer` is 0, the core chooses among the voters
      * that respond, need no snapshot and are not in `avoid`. It prefers the longest log, and then
@@ -235,6 +237,7 @@ struct raft_event {
     uint64_t read_token;
     bool read_quorum; /* confirm leadership with a quorum even if the lease is valid */
     raft_id peer;
+    uint32_t peer_lease_ms;
     const raft_id *avoid;
     size_t avoid_count;
     struct raft_snapshot snapshot;
@@ -308,10 +311,10 @@ struct raft_options {
     /* How long a voter still refuses elections after its connection to the leader breaks
      * (RAFT_EVENT_PEER_LOST), counted from its last contact with the leader. The wait ensures that
      * the old leader's lease has expired before a new leader is elected. It must therefore exceed
-     * lease_ms by the possible clock drift between two servers, and must be the same on all
-     * servers. 0 selects 1.1 * lease_ms + 2. This wait makes up most of the failover time, so a
-     * lease of one or two heartbeats gives fast failovers. A short lease is cheap: a read after the
-     * lease has expired costs only one round trip. */
+     * the lease_ms of every server by the possible clock drift between two servers. The same holds
+     * for election_ms. 0 selects raft_lease_guard_ms(lease_ms). This wait makes up most of the
+     * failover time, so a lease of one or two heartbeats gives fast failovers. A short lease is
+     * cheap: a read after the lease has expired costs only one round trip. */
     uint32_t lease_guard_ms;
     /* Maximum random delay before a server that lost its connection to the leader starts an
      * election. The delay keeps the followers from splitting the vote, so it should be as long as a
@@ -330,6 +333,9 @@ struct raft_options {
     raft_index (*batch_end)(void *context, raft_index first, raft_index last, size_t bytes_max);
     void *context;
 };
+
+/* Returns the lease_guard_ms that protects a lease of `lease_ms` if clock rates differ by 10%. */
+uint32_t raft_lease_guard_ms(uint32_t lease_ms);
 
 /* A range of entries with the same term. It extends from `first` to the start of the next run. */
 struct raft_term_run {

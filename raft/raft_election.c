@@ -170,6 +170,11 @@ void raft_leader_heard(struct raft *raft)
     raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
 }
 
+uint32_t raft_lease_guard_ms(uint32_t lease_ms)
+{
+    return lease_ms + lease_ms / 10 + 2;
+}
+
 /* Returns the time by which any lease that depends on this server's acknowledgements has expired.
  *
  * A lost connection does not prove that the leader is dead. It may still be serving reads under its
@@ -184,8 +189,8 @@ void raft_leader_heard(struct raft *raft)
  * 3. A new leader also needs a majority, so at least one server is in both majorities. That server
  *    voted after contact_ms + lease_guard_ms on its own clock, which is more than lease_guard_ms
  *    after the start of the last round that it acknowledged. After voting in a later term, it
- *    acknowledges no further rounds of the old leader. lease_guard_ms exceeds lease_ms by the
- *    possible clock drift, so by (1) the lease had expired when the server voted.
+ *    acknowledges no further rounds of the old leader. Its lease_guard_ms exceeds the old leader's
+ *    lease_ms by the possible clock drift, so by (1) the lease had expired when the server voted.
  *
  * If the connection is not lost, the same argument applies with election_ms in place of
  * lease_guard_ms. A lost connection cannot depose a leader that a majority still hears: those
@@ -196,7 +201,7 @@ static uint64_t raft_lease_guarded_until_ms(const struct raft *raft)
 {
     assert(raft->contact_ms != RAFT_NEVER_MS);
 
-    return raft->contact_ms + raft->options.lease_guard_ms;
+    return raft->contact_ms + raft->lost_guard_ms;
 }
 
 /* Returns true if this server must refuse votes because it leads or recently heard from a leader.
@@ -211,13 +216,18 @@ static bool raft_refuses_elections(const struct raft *raft)
     return raft->role == RAFT_LEADER || raft->now_ms < until_ms;
 }
 
-void raft_leader_lost(struct raft *raft, raft_id peer)
+void raft_leader_lost(struct raft *raft, raft_id peer, uint32_t peer_lease_ms)
 {
     if (raft->role != RAFT_FOLLOWER || raft->leader == 0 || raft->leader != peer ||
         raft->leader_lost) {
         return;
     }
     raft->leader_lost = true;
+    raft->lost_guard_ms = raft->options.lease_guard_ms;
+    if (peer_lease_ms > raft->options.lease_ms &&
+        raft_lease_guard_ms(peer_lease_ms) > raft->lost_guard_ms) {
+        raft->lost_guard_ms = raft_lease_guard_ms(peer_lease_ms);
+    }
     raft->hurry_until_ms = raft->now_ms + raft->options.election_ms;
     uint64_t due_ms = raft_lease_guarded_until_ms(raft);
     if (due_ms < raft->now_ms) {
@@ -246,7 +256,7 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
     /* A leader that asks for a pre-vote has stepped down. After an outage, its last heartbeats
      * arrive just before that request, and would otherwise block elections for election_ms. */
     if (message->term > raft->term) {
-        raft_leader_lost(raft, message->from);
+        raft_leader_lost(raft, message->from, 0);
     }
     /* A pre-vote never changes the voter's term or vote (9.6). */
     const bool granted = message->term > raft->term && !raft_refuses_elections(raft) &&

@@ -23,6 +23,7 @@ struct peer {
     raft_id id; /* 0 if the slot is free */
     struct link *link;
     char address[96];
+    enum feature_level supported_level; /* from the last accepted hello; 0 if there was none */
     bool mistaken; /* a server with the wrong node ID responded at `address`, and this was logged */
 
     uint64_t due_ns; /* when the queued frames must be written; 0 if none are queued */
@@ -87,6 +88,7 @@ static void peers_on_up(void *context, struct link *link, const struct link_iden
         return;
     }
     peer->mistaken = false;
+    peer->supported_level = identity->supported_level;
     log_write(LOG_DEBUG, LOG_MODULE, "connected: name=%s address=%s", identity->name,
               peer->address);
     peers->handlers.on_up(peers->handlers.context, peer->id);
@@ -343,7 +345,14 @@ void peers_require_level(struct peers *peers, enum feature_level level)
 
 enum feature_level peers_supported_level(const struct peers *peers, raft_id id)
 {
-    return peers_is_up(peers, id) ? link_peer(peers_find(peers, id)->link)->supported_level : 0;
+    return peers_is_up(peers, id) ? peers_last_supported_level(peers, id) : 0;
+}
+
+enum feature_level peers_last_supported_level(const struct peers *peers, raft_id id)
+{
+    const struct peer *peer = peers_find(peers, id);
+
+    return peer != NULL ? peer->supported_level : 0;
 }
 
 bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,

@@ -74,6 +74,9 @@ void peers_require_level(struct peers *peers, enum feature_level level);
 /* Returns the highest feature level that server `id` supports, or 0 if the outgoing link to it is
  * not connected. */
 enum feature_level peers_supported_level(const struct peers *peers, raft_id id);
+/* Returns the level that server `id` supported when the outgoing link to it was last connected, or
+ * 0 if it never was. That process is the last one that can have received a message from here. */
+enum feature_level peers_last_supported_level(const struct peers *peers, raft_id id);
 /* Calls peers_send for every connected server. */
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload);
 /* Pass this as `due_ns` to peers_send_paced to send a frame without delay. */

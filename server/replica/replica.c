@@ -669,8 +669,12 @@ static void replica_on_peer_up(void *context, raft_id id)
 static void replica_on_peer_down(void *context, raft_id id)
 {
     struct replica *replica = context;
-    const struct raft_event event = {
-        .type = RAFT_EVENT_PEER_LOST, .now_ms = replica_clock_ms(replica), .peer = id};
+    const bool fixed_lease = peers_last_supported_level(replica->peers, id) >= FEATURE_LEVEL_0_5;
+    const struct raft_event event = {.type = RAFT_EVENT_PEER_LOST,
+                                     .now_ms = replica_clock_ms(replica),
+                                     .peer = id,
+                                     .peer_lease_ms =
+                                         fixed_lease ? REPLICA_LEASE_MS : REPLICA_LEASE_MS_MAX_0_4};
     int rc;
 
     if (replica->stopping) {

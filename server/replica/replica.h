@@ -43,7 +43,7 @@ struct replica_options {
     const char *bind_addr;        /* address on which to listen, at self.server_port */
     const char *data_dir;         /* NULL keeps everything in memory */
     uint32_t bootstrap_expect;    /* servers needed to form a new cluster; 0 to only join one */
-    uint32_t raft_multiplier;     /* scales all Raft timeouts; at least 1 */
+    uint32_t raft_multiplier;     /* lengthens the timeouts of Raft and autopilot; at least 1 */
     uint32_t rpc_hold_timeout_ms; /* how long requests wait for a leader */
     /* If a write to the leader's Raft log is still not on disk after this long, the leader
      * transfers leadership to another server. 0 disables the check. */

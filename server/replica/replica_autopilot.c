@@ -70,10 +70,12 @@ static bool autopilot_is_healthy(const struct replica *replica, const struct mem
 {
     const struct autopilot_config *config = &replica->autopilot.config;
     const raft_index last = raft_last_index(replica->raft);
+    const int64_t contact_ms_max =
+        config->last_contact_threshold_ns / NS_PER_MS * replica->options.raft_multiplier;
 
     return member != NULL && member->status == MEMBER_ALIVE &&
            progress->last_contact_ms != UINT64_MAX &&
-           (int64_t)progress->last_contact_ms <= config->last_contact_threshold_ns / NS_PER_MS &&
+           (int64_t)progress->last_contact_ms <= contact_ms_max &&
            raft_term_at(replica->raft, progress->match_index) == raft_last_term(replica->raft) &&
            (last <= config->max_trailing_logs ||
             progress->match_index >= last - config->max_trailing_logs);
@@ -96,7 +98,7 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
         watched->stable_s = (int64_t)time(NULL);
     }
     alive = watched->id == replica->id || (member != NULL && member->status == MEMBER_ALIVE) ||
-            progress.last_contact_ms <= REPLICA_DEAD_MS;
+            progress.last_contact_ms <= replica_extended_ms(replica, REPLICA_DEAD_MS);
     if (alive) {
         watched->dead_ms = 0;
     } else if (watched->dead_ms == 0) {
@@ -199,7 +201,8 @@ static bool autopilot_is_wiped(const struct replica *replica, const struct repli
     size_t healthy = 0;
 
     if ((!voter && !watched->caught_up) || watched->catching_up_ms == 0 ||
-        duration_since_ms(watched->catching_up_ms, now_ms) < REPLICA_WIPED_MS ||
+        duration_since_ms(watched->catching_up_ms, now_ms) <
+            replica_extended_ms(replica, REPLICA_WIPED_MS) ||
         watched->id == replica->id) {
         return false;
     }

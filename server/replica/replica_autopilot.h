@@ -9,7 +9,7 @@
 enum {
     REPLICA_AUTOPILOT_MS = 500, /* interval between autopilot's health checks */
     /* Autopilot considers a server dead if it has not responded to the leader for this long and
-     * gossip does not report it as alive. */
+     * gossip does not report it as alive. replica_extended_ms applies to this time and the next. */
     REPLICA_DEAD_MS = 5 * 1000,
     /* A server in the Raft configuration that reports for this long that it is catching up from an
      * empty log is assumed to have lost its log. Autopilot then removes it, so that it rejoins as a

@@ -60,8 +60,11 @@ void replica_hand_over(struct replica *replica, void (*done)(void *context), voi
     replica->hand_over.context = context;
     replica->hand_over.deadline_ms = replica_clock_ms(replica);
     if (replica->role == RAFT_LEADER && replica_transfer(replica, true) == RAFT_OK) {
+        const uint64_t wait_ms = replica_extended_ms(replica, REPLICA_HAND_OVER_MS);
+
         replica->hand_over.started = true;
-        replica->hand_over.deadline_ms += REPLICA_HAND_OVER_MS;
+        replica->hand_over.deadline_ms +=
+            wait_ms < REPLICA_HAND_OVER_MS_MAX ? wait_ms : REPLICA_HAND_OVER_MS_MAX;
         /* If no transfer was started, the deadline has already passed, and the next
          * replica_end_iteration calls `done`. */
     }

@@ -13,6 +13,8 @@ enum {
     REPLICA_HAND_OVER_MS = 1000,
     /* how much longer it waits while it is still sending the session timers to its successor */
     REPLICA_TIMERS_WAIT_MS = 1000,
+    /* raft_multiplier extends REPLICA_HAND_OVER_MS only this far: the shutdown has a deadline. */
+    REPLICA_HAND_OVER_MS_MAX = 3000,
 };
 
 /* The leadership transfer that precedes a graceful stop. */

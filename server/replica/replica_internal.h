@@ -55,6 +55,9 @@
  * is still in that list. */
 #define REPLICA_IS_LISTED(item) (*(item)->entry.tqe_prev == (item))
 
+/* raft_multiplier lengthens the time for which a server waits for others. It never changes what the
+ * others depend on, namely the heartbeats, the lease and the validity of a peer status. The servers
+ * may therefore have different values. */
 enum {
     REPLICA_ELECTION_MS = 1000, /* election timeout; multiplied by raft_multiplier, as in Consul */
     /* The interval between the leader's heartbeats, and the duration of the lease during which the
@@ -63,8 +66,10 @@ enum {
      * one (raft_options.lease_guard_ms). */
     REPLICA_HEARTBEAT_MS = 50,
     REPLICA_LEASE_MS = 100,
+    /* Version 0.4.0 multiplies its lease by raft_multiplier, which is at most 10. */
+    REPLICA_LEASE_MS_MAX_0_4 = 10 * REPLICA_LEASE_MS,
     /* The interval between heartbeats while nothing is read or written and all followers respond
-     * promptly. It is not multiplied by raft_multiplier, because fitness depends on it. */
+     * promptly. */
     REPLICA_IDLE_HEARTBEAT_MS = 250,
     /* how long to wait for the leader before resending a read or renewal */
     REPLICA_RESEND_MS = 1000,
@@ -74,7 +79,8 @@ enum {
     /* If two successive readings of the clock are further apart than this, the process is assumed
      * to have been paused, and session TTLs are extended by the gap. */
     REPLICA_PAUSE_MS = 1000,
-    /* Being without a leader for this long counts as an outage rather than an ordinary election. */
+    /* Being without a leader for this long counts as an outage rather than an ordinary election
+     * (see replica_extended_ms). */
     REPLICA_OUTAGE_MS = 3000,
 };
 
@@ -162,6 +168,13 @@ struct replica {
     struct raft_entry *entries; /* MESSAGE_ENTRIES_MAX entries, for decoding */
     uint64_t last_request;
 };
+
+/* Returns `base_ms` plus REPLICA_ELECTION_MS for each step of raft_multiplier above 1. Use it for a
+ * wait that must outlast an election timeout, but that would become too long if multiplied. */
+static inline uint64_t replica_extended_ms(const struct replica *replica, uint64_t base_ms)
+{
+    return base_ms + (uint64_t)REPLICA_ELECTION_MS * (replica->options.raft_multiplier - 1);
+}
 
 void replica_wake(struct replica *replica);
 /* Returns a new number with which to match a request to its response. */

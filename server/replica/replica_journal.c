@@ -217,7 +217,8 @@ void replica_journal_sweep(struct replica *replica, uint64_t now_ms)
     struct replica_journal *journal = &replica->journal;
 
     if (replica->leader == 0 && journal->lost_ms != 0 && journal->heard.size == 0 &&
-        duration_since_ms(journal->lost_ms, now_ms) >= REPLICA_OUTAGE_MS) {
+        duration_since_ms(journal->lost_ms, now_ms) >=
+            replica_extended_ms(replica, REPLICA_OUTAGE_MS)) {
         journal_count_heard(replica, &journal->heard);
     }
     replica_journal_tick(replica);

@@ -205,8 +205,15 @@ void replica_member_changed(struct replica *replica, const struct member *member
     memcpy(admission->pruned, ids, sizeof(ids));
 }
 
+static bool membership_responds(const struct replica *replica, raft_id id)
+{
+    return peers_is_up(replica->peers, id) &&
+           replica_peer_status_is_recent(replica, replica_peer_status_of(replica, id));
+}
+
 /* Removes one server that has left the cluster. The leader does not remove itself here;
- * replica_leave does that. */
+ * replica_leave does that. A server that still responds stays, because blocked gossip may have
+ * missed its return. */
 static bool membership_remove_left(struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -217,7 +224,7 @@ static bool membership_remove_left(struct replica *replica)
         const bool left = member != NULL ? member->status == MEMBER_LEFT
                                          : membership_is_pruned(replica, server->id);
 
-        if (left && server->id != replica->id &&
+        if (left && server->id != replica->id && !membership_responds(replica, server->id) &&
             membership_take_out(replica, server, "removing a server that left")) {
             return true;
         }

@@ -255,22 +255,23 @@ static void open_complete_state(const struct replica *replica, struct raft_state
 static int open_core(struct replica *replica, const struct raft_state *state, struct errmsg *err)
 {
     const uint32_t multiplier = replica->options.raft_multiplier;
-    struct raft_options options = {.id = replica->id,
-                                   .election_ms = REPLICA_ELECTION_MS * multiplier,
-                                   .heartbeat_ms = REPLICA_HEARTBEAT_MS * multiplier,
-                                   .idle_heartbeat_ms = REPLICA_IDLE_HEARTBEAT_MS,
-                                   .lease_ms = REPLICA_LEASE_MS * multiplier,
-                                   /* After bootstrapping a cluster, wait this long before the first
-                                    * election. Servers that have just started refuse to vote for
-                                    * lease_guard_ms, so an earlier election would fail. */
-                                   .bootstrap_ms =
-                                       (REPLICA_LEASE_MS + REPLICA_LOST_SPREAD_MS) * multiplier,
-                                   .lost_spread_ms = REPLICA_LOST_SPREAD_MS * multiplier,
-                                   .append_bytes_max = REPLICA_APPEND_BYTES_MAX,
-                                   .inflight_max = REPLICA_INFLIGHT_MAX,
-                                   .uncommitted_max = REPLICA_UNCOMMITTED_MAX,
-                                   .batch_end = wal_batch_end,
-                                   .context = replica->wal};
+    struct raft_options options = {
+        .id = replica->id,
+        .election_ms = REPLICA_ELECTION_MS * multiplier,
+        .heartbeat_ms = REPLICA_HEARTBEAT_MS,
+        .idle_heartbeat_ms = REPLICA_IDLE_HEARTBEAT_MS,
+        .lease_ms = REPLICA_LEASE_MS,
+        .lease_guard_ms = raft_lease_guard_ms(REPLICA_LEASE_MS * multiplier),
+        /* After bootstrapping a cluster, wait this long before the first
+         * election. Servers that have just started refuse to vote for
+         * lease_guard_ms, so an earlier election would fail. */
+        .bootstrap_ms = (REPLICA_LEASE_MS + REPLICA_LOST_SPREAD_MS) * multiplier,
+        .lost_spread_ms = REPLICA_LOST_SPREAD_MS * multiplier,
+        .append_bytes_max = REPLICA_APPEND_BYTES_MAX,
+        .inflight_max = REPLICA_INFLIGHT_MAX,
+        .uncommitted_max = REPLICA_UNCOMMITTED_MAX,
+        .batch_end = wal_batch_end,
+        .context = replica->wal};
     int rc;
 
     random_bytes(&options.seed, sizeof(options.seed));

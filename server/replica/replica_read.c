@@ -141,8 +141,7 @@ void replica_read(struct replica *replica, struct replica_read *read,
         return;
     }
     /* If the lease is about to expire, the read goes through the Raft core, which renews it. */
-    const uint64_t renewal_ms =
-        REPLICA_HEARTBEAT_MS * (uint64_t)replica->options.raft_multiplier / 2;
+    const uint64_t renewal_ms = REPLICA_HEARTBEAT_MS / 2;
 
     if (consistency == REPLICA_DEFAULT && replica->role == RAFT_LEADER &&
         raft_lease_valid(replica->raft, replica_clock_ms(replica) + renewal_ms) &&

@@ -560,7 +560,7 @@ void replica_snapshot_tick(struct replica *replica, uint64_t now_ms)
     assert(replica->worker_job == NULL || replica->apply.held);
     if (replica->snapshots.fetch.from != 0 &&
         duration_since_ms(replica->snapshots.fetch.requested_ms, now_ms) >=
-            REPLICA_SNAPSHOT_REQUEST_MS) {
+            replica_extended_ms(replica, REPLICA_SNAPSHOT_REQUEST_MS)) {
         if (replica->role == RAFT_LEADER || replica->snapshots.fetch.from != replica->leader) {
             /* The server that we were fetching from is no longer the leader. The chunks received so
              * far stay on disk. */

@@ -202,6 +202,22 @@ static void a_paused_leader_does_not_use_its_expired_lease(void **state)
     cluster_free(cluster);
 }
 
+/* Regression test: the lease grew with the leader's raft_multiplier, but a follower with a lower
+ * value waited only for a lease of its own length. It could then elect a new leader while the old
+ * one still served reads. */
+static void the_lease_does_not_depend_on_raft_multiplier(void **state)
+{
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 2, .raft_multiplier = 5});
+
+    (void)state;
+    cluster_wait(cluster, a_lease_serves_reads);
+    struct replica *leader = cluster->servers[leader_of(cluster)].replica;
+
+    assert_false(raft_lease_valid(leader->raft, replica_clock_ms(leader) + REPLICA_LEASE_MS));
+    cluster_free(cluster);
+}
+
 struct renewal {
     struct cluster *cluster;
     bool found;
@@ -392,6 +408,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_full_store_ends_no_session),
         cmocka_unit_test(a_session_that_is_about_to_end_is_not_renewed),
         cmocka_unit_test(a_forwarded_batch_goes_into_the_log_as_a_whole),
+        cmocka_unit_test(the_lease_does_not_depend_on_raft_multiplier),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

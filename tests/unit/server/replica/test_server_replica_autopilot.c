@@ -1,4 +1,4 @@
-/* Tests when autopilot removes a server because the server has lost its log. */
+/* Tests when the leader finds a server healthy, and when it removes one. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -93,10 +93,77 @@ static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
     cluster_free(cluster);
 }
 
+/* Returns how many servers autopilot would find healthy after `silent_ms` without any message. */
+static size_t healthy_after(struct cluster *cluster, uint64_t silent_ms)
+{
+    struct replica *replica = cluster->servers[leader_of(cluster)].replica;
+    const struct replica_autopilot before = replica->autopilot;
+    size_t count = 0;
+
+    replica->autopilot.next_ms = 0;
+    replica_autopilot_tick(replica, replica_now_ms(replica) + silent_ms);
+    for (size_t i = 0; i < replica->autopilot.count; i++) {
+        count += replica->autopilot.servers[i].healthy ? 1 : 0;
+    }
+    replica->autopilot = before;
+    return count;
+}
+
+static bool four_stay_healthy_for_600_ms(struct cluster *cluster)
+{
+    return leader_of(cluster) >= 0 && healthy_after(cluster, 600) == 4;
+}
+
+/* Regression test: with raft_multiplier = 5, autopilot still demanded contact within 200 ms. It
+ * found healthy servers unhealthy, and never promoted a new one. */
+static void the_contact_threshold_follows_raft_multiplier(void **state)
+{
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 3, .raft_multiplier = 5});
+
+    (void)state;
+    (void)cluster_leader(cluster);
+    cluster->plan.raft_multiplier = 1; /* The new server has a different value. */
+    cluster->target = cluster_grow(cluster);
+    cluster_wait(cluster, target_votes);
+    cluster_wait(cluster, four_stay_healthy_for_600_ms);
+    assert_int_equal(healthy_after(cluster, 1500), 1);
+    cluster_free(cluster);
+}
+
+/* Regression test: a leader whose gossip was blocked had missed the return of a server that had
+ * left, and removed that server although it responded. */
+static void a_server_that_responds_stays_although_gossip_says_it_left(void **state)
+{
+    struct cluster *cluster = cluster_new(4);
+
+    (void)state;
+    cluster_fill(cluster);
+    cluster_wait(cluster, leader_has_watched_all_four);
+    struct replica *replica = cluster->servers[leader_of(cluster)].replica;
+
+    cluster->target = (leader_of(cluster) + 1) % 4;
+    const raft_id id = raft_id_of(cluster, cluster->target);
+    struct member *member = (struct member *)(uintptr_t)replica_member(replica, id);
+    struct replica_peer_status *peer_status =
+        (struct replica_peer_status *)(uintptr_t)replica_peer_status_of(replica, id);
+
+    member->status = MEMBER_LEFT;
+    replica_membership_tick(replica, replica_now_ms(replica));
+    assert_false(target_is_out(cluster));
+    peer_status->heard_ms -= REPLICA_PEER_STATUS_MS + 1;
+    replica_membership_tick(replica, replica_now_ms(replica));
+    assert_true(target_is_out(cluster));
+    member->status = MEMBER_ALIVE;
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_server_that_joins_may_take_its_time_to_catch_up),
+        cmocka_unit_test(the_contact_threshold_follows_raft_multiplier),
+        cmocka_unit_test(a_server_that_responds_stays_although_gossip_says_it_left),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -76,9 +76,22 @@ static uint32_t upstream_random(uint32_t below)
     return random % below;
 }
 
-/* Picks a random server to connect to. Skips servers that are in use, are being dialed, or are
- * waiting for their retry delay to pass. Returns NULL if no server is left. */
-static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t now_ms)
+/* Returns the number of servers that gossip reports as alive. */
+static size_t upstream_alive_count(const struct upstream *upstream)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i < upstream->server_count; i++) {
+        count += upstream->servers[i].doubtful ? 0 : 1;
+    }
+    return count;
+}
+
+/* Picks a random server to connect to, among either the doubtful ones or the others. Skips servers
+ * that are in use, are being dialed, or are waiting for their retry delay to pass. Returns NULL if
+ * no server is left. */
+static struct upstream_peer *upstream_choose(struct upstream *upstream, bool doubtful,
+                                             uint64_t now_ms)
 {
     struct upstream_peer *chosen = NULL;
     uint32_t count = 0;
@@ -93,7 +106,8 @@ static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t
             /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): line_free has unlinked what it freed. */
             dialled = dialled || (!line->retired && uuid_equal(&line->server, &server->id));
         }
-        if (!dialled && server->retry_ms <= now_ms && upstream_random(++count) == 0) {
+        if (!dialled && server->doubtful == doubtful && server->retry_ms <= now_ms &&
+            upstream_random(++count) == 0) {
             chosen = server;
         }
     }
@@ -124,6 +138,15 @@ static void line_free(struct upstream *upstream, struct line *line)
     LIST_REMOVE(line, entry);
     assert(LIST_FIRST(&upstream->lines) != line);
     free(line);
+}
+
+/* Returns true if the connection is established, and no response to a ping is overdue. An overdue
+ * response means that the server is gone, or that the connection has lost packets. TCP doubles its
+ * retransmission delay with each loss, so such a connection would stay blocked for seconds, and a
+ * new one is faster. */
+static bool line_responds(const struct line *line)
+{
+    return line->up && mux_conn_ping_age_ms(line->mux_conn) < UPSTREAM_RACE_MS;
 }
 
 /* Closes the connection. Its requests fail or are retried on another server. */
@@ -181,7 +204,7 @@ static struct line *upstream_better_line(const struct upstream *upstream, uint64
             return line;
         }
     }
-    searched = searched || unfit_count == upstream->server_count;
+    searched = searched || unfit_count >= upstream_alive_count(upstream);
     return upstream->line == NULL && searched ? fallback : NULL;
 }
 
@@ -359,7 +382,10 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
 {
     struct line *line = calloc(1, sizeof(*line));
 
-    upstream->dialled_ms = uv_now(upstream->options.loop);
+    /* A doubtful server is probably dead, so the next attempt does not wait for this one. */
+    if (!server->doubtful) {
+        upstream->dialled_ms = uv_now(upstream->options.loop);
+    }
     if (line == NULL) {
         return; /* The next timer run tries again. */
     }
@@ -367,6 +393,7 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
     line->server = server->id;
     line->preferred = preferred;
     line->consul = server->consul;
+    line->doubtful = server->doubtful;
     line->endpoint = server->endpoint;
     line->mux_conn =
         server->consul
@@ -452,15 +479,19 @@ static void upstream_on_timer(uv_timer_t *timer)
     struct upstream_peer *server = NULL;
 
     if (rebalances) {
+        const uint32_t count = (uint32_t)upstream_alive_count(upstream);
+
         upstream->rebalance_ms = now_ms + UPSTREAM_REBALANCE_MS;
         /* To spread the load, pick a server at random. The current server gets the same chance as
-         * any other, 1/server_count, and in that case nothing is dialed. */
-        server =
-            upstream->server_count < 2 || upstream_random((uint32_t)upstream->server_count) == 0
-                ? NULL
-                : upstream_choose(upstream, now_ms);
+         * any other, 1/count, and in that case nothing is dialed. */
+        if (count >= 2 && upstream_random(count) != 0) {
+            server = upstream_choose(upstream, false, now_ms);
+        }
     } else if (searches && duration_since_ms(upstream->dialled_ms, now_ms) >= UPSTREAM_RACE_MS) {
-        server = upstream_choose(upstream, now_ms);
+        server = upstream_choose(upstream, false, now_ms);
+        if (server == NULL) {
+            server = upstream_choose(upstream, true, now_ms);
+        }
     }
     if (server != NULL) {
         upstream_dial(upstream, server, rebalances);
@@ -565,6 +596,7 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
         server->id = servers[i].id;
         server->port = servers[i].port;
         server->consul = servers[i].consul;
+        server->doubtful = servers[i].doubtful;
         server->pause_ms = UPSTREAM_RETRY_MS_MIN;
         (void)snprintf(server->name, sizeof(server->name), "%s", servers[i].name);
         (void)snprintf(server->address, sizeof(server->address), "%s", servers[i].address);
@@ -573,7 +605,8 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
         }
         for (size_t j = 0; j < old_count; j++) {
             if (uuid_equal(&old[j].id, &server->id) && old[j].port == server->port &&
-                strcmp(old[j].address, server->address) == 0) {
+                strcmp(old[j].address, server->address) == 0 &&
+                old[j].doubtful == server->doubtful) {
                 server->retry_ms = old[j].retry_ms;
                 server->pause_ms = old[j].pause_ms;
             }
@@ -583,8 +616,11 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
         next = LIST_NEXT(line, entry);
         const struct upstream_peer *server = upstream_find(upstream, &line->server);
 
-        if (server == NULL || server->consul != line->consul) {
+        if (server == NULL || server->consul != line->consul ||
+            (server->doubtful != line->doubtful && !line_responds(line))) {
             line_end(upstream, line);
+        } else {
+            line->doubtful = server->doubtful;
         }
     }
     if (old_count == 0 && upstream->server_count > 0) {
@@ -595,12 +631,7 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
 
 void upstream_reconnect(struct upstream *upstream)
 {
-    /* Keep the current connection unless the response to a ping on it is overdue. An overdue
-     * response means that the connection lost packets during the network outage. TCP doubles its
-     * retransmission delay with each loss, so such a connection would stay blocked for seconds, and
-     * a new one is faster. */
-    if (upstream->line != NULL &&
-        mux_conn_ping_age_ms(upstream->line->mux_conn) < UPSTREAM_RACE_MS) {
+    if (upstream->line != NULL && line_responds(upstream->line)) {
         return;
     }
     while (!LIST_EMPTY(&upstream->lines)) {

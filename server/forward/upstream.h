@@ -79,6 +79,9 @@ struct upstream_server {
     const char *address; /* The server's IP address. */
     uint16_t port;       /* The server port, usually 8300. */
     bool consul;         /* The server runs Consul, and is called through bridge.h. */
+    /* Gossip does not report the server as alive. The server is still used if it responds, because
+     * only gossip may be blocked. */
+    bool doubtful;
 };
 
 /* Creates an upstream with no servers. Returns 0 and stores it in `*out`, to be freed with
@@ -89,9 +92,9 @@ int upstream_new(const struct upstream_options *options, struct upstream **out, 
  * Accepts NULL. */
 void upstream_free(struct upstream *upstream);
 
-/* Replaces the list of servers. Pass all servers that gossip has not marked as failed or left.
- * Entries with an invalid address are skipped. A connection to a server that is no longer listed is
- * closed immediately, and its requests are retried if that is safe. */
+/* Replaces the list of servers. Entries with an invalid address are skipped. A connection to a
+ * server that is no longer listed is closed immediately, and its requests are retried if that is
+ * safe. If a server's `doubtful` changes, its connection is closed only if it is unresponsive. */
 void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
                           size_t count);
 /* Call this function when the network is back after an outage. Unless the current connection is

@@ -15,6 +15,7 @@ struct upstream_peer {
     char address[64];
     uint16_t port;
     bool consul;
+    bool doubtful;
     struct sockaddr_storage endpoint;
     uint64_t retry_ms; /* The server is not dialed before this time (uv_now). */
     /* How long this server will be avoided after its next failure. The delay doubles with each
@@ -29,7 +30,8 @@ struct line {
     struct mux_conn *mux_conn;
     struct uuid server;
     struct sockaddr_storage endpoint;
-    bool consul; /* The server runs Consul, so its requests go through a bridge. */
+    bool consul;   /* The server runs Consul, so its requests go through a bridge. */
+    bool doubtful; /* The last value of upstream_server.doubtful. */
     bool up;
     /* This connection was dialed to spread the load over the servers, so it replaces the current
      * connection as soon as it is established. */

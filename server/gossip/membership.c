@@ -18,6 +18,7 @@
 #include "server/gossip/member_index.h"
 #include "server/gossip/pool.h"
 #include "server/gossip/serf_dir.h"
+#include "server/gossip/serf_snapshot.h"
 #include "server/net/hello.h"
 
 #define LOG_MODULE "agent.server.membership"
@@ -30,6 +31,8 @@ enum {
     TAGS_MAX = 20,
     /* Maximum number of networks in serf_lan_allowed_cidrs. */
     NETWORKS_MAX = 64,
+    /* Maximum number of servers that are read from serf/local.snapshot. */
+    SAVED_SERVERS_MAX = 16,
     /* As in Serf, a failed member that returns within this time counts as flapping. */
     FLAP_MS = 60 * 1000,
     REMEMBER_MS = 10 * 1000, /* minimum interval between two writes of serf/local.snapshot */
@@ -64,6 +67,8 @@ struct membership {
 
     struct entry *self;
     struct member_index member_index;
+    struct member saved_servers[SAVED_SERVERS_MAX]; /* See membership_saved_servers. */
+    size_t saved_server_count;
     /* A timer that delivers member changes to on_change after the gossip core has returned.
      * on_change may call the core, which must not be called from inside its own callbacks. */
     uv_timer_t timer;
@@ -396,6 +401,15 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
 
 /* --- deferred work --- */
 
+static void remember_server(struct buffer *text, const struct member *server)
+{
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&server->id, id);
+    buffer_printf(text, SERF_SERVER_PREFIX "%s %s %s %u\n", id, server->name, server->address,
+                  server->server_port);
+}
+
 /* Saves the members' addresses to serf/local.snapshot, so that this node can rejoin after a
  * restart. Failed members are included: they may only appear failed because this node is cut off
  * from the network. */
@@ -410,7 +424,13 @@ static void remember(struct membership *membership)
         if (member->status != MEMBER_LEFT) {
             link_endpoint(endpoint, sizeof(endpoint), member->address, member->serf_port);
             buffer_printf(&text, "alive: %s %s\n", member->name, endpoint);
+            if (member->server_port != 0) {
+                remember_server(&text, member);
+            }
         }
+    }
+    for (size_t i = 0; i < membership->saved_server_count && text.size > 0; i++) {
+        remember_server(&text, &membership->saved_servers[i]);
     }
     if (membership->left) {
         buffer_append_text(&text, "leave\n");
@@ -436,6 +456,9 @@ static void on_timer(uv_timer_t *timer)
     while ((entry = TAILQ_FIRST(&membership->member_index.changes)) != NULL) {
         TAILQ_REMOVE(&membership->member_index.changes, entry, change);
         entry->changed = false;
+        if (entry->member.server_port != 0 || member_is_consul_server(&entry->member)) {
+            membership->saved_server_count = 0;
+        }
         if (membership->remember_ms == 0) {
             membership->remember_ms = membership->remembered_ms + REMEMBER_MS;
         }
@@ -624,6 +647,28 @@ static int read_networks(struct membership *membership, const struct membership_
     return 0;
 }
 
+static void load_servers(struct membership *membership, bool after_leave)
+{
+    struct buffer text = {0};
+    struct serf_record record;
+
+    serf_dir_read_snapshot(membership->dir, &text);
+    for (struct slice rest = buffer_slice(&text); serf_snapshot_next(&rest, &record);) {
+        struct member server = {
+            .id = record.id, .server_port = record.port, .status = MEMBER_FAILED};
+
+        if (record.kind == SERF_RECORD_LEAVE && !after_leave) {
+            membership->saved_server_count = 0;
+        } else if (record.kind == SERF_RECORD_SERVER &&
+                   membership->saved_server_count < SAVED_SERVERS_MAX &&
+                   slice_copy_text(record.name, server.name, sizeof(server.name)) &&
+                   slice_copy_text(record.address, server.address, sizeof(server.address))) {
+            membership->saved_servers[membership->saved_server_count++] = server;
+        }
+    }
+    buffer_deinit(&text);
+}
+
 /* Starts the gossip pool. `known` holds the member addresses that an earlier run saved, as
  * `known_count` consecutive NUL-terminated strings. */
 static int start_pool(struct membership *membership, const struct membership_options *options,
@@ -740,6 +785,7 @@ int membership_new(const struct membership_options *options, struct membership *
     if (rc == 0 && membership->dir != NULL) {
         known_count = serf_dir_read_members(membership->dir, options->rejoin_after_leave, &known,
                                             &event_clock);
+        load_servers(membership, options->rejoin_after_leave);
     }
     if (rc == 0) {
         rc = start_pool(membership, options, known.data, known_count, event_clock, err);
@@ -818,6 +864,12 @@ size_t membership_count(const struct membership *membership)
 size_t membership_server_count(const struct membership *membership)
 {
     return membership->member_index.server_count;
+}
+
+size_t membership_saved_servers(const struct membership *membership, const struct member **out)
+{
+    *out = membership->saved_servers;
+    return membership->saved_server_count;
 }
 
 const struct member *membership_at(const struct membership *membership, size_t position)

@@ -189,6 +189,12 @@ const struct member *membership_find(const struct membership *membership, const 
 /* Returns the visible member with this name, or NULL. The membership owns the result. */
 const struct member *membership_find_name(const struct membership *membership, struct slice name);
 
+/* Returns the number of Proconsul servers that the previous run saved, and points `*out` to them.
+ * They have only an id, a name, an address and a server port, and their status is MEMBER_FAILED.
+ * They are not members, and are forgotten as soon as gossip finds any server. The membership owns
+ * them. */
+size_t membership_saved_servers(const struct membership *membership, const struct member **out);
+
 /* Joins the pool through `address` ("host" or "host:port"), for /v1/agent/join. `done` is called
  * once, with NULL on success or an error text. See pool_join() for details. */
 void membership_join(struct membership *membership, const char *address,

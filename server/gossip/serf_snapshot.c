@@ -16,6 +16,25 @@ static struct serf_record parse_alive(struct slice text)
         .address = slice_from(address, (size_t)(text.data + text.size - address))};
 }
 
+/* Parses "ID NAME IP PORT". */
+static struct serf_record parse_server(struct slice text)
+{
+    const struct serf_record last = parse_alive(text);
+    struct serf_record record = parse_alive(last.name);
+    uint64_t port;
+
+    if (record.name.size <= UUID_TEXT_BYTES + 1 ||
+        !uuid_parse(slice_from(record.name.data, UUID_TEXT_BYTES), &record.id) ||
+        !decimal_parse(last.address, UINT16_MAX, &port)) {
+        return (struct serf_record){.kind = SERF_RECORD_OTHER};
+    }
+    record.kind = SERF_RECORD_SERVER;
+    record.name =
+        slice_from(record.name.data + UUID_TEXT_BYTES + 1, record.name.size - UUID_TEXT_BYTES - 1);
+    record.port = (uint16_t)port;
+    return record;
+}
+
 static struct serf_record parse_line(struct slice line)
 {
     uint64_t time;
@@ -25,6 +44,9 @@ static struct serf_record parse_line(struct slice line)
     }
     if (slice_take_prefix(&line, SLICE_LITERAL("alive: "))) {
         return parse_alive(line);
+    }
+    if (slice_take_prefix(&line, SLICE_LITERAL(SERF_SERVER_PREFIX))) {
+        return parse_server(line);
     }
     if (slice_take_prefix(&line, SLICE_LITERAL("not-alive: "))) {
         return (struct serf_record){.kind = SERF_RECORD_NOT_ALIVE, .name = line};

@@ -8,6 +8,10 @@
 #include <stdint.h>
 
 #include "kv/util/slice.h"
+#include "kv/util/uuid.h"
+
+/* Only Proconsul writes these lines. Consul takes them for comments. */
+#define SERF_SERVER_PREFIX "# server: "
 
 enum serf_record_kind {
     SERF_RECORD_OTHER,       /* An unknown or invalid line. */
@@ -15,6 +19,7 @@ enum serf_record_kind {
     SERF_RECORD_NOT_ALIVE,   /* "not-alive: NAME" */
     SERF_RECORD_LEAVE,       /* "leave": this node has left the pool. */
     SERF_RECORD_EVENT_CLOCK, /* "event-clock: TIME": the Lamport time of the last user event. */
+    SERF_RECORD_SERVER, /* "# server: ID NAME IP PORT": a Proconsul server and its server port. */
 };
 
 /* One line. The slices borrow from the text, and are not validated. */
@@ -23,6 +28,8 @@ struct serf_record {
     struct slice name; /* It may contain spaces. */
     struct slice address;
     uint64_t time;
+    struct uuid id;
+    uint16_t port;
 };
 
 /* Removes the first line from `*text` and parses it. Returns false if `*text` is empty. */

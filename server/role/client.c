@@ -23,20 +23,55 @@ struct client {
     struct client_certificate certificate;
     struct client_dns *dns; /* NULL if DNS is off */
     struct client_report report;
+    bool has_ticked; /* Gossip has had about a second to find the servers. */
 };
 
-/* Called when the gossip members change. Passes the servers that gossip considers alive or leaving
- * to the upstream module, which manages this agent's connection to a server and finds out which of
- * them respond. */
+static struct upstream_server client_server_of(const struct member *member)
+{
+    return (struct upstream_server){.id = member->id,
+                                    .name = member->name,
+                                    .address = member->address,
+                                    .port = member->server_port,
+                                    .doubtful = member->status == MEMBER_FAILED};
+}
+
+/* Lists the servers that have not left, and returns their number. The failed ones come last, so
+ * that they cannot displace a live one. */
+static size_t client_list_servers(const struct client *client,
+                                  struct upstream_server out[UPSTREAM_SERVERS_MAX])
+{
+    const struct membership *membership = client->daemon.membership;
+    const struct member *saved;
+    const size_t saved_count =
+        client->has_ticked ? membership_saved_servers(membership, &saved) : 0;
+    size_t count = 0;
+
+    for (int failed = 0; failed <= 1; failed++) {
+        for (size_t i = 0; i < membership_server_count(membership) && count < UPSTREAM_SERVERS_MAX;
+             i++) {
+            const struct member *member = membership_at(membership, i);
+
+            if (member->server_port != 0 && member->status != MEMBER_LEFT &&
+                (member->status == MEMBER_FAILED) == failed) {
+                out[count++] = client_server_of(member);
+            }
+        }
+    }
+    for (size_t i = 0; i < saved_count && count < UPSTREAM_SERVERS_MAX; i++) {
+        out[count++] = client_server_of(&saved[i]);
+    }
+    return count;
+}
+
+/* Called when the gossip members change. Passes the servers to the upstream module, which manages
+ * this agent's connection to a server and finds out which of them respond. */
 static void client_on_member(void *context, const struct member *changed)
 {
     struct client *client = context;
-    const struct membership *membership = client->daemon.membership;
     struct upstream_server servers[UPSTREAM_SERVERS_MAX];
-    size_t count = 0;
 
     (void)changed;
-    if (membership == NULL) {
+    if (client->daemon.membership == NULL) {
         /* Gossip is still starting. client_start calls this function again once it has started. */
         return;
     }
@@ -45,18 +80,7 @@ static void client_on_member(void *context, const struct member *changed)
         client_certificate_tick(&client->certificate, false);
         return;
     }
-    for (size_t i = 0; i < membership_count(membership) && count < UPSTREAM_SERVERS_MAX; i++) {
-        const struct member *member = membership_at(membership, i);
-
-        if (member->server_port != 0 &&
-            (member->status == MEMBER_ALIVE || member->status == MEMBER_LEAVING)) {
-            servers[count++] = (struct upstream_server){.id = member->id,
-                                                        .name = member->name,
-                                                        .address = member->address,
-                                                        .port = member->server_port};
-        }
-    }
-    upstream_set_servers(client->upstream, servers, count);
+    upstream_set_servers(client->upstream, servers, client_list_servers(client, servers));
 }
 
 /* Called when gossip regains contact after a network outage. Reconnects to a server immediately,
@@ -227,6 +251,10 @@ static void client_tick(void *context, uint64_t elapsed_ms)
 {
     struct client *client = context;
 
+    if (!client->has_ticked) {
+        client->has_ticked = true;
+        client_on_member(client, NULL);
+    }
     upstream_tick(client->upstream);
     client_catalog_tick(&client->catalog);
     client_ties_tick(&client->ties);

@@ -172,6 +172,39 @@ def test_a_returning_node_is_omitted_until_its_agent_has_synced(fleet):
             passing = time.monotonic()
 
 
+def test_an_agent_keeps_its_servers_while_only_gossip_is_blocked(fleet):
+    """Regression test: the agent dropped each server that its gossip marked failed, and knew none after a restart."""
+    agent = fleet.agents[0]
+    session = fleet.create_session(agent, Checks=[], TTL="120s")
+
+    def renews():
+        return agent.request("PUT", "/v1/session/renew/" + session)[0] == 200
+
+    def has_saved_the_servers():
+        with open(os.path.join(agent.data_dir, "serf", "local.snapshot"), encoding="utf-8") as file:
+            return file.read().count("# server: ") == len(fleet.servers)
+
+    def firewall(action):
+        for port in ("sport", "dport"):
+            network.run("ip", "-n", agent.namespace, "rule", action, port, str(clusters.SERF_PORT), "blackhole")
+
+    def restart(**gossip_lan):
+        agent.kill()
+        agent.extra["gossip_lan"] = gossip_lan
+        agent.start()
+        wait_for("a renewal after the restart", renews, 30)
+    restart(probe_interval="200ms", probe_timeout="100ms")  # The agent then notices the block sooner.
+    wait_for("the saved servers", has_saved_the_servers, 30)
+    firewall("add")
+    try:
+        wait_for("all others to fail", lambda: sum(one["Status"] == 1 for one in agent.get_json("/v1/agent/members")) == 1, 90)
+        assert renews()
+        restart()
+    finally:
+        firewall("del")
+    wait_health(fleet, agent, "passing", 90)
+
+
 def test_servers_without_gossip_state_keep_the_catalog_nodes(fleet):
     """All servers restart without their saved gossip state, so the new leader does not know the
     client agents yet."""

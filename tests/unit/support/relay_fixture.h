@@ -14,6 +14,7 @@ struct relay_server {
     struct port *port;
     struct http_server *http; /* NULL once the server has been killed */
     char name[16];
+    bool doubtful; /* relay_know reports that gossip considers the server failed */
 };
 
 struct relay {
@@ -37,7 +38,8 @@ HELPER void relay_know(struct relay *relay, size_t first, size_t count)
         known[i] = (struct upstream_server){.id = {{(uint8_t)(first + i + 1)}},
                                             .name = server->name,
                                             .address = "127.0.0.1",
-                                            .port = port_number(server->port)};
+                                            .port = port_number(server->port),
+                                            .doubtful = server->doubtful};
     }
     upstream_set_servers(relay->upstream, known, count);
 }

@@ -224,6 +224,44 @@ static void test_only_a_stalled_connection_is_replaced_after_an_outage(void **st
     client_close(&client);
 }
 
+/* Regression test: an agent whose gossip port was blocked dropped all servers. */
+static void test_servers_that_respond_are_used_whatever_gossip_says(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct relay_server *used = relay_used(relay);
+    const struct line *line = relay->upstream->line;
+    struct client client;
+
+    relay->servers[0].doubtful = relay->servers[1].doubtful = true;
+    relay_know(relay, 0, RELAY_SERVERS);
+    assert_ptr_equal(relay->upstream->line, line);
+    relay_kill(used);
+    step_until(fixture, relay_used(relay) != used);
+    client_open(fixture, &client);
+    client_send(fixture, &client, PUT("/v1/kv/a", "1", "1"));
+    client_expect(fixture, &client, "\r\n\r\ntrue", 1);
+    client_close(&client);
+}
+
+static void test_a_silent_server_is_dropped_as_soon_as_gossip_agrees(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct relay_server *used = relay_used(relay);
+    struct client client;
+
+    drop_packets(used);
+    client_open(fixture, &client);
+    client_send(fixture, &client, GET("/v1/kv/a"));
+    step_until(fixture, !line_responds(relay->upstream->line));
+    used->doubtful = true;
+    relay_know(relay, 0, RELAY_SERVERS);
+    assert_null(relay->upstream->line);
+    client_expect(fixture, &client, "404 Not Found", 1);
+    client_close(&client);
+}
+
 static void on_drained(void *context)
 {
     *(bool *)context = true;
@@ -687,6 +725,8 @@ int main(int argc, char **argv)
         RELAY_TEST(test_a_response_before_an_expected_body_closes_the_connection),
         RELAY_TEST(test_sessions_belong_to_the_agents_node),
         RELAY_TEST(test_the_agent_can_make_its_own_calls),
+        RELAY_TEST(test_servers_that_respond_are_used_whatever_gossip_says),
+        RELAY_TEST(test_a_silent_server_is_dropped_as_soon_as_gossip_agrees),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

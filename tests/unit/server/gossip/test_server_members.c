@@ -303,7 +303,15 @@ static void members_are_persisted_until_the_agent_leaves(void **state)
     stop(one);
     one->options.join_count = 0;
     start(one);
+    /* The saved server is known only until gossip has found one. */
+    const struct member *saved;
+
+    assert_int_equal(membership_saved_servers(one->membership, &saved), 1);
+    assert_true(uuid_equal(&saved->id, &pond->ones[0].options.self.id));
+    assert_string_equal(saved->address, pond->ones[0].options.self.address);
+    assert_int_equal(saved->server_port, 8300);
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
+    WAIT(pond, membership_saved_servers(one->membership, &saved) == 0);
     /* Give the initial push/pull time to finish: member 0 may be seen as alive from a single
      * packet, before its full state has arrived. */
     run(pond, 200);
@@ -316,6 +324,7 @@ static void members_are_persisted_until_the_agent_leaves(void **state)
     start(one);
     run(pond, 2500);
     assert_int_equal(membership_count(one->membership), 1);
+    assert_int_equal(membership_saved_servers(one->membership, &saved), 0);
     stop(one);
     one->options.rejoin_after_leave = true;
     start(one);

@@ -406,7 +406,8 @@ bool http_is_remote(const struct http_request *request);
 /* Forwards the request to `datacenter` and passes its response to the client. The handler must not
  * have waited as a blocking query, nor set on_free or on_cancel, and must not use the request
  * afterwards. Responds with 500 if the datacenter is unknown or unreachable, or if the request came
- * from another datacenter, and with 429 if too many requests are waiting for it. */
+ * from another datacenter, and with 429 (500 for keys and sessions) if too many requests are
+ * waiting for it. */
 void http_forward(struct http_request *request, struct slice datacenter);
 /* Returns the token secret to send to another datacenter for this request. It is empty for a local
  * token, which does not travel. The slice has the same lifetime as a result of http_header. */
@@ -611,8 +612,8 @@ bool http_write_authorize(struct http_request *request, struct slice command);
  * result->ok.
  *
  * On failure, this function responds itself and does not call `done`. The status is 403 if
- * permission is denied, 503 if the write queue is full, and otherwise 500 with Consul's error text.
- * `done` is not called for a cancelled request either. */
+ * permission is denied, 503 if the write queue is full (except for keys and sessions), and
+ * otherwise 500 with Consul's error text. `done` is not called for a cancelled request either. */
 void http_write_start(struct http_request *request, struct slice command,
                       void (*done)(struct http_request *request,
                                    const struct command_result *result));

@@ -46,7 +46,8 @@ bool http_conn_charge(struct http_conn *conn)
     /* A response is possible only for an HTTP request that has not reached its handler. */
     if (conn->call == NULL && conn->in.size > 0 &&
         (conn->state == HTTP_CONN_HEAD || conn->state == HTTP_CONN_BODY)) {
-        http_conn_refuse(conn, 503, "503 Service Unavailable: too many requests are in progress");
+        /* The path may be unknown, so the request may be Patroni's (see http_overload_status). */
+        http_conn_refuse(conn, 500, "too many requests are in progress");
     }
     http_conn_close(conn);
     return false;

@@ -566,7 +566,7 @@ void http_share_admit(struct http_conn *conn);
 /* Refuses a connection that has waited in HTTP_SHARE_QUEUED for too long. */
 void http_share_refuse(struct http_conn *conn);
 /* Moves the connection to the share that its new request needs. If that share is full, responds
- * with 429 and returns false. */
+ * with http_overload_status and returns false. */
 bool http_share_check(struct http_conn *conn);
 /* Takes the connection out of its share, which may start a queued connection. */
 void http_share_leave(struct http_conn *conn);
@@ -624,6 +624,10 @@ void http_acl_close(struct http_server *http);
 /* Returns true if the path is agent-local, which means that every agent serves it from its own
  * state. */
 bool http_is_local(struct slice path);
+/* Returns the status with which to refuse a request because of overload. That is `usual`, 429 or
+ * 503, except for the endpoints of keys and sessions. They get 500, which is the only status that
+ * Patroni retries. Any other one demotes a primary at once. */
+int http_overload_status(const struct http_request *request, int usual);
 /* Applies the rate limits. If the request exceeds one, responds and returns false. */
 bool http_limit_check(struct http_request *request);
 /* Gives back the rate limit tokens that a denied request has used, so that unauthorized clients
@@ -767,7 +771,7 @@ bool http_remote_identify(struct http_request *request);
 /* Returns the upstream over which the request can be forwarded to `datacenter`, or NULL. */
 struct upstream *http_remote_upstream(const struct http_request *request, struct slice datacenter);
 /* Checks the limits on the requests that wait for other datacenters. If one is reached, responds
- * with 429 and returns false. */
+ * with http_overload_status and returns false. */
 bool http_remote_admit(struct http_request *request, const struct upstream *upstream,
                        struct slice datacenter, size_t body_bytes);
 /* Appends the head with which the request goes to another datacenter. */

@@ -14,6 +14,25 @@ bool http_is_local(struct slice path)
            slice_equal(path, SLICE_LITERAL("/v1/event/list"));
 }
 
+static bool limit_may_serve_locks(struct slice path)
+{
+    return slice_starts_with(path, SLICE_LITERAL("/v1/kv/")) ||
+           slice_starts_with(path, SLICE_LITERAL("/v1/session/")) ||
+           slice_equal(path, SLICE_LITERAL("/v1/txn"));
+}
+
+int http_overload_status(const struct http_request *request, int usual)
+{
+    return limit_may_serve_locks(request->path) ? 500 : usual;
+}
+
+/* Refuses a request for keys or sessions that exceeds a rate. The text is not Consul's, because a
+ * Consul agent that receives Consul's text through RPC responds with 429 or 503. */
+static void limit_refuse_for_retry(struct http_request *request)
+{
+    http_reply_error(request, 500, "the request rate is too high, try again");
+}
+
 /* Applies limits.request_limits. Returns false if it has rejected the request. */
 static bool limit_check_kind(struct http_request *request)
 {
@@ -32,7 +51,10 @@ static bool limit_check_kind(struct http_request *request)
     if (!limits->enforced) {
         return true;
     }
-    if (!reads && http->options.replica != NULL && replica_is_leader(http->options.replica)) {
+    if (limit_may_serve_locks(request->path)) {
+        limit_refuse_for_retry(request);
+    } else if (!reads && http->options.replica != NULL &&
+               replica_is_leader(http->options.replica)) {
         http_reply_error(request, 503,
                          "rate limit exceeded for operation that can only be performed by the "
                          "leader, try again later");
@@ -65,7 +87,11 @@ bool http_limit_check(struct http_request *request)
     if (request->conn->agent == NULL &&
         !rate_take(&http->requests, &http->options.limits.requests, uv_hrtime())) {
         metrics_count(http->options.metrics, METRIC_CLIENT_RPC_EXCEEDED, 1);
-        http_reply_empty(request, 429);
+        if (limit_may_serve_locks(request->path)) {
+            limit_refuse_for_retry(request);
+        } else {
+            http_reply_empty(request, 429);
+        }
         return false;
     }
     request->private->counted = true;

@@ -16,7 +16,7 @@
 
 enum {
     /* Maximum total size of the request bodies that a server holds for other datacenters. Further
-     * requests with a body get a 429. */
+     * requests with a body are refused. */
     HTTP_REMOTE_BYTES_MAX = 64 * 1024 * 1024,
     HTTP_NODE_BYTES_MAX = 255,
 };
@@ -93,7 +93,7 @@ bool http_remote_admit(struct http_request *request, const struct upstream *upst
         return true;
     }
     (void)slice_copy_text(datacenter, name, sizeof(name)); /* The name of a known one fits. */
-    http_reply_error(request, 429, UPSTREAM_SURPLUS_FORMAT, name);
+    http_reply_error(request, http_overload_status(request, 429), UPSTREAM_SURPLUS_FORMAT, name);
     return false;
 }
 

@@ -124,10 +124,10 @@ void http_share_give_back(struct http_server *http, struct http_client *client)
     share_start_next(http, client);
 }
 
-static void share_reject(struct http_conn *conn)
+static void share_reject(struct http_conn *conn, int status)
 {
     http_share_leave(conn);
-    http_conn_refuse(conn, 429,
+    http_conn_refuse(conn, status,
                      "Your IP is issuing too many concurrent connections, please rate limit your "
                      "calls\n");
 }
@@ -138,7 +138,8 @@ void http_share_refuse(struct http_conn *conn)
     if (conn->https || stream_read_start(&conn->stream) != 0) {
         http_conn_close(conn);
     } else {
-        share_reject(conn);
+        /* The request is unknown and may be Patroni's (see http_overload_status). */
+        share_reject(conn, 500);
     }
 }
 
@@ -198,6 +199,6 @@ bool http_share_check(struct http_conn *conn)
     if (conn->client == NULL || conn->agent != NULL || share_fits_request(conn)) {
         return true;
     }
-    share_reject(conn);
+    share_reject(conn, http_overload_status(&conn->request, 429));
     return false;
 }

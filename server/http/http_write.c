@@ -16,7 +16,8 @@ static void write_respond(struct http_request *request, const struct command_res
 static void write_busy(struct http_request *request)
 {
     http_add_header(request, "Retry-After", "1");
-    http_reply_text(request, 503, slice_from_text(replica_strerror(REPLICA_EBUSY)));
+    http_reply_text(request, http_overload_status(request, 503),
+                    slice_from_text(replica_strerror(REPLICA_EBUSY)));
 }
 
 static void write_on_done(void *context, enum replica_error error,

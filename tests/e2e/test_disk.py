@@ -256,9 +256,9 @@ def test_a_leader_whose_machine_slept_does_not_trust_its_lease(shim):
 
 # --- flow control ---
 
-def test_writes_beyond_the_queue_get_503_at_once():
+def test_writes_beyond_the_queue_are_refused_at_once():
     """Without a leader, up to 64 MiB of writes can wait. Further writes are rejected with
-    Retry-After."""
+    Retry-After. The status is 500, because Patroni does not retry a 503."""
     with Cluster(size=3, extra={"performance": {"rpc_hold_timeout": "30s"}}) as cluster:
         server = cluster.wait_leader()
         for other in others_of(cluster, server):
@@ -276,15 +276,15 @@ def test_writes_beyond_the_queue_get_503_at_once():
         for thread in threads:
             thread.join(120)
         assert len(responses) == 160
-        busy = [response for response in responses if response[0] == 503]
-        held = [response for response in responses if response[0] == 500]
+        busy = [response for response in responses if response[0] == 500 and response[1]]
+        held = [response for response in responses if response[0] == 500 and not response[1]]
         assert len(busy) + len(held) == 160
         assert 160 - 134 <= len(busy) <= 160 - 120, len(busy)  # 131 writes fit into 64 MiB
         for _, retry_after, body in busy:
             assert retry_after == "1"
             assert body == b"too many writes are waiting, try again"
         assert all(body == b"No cluster leader" for _, _, body in held)
-        assert responses[0][0] == 503  # The rejections came first, while the other writes waited.
+        assert responses[0] in busy  # The rejections came first, while the other writes waited.
 
 
 def test_a_stuck_follower_uses_bounded_memory_and_delays_no_write():

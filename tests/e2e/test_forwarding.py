@@ -170,7 +170,7 @@ def test_the_requests_that_wait_for_a_datacenter_are_limited(sites):
         link = socket.create_connection((here.address, SERVER_PORT), 30)
         link.sendall(b"A\x01\x03dc1\x04busy" + b"".join(struct.pack(">BBHII", 0, 0, 1, 1 + 2 * i, len(request)) + request for i in range(count)))
         heard = b""
-        while b" 429 " not in heard:
+        while b" 500 " not in heard:
             more = link.recv(65536)
             assert more
             heard += more
@@ -178,7 +178,7 @@ def test_the_requests_that_wait_for_a_datacenter_are_limited(sites):
 
     def write():
         return here.request("PUT", "/v1/kv/limited?dc=dc2", "x")[::2]
-    refusal = (429, b"too many requests are waiting for datacenter dc2; try again later")
+    refusal = (500, b"too many requests are waiting for datacenter dc2; try again later")
     with hold(6144 + 1, b"GET /v1/kv/idle?dc=dc2&index=999999 HTTP/1.1"):
         wait_for("the limit on requests", lambda: write() == refusal, 30)
         assert here.put("local", "x") and lookup(here, "spared.service.dc2") == ["10.2.0.5"]

@@ -196,11 +196,11 @@ def watch(node, path):
     return connection
 
 
-def refused(connections):
+def refused(connections, status=429):
     def is_refused(connection):
         connection.setblocking(False)
         try:
-            return connection.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 429"
+            return connection.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 %d" % status
         except BlockingIOError:
             return False
     return sum(map(is_refused, connections))
@@ -216,7 +216,7 @@ def test_watches_in_plain_http_leave_connections_for_patroni(node):
     wait_for("the excess to be refused", lambda: refused(watches) == 2 * LIMIT, 60)
     assert node.request("GET", "/v1/kv/ready?index=999999999&wait=1ms")[0] == 200
     keys = [watch(node, "/v1/kv/k%d%s" % (number, FOREVER)) for number in range(2 * LIMIT)]
-    wait_for("the excess to be refused", lambda: refused(keys) >= 3 * LIMIT // 2, 60)
+    wait_for("the excess to be refused", lambda: refused(keys, 500) >= 3 * LIMIT // 2, 60)  # Patroni retries only status 500.
     assert node.put("leader", "x")
     for connection in (*watches, *keys, patroni):
         connection.close()

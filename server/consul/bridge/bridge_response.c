@@ -80,6 +80,15 @@ static bool contains(struct slice text, const char *part)
     return text.size > 0 && memmem(text.data, text.size, part, strlen(part)) != NULL;
 }
 
+static bool serves_locks(const struct bridge_route *route)
+{
+    const struct slice method = slice_from_text(route->method);
+
+    return slice_starts_with(method, SLICE_LITERAL("KVS.")) ||
+           slice_starts_with(method, SLICE_LITERAL("Session.")) ||
+           slice_starts_with(method, SLICE_LITERAL("Txn."));
+}
+
 /* Responds with Consul's error text. Each Consul server that has passed the call on has put a
  * prefix before the text. It is removed, because clients such as Patroni look at the start. */
 static void respond_error(struct bridge_call *call, struct slice text)
@@ -100,6 +109,9 @@ static void respond_error(struct bridge_call *call, struct slice text)
     }
     for (size_t i = 0; i < ARRAY_COUNT(statuses); i++) {
         status = status == 500 && contains(text, statuses[i].text) ? statuses[i].status : status;
+    }
+    if (status == 429 && serves_locks(call->route)) {
+        status = 500; /* Patroni retries only this status. */
     }
     call->no_leader = contains(text, "No cluster leader");
     if ((call->route->flags & BRIDGE_MIRROR) != 0 && (status == 403 || status == 404)) {

@@ -355,7 +355,7 @@ static void test_too_many_connections_of_one_client_get_an_error(void **state)
     }
     client_open(fixture, &extra);
     client_expect_close(fixture, &extra);
-    assert_int_equal(count_text(&extra, "HTTP/1.1 429 "), 1);
+    assert_int_equal(count_text(&extra, "HTTP/1.1 500 "), 1);
     assert_int_equal(count_text(&extra, "Your IP is issuing too many concurrent connections"), 1);
     client_close(&extra);
     client_close(&clients[0]);

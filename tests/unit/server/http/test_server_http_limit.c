@@ -13,7 +13,10 @@
 
 #define GET_KEY "GET /v1/kv/a"
 #define PUT_KEY "PUT /v1/kv/a"
+#define GET_NODES "GET /v1/catalog/nodes"
+#define PUT_NODE "PUT /v1/catalog/register"
 #define GET_EVENTS "GET /v1/event/list"
+#define RETRY "the request rate is too high, try again"
 #define ELSEWHERE "rate limit exceeded, try again later or against a different server"
 #define LATER                                                                                      \
     "rate limit exceeded for operation that can only be performed by the leader, try again later"
@@ -65,19 +68,42 @@ static void reads_and_writes_are_limited_each_by_its_own_rate(void **state)
     /* The third write exceeds the limit. This server is the leader and every write goes through it,
      * so trying another server would not help. The status is therefore 503 ("try again later")
      * instead of 429 ("try a different server"). */
-    expect(fixture, PUT_KEY, 503, LATER);
+    expect(fixture, PUT_NODE, 503, LATER);
     expect(fixture, GET_KEY, 200, "LockIndex");
     expect(fixture, GET_KEY, 200, "LockIndex");
-    expect(fixture, GET_KEY, 429, ELSEWHERE);
-    expect(fixture, "DELETE /v1/kv/a", 503, LATER);
+    expect(fixture, GET_NODES, 429, ELSEWHERE);
+    expect(fixture, "DELETE /v1/kv/a", 500, RETRY);
     fixture->replica.failure = REPLICA_ENOLEADER;
     /* This server is no longer the leader, so another server might accept the write, and the status
      * is 429. */
-    expect(fixture, PUT_KEY, 429, ELSEWHERE);
+    expect(fixture, PUT_NODE, 429, ELSEWHERE);
     fixture->replica.failure = REPLICA_OK;
     /* Endpoints that the agent serves from its own state are not rate limited. */
     expect(fixture, GET_EVENTS, 200, "[]");
     expect(fixture, "GET /", 200, "Consul Agent");
+}
+
+/* Regression test: Patroni retries status 500, but a single 429 or 503 demotes its primary. */
+static void requests_for_keys_and_sessions_are_refused_with_500(void **state)
+{
+    static const char *const requests[] = {
+        "GET /v1/kv/service/pg/?recurse=1",
+        "PUT /v1/kv/service/pg/leader?acquire=11111111-2222-3333-4444-555555555555",
+        "PUT /v1/session/renew/11111111-2222-3333-4444-555555555555",
+        "PUT /v1/session/create",
+        "PUT /v1/txn",
+    };
+    static const struct rate none = {.limited = true};
+    struct http_fixture *fixture = *state;
+
+    for (size_t i = 0; i < sizeof(requests) / sizeof(requests[0]); i++) {
+        limits(fixture)->requests = none;
+        expect(fixture, requests[i], 500, RETRY);
+        limits(fixture)->requests = (struct rate){0};
+        limits(fixture)->reads = limits(fixture)->writes = none;
+        limits(fixture)->enforced = true;
+        expect(fixture, requests[i], 500, RETRY);
+    }
 }
 
 static void permissive_mode_refuses_nothing(void **state)
@@ -98,8 +124,8 @@ static void rpc_rate_counts_reads_and_writes_together(void **state)
     limits(fixture)->requests = two;
     expect(fixture, PUT_KEY, 200, "true");
     expect(fixture, GET_KEY, 200, "LockIndex");
-    expect(fixture, PUT_KEY, 429, "Content-Length: 0\r\n");
-    expect(fixture, GET_KEY, 429, "Content-Length: 0\r\n");
+    expect(fixture, PUT_NODE, 429, "Content-Length: 0\r\n");
+    expect(fixture, GET_NODES, 429, "Content-Length: 0\r\n");
     expect(fixture, GET_EVENTS, 200, "[]");
 }
 
@@ -109,7 +135,7 @@ static void a_changed_limit_applies_at_once(void **state)
 
     limits(fixture)->requests = two;
     limits(fixture)->requests.burst = 0;
-    expect(fixture, GET_KEY, 429, "");
+    expect(fixture, GET_NODES, 429, "");
     limits(fixture)->requests.per_second = 1e9;
     /* At the new rate, the empty token bucket refills within nanoseconds, so the next request is
      * admitted (404, because the key does not exist). */
@@ -122,7 +148,7 @@ static void a_changed_limit_applies_at_once(void **state)
     limits(fixture)->requests = two;
     expect(fixture, GET_KEY, 404, "");
     expect(fixture, GET_KEY, 404, "");
-    expect(fixture, GET_KEY, 429, "");
+    expect(fixture, GET_NODES, 429, "");
 }
 
 static void unauthorized_requests_do_not_count_against_the_limit(void **state)
@@ -137,7 +163,7 @@ static void unauthorized_requests_do_not_count_against_the_limit(void **state)
     }
     expect(fixture, PUT_KEY "?token=secret", 200, "true");
     expect(fixture, GET_KEY "?token=secret", 200, "LockIndex");
-    expect(fixture, GET_KEY "?token=secret", 429, "");
+    expect(fixture, GET_KEY "?token=secret", 500, RETRY);
     fixture->config.acl.enabled = false;
 }
 
@@ -151,6 +177,7 @@ int main(int argc, char **argv)
         TEST(rpc_rate_counts_reads_and_writes_together),
         TEST(a_changed_limit_applies_at_once),
         TEST(unauthorized_requests_do_not_count_against_the_limit),
+        TEST(requests_for_keys_and_sessions_are_refused_with_500),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

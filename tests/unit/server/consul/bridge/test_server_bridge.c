@@ -337,6 +337,31 @@ static void test_an_unknown_token_empties_the_mirror_without_a_busy_loop(void **
     assert_int_equal(http_response_body(response).size, 0);
 }
 
+/* Patroni retries status 500, but a single 429 demotes its primary. */
+static void a_rate_limit_on_keys_and_sessions_becomes_500(void **state)
+{
+    static const struct {
+        const char *line;
+        unsigned status;
+    } cases[] = {{"GET /v1/kv/a?recurse", 500},
+                 {"PUT /v1/session/renew/11111111-2222-3333-4444-555555555555", 500},
+                 {"GET /v1/catalog/nodes", 429}};
+    /* The header of a reply with an error, and an empty result. */
+    static const struct slice refusal = SLICE_LITERAL("\x81\xa5"
+                                                      "Error"
+                                                      "\xb3"
+                                                      "rate limit exceeded"
+                                                      "\x80");
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct bridge_call call = request(cases[i].line, "", "");
+
+        assert_true(bridge_call_reply(&call, refusal));
+        assert_int_equal(http_response_status(response_of(&call)), cases[i].status);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -347,6 +372,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_addresses_are_translated_on_request),
         cmocka_unit_test(test_the_mirror_gets_instances_with_their_checks),
         cmocka_unit_test(test_an_unknown_token_empties_the_mirror_without_a_busy_loop),
+        cmocka_unit_test(a_rate_limit_on_keys_and_sessions_becomes_500),
     };
 
     /* The decoded bodies in the file have a number that Jansson cannot hold as an integer. */

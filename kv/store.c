@@ -592,6 +592,12 @@ void store_close(struct store *store)
     store_free(store);
 }
 
+void store_discard(struct store *store)
+{
+    store_suspect(store);
+    store_close(store);
+}
+
 uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn)
 {
     uint64_t pages = 0;

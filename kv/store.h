@@ -143,6 +143,8 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
  * NULL. If the sync or any earlier I/O failed, the store is not marked clean and the next open
  * wipes it. */
 void store_close(struct store *store);
+/* Like store_close, but makes the next open wipe the store. */
+void store_discard(struct store *store);
 
 /* Allocates STORE_AHEAD_BYTES of disk space beyond the data, so that writes can continue for a
  * while if another program fills the disk. Call it periodically from one thread. It makes a system
@@ -320,6 +322,10 @@ int store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index);
 /* Records the term and index of the last applied Raft entry. Call it in the transaction that
  * applies the entry. Returns 0 or a store error. */
 int store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index);
+/* Gets and sets the index of the last Raft entry that was applied before it was durable in the
+ * local log. The index is 0 if there is none. Both functions return 0 or a store error. */
+int store_unlogged_get(struct store_txn *txn, uint64_t *index);
+int store_unlogged_set(struct store_txn *txn, uint64_t index);
 
 /* Gets the Raft index at which the table or topic `name` last changed, or 0 if it never has.
  * Returns 0 or a store error. */

@@ -593,6 +593,26 @@ int store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index)
     return store_put(txn, STORE_META, SLICE_LITERAL("applied"), slice_from(value, sizeof(value)));
 }
 
+int store_unlogged_get(struct store_txn *txn, uint64_t *index)
+{
+    struct slice value = SLICE_EMPTY;
+    const int rc = store_get(txn, STORE_META, SLICE_LITERAL("unlogged"), &value);
+
+    if (rc == STORE_ENOTFOUND) {
+        *index = 0;
+        return STORE_OK;
+    }
+    return rc != 0 ? rc : store_number_decode(value, index);
+}
+
+int store_unlogged_set(struct store_txn *txn, uint64_t index)
+{
+    char value[sizeof(index)];
+
+    store_number_encode(index, value);
+    return store_put(txn, STORE_META, SLICE_LITERAL("unlogged"), slice_from(value, sizeof(value)));
+}
+
 int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index)
 {
     struct slice value = SLICE_EMPTY;

@@ -628,6 +628,8 @@ static void raft_step_end(struct raft *raft, struct raft_update *update)
     assert(raft->role == RAFT_LEADER || raft->waiting_count == 0);
     assert(raft->role == RAFT_LEADER || raft->transfer_to == 0);
     assert(raft->role == RAFT_CANDIDATE || !raft->transfer_vote);
+    assert(raft->role == RAFT_CANDIDATE || raft->role == RAFT_PRE_CANDIDATE ||
+           !raft->votes_requested);
 
     *update = (struct raft_update){
         .sequence = raft_write_add(raft),

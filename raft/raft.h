@@ -19,7 +19,9 @@
  * 3. Send the update's messages immediately. The core holds back votes and append acknowledgements
  *    until it receives PERSISTED, so the caller cannot send them too early (3.8). Messages may be
  *    lost, delayed, duplicated and reordered.
- * 4. Apply the entries up to update->apply_index, in order.
+ * 4. Apply the entries up to update->apply_index, in order. The caller may go on up to
+ *    update->commit_index, but must then discard the state after a restart unless the log has the
+ *    last entry that was applied.
  * 5. Deliver RAFT_EVENT_TICK no later than update->deadline_ms.
  * 6. Read the clock again for each event, because the lease depends on it. A deposed leader can
  *    serve stale state if its clock lags by more than lease_guard_ms - lease_ms or stops while the
@@ -324,8 +326,10 @@ struct raft_options {
      * bootstraps. 0 selects a normal election timeout. */
     uint32_t bootstrap_ms;
     size_t append_bytes_max; /* most payload bytes in one append request */
-    size_t inflight_max;     /* most unacknowledged append requests per follower */
-    size_t uncommitted_max;  /* most uncommitted entries; further proposals get RAFT_EBUSY */
+    /* Most unacknowledged append requests per follower. Small requests that wait for the follower's
+     * disk count as one if their entries would fit in one. */
+    size_t inflight_max;
+    size_t uncommitted_max; /* most uncommitted entries; further proposals get RAFT_EBUSY */
     /* Limits the size of an append request. Returns the highest index in first..last for which the
      * payloads from `first` to that index fit in `bytes_max`. The result is at least `first`, and
      * must depend only on the log. The core needs this callback because it stores no payloads.

@@ -1,4 +1,11 @@
-/* Leader election: timeouts, pre-votes and votes (dissertation 3.4, 3.6.1, 4.2.3, 9.6). */
+/* Leader election: timeouts, pre-votes and votes (dissertation 3.4, 3.6.1, 4.2.3, 9.6).
+ *
+ * An election needs two syncs in a row, which can take longer than any timeout. Two rules let it
+ * finish however slow the disks are:
+ * - A server that is storing a vote neither starts an election nor grants a pre-vote. The term
+ *   therefore cannot rise until a majority has finished with the current one.
+ * - A candidate whose timer expires keeps counting the votes of its term while it asks for
+ *   pre-votes. To Raft, that is the same as a longer timeout. */
 
 #include "raft/raft_internal.h"
 
@@ -53,8 +60,14 @@ static bool raft_may_campaign(const struct raft *raft)
            raft->term < RAFT_TERM_MAX;
 }
 
-/* Returns true if a majority of the voters have granted their vote. */
-static bool raft_votes_won(const struct raft *raft)
+/* Returns true if this server has voted for itself or another, and the vote is not durable yet. */
+static bool raft_storing_vote(const struct raft *raft)
+{
+    return raft->vote_requests_due || raft->vote_response_to != 0;
+}
+
+/* Returns true if `votes` has a majority of the voters. */
+static bool raft_votes_won(const struct raft *raft, const bool *votes)
 {
     size_t voters = 0;
     size_t granted = 0;
@@ -62,17 +75,17 @@ static bool raft_votes_won(const struct raft *raft)
     for (size_t i = 0; i < raft->configuration.count; i++) {
         if (raft->configuration.servers[i].voter) {
             voters++;
-            granted += raft->votes[i] ? 1 : 0;
+            granted += votes[i] ? 1 : 0;
         }
     }
     return granted > voters / 2;
 }
 
-static void raft_vote_count(struct raft *raft, raft_id from)
+static void raft_vote_count(const struct raft *raft, bool *votes, raft_id from)
 {
     for (size_t i = 0; i < raft->configuration.count; i++) {
         if (raft->configuration.servers[i].id == from) {
-            raft->votes[i] = true;
+            votes[i] = true;
         }
     }
 }
@@ -104,6 +117,7 @@ static void raft_become_candidate(struct raft *raft)
      * and restart without its vote and its newest entries. It could then collect votes that were
      * granted on the basis of those lost entries. */
     raft->vote_requests_due = true;
+    raft->votes_requested = false;
     raft_election_timer_start(raft);
 }
 
@@ -111,15 +125,15 @@ static void raft_become_pre_candidate(struct raft *raft)
 {
     assert(raft->role != RAFT_LEADER);
     assert(raft_may_campaign(raft));
+    assert(!raft_storing_vote(raft));
 
     raft->role = RAFT_PRE_CANDIDATE;
     raft->leader = 0;
-    raft->vote_requests_due = false;
     raft->transfer_vote = false;
-    memset(raft->votes, 0, sizeof(raft->votes));
+    memset(raft->pre_votes, 0, sizeof(raft->pre_votes));
     raft_election_timer_start(raft);
-    raft_vote_count(raft, raft->options.id);
-    if (raft_votes_won(raft)) {
+    raft_vote_count(raft, raft->pre_votes, raft->options.id);
+    if (raft_votes_won(raft, raft->pre_votes)) {
         raft_become_candidate(raft);
     } else {
         raft_votes_request(raft, RAFT_PRE_VOTE_REQUEST, raft->term + 1);
@@ -130,13 +144,17 @@ void raft_election_timeout(struct raft *raft)
 {
     assert(raft->now_ms >= raft->election_due_ms);
 
+    if (raft_storing_vote(raft)) {
+        raft->leader = 0;
+        raft_election_timer_start(raft);
+        return;
+    }
     if (raft_may_campaign(raft)) {
         raft_become_pre_candidate(raft);
         return;
     }
     /* This server may not start an election, so the timeout only makes it forget its leader. */
-    raft->role = RAFT_FOLLOWER;
-    raft->leader = 0;
+    raft_become_follower(raft, raft->term, 0);
     raft->election_due_ms = RAFT_NEVER_MS;
 }
 
@@ -156,6 +174,7 @@ void raft_become_follower(struct raft *raft, raft_term term, raft_id leader)
     raft->role = RAFT_FOLLOWER;
     raft->leader = leader;
     raft->vote_requests_due = false;
+    raft->votes_requested = false;
     raft->transfer_vote = false;
 }
 
@@ -260,7 +279,7 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
     }
     /* A pre-vote never changes the voter's term or vote (9.6). */
     const bool granted = message->term > raft->term && !raft_refuses_elections(raft) &&
-                         raft_up_to_date(raft, message);
+                         !raft_storing_vote(raft) && raft_up_to_date(raft, message);
     struct raft_message *response = raft_message_add(raft, RAFT_PRE_VOTE_RESPONSE, message->from);
 
     response->granted = granted;
@@ -288,8 +307,8 @@ void raft_pre_vote_response(struct raft *raft, const struct raft_message *messag
     if (raft->role != RAFT_PRE_CANDIDATE || message->term != raft->term + 1) {
         return;
     }
-    raft_vote_count(raft, message->from);
-    if (raft_votes_won(raft)) {
+    raft_vote_count(raft, raft->pre_votes, message->from);
+    if (raft_votes_won(raft, raft->pre_votes)) {
         raft_become_candidate(raft);
     }
 }
@@ -336,12 +355,11 @@ void raft_vote_response(struct raft *raft, const struct raft_message *message)
         raft_become_follower(raft, message->term, 0);
         return;
     }
-    if (raft->role != RAFT_CANDIDATE || message->term < raft->term || !message->granted ||
-        raft->vote_requests_due) {
+    if (!raft->votes_requested || message->term < raft->term || !message->granted) {
         return;
     }
-    raft_vote_count(raft, message->from);
-    if (raft_votes_won(raft)) {
+    raft_vote_count(raft, raft->votes, message->from);
+    if (raft_votes_won(raft, raft->votes)) {
         raft_become_leader(raft);
     }
 }
@@ -377,8 +395,9 @@ void raft_election_flush(struct raft *raft)
         assert(raft->role == RAFT_CANDIDATE);
         assert(raft->vote == raft->options.id);
         raft->vote_requests_due = false;
-        raft_vote_count(raft, raft->options.id);
-        if (raft_votes_won(raft)) {
+        raft->votes_requested = true;
+        raft_vote_count(raft, raft->votes, raft->options.id);
+        if (raft_votes_won(raft, raft->votes)) {
             raft_become_leader(raft);
         } else {
             raft_votes_request(raft, RAFT_VOTE_REQUEST, raft->term);

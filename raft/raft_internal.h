@@ -114,6 +114,7 @@ struct raft_peer {
     raft_index *inflight;
     size_t inflight_first;
     size_t inflight_count;
+    uint64_t merge_due_ms; /* when the elements of a full ring buffer may be merged */
 };
 
 /* A read that waits until a quorum confirms the leadership, or until the leader has committed an
@@ -172,6 +173,10 @@ struct raft {
     bool transfer_vote;
     raft_id vote_response_to;     /* candidate that gets our vote once the vote is on disk, or 0 */
     bool votes[RAFT_SERVERS_MAX]; /* votes received, by position in the configuration */
+    bool pre_votes[RAFT_SERVERS_MAX];
+    /* This server has requested votes in the current term, and has neither led nor followed since.
+     */
+    bool votes_requested;
 
     /* State that is used while this server is a follower. */
     uint64_t contact_ms; /* time of the last message from a leader, or RAFT_NEVER_MS */

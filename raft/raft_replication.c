@@ -280,7 +280,7 @@ void raft_peers_update(struct raft *raft)
 
 void raft_become_leader(struct raft *raft)
 {
-    assert(raft->role == RAFT_CANDIDATE);
+    assert(raft->votes_requested);
     assert(raft->vote == raft->options.id);
     assert(raft_hard_state_durable(raft));
     assert(raft->waiting_count == 0);
@@ -292,6 +292,7 @@ void raft_become_leader(struct raft *raft)
     raft->heartbeat_round = 0;
     raft->read_round = 0;
     raft->leader_lost = false;
+    raft->votes_requested = false;
     raft->transfer_vote = false;
     raft->lease_given_up = false;
     assert(raft->transfer_to == 0);
@@ -318,6 +319,7 @@ static void raft_peer_inflight_add(struct raft *raft, struct raft_peer *peer, ra
     const size_t slot = (peer->inflight_first + peer->inflight_count) % raft->options.inflight_max;
     peer->inflight[slot] = end_index;
     peer->inflight_count++;
+    peer->merge_due_ms = raft->now_ms + raft->options.heartbeat_ms;
 }
 
 /* Returns true if the peer can catch up from the leader's log, because the next entry that it is
@@ -522,8 +524,45 @@ static raft_index raft_peer_batch_end(const struct raft *raft, const struct raft
     return end;
 }
 
+/* Counts neighboring unacknowledged requests as one if their entries would fit in one request. A
+ * follower whose disk has stalled then keeps receiving small writes, and can apply them. The amount
+ * of data that may wait in its memory does not change. */
+static void raft_peer_inflight_merge(const struct raft *raft, struct raft_peer *peer)
+{
+    const struct raft_options *options = &raft->options;
+    raft_index start = peer->match_index; /* the entry before the last request that is kept */
+    raft_index limit = 0;                 /* the last entry that fits in that request */
+    raft_index end = start;
+    size_t kept = 0;
+
+    assert(raft_peer_in_reach(raft, peer));
+    for (size_t i = 0; i < peer->inflight_count; i++) {
+        const raft_index next_end =
+            peer->inflight[(peer->inflight_first + i) % options->inflight_max];
+
+        assert(next_end > end);
+        if (next_end > limit || next_end - start > RAFT_APPEND_ENTRIES_MAX) {
+            start = end;
+            limit = options->batch_end(options->context, start + 1, peer->next_index - 1,
+                                       options->append_bytes_max);
+            kept++;
+        }
+        end = next_end;
+        peer->inflight[(peer->inflight_first + kept - 1) % options->inflight_max] = end;
+    }
+    peer->inflight_count = kept;
+}
+
 static void raft_peer_replicate(struct raft *raft, struct raft_peer *peer)
 {
+    /* Merging reads the sizes of all entries in flight, so do it at most once per heartbeat_ms, and
+     * only for a follower that still responds. */
+    if (peer->inflight_count == raft->options.inflight_max && raft->now_ms >= peer->merge_due_ms &&
+        raft->now_ms < peer->responded_ms + raft->options.election_ms &&
+        raft_peer_in_reach(raft, peer)) {
+        raft_peer_inflight_merge(raft, peer);
+        peer->merge_due_ms = raft->now_ms + raft->options.heartbeat_ms;
+    }
     while (peer->next_index <= raft->log.last_index &&
            peer->inflight_count < raft->options.inflight_max) {
         const raft_index end_index = raft_peer_batch_end(raft, peer);
@@ -652,7 +691,11 @@ void raft_replication_flush(struct raft *raft)
             break;
         }
         replaced = replaced && peer->sent;
-        if (!peer->sent && (raft->broadcast_due || send_commit)) {
+        /* A follower that owes a response gets a heartbeat even if it has just been sent entries.
+         */
+        const bool owes = raft->broadcast_due && peer->acked_round < raft->heartbeat_round;
+
+        if (owes || (!peer->sent && (raft->broadcast_due || send_commit))) {
             raft_peer_send(raft, peer, peer->next_index - 1);
             if (!raft->broadcast_due) {
                 /* Round 0 marks a request that only announces the commit index and needs no

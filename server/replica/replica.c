@@ -370,10 +370,11 @@ void replica_take(struct replica *replica, const struct raft_update *update)
         replica_send(replica, &update->messages[i]);
     }
     assert(wal_last_index(replica->wal) == raft_last_index(replica->raft));
-    assert(update->apply_index >= replica->apply.index);
-    assert(update->apply_index >= replica->apply_index);
+    assert(update->commit_index >= replica->apply_index);
     assert(update->apply_index <= update->commit_index);
-    replica->apply_index = update->apply_index;
+    if (update->apply_index > replica->apply_index) {
+        replica->apply_index = update->apply_index;
+    }
     replica->raft_deadline_ms = update->deadline_ms;
     if (update->leadership_changed) {
         replica_leadership_changed(replica, update);
@@ -435,6 +436,7 @@ static uint64_t replica_sweep_delay_ms(const struct replica *replica, uint64_t n
     const bool idle = replica->leader != 0 && !replica_write_pending(replica) &&
                       !replica_read_pending(replica) && !replica_session_pending(replica) &&
                       !replica->apply.stalled && replica->hand_over.done == NULL &&
+                      replica->apply_index == raft_commit_index(replica->raft) &&
                       TAILQ_EMPTY(&replica->operators.requests) &&
                       raft_last_contact_ms(replica->raft, now_ms) < REPLICA_IDLE_HEARTBEAT_MS;
 
@@ -471,7 +473,6 @@ static void replica_end_iteration(struct replica *replica)
     assert(!replica->loop.in_iteration);
     assert(replica->apply.index <= replica->apply_index);
     assert(replica->apply_index <= raft_commit_index(replica->raft));
-    assert(replica->apply_index <= raft_durable_index(replica->raft));
     /* The idle handle is active while there is work. Stop it now; replica_wake starts it again if
      * more work arrives. */
     (void)uv_idle_stop(replica->loop.idle);
@@ -483,6 +484,7 @@ static void replica_end_iteration(struct replica *replica)
     replica_read_tick(replica);
     replica_session_tick(replica);
     replica_succession_tick(replica);
+    replica_hand_over_probe_check(replica, now_ms);
     const bool sweeps = duration_since_ms(replica->loop.last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS;
 
     if (sweeps) {
@@ -494,6 +496,7 @@ static void replica_end_iteration(struct replica *replica)
     }
     /* Send the queued messages and start the log write before applying entries, so that replication
      * does not wait for the local apply. */
+    replica->apply_index = replica_apply_limit(replica);
     replica_pace_send(replica);
     wal_uncork(replica->wal);
     replica_apply(replica);

@@ -147,8 +147,9 @@ enum replica_error {
     /* this server's store is out of date, because there is no space to apply new entries */
     REPLICA_EFULLHERE = -612,
     REPLICA_ESTOPPED = -613,
-    REPLICA_EREFUSED = -614,   /* the leader sent an error that this version does not recognize */
-    REPLICA_EUPGRADING = -618, /* the command needs a higher feature level */
+    REPLICA_EREFUSED = -614,    /* the leader sent an error that this version does not recognize */
+    REPLICA_EUPGRADING = -618,  /* the command needs a higher feature level */
+    REPLICA_EQUORUMDISK = -619, /* the disks of too many followers are not responding */
 };
 /* Returns the static text that clients see for `error`. */
 const char *replica_strerror(enum replica_error error);

@@ -4,7 +4,12 @@
  * write visible to readers, and one commit costs as much as twenty writes. The transaction
  * therefore stays open across batches until a reader needs the data. The event loop commits the
  * transaction before it reads. A transaction that changes tables that the DNS threads read is
- * committed immediately. */
+ * committed immediately.
+ *
+ * A server normally applies an entry once the entry is committed and in its own log on disk. If the
+ * disk is slow, the server applies committed entries without waiting for it, so that reads and
+ * renewals never wait for a sync. This is safe because a quorum has stored those entries. A crash
+ * can then leave the store ahead of the log, and the next start rebuilds it (replica_open.c). */
 
 #include "server/replica/replica_apply.h"
 
@@ -26,6 +31,8 @@ enum {
     REPLACE_REST_FACTOR = 4,
     /* The store's write transaction is committed at the first wake-up after this long. */
     APPLY_OPEN_MS = 100,
+    /* Committed entries stop waiting for the local disk once a log write has taken this long. */
+    APPLY_SYNC_WAIT_MS = 200,
     /* The store's open transaction is committed once it holds this many bytes of commands. */
     APPLY_OPEN_BYTES_MAX = 64 * 1024,
     /* The store's open transaction is committed once it has changed this many KV pages. LMDB never
@@ -43,6 +50,23 @@ bool replica_apply_pending(const struct replica *replica)
 {
     return replica->apply_index > replica->apply.index && !replica->apply.stalled &&
            !replica->apply.held;
+}
+
+bool replica_apply_may_skip_sync(const struct replica *replica)
+{
+    /* Version 0.4.0 cannot start with a store that is ahead of the log. */
+    return replica->feature_level.cluster >= FEATURE_LEVEL_0_5;
+}
+
+raft_index replica_apply_limit(const struct replica *replica)
+{
+    const raft_index commit_index = raft_commit_index(replica->raft);
+
+    if (commit_index > replica->apply_index && replica_apply_may_skip_sync(replica) &&
+        wal_oldest_us(replica->wal) / 1000 >= APPLY_SYNC_WAIT_MS) {
+        return commit_index;
+    }
+    return replica->apply_index;
 }
 
 void replica_apply_unknown(raft_index index, const struct command_result *result)
@@ -173,6 +197,9 @@ static int replica_apply_end(struct replica *replica, int rc)
     applying->open = false;
     if (rc == STORE_OK && replica->apply.index > applying->index) {
         rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
+        if (rc == STORE_OK && replica->apply.index > raft_durable_index(replica->raft)) {
+            rc = store_unlogged_set(&applying->txn, replica->apply.index);
+        }
         rc = rc != STORE_OK ? rc : store_write_commit(&applying->txn);
     }
     store_write_abort(&applying->txn); /* Does nothing after a commit. */

@@ -265,8 +265,13 @@ bool replica_catch_up_sends(const struct replica *replica, const struct raft_mes
 
 void replica_catch_up_heard(struct replica *replica, const struct raft_message *message)
 {
+    /* Only committed entries that are on this server's disk count. */
+    const raft_index durable_index = raft_durable_index(replica->raft);
+    const raft_index index =
+        replica->apply_index < durable_index ? replica->apply_index : durable_index;
+
     assert(replica->catch_up.term <= replica->term);
-    if (replica->catch_up.voted && replica->apply_index > 0) {
+    if (replica->catch_up.voted && index > 0) {
         replica->catch_up.voted = false;
         catch_up_remove(replica);
     }
@@ -278,11 +283,10 @@ void replica_catch_up_heard(struct replica *replica, const struct raft_message *
         replica->catch_up.term = message->term;
         replica->catch_up.index = message->commit_index;
     }
-    if (replica->apply_index >= replica->catch_up.index &&
-        raft_term_at(replica->raft, replica->apply_index) == replica->catch_up.term) {
+    if (index >= replica->catch_up.index &&
+        raft_term_at(replica->raft, index) == replica->catch_up.term) {
         log_write(LOG_INFO, REPLICA_LOG, "caught up with the cluster: index=%llu term=%llu",
-                  (unsigned long long)replica->apply_index,
-                  (unsigned long long)replica->catch_up.term);
+                  (unsigned long long)index, (unsigned long long)replica->catch_up.term);
         replica_catch_up_end(replica);
     }
 }

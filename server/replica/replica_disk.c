@@ -1,14 +1,16 @@
-/* Monitors the disk that holds the Raft log, and transfers leadership if the disk stops responding.
+/* Monitors the disk that holds the Raft log, and the progress of commits.
  *
  * A leader with a hung disk still hears from its followers, keeps its lease, and can commit using
- * their logs alone. But if one of three servers is also down, nothing is committed until the disk
- * recovers (hashicorp/consul#22064). */
+ * their logs alone. But if one of three servers then goes down, nothing is committed until the disk
+ * recovers (hashicorp/consul#22064). Such a leader therefore hands over while the others can still
+ * elect a successor. */
 
 #include "server/replica/replica_disk.h"
 
 #include <assert.h>
 #include <inttypes.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/metrics.h"
 #include "server/replica/replica_handover.h"
@@ -54,21 +56,48 @@ void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size
     slow->sum_us = 0;
 }
 
-/* Starts a leadership transfer, at most once per election timeout. */
+/* Tries to transfer leadership, at most once per disk_stall_timeout_ms. */
 static void disk_hand_over(struct replica *replica, uint64_t now_ms)
 {
     struct replica_disk *disk = &replica->disk;
 
     assert(disk->stalled);
-    if (now_ms < disk->retry_ms) {
-        return;
+    if (now_ms >= disk->retry_ms &&
+        replica_hand_over_if_helpful(
+            replica,
+            "transferring leadership because the disk of the Raft log is not responding")) {
+        disk->retry_ms = now_ms + replica->options.disk_stall_timeout_ms;
     }
-    disk->retry_ms = now_ms + REPLICA_ELECTION_MS * replica->options.raft_multiplier;
-    log_write(
-        LOG_WARN, REPLICA_LOG,
-        replica_transfer(replica, true) == RAFT_OK
-            ? "transferring leadership because the disk of the Raft log is not responding"
-            : "no other server can take over leadership now; writes are waiting for the disk");
+}
+
+/* Measures how long entries have been waiting without any commit. With a leader that hears from a
+ * majority, only the disks of a majority can be the cause. */
+static void disk_watch_commits(struct replica *replica, uint64_t now_ms)
+{
+    struct replica_disk *disk = &replica->disk;
+    const raft_index commit_index = raft_commit_index(replica->raft);
+    const uint64_t limit_ms = replica->options.disk_stall_timeout_ms;
+    const uint64_t elapsed_ms = duration_since_ms(disk->checked_ms, now_ms);
+
+    assert(disk->commit_index <= commit_index);
+    if (replica->leader == 0 || raft_last_term(replica->raft) != replica->term ||
+        commit_index != disk->commit_index || commit_index == raft_last_index(replica->raft)) {
+        disk->uncommitted_ms = 0;
+    } else if (elapsed_ms < REPLICA_PAUSE_MS) {
+        disk->uncommitted_ms += elapsed_ms;
+    }
+    disk->commit_index = commit_index;
+    disk->checked_ms = now_ms;
+    const bool stalled = limit_ms != 0 && disk->uncommitted_ms >= REPLICA_COMMIT_STALL_MS &&
+                         disk->uncommitted_ms >= 2 * limit_ms;
+
+    if (stalled && !disk->commits_stalled && replica->role == RAFT_LEADER) {
+        log_write(LOG_ERROR, REPLICA_LOG,
+                  "no write has been committed for %" PRIu64 "ms, so writes are refused; reads and "
+                  "session renewals continue. Check the disk of data_dir on each server",
+                  disk->uncommitted_ms);
+    }
+    disk->commits_stalled = stalled;
 }
 
 /* Checks whether a write to the Raft log has been waiting for longer than disk_stall_timeout_ms.
@@ -81,8 +110,7 @@ void replica_disk_tick(struct replica *replica, uint64_t now_ms)
     const uint64_t age_ms = wal_oldest_us(replica->wal) / 1000;
 
     assert(!disk->stalled || disk->suspected);
-    assert(!disk->helpless || disk->stalled);
-    assert(disk->commit_index <= raft_commit_index(replica->raft));
+    disk_watch_commits(replica, now_ms);
     if (limit_ms == 0 || age_ms < limit_ms || atomic_load(&replica->log.full)) {
         if (disk->stalled) {
             log_write(LOG_INFO, REPLICA_LOG, "the disk of the Raft log is responding again");
@@ -91,13 +119,11 @@ void replica_disk_tick(struct replica *replica, uint64_t now_ms)
          * because the log writer thread uses the other fields. */
         disk->suspected = false;
         disk->stalled = false;
-        disk->helpless = false;
         disk->retry_ms = 0;
         return;
     }
     if (!disk->suspected) {
         disk->suspected = true;
-        disk->commit_index = raft_commit_index(replica->raft);
         return;
     }
     if (!disk->stalled) {
@@ -108,6 +134,4 @@ void replica_disk_tick(struct replica *replica, uint64_t now_ms)
     if (replica->role == RAFT_LEADER) {
         disk_hand_over(replica, now_ms);
     }
-    disk->helpless = replica->role == RAFT_LEADER && age_ms >= 2 * limit_ms &&
-                     raft_commit_index(replica->raft) == disk->commit_index;
 }

@@ -11,6 +11,9 @@
 enum {
     REPLICA_SLOW_SYNCS = 64,   /* number of log syncs averaged to detect a slow disk */
     REPLICA_SLOW_SYNC_MS = 50, /* average sync time at which a warning is logged */
+    /* Writes fail once nothing has been committed for this long. They still succeed with syncs of
+     * five seconds. */
+    REPLICA_COMMIT_STALL_MS = 6000,
 };
 
 /* The number and total duration of recent syncs of the Raft log. Their average is checked every
@@ -27,10 +30,11 @@ struct replica_disk {
     struct replica_slow_disk slow; /* used only by the log writer thread */
     bool suspected; /* a log write was older than disk_stall_timeout_ms at the last check */
     bool stalled;   /* a log write was older than disk_stall_timeout_ms at two checks in a row */
-    /* This server is the leader and its disk has stalled, but no other server has taken over and no
-     * entry has been committed since the stall began. New writes are refused while this is set. */
-    bool helpless;
-    raft_index commit_index; /* the commit index when the stall was first suspected */
+    /* No entry has been committed for too long. Writes fail while this is set. */
+    bool commits_stalled;
+    raft_index commit_index; /* the commit index at checked_ms */
+    uint64_t checked_ms;
+    uint64_t uncommitted_ms; /* time without a commit while entries waited, not counting pauses */
     uint64_t retry_ms;       /* when to try another leadership transfer */
 };
 

@@ -24,6 +24,8 @@ static const struct {
                        "refused until that is over"},
     {REPLICA_EDISK, "the disk of the leader's Raft log does not answer and no other server can "
                     "take over: check the disk of data_dir"},
+    {REPLICA_EQUORUMDISK, "too few servers can store writes: check the disk of data_dir on each "
+                          "server"},
     {REPLICA_EFULL, "no space left for the state: free disk space or raise limits.state_max_size"},
     {REPLICA_EFULLHERE, "no space left for the state of this server: free disk space or raise "
                         "limits.state_max_size"},

@@ -1,9 +1,10 @@
 /* Decides whether this server is fit to serve client agents.
  *
  * The server is "current as of" the last time at which it was in contact with the leader, provided
- * that it has applied everything that the leader had committed by then. A lost leader, a partition,
- * a hung disk and a long catch-up all show in the same way: that time stops advancing. A server is
- * fit if it is current and can write its log and its state. */
+ * that it has applied everything that the leader had committed by then. A lost leader, a partition
+ * and a long catch-up all show in the same way: that time stops advancing. A server is fit if it is
+ * current and has space for its log and its state. A slow disk matters only if it keeps the server
+ * from being current. Otherwise equally slow servers would keep sending agents to each other. */
 
 #include "server/replica/replica_fitness.h"
 
@@ -108,9 +109,6 @@ static const char *fitness_problem(struct replica *replica, uint64_t now_ms)
     fitness_advance(replica, now_ms, silent_ms);
     if (atomic_load(&replica->log.full) || replica->apply.failed) {
         return "it cannot write its Raft log or its state";
-    }
-    if (wal_oldest_us(replica->wal) / 1000 >= limit_ms) {
-        return "its disk is not responding";
     }
     if (state->current_ms != 0 && duration_since_ms(state->current_ms, now_ms) < limit_ms) {
         return NULL;

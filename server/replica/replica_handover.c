@@ -1,10 +1,12 @@
-/* Chooses the server that takes over in a leadership transfer, and transfers leadership before a
- * graceful stop. */
+/* Chooses the server that takes over in a leadership transfer. Transfers leadership before a
+ * graceful stop, and away from a faulty disk. */
 
 #include "server/replica/replica_handover.h"
 
 #include <assert.h>
 
+#include "server/base/log.h"
+#include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_space.h"
@@ -91,4 +93,98 @@ void replica_hand_over_check(struct replica *replica, uint64_t now_ms)
     }
     replica->hand_over.done = NULL;
     done(replica->hand_over.context);
+}
+
+/* --- transfers away from a faulty disk --- */
+
+/* Returns whether a majority can vote and has stored the log up to `index`, and includes another
+ * server with enough space to lead. */
+static bool handover_has_majority(const struct replica *replica, raft_index index, uint64_t now_ms)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    const uint64_t election_ms = REPLICA_ELECTION_MS * (uint64_t)replica->options.raft_multiplier;
+    size_t voters = 0, able = 0;
+    bool successor = false;
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
+        struct raft_progress progress;
+
+        if (!configuration->servers[i].voter) {
+            continue;
+        }
+        voters++;
+        if (!raft_progress(replica->raft, id, now_ms, &progress) || progress.match_index < index) {
+            continue;
+        }
+        if (id == replica->id) {
+            able += !replica->disk.stalled && !atomic_load(&replica->log.full);
+        } else if (progress.last_contact_ms < election_ms &&
+                   (peer_status == NULL || !peer_status->status.catching_up)) {
+            able++;
+            successor = successor || !replica_space_is_short(replica, id);
+        }
+    }
+    return successor && able > voters / 2;
+}
+
+/* Returns how quickly the servers must store the probe. They must be clearly faster than a disk
+ * that counts as stalled, so that equally slow servers never pass leadership around. */
+static uint64_t handover_probe_ms(const struct replica *replica)
+{
+    const uint64_t quarter_ms = (replica->options.disk_stall_timeout_ms + UINT64_C(3)) / 4;
+
+    if (!replica->disk.stalled) {
+        return REPLICA_PROBE_MS_MAX;
+    }
+    if (!replica_apply_may_skip_sync(replica)) {
+        /* This leader's reads wait for its disk, so any clearly faster majority is better. */
+        return wal_oldest_us(replica->wal) / 1000 / 4;
+    }
+    return quarter_ms < REPLICA_PROBE_MS_MAX ? quarter_ms : REPLICA_PROBE_MS_MAX;
+}
+
+bool replica_hand_over_if_helpful(struct replica *replica, const char *reason)
+{
+    struct replica_probe *probe = &replica->hand_over.probe;
+    const struct raft_entry entry = {.type = RAFT_ENTRY_NOOP};
+    const struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
+                                     .now_ms = replica_clock_ms(replica),
+                                     .entries = &entry,
+                                     .entry_count = 1};
+    /* A probe delays other writes. It is pointless unless the majority has stored the previous
+     * probe, and the entry for which a stalled disk keeps this server waiting. */
+    raft_index index = replica->disk.stalled ? raft_durable_index(replica->raft) + 1 : 0;
+    int rc;
+
+    assert(replica->role == RAFT_LEADER);
+    if (probe->term == replica->term && probe->index > index) {
+        index = probe->index;
+    }
+    if (!handover_has_majority(replica, index, event.now_ms)) {
+        return false;
+    }
+    replica_step(replica, &event, &rc);
+    if (rc == RAFT_OK) {
+        *probe = (struct replica_probe){.term = replica->term,
+                                        .index = raft_last_index(replica->raft),
+                                        .deadline_ms = event.now_ms + handover_probe_ms(replica),
+                                        .reason = reason};
+    }
+    return true;
+}
+
+void replica_hand_over_probe_check(struct replica *replica, uint64_t now_ms)
+{
+    struct replica_probe *probe = &replica->hand_over.probe;
+
+    if (now_ms > probe->deadline_ms || replica->role != RAFT_LEADER ||
+        probe->term != replica->term || !handover_has_majority(replica, probe->index, now_ms)) {
+        return;
+    }
+    probe->deadline_ms = 0;
+    if (replica_transfer(replica, false) == RAFT_OK) {
+        log_write(LOG_WARN, REPLICA_LOG, "%s", probe->reason);
+    }
 }

@@ -125,7 +125,7 @@ struct replica {
     struct replica_log log;
 
     /* replica.c copies these fields from the Raft core's last update. */
-    raft_index apply_index;
+    raft_index apply_index; /* can be ahead of the update's; see replica_apply_limit */
     uint64_t raft_deadline_ms;
     enum raft_role role;
     raft_id leader;

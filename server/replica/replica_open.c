@@ -168,6 +168,40 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
     return rc == 0 ? replica_recover_end(replica, err) : rc;
 }
 
+/* Empties the store if it holds entries that the log had not synced when the server stopped. The
+ * log may even have other entries at their indexes, which must not count as committed. */
+static int open_discard_unlogged(struct replica *replica, const struct raft_state *state,
+                                 bool *wiped, struct errmsg *err)
+{
+    struct store_txn txn;
+    raft_index unlogged = 0;
+    int rc = store_read_begin(replica->store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = store_unlogged_get(&txn, &unlogged);
+        store_read_end(&txn);
+    }
+    if (rc != STORE_OK) {
+        return errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
+    }
+    if (unlogged == 0 || unlogged != replica->apply.index ||
+        wal_fit(state, replica->apply.index, replica->apply.term) != WAL_FIT_RESET) {
+        return 0;
+    }
+    log_write(LOG_INFO, REPLICA_LOG,
+              "discarding the state, because the server stopped before its slow disk had stored "
+              "the last applied entry: applied_index=%llu",
+              (unsigned long long)replica->apply.index);
+    store_discard(replica->store);
+    replica->store = NULL;
+    rc = open_store(replica, wiped, err);
+    if (rc == 0 && !*wiped) {
+        rc = errmsg_set(err, STORE_EIO, "cannot discard the state; remove %s/state",
+                        replica->options.data_dir);
+    }
+    return rc == 0 ? replica_apply_open(replica, err) : rc;
+}
+
 /* Loads the newest readable snapshot if the store is empty, or if its last applied entry lies
  * before the start of the log. If there is no space for the snapshot, the server still starts and
  * waits for space, as a running server would. A server that refused to start could neither vote nor
@@ -320,6 +354,9 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     }
     if (rc == 0) {
         rc = replica_apply_open(replica, err);
+    }
+    if (rc == 0) {
+        rc = open_discard_unlogged(replica, &state, &wiped, err);
     }
     if (rc == 0) {
         rc = open_load_snapshot(replica, &state, err);

@@ -154,8 +154,9 @@ static void session_start_timers(struct replica *replica)
 struct session_expiry {
     struct replica *replica;
     struct uuid id;
-    raft_term term;    /* the term in which the timer expired */
-    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
+    raft_term term;          /* the term in which the timer expired */
+    uint64_t start_ns;       /* uv_hrtime at the start, for metrics */
+    raft_index ending_index; /* the timer's ending_index before this attempt */
 };
 
 /* The ending_index of a timer whose session's destruction has been proposed and has no outcome
@@ -181,9 +182,12 @@ static void session_on_expiry_done(void *context, enum replica_error error,
     if (pending && error == REPLICA_OK) {
         session_timers_remove(timers, &expiry->id); /* The session was already gone. */
     } else if (pending) {
-        /* A command that has timed out may still be in the log, and may be committed later. */
+        /* A command that has timed out may still be in the log, and may be committed later. One
+         * that was refused during a disk stall is not, so its session can still be renewed. */
+        const bool refused = error == REPLICA_EDISK || error == REPLICA_EQUORUMDISK;
+
         session_set_ending(timers, &expiry->id, replica_now_ms(replica) + REPLICA_STALL_RETRY_MS,
-                           raft_last_index(replica->raft));
+                           refused ? expiry->ending_index : raft_last_index(replica->raft));
     }
     assert(replica->sessions.expiries > 0);
     replica->sessions.expiries--;
@@ -256,8 +260,11 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
         if (expiry == NULL || replica->command.failed) {
             replica_fatal("out of memory");
         }
-        *expiry = (struct session_expiry){
-            .replica = replica, .id = timer->id, .term = replica->term, .start_ns = uv_hrtime()};
+        *expiry = (struct session_expiry){.replica = replica,
+                                          .id = timer->id,
+                                          .term = replica->term,
+                                          .start_ns = uv_hrtime(),
+                                          .ending_index = timer->ending_index};
         replica->sessions.expiries++;
         session_set_ending(replica->sessions.timers, &expiry->id, UINT64_MAX,
                            SESSION_EXPIRY_PENDING);

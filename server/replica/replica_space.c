@@ -151,25 +151,17 @@ static void space_hand_over(struct replica *replica, uint64_t now_ms)
         return;
     }
     space->retry_ms = now_ms + election_ms;
-    switch (replica_transfer(replica, false)) {
-    case RAFT_OK:
-        log_write(
-            LOG_WARN, REPLICA_LOG,
-            "this server is out of space, transferring leadership to a server that has space");
+    if (replica_hand_over_if_helpful(
+            replica,
+            "this server is out of space, transferring leadership to a server that has space")) {
         space->retry_ms = now_ms + (election_ms << space->tries);
         space->tries += space->tries < SPACE_TRIES_MAX ? 1 : 0;
         space->alone_logged = false;
-        break;
-    case RAFT_EINVAL:
-        if (!space->alone_logged) {
-            log_write(LOG_WARN, REPLICA_LOG,
-                      "no other server has enough space to take over leadership: writes are "
-                      "refused until you free space on this server");
-        }
+    } else if (!space->alone_logged) {
+        log_write(LOG_WARN, REPLICA_LOG,
+                  "no other server has enough space to take over leadership, or no majority could "
+                  "elect it: writes are refused until you free space on this server");
         space->alone_logged = true;
-        break;
-    default:
-        break; /* A transfer is already in progress. */
     }
 }
 

@@ -27,6 +27,7 @@ struct replica_worker_job {
     raft_term term;
     /* the command is the last step of a snapshot restore and replaces the whole state */
     bool replaces;
+    bool unlogged; /* the entry is not durable in the local log yet */
     struct buffer command;
     struct command_result result;
     struct buffer responses; /* memory that `result` points into */
@@ -70,6 +71,9 @@ static void worker_on_work(uv_work_t *request)
     }
     if (job->rc == STORE_OK) {
         job->rc = store_applied_set(&job->txn, job->term, job->index);
+    }
+    if (job->rc == STORE_OK && job->unlogged) {
+        job->rc = store_unlogged_set(&job->txn, job->index);
     }
     if (job->rc == STORE_OK) {
         job->rc = store_write_commit(&job->txn);
@@ -196,6 +200,7 @@ void replica_worker_start(struct replica *replica)
     job->start_ms = replica_now_ms(replica);
     job->start_ns = uv_hrtime();
     job->term = entry.term;
+    job->unlogged = job->index > raft_durable_index(replica->raft);
     job->replaces = command_replaces_state(slice_from(entry.data, entry.size));
     buffer_append(&job->command, entry.data, entry.size);
     replica->worker_job = job;

@@ -151,8 +151,8 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     if (atomic_load(&replica->log.full)) {
         return REPLICA_ELOGFULL;
     }
-    if (replica->disk.helpless) {
-        return REPLICA_EDISK;
+    if (replica->disk.commits_stalled && replica->role == RAFT_LEADER) {
+        return replica->disk.stalled ? REPLICA_EDISK : REPLICA_EQUORUMDISK;
     }
     /* When the store is almost full, only the leader refuses commands that add data, to keep a
      * reserve free for deletes. A follower has to apply whatever the leader commits anyway, so it
@@ -798,9 +798,11 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
         for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.logged[i]);
              proposal != NULL; proposal = next) {
             const uint64_t waited_ms = duration_since_ms(proposal->start_ms, now_ms);
+            const bool overdue =
+                waited_ms >= hold_ms && (replica->leader == 0 || waited_ms >= REPLICA_COMMIT_MS);
 
             next = TAILQ_NEXT(proposal, entry);
-            if (waited_ms < hold_ms || (replica->leader != 0 && waited_ms < REPLICA_COMMIT_MS)) {
+            if (!overdue && !replica->disk.commits_stalled) {
                 continue;
             }
             write_remove_logged(replica, proposal);

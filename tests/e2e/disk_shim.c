@@ -2,6 +2,7 @@
  * of the file that the environment variable DISK_SHIM_FILE names select the fault:
  * - "fail": each sync of the Raft log fails with EIO.
  * - "slow": each sync of the Raft log takes an extra 60 ms.
+ * - "crawl": each sync of the Raft log takes an extra 1.5 s.
  * - "stall": each sync of the Raft log blocks until the file is removed or changed.
  * - "suspend": CLOCK_BOOTTIME jumps 40 s ahead, as if the machine had been suspended.
  * All other calls pass through unchanged. */
@@ -62,6 +63,9 @@ int fdatasync(int fd)
         }
         if (strncmp(mode, "slow", 4) == 0) {
             (void)usleep(60 * 1000);
+        }
+        if (strncmp(mode, "crawl", 5) == 0) {
+            (void)usleep(1500 * 1000);
         }
         if (strncmp(mode, "fail", 4) == 0) {
             errno = EIO;

@@ -101,8 +101,7 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
         assert "has not responded for" in leader.log()
         assert "transferring leadership because the disk" in leader.log()
         assert leader.alive()
-        # The server does not apply entries that it cannot store, but it still serves stale reads.
-        assert leader.get_json("/v1/kv/k?stale") is not None
+        wait_for("a read through the former leader", lambda: leader.get_json("/v1/kv/k"), 60)
         leader.disk(None)
         cluster.wait_leader(60)
         cluster.wait_equal(60)
@@ -111,8 +110,10 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
 
 def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
     """A Consul agent changes servers only after an error. A stale blocking query gave it none, so
-    its DNS stayed with a server that applied nothing."""
-    with shimmed(shim, 3, performance={"raft_multiplier": 5, "disk_stall_timeout": "0s"}) as cluster:
+    its DNS stayed with a server that applied nothing. Only at feature level 4 does a stalled disk
+    keep a server from applying entries."""
+    with shimmed(shim, 3, feature_level_max=4,
+                 performance={"raft_multiplier": 5, "disk_stall_timeout": "0s"}) as cluster:
         leader = cluster.wait_leader()
         stuck, other = others_of(cluster, leader)
         stuck.store("k", "1")
@@ -131,12 +132,11 @@ def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
         assert waiting.reply()["Entries"][0]["Value"] == "1"
         assert refusal() == "No cluster leader"
 
-        other.disk("stall")
-        leader.disk("stall")
-        Caller(leader).begin("KVS.Apply", Op="set", DirEnt={"Key": "k"})
+        other.kill()
+        leader.kill()
         wait_for("stale reads while no server is fit", lambda: refusal() is None, 60)
-        for server in cluster.servers:
-            server.disk(None)
+        stuck.disk(None)
+        other.start()
         wait_for("the recovery message", lambda: "can serve requests again" in stuck.log(), 60)
 
 
@@ -163,13 +163,88 @@ def test_writes_are_refused_when_the_disk_hangs_and_nobody_can_take_over(shim):
         stuck.start()
 
         def refused():
-            status, _, body = server.request("PUT", "/v1/kv/k", "3", timeout=5)
+            status, _, body = server.request("PUT", "/v1/kv/k", "3")
             return status == 500 and b"check the disk of data_dir" in body
         wait_for("a refusal that says why", refused, 60)
         assert server.get_json("/v1/kv/k?stale") is not None
         server.disk(None)
         stuck.join(60)
         wait_for("writes again", lambda: server.put("k", "4"), 60)
+
+
+def wait_final_level(cluster):
+    for server in cluster.servers:
+        wait_for("the feature level", lambda one=server: (gauge_of(one, "server.feature_level") or 0) >= 5, 60)
+
+
+def term_of(server):
+    return int(server.get_json("/v1/agent/self")["Stats"]["raft"]["term"])
+
+
+def new_session(server):
+    status, _, body = server.request("PUT", "/v1/session/create", '{"TTL": "60s", "Checks": []}')
+    assert status == 200, body
+    return json.loads(body)["ID"]
+
+
+def test_a_follower_whose_disk_hangs_serves_requests_and_survives_a_crash(shim):
+    """The follower applies entries that only the others have stored. After the crash, its state is
+    ahead of its log."""
+    with shimmed(shim, 3, **PATIENT) as cluster:
+        leader = cluster.wait_leader()
+        stuck = others_of(cluster, leader)[0]
+        wait_final_level(cluster)
+        stuck.disk("stall")
+        for number in range(100):  # More than the 64 requests that may be unacknowledged.
+            assert leader.put("k", str(number))
+        assert stuck.request("GET", "/v1/kv/k?raw")[::2] == (200, b"99")
+        assert stuck.request("PUT", "/v1/session/renew/" + new_session(stuck))[0] == 200
+        stuck.kill()
+        stuck.disk(None)
+        stuck.start()
+        wait_for("the rebuilt state", lambda: stuck.request("GET", "/v1/kv/k?raw")[::2] == (200, b"99"), 60)
+        assert "discarding the state" in stuck.log()
+        cluster.wait_equal(60)
+
+
+def test_the_leader_stays_and_refuses_only_writes_while_most_disks_hang(shim):
+    """Regression test: the leader handed over to a server that nobody could elect."""
+    with shimmed(shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "1s"}) as cluster:
+        leader = cluster.wait_leader()
+        stuck, healthy = others_of(cluster, leader)
+        wait_final_level(cluster)
+        leader.store("k", "1")
+        session, term = new_session(leader), term_of(leader)
+        leader.disk("stall")
+        stuck.disk("stall")
+        status, _, body = healthy.request("PUT", "/v1/kv/k", "2")
+        assert status == 500 and b"the outcome is unknown" in body, body
+        wait_for("the log message", lambda: "so writes are refused" in leader.log(), 60)
+        for server in cluster.servers:
+            status, _, body = server.request("PUT", "/v1/kv/k", "3")
+            assert status == 500 and b"check the disk of data_dir" in body, body
+            assert server.request("GET", "/v1/kv/k?raw&consistent")[::2] == (200, b"1")
+            assert server.request("PUT", "/v1/session/renew/" + session)[0] == 200
+        assert term_of(healthy) == term
+        leader.disk(None)
+        stuck.disk(None)
+        healthy.store("k", "4")
+
+
+def test_equally_slow_disks_cause_no_handover_and_still_allow_an_election(shim):
+    with shimmed(shim, 3) as cluster:
+        leader = cluster.wait_leader()
+        wait_final_level(cluster)
+        for server in cluster.servers:
+            server.disk("crawl")
+        leader.store("k", "1")
+        leader.store("k", "2")
+        assert not any("transferring leadership" in server.log() for server in cluster.servers)
+        leader.kill()
+        other = others_of(cluster, leader)[0]
+        wait_for("a read under a new leader", lambda: other.get_json("/v1/kv/k"), 60)
+        for server in cluster.servers:
+            server.disk(None)
 
 
 def stop_with_a_hung_disk(server):

@@ -457,6 +457,80 @@ static void test_last_voter_of_two_honours_the_others_lease_after_its_start(void
     }
 }
 
+/* Makes the core a candidate in term 2, and returns the sequence number of its vote's write. */
+static uint64_t become_candidate(struct core *core)
+{
+    core_init(core, &three);
+    core_deadline(core);
+    core_receive(core, (struct raft_message){
+                           .type = RAFT_PRE_VOTE_RESPONSE, .from = 2, .term = 2, .granted = true});
+    assert_int_equal(core->update.role, RAFT_CANDIDATE);
+    return core->update.sequence;
+}
+
+static const struct raft_message vote_of_two = {
+    .type = RAFT_VOTE_RESPONSE, .from = 2, .term = 2, .granted = true};
+
+/* Regression test: no election was ever won if two syncs took longer than the election timeout. */
+static void test_candidate_wins_however_long_the_syncs_take(void **state)
+{
+    struct core core;
+    const uint64_t sequence = become_candidate(&core);
+
+    (void)state;
+    for (int i = 0; i < 5; i++) {
+        core_deadline(&core);
+        assert_int_equal(core.update.message_count, 0);
+    }
+    core_persist(&core, sequence);
+    assert_non_null(core_sent(&core, RAFT_VOTE_REQUEST, 2));
+    for (int i = 0; i < 5; i++) {
+        core_deadline(&core);
+        assert_non_null(core_sent(&core, RAFT_PRE_VOTE_REQUEST, 2));
+    }
+    core_receive(&core, vote_of_two);
+    assert_int_equal(core.update.role, RAFT_LEADER);
+    assert_int_equal(core.update.term, 2);
+    core_deinit(&core);
+}
+
+static void test_late_votes_do_not_count_after_following_a_leader(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_persist(&core, become_candidate(&core));
+    core_append(&core, (struct raft_message){.from = 3, .term = 2, .prev_index = 1, .prev_term = 1},
+                NULL);
+    core_deadline(&core);
+    core_receive(&core, vote_of_two);
+    assert_int_equal(core.update.role, RAFT_PRE_CANDIDATE);
+    core_deinit(&core);
+}
+
+static void test_voter_stays_out_of_elections_while_it_stores_a_vote(void **state)
+{
+    struct core core;
+    struct raft_message pre_vote = vote_request(3, 3, 1, 1);
+
+    (void)state;
+    pre_vote.type = RAFT_PRE_VOTE_REQUEST;
+    core_init(&core, &three);
+    core.now_ms += CORE_ELECTION_MS;
+    core_receive(&core, vote_request(2, 2, 1, 1));
+    const uint64_t sequence = core.update.sequence;
+
+    core_deadline(&core);
+    assert_int_equal(core.update.message_count, 0);
+    core_receive(&core, pre_vote);
+    assert_false(core_sent(&core, RAFT_PRE_VOTE_RESPONSE, 3)->granted);
+    core_persist(&core, sequence);
+    assert_true(core_sent(&core, RAFT_VOTE_RESPONSE, 2)->granted);
+    core_receive(&core, pre_vote);
+    assert_true(core_sent(&core, RAFT_PRE_VOTE_RESPONSE, 3)->granted);
+    core_deinit(&core);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -479,6 +553,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_leader_stays_while_one_of_two_followers_responds),
         cmocka_unit_test(test_cluster_of_one_leads_at_once_and_commits_what_is_durable),
         cmocka_unit_test(test_last_voter_of_two_honours_the_others_lease_after_its_start),
+        cmocka_unit_test(test_candidate_wins_however_long_the_syncs_take),
+        cmocka_unit_test(test_late_votes_do_not_count_after_following_a_leader),
+        cmocka_unit_test(test_voter_stays_out_of_elections_while_it_stores_a_vote),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -513,6 +513,50 @@ static void test_malformed_configuration_is_refused(void **state)
     core_deinit(&core);
 }
 
+/* A follower whose disk has stalled must keep receiving entries, because its reads need them. */
+static void test_small_requests_fill_the_window_by_size(void **state)
+{
+    struct core core;
+    raft_index sent = 0;
+
+    (void)state;
+    core_init_leader(&core, &three);
+    for (int i = 0; i < 30; i++) {
+        const struct raft_message *message;
+
+        core.now_ms += CORE_HEARTBEAT_MS;
+        core_propose(&core, 1);
+        for (size_t n = 0; (message = core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, n)); n++) {
+            sent += message->entry_count;
+        }
+        core_acknowledge(&core, 2, 2, core_sent(&core, RAFT_APPEND_REQUEST, 2)->round);
+    }
+    assert_in_range(sent, (CORE_INFLIGHT_MAX - 1) * CORE_BATCH_MAX + 1,
+                    CORE_INFLIGHT_MAX * CORE_BATCH_MAX);
+    core_deinit(&core);
+}
+
+/* A follower responds to entries only after its sync, so they cannot replace every heartbeat. */
+static void test_follower_that_owes_a_response_gets_a_heartbeat_after_entries(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_init_leader(&core, &three);
+    core_propose(&core, 1);
+    core.now_ms += CORE_HEARTBEAT_MS;
+    core_propose(&core, 1);
+    core.now_ms += CORE_HEARTBEAT_MS;
+    core_propose(&core, 1);
+    assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 0)->entry_count, 1);
+    const struct raft_message *heartbeat = core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 1);
+
+    assert_non_null(heartbeat);
+    assert_int_equal(heartbeat->entry_count, 0);
+    assert_int_not_equal(heartbeat->round, 0);
+    core_deinit(&core);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -537,6 +581,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_deposed_leader_keeps_its_log),
         cmocka_unit_test(test_configuration_counts_from_its_append_until_it_is_truncated),
         cmocka_unit_test(test_malformed_configuration_is_refused),
+        cmocka_unit_test(test_small_requests_fill_the_window_by_size),
+        cmocka_unit_test(test_follower_that_owes_a_response_gets_a_heartbeat_after_entries),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

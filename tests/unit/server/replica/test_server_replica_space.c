@@ -344,6 +344,32 @@ static void a_snapshot_that_cannot_be_received_is_logged_once(void **state)
     cluster_free(cluster);
 }
 
+static bool target_has_tried_or_given_up(struct cluster *cluster)
+{
+    const struct replica_space *space = &cluster->servers[cluster->target].replica->space;
+
+    return space->tries > 0 || space->alone_logged;
+}
+
+/* The successor could not commit its first entry, so it would not even serve reads. */
+static void a_leader_with_a_full_log_stays_if_the_others_are_no_majority(void **state)
+{
+    struct cluster *cluster = cluster_new_as((struct cluster_plan){
+        .servers = 3, .stable_ms = CLUSTER_NEVER_STABLE_MS, .raft_multiplier = 3});
+
+    (void)state;
+    cluster_fill(cluster);
+    cluster_stop(cluster, (cluster_leader(cluster) + 1) % 3);
+    cluster->target = cluster_leader(cluster);
+    const struct replica *replica = cluster->servers[cluster->target].replica;
+
+    fill(cluster, cluster->target, true);
+    cluster_wait(cluster, target_has_tried_or_given_up);
+    cluster_run(cluster, 500);
+    assert_true(replica_is_leader(replica));
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -353,6 +379,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_full_leader_evaluates_each_forwarded_write_separately),
         cmocka_unit_test(a_follower_that_lost_its_log_is_not_a_transfer_target),
         cmocka_unit_test(a_snapshot_that_cannot_be_received_is_logged_once),
+        cmocka_unit_test(a_leader_with_a_full_log_stays_if_the_others_are_no_majority),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

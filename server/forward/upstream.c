@@ -87,12 +87,14 @@ static size_t upstream_alive_count(const struct upstream *upstream)
     return count;
 }
 
-/* Picks a random server to connect to, among either the doubtful ones or the others. Skips servers
- * that are in use, are being dialed, or are waiting for their retry delay to pass. Returns NULL if
- * no server is left. */
-static struct upstream_peer *upstream_choose(struct upstream *upstream, bool doubtful,
-                                             uint64_t now_ms)
+/* Picks a random server to connect to. Skips servers that are in use, are being dialed, or are
+ * waiting for their retry delay to pass. Returns NULL if no server is left.
+ *
+ * Doubtful servers are candidates only if gossip reports none as alive. The address of a failed
+ * server may since have been given to a server of another cluster, which would look fit. */
+static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t now_ms)
 {
+    const bool doubtful = upstream_alive_count(upstream) == 0;
     struct upstream_peer *chosen = NULL;
     uint32_t count = 0;
 
@@ -485,13 +487,10 @@ static void upstream_on_timer(uv_timer_t *timer)
         /* To spread the load, pick a server at random. The current server gets the same chance as
          * any other, 1/count, and in that case nothing is dialed. */
         if (count >= 2 && upstream_random(count) != 0) {
-            server = upstream_choose(upstream, false, now_ms);
+            server = upstream_choose(upstream, now_ms);
         }
     } else if (searches && duration_since_ms(upstream->dialled_ms, now_ms) >= UPSTREAM_RACE_MS) {
-        server = upstream_choose(upstream, false, now_ms);
-        if (server == NULL) {
-            server = upstream_choose(upstream, true, now_ms);
-        }
+        server = upstream_choose(upstream, now_ms);
     }
     if (server != NULL) {
         upstream_dial(upstream, server, rebalances);

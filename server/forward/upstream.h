@@ -79,8 +79,8 @@ struct upstream_server {
     const char *address; /* The server's IP address. */
     uint16_t port;       /* The server port, usually 8300. */
     bool consul;         /* The server runs Consul, and is called through bridge.h. */
-    /* Gossip does not report the server as alive. The server is still used if it responds, because
-     * only gossip may be blocked. */
+    /* Gossip does not report the server as alive. A connection to it stays while it responds,
+     * because only gossip may be blocked. It is dialed only if all servers are doubtful. */
     bool doubtful;
 };
 

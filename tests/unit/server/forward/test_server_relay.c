@@ -244,6 +244,22 @@ static void test_servers_that_respond_are_used_whatever_gossip_says(void **state
     client_close(&client);
 }
 
+/* Another cluster's server may have taken over the address of the failed one. */
+static void test_a_failed_server_is_not_dialed_while_gossip_reports_a_live_one(void **state)
+{
+    struct relay *relay = *state;
+    struct relay_server *used = relay_used(relay);
+    struct client client;
+
+    relay->servers[used == relay->servers ? 1 : 0].doubtful = true;
+    relay_know(relay, 0, RELAY_SERVERS);
+    relay_kill(used);
+    client_open(&relay->fixture, &client);
+    client_send(&relay->fixture, &client, GET("/v1/kv/a"));
+    client_expect(&relay->fixture, &client, "500 Internal Server Error", 1);
+    client_close(&client);
+}
+
 static void test_a_silent_server_is_dropped_as_soon_as_gossip_agrees(void **state)
 {
     struct relay *relay = *state;
@@ -726,6 +742,7 @@ int main(int argc, char **argv)
         RELAY_TEST(test_sessions_belong_to_the_agents_node),
         RELAY_TEST(test_the_agent_can_make_its_own_calls),
         RELAY_TEST(test_servers_that_respond_are_used_whatever_gossip_says),
+        RELAY_TEST(test_a_failed_server_is_not_dialed_while_gossip_reports_a_live_one),
         RELAY_TEST(test_a_silent_server_is_dropped_as_soon_as_gossip_agrees),
     };
 

@@ -77,6 +77,11 @@ target_link_libraries(site_sim PRIVATE site)
 add_test(NAME sim_site COMMAND site_sim --seeds 24)
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 add_test(NAME sim_site_rebuilt COMMAND site_sim --seed 1097)
+# Faults that must not cause a failover. The mutation tests run further ones without a defect.
+add_test(NAME sim_site_checkpoints COMMAND site_sim --fault checkpoints --seeds 4)
+add_test(NAME sim_site_slow COMMAND site_sim --fault slow --seeds 6)
+add_test(NAME sim_site_stall COMMAND site_sim --fault stall --seeds 6)
+add_test(NAME sim_site_settings COMMAND site_sim --fault reboot --random-settings --skip reroute,rejoin --seeds 4)
 add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)
 
 # gossip_sim tests the gossip protocol by running many members in one process.

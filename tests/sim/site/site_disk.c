@@ -188,10 +188,10 @@ static int disk_sync(void)
 {
     const struct host *host = disk_host();
     const uint64_t slow = host->sync_time;
+    const uint64_t slow_until = slow == 0 ? 0 : now + kernel_random(slow - slow / 8, slow);
 
-    thread_sleep(slow == 0 ? kernel_random(200 * US, 3 * MS)
-                           : kernel_random(slow - slow / 8, slow));
-    while (disk_delay(host) == NEVER) {
+    thread_sleep(kernel_random(200 * US, 3 * MS));
+    while (disk_delay(host) == NEVER || (host->sync_time != 0 && now + 50 * MS <= slow_until)) {
         thread_sleep(50 * MS);
     }
     return 0;

@@ -563,13 +563,10 @@ static unsigned pick_servers(void)
     return set;
 }
 
-/* Makes the syncs of some servers slow. Sometimes the leader also crashes, so that an election must
- * succeed on these disks. */
-static void fault_slow(void)
+/* Makes the syncs of `servers` take `common`, or a different time for each if that is 0. The server
+ * `crashed`, which may be NULL, crashes meanwhile. */
+static void slow_down(unsigned servers, uint64_t common, struct node *crashed)
 {
-    const unsigned servers = pick_servers();
-    const uint64_t common = one_in(3) ? 0 : pick(200 * MS, SYNC_TIME_MAX);
-    struct node *crashed = one_in(3) ? check_leader() : NULL;
 
     for (size_t i = 0; i < site.server_count; i++) {
         if ((servers >> i & 1) != 0) {
@@ -586,6 +583,20 @@ static void fault_slow(void)
     for (size_t i = 0; i < site.server_count; i++) {
         hosts[i].sync_time = 0;
     }
+}
+
+static void fault_slow(void)
+{
+    const unsigned servers = pick_servers();
+    const uint64_t common = one_in(3) ? 0 : pick(200 * MS, SYNC_TIME_MAX);
+
+    slow_down(servers, common, one_in(3) ? check_leader() : NULL);
+}
+
+/* Forces an election while every sync takes longer than the election timeout. */
+static void fault_election(void)
+{
+    slow_down((1U << site.server_count) - 1, pick(2 * SECOND, SYNC_TIME_MAX), check_leader());
 }
 
 /* Blocks the syncs of `servers` for `duration`, or all their writes if `frozen` is set. */
@@ -769,10 +780,15 @@ static struct fault server_faults[] = {
 
 /* These faults run with the probes. `small` is the last, because it runs only if it is selected. */
 static struct fault probed_faults[] = {
-    {"slow", fault_slow, KIND_DISK},        {"checkpoints", fault_checkpoints, KIND_DISK},
-    {"stall", fault_stall, KIND_DISK},      {"frozen", fault_frozen, KIND_DISK},
-    {"reboot", fault_reboot, KIND_ALONE},   {"gossip", fault_gossip, KIND_NETWORK},
-    {"isolate", fault_isolate, KIND_ALONE}, {"small", fault_small, KIND_ALONE},
+    {"slow", fault_slow, KIND_DISK},
+    {"election", fault_election, KIND_DISK},
+    {"checkpoints", fault_checkpoints, KIND_DISK},
+    {"stall", fault_stall, KIND_DISK},
+    {"frozen", fault_frozen, KIND_DISK},
+    {"reboot", fault_reboot, KIND_ALONE},
+    {"gossip", fault_gossip, KIND_NETWORK},
+    {"isolate", fault_isolate, KIND_ALONE},
+    {"small", fault_small, KIND_ALONE},
 };
 
 enum {

@@ -30,7 +30,8 @@ struct watched {
     const struct process *seen_by[HOSTS_MAX];
     uint64_t renewed_at; /* when the last successful request to create or renew it was sent */
     uint64_t ended_at;
-    uint64_t proposed_at, proposed_term; /* the latest proposal of its expiry */
+    bool expired; /* A leader has tried to propose its end, which fails at once during a stall. */
+    uint64_t proposed_at, proposed_term; /* when a leader last appended its end to the log */
     /* A renewal is in progress or has failed, so the time of its last renewal is unknown. */
     bool uncertain;
     /* For how long writes could be committed since its timer was last allowed to restart, and the
@@ -114,13 +115,22 @@ void sessions_restart_timers(void)
     }
 }
 
+WRAP(void, command_encode_session_destroy,
+     (struct buffer * out, const struct uuid *id, struct slice cause))
+{
+    for (struct watched *session = sessions; session < sessions + SESSIONS; session++) {
+        session->expired |= uuid_equal(id, &session->id);
+    }
+    REAL(command_encode_session_destroy)(out, id, cause);
+}
+
 void sessions_proposed(struct slice entry, uint64_t term)
 {
     struct buffer expiry = {0};
 
     for (struct watched *session = sessions; session < sessions + SESSIONS; session++) {
         buffer_clear(&expiry);
-        command_encode_session_destroy(&expiry, &session->id, SLICE_LITERAL("ttl expired"));
+        REAL(command_encode_session_destroy)(&expiry, &session->id, SLICE_LITERAL("ttl expired"));
         if (entry.size > 0 && memmem(entry.data, entry.size, expiry.data, expiry.size) != NULL) {
             trace("the end of %s is proposed", session->target);
             session->proposed_at = now;
@@ -177,7 +187,7 @@ static void renew_session(struct watched *session, const struct node *node)
         return;
     }
     /* The end of a session is a write, so its outcome may have to wait for the disks. */
-    if (status != 200 && status != 404 && session->proposed_at == 0) {
+    if (status != 200 && status != 404 && !session->expired) {
         promise_request_failed(node, "renewal", began_at, status);
     }
     if (status == 404 && session->live) {

@@ -59,11 +59,13 @@ static struct prospect *prospect_of(const struct node *node)
     return &prospects[node->host->index];
 }
 
-/* Returns whether the node's agent runs. A server that cannot store anything for lack of space
- * counts as failed. */
+/* Returns whether the node's agent runs and has opened its data. A server that cannot store
+ * anything for lack of space counts as failed. */
 static bool node_takes_part(const struct node *node)
 {
-    return node_runs(node) && node->wanted && !node->terminated && !node->host->disk_full &&
+    const bool started = node_runs(node) && (!node->server || node->replica != NULL);
+
+    return started && node->wanted && !node->terminated && !node->host->disk_full &&
            !node->host->commits_fail;
 }
 

@@ -286,6 +286,11 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
     /* A rejection carries this server's term, so that a candidate with a lower term catches up
      * instead of requesting the same term forever. */
     response->term = granted ? message->term : raft->term;
+    if (!granted && raft->vote_requests_due) {
+        /* This candidate has not announced its term yet. A sender that learned it now would start
+         * the next term before this election has begun, and on slow disks that never ends. */
+        response->term = raft->term - 1;
+    }
     if (granted && raft->role == RAFT_FOLLOWER && raft_in_hurry(raft)) {
         /* The leader was just lost, and the sender has started an election before us. Postpone our
          * own election, so that the two do not split the vote. */

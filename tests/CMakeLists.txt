@@ -79,6 +79,7 @@ add_test(NAME sim_site COMMAND site_sim --seeds 24)
 add_test(NAME sim_site_rebuilt COMMAND site_sim --seed 1097)
 # Faults that must not cause a failover. The mutation tests run further ones without a defect.
 add_test(NAME sim_site_checkpoints COMMAND site_sim --fault checkpoints --seeds 4)
+add_test(NAME sim_site_election COMMAND site_sim --fault election --seeds 6)
 add_test(NAME sim_site_slow COMMAND site_sim --fault slow --seeds 6)
 add_test(NAME sim_site_stall COMMAND site_sim --fault stall --seeds 6)
 add_test(NAME sim_site_settings COMMAND site_sim --fault reboot --random-settings --skip reroute,rejoin --seeds 4)

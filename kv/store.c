@@ -13,6 +13,8 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "kv/util/volume.h"
+
 enum {
     STORE_FORMAT = 1,
     /* At startup, data.mdb is compacted if it is more than this many times as large as the data in
@@ -32,7 +34,8 @@ enum {
 /* Upper bound for the size of LMDB's lock file: a cache line per reader, plus a page for the
  * header. */
 #define STORE_LOCK_BYTES (STORE_READERS_MAX * 64 + 4096)
-#define STORE_AHEAD_STEP_BYTES ((uint64_t)4 << 20)
+/* The store allocates its space in advance in this many steps. */
+#define STORE_AHEAD_STEPS 4
 /* LMDB reports a short write as EIO. If less than this much disk space is free, the store treats
  * that error as a full disk instead. */
 #define STORE_DISK_FULL_BYTES ((uint64_t)16 << 20)
@@ -409,11 +412,16 @@ static int store_open_tables(struct store *store)
     return mdb_txn_commit(txn);
 }
 
-static uint64_t store_disk_free_bytes(const struct store *store)
+/* Measures the volume that holds the store. Both figures are 0 if that fails. */
+static struct volume store_volume(const struct store *store)
 {
     struct statvfs fs;
 
-    return fstatvfs(store->dir_fd, &fs) == 0 ? (uint64_t)fs.f_bavail * fs.f_frsize : 0;
+    if (fstatvfs(store->dir_fd, &fs) != 0) {
+        return (struct volume){0};
+    }
+    return (struct volume){.size_bytes = (uint64_t)fs.f_blocks * fs.f_frsize,
+                           .free_bytes = (uint64_t)fs.f_bavail * fs.f_frsize};
 }
 
 /* Returns the file offset at which LMDB would add its next page. */
@@ -433,8 +441,8 @@ static bool store_compact(struct store *store)
 
     (void)unlinkat(store->dir_fd, STORE_COPY_NAME, 0); /* A crash may have left an old copy. */
     store_usage(store, &usage);
-    if (store_end_bytes(store) < STORE_AHEAD_BYTES + STORE_SPARSE_FACTOR * usage.used_bytes ||
-        store_disk_free_bytes(store) < STORE_AHEAD_BYTES + 2 * usage.used_bytes) {
+    if (store_end_bytes(store) < store->ahead_bytes + STORE_SPARSE_FACTOR * usage.used_bytes ||
+        store_volume(store).free_bytes < store->ahead_bytes + 2 * usage.used_bytes) {
         return false;
     }
     const int fd =
@@ -538,6 +546,8 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
     if (rc != 0) {
         goto fail;
     }
+    store->ahead_bytes = volume_unit_bytes(volume_measure(store->dir).size_bytes) /
+                         (VOLUME_UNIT_BYTES_MAX / STORE_AHEAD_BYTES);
     rc = store_open_trusted(store, options->boot_id, &was_wiped, err);
     if (rc != 0) {
         goto fail;
@@ -613,7 +623,8 @@ uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn)
 
 void store_allocate_ahead(struct store *store)
 {
-    const uint64_t wanted_bytes = store_end_bytes(store) + STORE_AHEAD_BYTES;
+    const uint64_t wanted_bytes = store_end_bytes(store) + store->ahead_bytes;
+    const uint64_t step_bytes = store->ahead_bytes / STORE_AHEAD_STEPS;
     int fd;
 
     if (wanted_bytes <= store->allocated_bytes || mdb_env_get_fd(store->env, &fd) != 0) {
@@ -624,8 +635,7 @@ void store_allocate_ahead(struct store *store)
      *
      * The first call starts at offset 0 and so also fills any holes in the file. LMDB leaves a hole
      * when it frees a page without ever having written it. */
-    const uint64_t target_bytes =
-        (wanted_bytes / STORE_AHEAD_STEP_BYTES + 1) * STORE_AHEAD_STEP_BYTES;
+    const uint64_t target_bytes = (wanted_bytes / step_bytes + 1) * step_bytes;
     if (fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)store->allocated_bytes,
                   (off_t)(target_bytes - store->allocated_bytes)) == 0) {
         store->allocated_bytes = target_bytes;
@@ -635,12 +645,14 @@ void store_allocate_ahead(struct store *store)
 void store_usage(struct store *store, struct store_usage *out)
 {
     const uint64_t end_bytes = store_end_bytes(store);
+    const struct volume volume = store_volume(store);
     MDB_txn *mdb_txn;
     struct stat data;
     int fd;
 
     *out = (struct store_usage){.limit_bytes = store->limit_bytes,
-                                .disk_free_bytes = store_disk_free_bytes(store)};
+                                .disk_free_bytes = volume.free_bytes,
+                                .disk_reserve_bytes = volume_unit_bytes(volume.size_bytes)};
     if (mdb_env_get_fd(store->env, &fd) == 0 && fstat(fd, &data) == 0) {
         out->file_bytes = (uint64_t)data.st_blocks * STORE_BLOCK_BYTES;
         /* Disk blocks beyond LMDB's last page were preallocated by store_allocate_ahead, so report
@@ -778,7 +790,7 @@ int store_write_commit(struct store_txn *txn)
     int code = store_error_from(rc);
     if (code == STORE_EIO) {
         /* LMDB reports every short write as EIO, even if the cause is a full disk. */
-        if (rc == EIO && store_disk_free_bytes(store) < STORE_DISK_FULL_BYTES) {
+        if (rc == EIO && store_volume(store).free_bytes < STORE_DISK_FULL_BYTES) {
             code = STORE_EFULL;
         } else {
             store_suspect(store);

@@ -50,7 +50,8 @@ enum { STORE_READERS_MAX = 256 };
 
 enum { STORE_BOOT_ID_BYTES = 64 };
 
-/* Disk space that is allocated in advance for future writes; see store_allocate_ahead. */
+/* Disk space that is allocated in advance for future writes; see store_allocate_ahead. On a small
+ * volume, it shrinks with the volume's unit (kv/util/volume.h). */
 enum { STORE_AHEAD_BYTES = 16 * 1024 * 1024 };
 
 /* The store's tables, each described as key -> value. Snapshot files and Raft commands contain
@@ -146,9 +147,10 @@ void store_close(struct store *store);
 /* Like store_close, but makes the next open wipe the store. */
 void store_discard(struct store *store);
 
-/* Allocates STORE_AHEAD_BYTES of disk space beyond the data, so that writes can continue for a
- * while if another program fills the disk. Call it periodically from one thread. It makes a system
- * call only if the data has grown. It does nothing if the file system cannot allocate the space. */
+/* Allocates up to STORE_AHEAD_BYTES of disk space beyond the data, so that writes can continue for
+ * a while if another program fills the disk. Call it periodically from one thread. It makes a
+ * system call only if the data has grown. It does nothing if the file system cannot allocate the
+ * space. */
 void store_allocate_ahead(struct store *store);
 
 /* The store's space usage. `used_bytes` counts the pages that hold data, and `file_bytes` is the
@@ -159,6 +161,7 @@ struct store_usage {
     uint64_t limit_bytes;
     uint64_t file_bytes;
     uint64_t disk_free_bytes;
+    uint64_t disk_reserve_bytes; /* Free space to keep for deletes: one unit of the volume. */
 };
 /* Reports the current space usage. May be called from any thread. A figure that cannot be
  * determined is 0. */

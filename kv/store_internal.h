@@ -46,6 +46,7 @@ struct store {
     /* Disk space that store_allocate_ahead has preallocated for data.mdb, counted from the start of
      * the file. */
     uint64_t allocated_bytes;
+    uint64_t ahead_bytes; /* How much store_allocate_ahead allocates beyond the data. */
     /* True after an I/O error. data.mdb may be damaged, so store_close must not record a clean
      * shutdown. */
     bool suspect;

@@ -77,6 +77,7 @@ int wal_init(struct wal *wal, const struct wal_options *options)
     wal->read_fd = -1;
     wal->writer.fd = -1;
     wal->writer.spare_fd = -1;
+    wal->writer.segment_bytes = wal->options.segment_bytes;
     wal->writer.next = 1;
     wal->first = 1;
     crc32c_init(&wal->crc32c);
@@ -417,6 +418,17 @@ static bool wal_collect(struct wal *wal)
     return !failed;
 }
 
+/* Closes the segment that was read last. An open file would keep its disk space after the writer
+ * has deleted it. */
+static void wal_read_close(struct wal *wal)
+{
+    if (wal->read_fd >= 0) {
+        /* A close error cannot lose data, because the file was opened read-only. */
+        wal->files->close(wal->files->context, wal->read_fd);
+        wal->read_fd = -1;
+    }
+}
+
 /* Makes the write's entries readable. The caller has reserved the space. */
 static void wal_write_publish(struct wal *wal, const struct wal_write *write,
                               struct wal_chunk *chunk)
@@ -424,6 +436,7 @@ static void wal_write_publish(struct wal *wal, const struct wal_write *write,
     uint32_t offset = 0;
 
     if (write->reset_index != 0) {
+        wal_read_close(wal);
         wal_window_truncate(&wal->window, 0);
         wal->run_count = 0;
         wal->first = write->reset_index + 1;
@@ -526,10 +539,7 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
         wal->read_capacity = bytes;
     }
     if (wal->read_fd < 0 || wal->read_id != segment->id) {
-        if (wal->read_fd >= 0) {
-            /* A close error cannot lose data, because the file was opened read-only. */
-            files->close(files->context, wal->read_fd);
-        }
+        wal_read_close(wal);
         wal->read_fd = files->open(files->context, wal->dir_fd, name, WAL_FILE_READ);
         if (wal->read_fd < 0) {
             const int error = -wal->read_fd;
@@ -749,6 +759,27 @@ static void wal_trim_to(struct wal *wal, raft_index first)
     }
 }
 
+raft_index wal_first_within(struct wal *wal, raft_index last, uint64_t bytes)
+{
+    const struct wal_segments *segments = &wal->shared.segments;
+    raft_index first = 0;
+    uint64_t sum = 0;
+
+    assert(wal->magic == WAL_MAGIC);
+    if (wal_disk_bytes(wal) <= bytes) {
+        return 0;
+    }
+    (void)pthread_mutex_lock(&wal->shared.lock);
+    for (size_t i = segments->count - 1; i > 0 && first == 0; i--) {
+        if (segments->items[i]->first <= last + 1) {
+            sum += segments->items[i - 1]->bytes;
+            first = sum > bytes ? segments->items[i]->first : 0;
+        }
+    }
+    (void)pthread_mutex_unlock(&wal->shared.lock);
+    return first;
+}
+
 int wal_trim(struct wal *wal, raft_index index, char *message)
 {
     struct wal_shared *shared = &wal->shared;
@@ -763,6 +794,7 @@ int wal_trim(struct wal *wal, raft_index index, char *message)
         index = wal->last + 1;
     }
     assert(index <= wal->snapshot_index + 1 || index <= wal->first || wal->memory);
+    wal_read_close(wal);
     (void)pthread_mutex_lock(&shared->lock);
     raft_index first = wal->memory ? index : wal->first;
     if (!wal->memory) {

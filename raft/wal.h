@@ -44,6 +44,20 @@ enum {
     WAL_SEGMENT_BYTES_MIN = 8 * 1024,
     /* Largest segment size. A larger segment_bytes is lowered to this. */
     WAL_SEGMENT_BYTES_MAX = 1024 * 1024 * 1024,
+    /* Longest wait for a trim; see struct wal_allowance. */
+    WAL_TRIM_WAIT_MS = 10 * 1000,
+    /* A shorter wait only slows a burst of writes, and is not reported as a full disk. */
+    WAL_TRIM_QUIET_MS = 1000,
+};
+
+/* What the log may allocate next; see wal_options.on_allocate. */
+struct wal_allowance {
+    uint64_t segment_bytes; /* size of the next segment, if that is below the configured size */
+    /* Space by which the log may grow without a trim. If the next segment is larger, the log waits
+     * for wal_trim, unless it is too short to be trimmed. It waits at most WAL_TRIM_WAIT_MS for
+     * each segment, because the entries that a trim depends on might be the ones that are waiting.
+     */
+    uint64_t growth_bytes;
 };
 
 struct wal_options {
@@ -68,6 +82,9 @@ struct wal_options {
     void (*on_full)(void *context, bool full);
     /* Reports the sync time and size of each batch. It runs on the writer thread. */
     void (*on_synced)(void *context, uint64_t sync_us, size_t entries, size_t bytes);
+    /* Is called before each attempt to allocate space for a segment. `log_bytes` is the result of
+     * wal_disk_bytes. It runs on the writer thread, or inside wal_open for a new log. */
+    struct wal_allowance (*on_allocate)(void *context, uint64_t log_bytes);
     const struct wal_files *files; /* borrowed until wal_close; NULL selects wal_files_default */
     /* start no writer thread; the caller does the writer's work by calling wal_step */
     bool stepped;
@@ -215,6 +232,12 @@ enum wal_fit wal_fit(const struct raft_state *state, raft_index index, raft_term
  * does. */
 int wal_reset_closed(const struct wal_options *options, raft_index index, raft_term term,
                      char *message);
+
+/* Considers the finished segments that hold no entry after `last`. Returns the lowest index at
+ * which the log may begin, so that those segments take at most `bytes` of disk space. The result is
+ * the first index of a segment and at most `last` + 1, or 0 if the segments fit already. Does no
+ * I/O and cannot fail. */
+raft_index wal_first_within(struct wal *wal, raft_index last, uint64_t bytes);
 
 /* Drops the segments that contain only entries below `index`. An index beyond the end of the log is
  * treated as the end. The entries must be covered by wal_snapshot_synced (asserted); an in-memory

@@ -21,6 +21,10 @@ enum { WAL_RESERVE_BYTES = 3 * WAL_RECORD_BYTES };
 /* An internal result in addition to enum wal_error: the disk is full, so retry later. */
 enum { WAL_FULL = 1 };
 
+/* The log waits for a trim only if it has at least this many segments. A shorter log may not have
+ * had the time to drop its previous segment. */
+enum { WAL_TRIM_WAIT_SEGMENTS = 3 };
+
 static const char wal_spare_name[] = "spare";
 
 static bool wal_is_full(int error)
@@ -41,6 +45,41 @@ static uint64_t wal_now_us(const struct wal *wal)
 
 /* --- segments --- */
 
+/* Updates writer.segment_bytes, and returns the space by which the log may grow without a trim. */
+static uint64_t wal_writer_allowance(struct wal *wal)
+{
+    if (wal->options.on_allocate == NULL) {
+        return UINT64_MAX;
+    }
+    const struct wal_allowance allowance =
+        wal->options.on_allocate(wal->options.context, wal_disk_bytes(wal));
+
+    assert(allowance.segment_bytes >= WAL_SEGMENT_BYTES_MIN);
+    assert(allowance.segment_bytes % WAL_ALIGN_BYTES == 0);
+    wal->writer.segment_bytes = allowance.segment_bytes < wal->options.segment_bytes
+                                    ? allowance.segment_bytes
+                                    : wal->options.segment_bytes;
+    return allowance.growth_bytes;
+}
+
+/* Returns true if the log must wait for a trim before it grows by `bytes`. */
+static bool wal_writer_awaits_trim(struct wal *wal, uint64_t bytes, uint64_t growth_bytes)
+{
+    struct wal_writer *writer = &wal->writer;
+
+    (void)pthread_mutex_lock(&wal->shared.lock);
+    const size_t count = wal->shared.segments.count;
+    (void)pthread_mutex_unlock(&wal->shared.lock);
+    if (bytes <= growth_bytes || count < WAL_TRIM_WAIT_SEGMENTS) {
+        return false;
+    }
+    if (!writer->awaits_trim) {
+        writer->awaits_trim = true;
+        writer->awaits_trim_us = wal_now_us(wal);
+    }
+    return wal_now_us(wal) - writer->awaits_trim_us < (uint64_t)WAL_TRIM_WAIT_MS * 1000;
+}
+
 static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message, int *error)
 {
     const struct wal_files *files = wal->files;
@@ -51,7 +90,17 @@ static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message,
     if (*error != 0 && *error != -ENOENT) {
         goto fail;
     }
+    /* Ask only now, so that the space of an old spare file counts as free. */
+    const uint64_t growth_bytes = wal_writer_allowance(wal);
+
+    if (bytes < wal->writer.segment_bytes) {
+        bytes = wal->writer.segment_bytes;
+    }
     what = "create";
+    if (wal_writer_awaits_trim(wal, bytes, growth_bytes)) {
+        *error = -ENOSPC;
+        goto fail;
+    }
     fd = files->open(files->context, wal->dir_fd, wal_spare_name, WAL_FILE_CREATE);
     if (fd < 0) {
         *error = fd;
@@ -70,6 +119,7 @@ static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message,
     }
     wal->writer.spare_fd = fd;
     wal->writer.spare_bytes = bytes;
+    wal->writer.awaits_trim = false;
     atomic_fetch_add(&wal->shared.disk_bytes, bytes);
     *error = 0;
     return WAL_OK;
@@ -89,9 +139,6 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
     struct wal_writer *writer = &wal->writer;
     const struct wal_files *files = wal->files;
 
-    if (bytes < wal->options.segment_bytes) {
-        bytes = wal->options.segment_bytes;
-    }
     *error = 0;
     if (writer->spare_fd < 0) {
         return wal_writer_spare_make(wal, bytes, message, error);
@@ -100,7 +147,9 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
         return WAL_OK;
     }
     /* Extend the preallocated file, because this write is larger than a normal segment. */
-    *error = files->allocate(files->context, writer->spare_fd, bytes);
+    *error = wal_writer_awaits_trim(wal, bytes - writer->spare_bytes, wal_writer_allowance(wal))
+                 ? -ENOSPC
+                 : files->allocate(files->context, writer->spare_fd, bytes);
     if (*error == 0) {
         *error = files->fdatasync(files->context, writer->spare_fd);
     }
@@ -111,6 +160,7 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
     }
     atomic_fetch_add(&wal->shared.disk_bytes, bytes - writer->spare_bytes);
     writer->spare_bytes = bytes;
+    writer->awaits_trim = false;
     return WAL_OK;
 }
 
@@ -264,6 +314,10 @@ static void wal_writer_fail(struct wal *wal)
 
 static void wal_writer_full_set(struct wal *wal, bool full)
 {
+    if (full && wal->writer.awaits_trim &&
+        wal_now_us(wal) - wal->writer.awaits_trim_us < (uint64_t)WAL_TRIM_QUIET_MS * 1000) {
+        return;
+    }
     if (wal->writer.full != full) {
         wal->writer.full = full;
         if (wal->options.on_full != NULL) {
@@ -318,7 +372,7 @@ static void wal_writer_take(struct wal *wal)
         space = used < writer->segment->bytes ? writer->segment->bytes - used : 0;
         if (queue->head->size > space) {
             batch->roll = true;
-            space = wal->options.segment_bytes - WAL_FIRST_OFFSET - WAL_RESERVE_BYTES;
+            space = writer->segment_bytes - WAL_FIRST_OFFSET - WAL_RESERVE_BYTES;
         }
         space = space < WAL_BATCH_BYTES_MAX ? space : WAL_BATCH_BYTES_MAX;
     }
@@ -790,7 +844,7 @@ uint64_t wal_writer_due_us(const struct wal *wal)
     if (writer->over) {
         return UINT64_MAX;
     }
-    if (writer->full || (writer->spare_fd < 0 && !wal->memory)) {
+    if (writer->full || writer->stuck || (writer->spare_fd < 0 && !wal->memory)) {
         due_us = writer->retry_at_us;
     }
     if (writer->mark_due && writer->current.count == 0 && writer->mark_at_us < due_us) {

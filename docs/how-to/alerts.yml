@@ -65,7 +65,7 @@ groups:
           summary: "{{ $labels.instance }} takes {{ $value | humanize }} ms to sync its log to disk."
           page: docs/how-to/troubleshooting.md#the-leader-changes-often-or-writes-are-slow
       - alert: ProconsulDiskFilling
-        expr: consul_state_disk_free_bytes < 256 * 2^20 or consul_wal_full == 1 or consul_state_full == 1
+        expr: consul_state_disk_free_bytes < 4 * consul_state_disk_reserve_bytes or consul_wal_full == 1 or consul_state_full == 1
         for: 1m
         labels: {severity: critical}
         annotations:

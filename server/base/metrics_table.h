@@ -206,6 +206,8 @@ METRIC(SESSION_TTL_INVALIDATE, SAMPLE, "session_ttl.invalidate", "",
 METRIC(STATE_BYTES, GAUGE, "state.bytes", "", "Bytes used by the state on disk")
 METRIC(STATE_DISK_FREE, GAUGE, "state.disk_free_bytes", "",
        "Free bytes on the disk that holds the state")
+METRIC(STATE_DISK_RESERVE, GAUGE, "state.disk_reserve_bytes", "",
+       "Free bytes below which a leader refuses writes that add data")
 METRIC(STATE_BYTES_MAX, GAUGE, "state.bytes_max", "", "Maximum size of the state on disk, in bytes")
 METRIC(SERVER_FEATURE_LEVEL, GAUGE, "server.feature_level", "",
        "The cluster's feature level; servers can be downgraded in place until it rises")

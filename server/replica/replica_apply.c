@@ -22,6 +22,8 @@
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
+#include "server/replica/replica_snapshot.h"
+#include "server/replica/replica_volume.h"
 #include "server/replica/replica_worker.h"
 #include "server/replica/replica_write.h"
 
@@ -38,6 +40,10 @@ enum {
     /* The store's open transaction is committed once it has changed this many KV pages. LMDB never
      * frees the memory that it allocates for changed pages. */
     APPLY_OPEN_PAGES_MAX = 56,
+    /* For estimating the space that a commit takes: the usual size of a page, and the number of
+     * pages that a commit changes outside the KV table. */
+    APPLY_PAGE_BYTES = 4096,
+    APPLY_COMMIT_PAGES = 8,
     /* The tables whose changes may stay in the store's open transaction for a while. Uncommitted
      * changes are invisible to other threads. That is safe for these tables, because other threads
      * read them only after a replica_read, which commits the transaction. */
@@ -49,7 +55,7 @@ enum {
 bool replica_apply_pending(const struct replica *replica)
 {
     return replica->apply_index > replica->apply.index && !replica->apply.stalled &&
-           !replica->apply.held;
+           !replica->apply.held && !replica_snapshot_delays_apply(replica);
 }
 
 bool replica_apply_may_skip_sync(const struct replica *replica)
@@ -86,6 +92,8 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
 {
     struct command_observer observer = replica_observer_template;
     struct replica_run run = {0};
+    /* The store needs new pages for everything that one transaction writes. */
+    const uint64_t unit_bytes = replica_volume_unit_bytes(replica);
     size_t records = 0;
     size_t bytes = 0;
 
@@ -130,7 +138,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         replica->apply.term = entry.term;
         *reached = index;
         bytes += entry.size;
-        if (bytes + responses->size > REPLICA_ITERATION_APPLY_BYTES_MAX) {
+        if (bytes + responses->size > REPLICA_ITERATION_APPLY_BYTES_MAX || bytes > unit_bytes) {
             break;
         }
     }
@@ -196,6 +204,8 @@ static int replica_apply_end(struct replica *replica, int rc)
     assert(applying->index <= replica->apply.index);
     applying->open = false;
     if (rc == STORE_OK && replica->apply.index > applying->index) {
+        replica->apply.written_bytes +=
+            applying->bytes + (applying->txn.kv_pages + APPLY_COMMIT_PAGES) * APPLY_PAGE_BYTES;
         rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
         if (rc == STORE_OK && replica->apply.index > raft_durable_index(replica->raft)) {
             rc = store_unlogged_set(&applying->txn, replica->apply.index);

@@ -37,6 +37,7 @@ struct replica_apply {
     bool failed;        /* the last attempt to apply entries ran out of disk space or memory */
     uint64_t failed_ms; /* when the current series of failures began */
     uint64_t retry_ms;
+    uint64_t written_bytes; /* estimated size of all pages that commits have written to the store */
     struct replica_applying batch;
 };
 

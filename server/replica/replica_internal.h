@@ -47,6 +47,7 @@
 #include "server/replica/replica_snapshot.h"
 #include "server/replica/replica_space.h"
 #include "server/replica/replica_succession.h"
+#include "server/replica/replica_volume.h"
 #include "server/replica/replica_write.h"
 
 #define REPLICA_LOG "agent.server.raft"
@@ -145,6 +146,7 @@ struct replica {
     struct replica_disk disk;                       /* replica_disk.c */
     struct replica_fitness_state fitness;           /* replica_fitness.c */
     struct replica_space space;                     /* replica_space.c */
+    struct replica_volume volume;                   /* replica_volume.c */
     struct replica_catch_up catch_up;               /* replica_catch_up.c */
     struct replica_recovery recovery;               /* replica_recover.c */
     struct replica_hand_over hand_over;             /* replica_handover.c */

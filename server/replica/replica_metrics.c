@@ -78,6 +78,7 @@ void replica_metrics(struct replica *replica)
     metrics_gauge(metrics, METRIC_STATE_BYTES, (double)usage.used_bytes);
     metrics_gauge(metrics, METRIC_STATE_BYTES_MAX, (double)usage.limit_bytes);
     metrics_gauge(metrics, METRIC_STATE_DISK_FREE, (double)usage.disk_free_bytes);
+    metrics_gauge(metrics, METRIC_STATE_DISK_RESERVE, (double)usage.disk_reserve_bytes);
     metrics_gauge(metrics, METRIC_STATE_FULL, replica->apply.failed ? 1 : 0);
     metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING,
                   (double)replica->snapshots.load_waits.bytes);

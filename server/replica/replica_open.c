@@ -23,6 +23,7 @@
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_recover.h"
 #include "server/replica/replica_snapshot.h"
+#include "server/replica/replica_volume.h"
 
 static int open_make_dir(const char *path, struct errmsg *err)
 {
@@ -55,7 +56,8 @@ static struct wal_options open_log_options(struct replica *replica, char *path)
                                   .on_durable = replica_on_durable,
                                   .on_failed = replica_on_log_failed,
                                   .on_full = replica_on_log_full,
-                                  .on_synced = replica_on_log_synced};
+                                  .on_synced = replica_on_log_synced,
+                                  .on_allocate = replica_volume_on_allocate};
 
     if (data_dir != NULL) {
         (void)snprintf(path, 4096, "%s/raft", data_dir);
@@ -90,8 +92,9 @@ static int open_reset_log(struct replica *replica, struct raft_state *state, str
     const struct snapshot_meta *newest = &replica->snapshots.newest;
     char path[4096];
     char message[WAL_ERROR_BYTES_MAX];
-    const struct wal_options options = open_log_options(replica, path);
+    struct wal_options options = open_log_options(replica, path);
 
+    options.segment_bytes = (size_t)replica_volume_unit_bytes(replica);
     log_write(LOG_INFO, REPLICA_LOG,
               "resetting the Raft log to start after the snapshot: index=%llu",
               (unsigned long long)newest->index);
@@ -337,6 +340,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         rc = open_make_dir(replica->options.data_dir, err);
     }
     if (rc == 0) {
+        replica_volume_open(replica);
         /* Opening the log locks the directory against other processes, so it comes first. */
         rc = open_log(replica, &state, err);
     }
@@ -382,6 +386,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     if (rc != 0) {
         return rc;
     }
+    replica_volume_check_state(replica);
     if (wiped && state.last_index > 0) {
         log_write(LOG_INFO, REPLICA_LOG, "rebuilding the state: applied_index=%llu last_index=%llu",
                   (unsigned long long)replica->apply.index, (unsigned long long)state.last_index);

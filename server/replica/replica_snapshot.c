@@ -16,6 +16,7 @@
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
+#include "server/replica/replica_volume.h"
 #include "server/replica/replica_write.h"
 #include "server/snapshot/archive.h"
 
@@ -35,6 +36,7 @@ struct replica_snapshot_work {
     struct snapshot_writer *writer;
     struct snapshot_receive *receive;
     struct snapshot_meta meta;
+    uint64_t written_bytes; /* replica_apply.written_bytes at the start */
     uint64_t start_ms;
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     int rc;
@@ -43,13 +45,25 @@ struct replica_snapshot_work {
 
 /* --- workers --- */
 
+/* Writes a snapshot. If it does not fit, removes all snapshots but the newest, so that the next
+ * attempt has their space. */
+static void snapshot_take(struct replica_snapshot_work *work)
+{
+    struct errmsg ignored;
+
+    work->rc = snapshot_writer_run(work->writer, &work->task, &work->meta, &work->err);
+    if (work->rc == SNAPSHOT_EFULL) {
+        (void)snapshot_prune(work->dir, 1, &ignored);
+    }
+}
+
 static void snapshot_on_work(uv_work_t *request)
 {
     struct replica_snapshot_work *work = request->data;
 
     switch (work->step) {
     case SNAPSHOT_TAKE:
-        work->rc = snapshot_writer_run(work->writer, &work->task, &work->meta, &work->err);
+        snapshot_take(work);
         break;
     case SNAPSHOT_FINISH:
         work->rc = snapshot_receive_finish(work->receive, &work->meta, &work->err);
@@ -112,6 +126,7 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     work->step = step;
     work->start_ms = replica_now_ms(replica);
     work->start_ns = uv_hrtime();
+    work->written_bytes = replica->apply.written_bytes;
     work->dir = replica->snapshots.dir;
     work->store = replica->store;
     work->writer = writer;
@@ -212,13 +227,38 @@ static void snapshot_trim_log(struct replica *replica)
     }
 }
 
+/* Drops the oldest segments if the entries that the newest snapshot contains take more than their
+ * share of the volume. This limit takes precedence over trailing_logs. */
+static void snapshot_trim_for_space(struct replica *replica)
+{
+    const raft_index newest = replica->snapshots.newest.index;
+    /* A snapshot that was received but not installed is ahead of the applied entries. */
+    const raft_index last = newest < replica->apply.index ? newest : replica->apply.index;
+    const raft_index first =
+        wal_first_within(replica->wal, last, replica_volume_share_bytes(replica));
+    char message[WAL_ERROR_BYTES_MAX];
+
+    if (first > wal_first_index(replica->wal) &&
+        raft_compact(replica->raft, first - 1) == RAFT_OK) {
+        /* This fails only after a write error, which stops the server. */
+        (void)wal_trim(replica->wal, first, message);
+    }
+}
+
+static void snapshot_failed(struct replica *replica, const struct errmsg *err)
+{
+    log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will retry: %s", err->text);
+    replica->snapshots.failed_ms = replica_now_ms(replica);
+    atomic_store(&replica->volume.snapshot_failed, true);
+}
+
 static void snapshot_taken(struct replica *replica, struct replica_snapshot_work *work)
 {
     if (work->rc != SNAPSHOT_OK) {
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will retry: %s",
-                  work->err.text);
+        snapshot_failed(replica, &work->err);
         return;
     }
+    atomic_store(&replica->volume.snapshot_failed, false);
     replica->snapshots.newest = work->meta;
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_PERSIST,
                     uv_hrtime() - work->start_ns);
@@ -233,28 +273,70 @@ static void snapshot_taken(struct replica *replica, struct replica_snapshot_work
                     uv_hrtime() - work->start_ns);
 }
 
+/* Returns true if the volume needs a snapshot, because the finished segments after the newest one
+ * take more than their share. A snapshot contains all of these segments. However little space is
+ * free, there is therefore at most one snapshot for each segment that is written. */
+static bool snapshot_is_urgent(struct replica *replica, uint64_t now_ms)
+{
+    const struct replica_snapshots *snapshots = &replica->snapshots;
+    uint64_t bytes = replica_volume_share_bytes(replica);
+
+    /* A new snapshot would make a follower that is fetching this one start over. */
+    if (snapshots->sent_ms != 0 &&
+        duration_since_ms(snapshots->sent_ms, now_ms) < REPLICA_SNAPSHOT_REQUEST_MS) {
+        bytes *= 2;
+    }
+    /* A large state is rewritten for a small log only if the log cannot grow any more. */
+    const uint64_t worthwhile_bytes =
+        atomic_load(&replica->volume.state_bytes) / REPLICA_SNAPSHOT_PER_LOG;
+
+    if (bytes < worthwhile_bytes && !atomic_load(&replica->log.full)) {
+        bytes = worthwhile_bytes;
+    }
+    return wal_first_within(replica->wal, replica->apply.index, bytes) >
+           snapshots->newest.index + 1;
+}
+
+/* Returns true if the log has grown enough for a regular snapshot. */
+static bool snapshot_is_due(const struct replica *replica)
+{
+    const struct snapshot_meta *newest = &replica->snapshots.newest;
+    const uint64_t log_bytes = wal_disk_bytes(replica->wal);
+    const bool large = log_bytes > snapshot_trailing_bytes(replica) + REPLICA_LOG_GROWTH_BYTES_MAX;
+
+    if (replica->apply.index <
+        newest->index + (large ? 1 : replica->options.limits.snapshot_threshold)) {
+        return false;
+    }
+    /* Do not rewrite a large state just to trim a small log. Otherwise the cost per write would
+     * grow with the size of the state (Raft dissertation 5.1.2). */
+    return log_bytes >= newest->bytes / REPLICA_SNAPSHOT_PER_LOG;
+}
+
+/* Returns true if the next attempt must wait for the snapshot interval, because the last one failed
+ * only recently or another one would not fit. */
+static bool snapshot_backs_off(const struct replica *replica, uint64_t now_ms)
+{
+    return atomic_load(&replica->volume.snapshot_failed) &&
+           (duration_since_ms(replica->snapshots.failed_ms, now_ms) < REPLICA_SNAPSHOT_RETRY_MS ||
+            !replica_volume_fits_snapshot(replica, wal_disk_bytes(replica->wal)));
+}
+
+/* Starts a snapshot if one is needed. Only an urgent one is taken before the interval ends. */
 static void snapshot_consider(struct replica *replica, uint64_t now_ms)
 {
-    const struct replica_limits *limits = &replica->options.limits;
+    const bool interval_ended = now_ms >= replica->snapshots.next_ms;
     const struct raft_configuration *configuration;
     struct snapshot_writer *writer;
     struct errmsg err;
 
     assert(!replica->apply.held);
-    if (now_ms < replica->snapshots.next_ms) {
+    if (interval_ended) {
+        replica->snapshots.next_ms = now_ms + replica->options.limits.snapshot_interval_ms;
+    } else if (snapshot_backs_off(replica, now_ms)) {
         return;
     }
-    replica->snapshots.next_ms = now_ms + limits->snapshot_interval_ms;
-    const bool large = wal_disk_bytes(replica->wal) >
-                       snapshot_trailing_bytes(replica) + REPLICA_LOG_GROWTH_BYTES_MAX;
-
-    if (replica->apply.index <
-        replica->snapshots.newest.index + (large ? 1 : limits->snapshot_threshold)) {
-        return;
-    }
-    /* Do not rewrite a large state just to trim a small log. Otherwise the cost per write would
-     * grow with the size of the state (Raft dissertation 5.1.2). */
-    if (wal_disk_bytes(replica->wal) < replica->snapshots.newest.bytes / REPLICA_SNAPSHOT_PER_LOG) {
+    if (!(interval_ended && snapshot_is_due(replica)) && !snapshot_is_urgent(replica, now_ms)) {
         return;
     }
     configuration = raft_configuration_at(replica->raft, replica->apply.index);
@@ -265,11 +347,29 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
 
     if (snapshot_writer_begin(replica->snapshots.dir, replica->store, configuration, &writer,
                               &err) != SNAPSHOT_OK) {
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will retry: %s", err.text);
+        snapshot_failed(replica, &err);
         return;
     }
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_CREATE, uv_hrtime() - start_ns);
     snapshot_start(replica, SNAPSHOT_TAKE, writer, NULL, NULL);
+}
+
+/* LMDB cannot reuse any page while the snapshot's read transaction is open, and its file never
+ * shrinks while the server runs. A burst of writes during a snapshot could therefore take the log's
+ * space permanently. Reads wait for entries to be applied, so the delay is limited. */
+bool replica_snapshot_delays_apply(const struct replica *replica)
+{
+    const struct replica_snapshot_work *work = replica->snapshots.work;
+
+    if (work == NULL || work->step != SNAPSHOT_TAKE || atomic_load(&work->task.store_released)) {
+        return false;
+    }
+    const uint64_t bytes = replica->apply.written_bytes - work->written_bytes;
+
+    return bytes > replica_volume_unit_bytes(replica) &&
+           bytes > replica_volume_share_bytes(replica) / 2 &&
+           duration_since_ms(work->start_ms, replica_now_ms(replica)) <
+               REPLICA_SNAPSHOT_DELAY_MS_MAX;
 }
 
 /* --- sending --- */
@@ -304,6 +404,7 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
     const bool same = wanted.index == newest->index && wanted.term == newest->term &&
                       wanted.bytes == newest->bytes && wanted.checksum == newest->checksum;
 
+    replica->snapshots.sent_ms = replica_now_ms(replica);
     response.offset = same ? wanted.offset : 0;
     chunk = malloc(REPLICA_SNAPSHOT_CHUNK_BYTES);
     if (chunk != NULL &&
@@ -572,6 +673,9 @@ void replica_snapshot_tick(struct replica *replica, uint64_t now_ms)
     if (replica->snapshots.load_waits.index > 0 && !replica->apply.stalled &&
         replica->snapshots.work == NULL) {
         snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &replica->snapshots.load_waits);
+    }
+    if (!replica->apply.held) {
+        snapshot_trim_for_space(replica);
     }
     if (replica->snapshots.work == NULL && !replica->apply.held) {
         snapshot_consider(replica, now_ms);

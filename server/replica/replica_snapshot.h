@@ -12,7 +12,7 @@ enum {
     REPLICA_SNAPSHOT_CHUNK_BYTES = 256 * 1024,
     REPLICA_SNAPSHOT_REQUEST_MS =
         2000,                         /* how long to wait for a chunk before requesting it again */
-    REPLICA_SNAPSHOT_RETRY_MS = 5000, /* delay before retrying a failed snapshot fetch */
+    REPLICA_SNAPSHOT_RETRY_MS = 5000, /* delay before retrying a failed fetch or snapshot */
     REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* shortest interval between logged fetch failures */
     /* A new snapshot is postponed while the previous snapshot is more than this many times as large
      * as the Raft log. This avoids rewriting a large state to trim a small log. */
@@ -23,6 +23,8 @@ enum {
     /* A snapshot is taken, however few entries are new, once the Raft log takes this much more disk
      * space than those entries may. It covers the segments that trimming cannot remove. */
     REPLICA_LOG_GROWTH_BYTES_MAX = 256 * 1024 * 1024,
+    /* Longest time after the start of a snapshot for which it may delay the applying of entries. */
+    REPLICA_SNAPSHOT_DELAY_MS_MAX = 1000,
 };
 
 /* Taking, receiving and installing snapshots. */
@@ -45,6 +47,8 @@ struct replica_snapshots {
         struct snapshot_receive *receive;
         uint64_t requested_ms;
     } fetch;
+    uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */
+    uint64_t sent_ms;        /* when a chunk was last sent to another server, or 0 */
     uint64_t fetch_retry_ms; /* earliest time to fetch a snapshot again after a failure */
     uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
 };
@@ -54,6 +58,9 @@ void replica_snapshot_deinit(struct replica *replica);
 int replica_snapshot_open(struct replica *replica, struct errmsg *err);
 void replica_snapshot_tick(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
+/* Returns true if entries must not be applied yet, because the store would grow too much while a
+ * snapshot is being read from it. */
+bool replica_snapshot_delays_apply(const struct replica *replica);
 /* Handles a snapshot that could not be loaded into the store for lack of space. `start_ms` is when
  * snapshot_load began, and `rc` and `why` are its error code and message. The old state stays in
  * place, and the load is retried until it succeeds. */

@@ -9,32 +9,22 @@
 #include "server/replica/replica_space.h"
 
 #include <assert.h>
-#include <stdio.h>
-#include <sys/statvfs.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_volume.h"
 
 /* A leader that is out of space keeps trying to transfer leadership, and doubles the delay after
  * each attempt. This is the most times that the delay is doubled. */
 enum { SPACE_TRIES_MAX = 6 };
 
+/* A leader waits this long before its first attempt. Small volumes of the same size fill up at
+ * almost the same moment, and the other servers need the time to report that. */
+enum { SPACE_REPORT_WAIT_MS = 3 * REPLICA_SWEEP_MS };
+
 /* --- this server --- */
-
-static uint64_t space_of_log(const struct replica *replica)
-{
-    char path[4096];
-    struct statvfs disk;
-
-    if (replica->options.data_dir == NULL) {
-        return UINT64_MAX;
-    }
-    (void)snprintf(path, sizeof(path), "%s/raft", replica->options.data_dir);
-    /* If statvfs fails, assume that there is space. The Raft log reports a full disk itself. */
-    return statvfs(path, &disk) == 0 ? (uint64_t)disk.f_bavail * disk.f_frsize : UINT64_MAX;
-}
 
 void replica_space_check(struct replica *replica, size_t bytes)
 {
@@ -45,7 +35,8 @@ void replica_space_check(struct replica *replica, size_t bytes)
 
     space->unchecked_bytes += bytes;
     if (duration_since_ms(space->checked_ms, now_ms) < REPLICA_STALL_RETRY_MS &&
-        space->unchecked_bytes < REPLICA_UNCHECKED_BYTES && space->checked_ms != 0) {
+        space->unchecked_bytes < space->usage.disk_reserve_bytes / REPLICA_CHECKS_PER_RESERVE &&
+        space->checked_ms != 0) {
         return;
     }
     space->checked_ms = now_ms;
@@ -55,11 +46,13 @@ void replica_space_check(struct replica *replica, size_t bytes)
     }
     store_usage(replica->store, &usage);
     space->usage = usage;
+    atomic_store(&replica->volume.state_bytes, usage.used_bytes);
     full = usage.used_bytes + REPLICA_STATE_RESERVE_BYTES > usage.limit_bytes ||
-           usage.disk_free_bytes < REPLICA_DISK_RESERVE_BYTES;
-    space->low = usage.used_bytes + 2 * REPLICA_STATE_RESERVE_BYTES > usage.limit_bytes ||
-                 usage.disk_free_bytes < 2 * REPLICA_DISK_RESERVE_BYTES ||
-                 space_of_log(replica) < 2 * REPLICA_DISK_RESERVE_BYTES;
+           usage.disk_free_bytes < usage.disk_reserve_bytes;
+    replica_volume_measure(replica);
+    space->low = replica_volume_is_short(replica) ||
+                 usage.used_bytes + 2 * REPLICA_STATE_RESERVE_BYTES > usage.limit_bytes ||
+                 usage.disk_free_bytes < 2 * usage.disk_reserve_bytes;
     assert(!full || space->low);
     if (full != space->store_full) {
         log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
@@ -171,12 +164,15 @@ void replica_space_tick(struct replica *replica, uint64_t now_ms)
     bool runs_short;
 
     replica_space_check(replica, 0);
-    runs_short = space->low || space_is_full(replica);
+    runs_short = space->low || replica_volume_is_short(replica) || space_is_full(replica);
     if (runs_short != space->announced) {
         space->announced = runs_short;
         replica_space_announce(replica);
     }
     if (!space_is_full(replica)) {
+        if (space->retry_ms < now_ms + SPACE_REPORT_WAIT_MS) {
+            space->retry_ms = now_ms + SPACE_REPORT_WAIT_MS;
+        }
         space->tries = 0;
         space->alone_logged = false;
     } else if (replica->role == RAFT_LEADER) {

@@ -10,9 +10,10 @@ enum {
     /* Once the store is within this many bytes of its size limit, the leader refuses writes that
      * add data. The remainder is reserved for writes that free space, such as deletes. */
     REPLICA_STATE_RESERVE_BYTES = 32 * 1024 * 1024,
-    /* Once the store's disk has less free space than this, the leader refuses writes that add data.
-     * The remainder is reserved for writes that free space, such as deletes. */
-    REPLICA_DISK_RESERVE_BYTES = 64 * 1024 * 1024,
+    /* Once the store's disk has less free space than store_usage.disk_reserve_bytes, the leader
+       refuses writes that add data. The free space is measured this many times while writes of that
+       size are accepted. */
+    REPLICA_CHECKS_PER_RESERVE = 16,
     /* The free space for the store is measured again as soon as this many bytes of writes have been
      * accepted since the last measurement. */
     REPLICA_UNCHECKED_BYTES = 4 * 1024 * 1024,
@@ -35,8 +36,8 @@ struct replica_space {
 };
 
 /* Updates replica->space by measuring the free space for the store and the log. The measurement is
- * skipped unless a second has passed or REPLICA_UNCHECKED_BYTES of writes were accepted since the
- * last one. `bytes` is the size of the write that is about to be accepted. */
+ * skipped unless a second has passed or enough writes were accepted since the last one
+ * (REPLICA_CHECKS_PER_RESERVE). `bytes` is the size of the write that is about to be accepted. */
 void replica_space_check(struct replica *replica, size_t bytes);
 /* Returns whether server `id` has reported that it is short of space. */
 bool replica_space_is_short(const struct replica *replica, raft_id id);

@@ -21,6 +21,7 @@
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_pace.h"
 #include "server/replica/replica_space.h"
+#include "server/replica/replica_volume.h"
 
 static size_t write_bucket(raft_index index)
 {
@@ -434,7 +435,8 @@ static void write_tick_leader(struct replica *replica)
         waiting += replica->writes.remote[i].count;
     }
     if (replica_pace_gathers(replica, waiting) ||
-        wal_pending_bytes(replica->wal) > REPLICA_PENDING_BYTES_MAX) {
+        wal_pending_bytes(replica->wal) > REPLICA_PENDING_BYTES_MAX ||
+        replica_volume_limits_proposals(replica)) {
         return;
     }
     write_collect(replica, &round);

@@ -66,6 +66,7 @@ struct snapshot_task {
     uint64_t bytes_per_s_max;   /* write rate limit; 0 means unlimited */
     atomic_uint_fast64_t bytes; /* bytes processed so far, for progress reports */
     atomic_bool cancel; /* Setting this makes the operation fail soon with SNAPSHOT_ECANCELLED. */
+    atomic_bool store_released; /* set once snapshot_writer_run has ended its read transaction */
 };
 
 /* --- The snapshot directory --- */
@@ -109,7 +110,7 @@ int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
  * existing snapshots remain. */
 int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *task,
                         struct snapshot_meta *meta, struct errmsg *err);
-/* Ends the writer's read transaction and frees the writer. Accepts NULL. */
+/* Ends the writer's read transaction, if it is still open, and frees the writer. Accepts NULL. */
 void snapshot_writer_free(struct snapshot_writer *writer);
 /* Calls snapshot_writer_begin, snapshot_writer_run and snapshot_writer_free, and returns the first
  * error. Worker thread only. */

@@ -238,6 +238,12 @@ int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *ta
         return snapshot_error_errno(err, writer->fd, dir, writer->name, "create");
     }
     int rc = snapshot_writer_content(writer);
+
+    /* LMDB cannot reuse pages while the transaction is open, so do not keep it during the syncs. */
+    store_read_end(&writer->txn);
+    if (task != NULL) {
+        atomic_store(&task->store_released, true);
+    }
     if (rc == SNAPSHOT_OK) {
         const int error = dir->ops->fsync(dir->ops->context, writer->fd);
         if (error != 0) {

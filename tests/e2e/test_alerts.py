@@ -79,7 +79,7 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         for number in range(104):
             one.store("large/%d" % number, "v" * 512000)
         fire("StateLarge")
-        disk.fill(200 * 1024)
+        disk.fill(80 * 1024)  # The alert fires below an eighth of this volume.
         fire("DiskFilling")
         disk.clear()
         fire("Elections", lambda: cluster.wait_leader().request("POST", "/v1/operator/raft/transfer-leader"))

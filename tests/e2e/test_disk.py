@@ -2,6 +2,7 @@
 
 The preloaded library disk_shim.c simulates failing or hanging syncs and a suspended clock. A full
 disk is a small tmpfs that the test mounts and unmounts."""
+import contextlib
 import json
 import os
 import re
@@ -503,19 +504,26 @@ def test_a_follower_keeps_serving_when_another_program_fills_its_disk(three):
         follower.kill()  # Stop it before its disk is unmounted.
 
 
+@contextlib.contextmanager
+def logs_that_fill_their_disks(cluster):
+    """Gives each server's log a small disk, and yields the disks by server. No snapshot fits on the
+    disk for snapshots, because a server would otherwise trim its log in time."""
+    with contextlib.ExitStack() as stack:
+        for server in cluster.servers:
+            stack.enter_context(SmallDisk(server, "snapshots", 1))
+        yield {server: stack.enter_context(SmallDisk(server, "raft", 64)) for server in cluster.servers}
+
+
 def test_a_leader_with_a_full_log_disk_hands_over(three):
     """The leader cannot allocate its spare log segment while the followers have space. It transfers
     leadership, and rejects its own clients' writes until it has space again."""
     value = os.urandom(500 * 1024)
-    with SmallDisk(three.servers[0], "raft", 140) as one, \
-            SmallDisk(three.servers[1], "raft", 140) as two, \
-            SmallDisk(three.servers[2], "raft", 140) as three_disk:
+    with logs_that_fill_their_disks(three) as disks:
         three.start()
         leader = three.wait_leader()
-        disks = dict(zip(three.servers, (one, two, three_disk)))
         for server in others_of(three, leader):
             disks[server].resize(500)
-        assert write_until_handed_over(leader, value, 150) > 50  # 75 MiB, more than one segment
+        assert write_until_handed_over(leader, value, 150) > 50
         assert "disk of the Raft log is full" in leader.log()
         follower = leader
         leader = another_leads(three, follower)
@@ -531,8 +539,7 @@ def test_a_leader_with_a_full_log_disk_hands_over(three):
 
 def test_the_leader_stays_if_every_log_disk_is_full(three):
     value = os.urandom(500 * 1024)
-    with SmallDisk(three.servers[0], "raft", 140), SmallDisk(three.servers[1], "raft", 140), \
-            SmallDisk(three.servers[2], "raft", 140):
+    with logs_that_fill_their_disks(three):
         three.start()
         leader = three.wait_leader()
         assert write_until_refused(leader, b"no space left on the Raft log's disk", value, 200) > 50
@@ -554,13 +561,13 @@ def test_a_full_state_disk_moves_leadership_and_refuses_growing_writes(three):
         three.start()
         first = three.wait_leader()
         disks = dict(zip(three.servers, (one, two, three_disk)))
-        disks[first].resize(70)
-        assert write_until_handed_over(first, value, 40) > 5
+        disks[first].resize(20)
+        assert write_until_handed_over(first, value, 60) > 5
         leader = another_leads(three, first)
         assert leader.put("more", "1", timeout=60)
         disks[first].resize(400)
         for server in three.servers:
-            disks[server].resize(100)
+            disks[server].resize(48)
         leader = three.wait_leader()
         assert write_until_refused(leader, b"no space left for the state", value, 100) > 1
         assert "free disk space or raise limits.state_max_size" in \

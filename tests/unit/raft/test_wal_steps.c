@@ -440,6 +440,70 @@ static void test_a_log_in_memory_can_be_stepped_too(void **state)
     test_log_close(&log);
 }
 
+static struct wal_allowance allowance;
+
+static struct wal_allowance allow(void *context, uint64_t log_bytes)
+{
+    (void)context;
+    (void)log_bytes;
+    return allowance;
+}
+
+/* Opens a log that may not grow, and writes `count` batches of 100 entries. Each batch fills a
+ * segment. */
+static void write_segments_without_allowance(struct test_log *log, unsigned count)
+{
+    init(log);
+    log->options.segment_bytes = 0;
+    log->options.on_allocate = allow;
+    allowance = (struct wal_allowance){.segment_bytes = WAL_SEGMENT_BYTES_MIN};
+    test_log_open_ok(log);
+    for (unsigned i = 0; i < count; i++) {
+        assert_int_equal(test_log_write(log, 0, 1 + 100 * i, 100, 1), WAL_OK);
+        (void)run(log);
+    }
+}
+
+static void test_a_log_that_may_not_grow_waits_for_a_trim(void **state)
+{
+    (void)state;
+    struct test_log log;
+    /* The first segment stays empty, because the first batch is too large for it. */
+    write_segments_without_allowance(&log, 3);
+    assert_int_equal(log.durable, 2);
+    assert_false(log.full);
+    world.now_us += (uint64_t)WAL_TRIM_QUIET_MS * 1000;
+    (void)run(&log);
+    assert_true(log.full);
+
+    assert_int_equal(wal_first_within(log.wal, 200, wal_disk_bytes(log.wal) - 1), 0);
+    assert_int_equal(wal_first_within(log.wal, 99, 0), 1);
+    assert_int_equal(wal_first_within(log.wal, 100, 0), 101);
+    wal_snapshot_synced(log.wal, 200, 1);
+    assert_int_equal(wal_trim(log.wal, 101, log.message), WAL_OK);
+    (void)run(&log);
+    assert_int_equal(log.durable, 3);
+    assert_false(log.full);
+    test_log_check_range(&log, 101, 300, 1);
+    test_log_close(&log);
+}
+
+/* The waiting entries might be the ones that must be committed before the log can be trimmed. */
+static void test_the_wait_for_a_trim_ends(void **state)
+{
+    (void)state;
+    struct test_log log;
+    write_segments_without_allowance(&log, 3);
+    const uint64_t start_us = world.now_us;
+    while (log.durable < 3) {
+        world.now_us = wal_step_due_us(log.wal);
+        assert_in_range(world.now_us - start_us, 1, (uint64_t)WAL_TRIM_WAIT_MS * 1000);
+        (void)run(&log);
+    }
+    assert_int_equal(world.now_us - start_us, (uint64_t)WAL_TRIM_WAIT_MS * 1000);
+    test_log_close(&log);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -451,6 +515,8 @@ int main(int argc, char **argv)
         TEST(test_file_names_are_synced_before_the_log_continues),
         TEST(test_a_seal_is_synced_before_the_log_continues),
         TEST(test_a_full_disk_is_tried_again_when_due),
+        TEST(test_a_log_that_may_not_grow_waits_for_a_trim),
+        TEST(test_the_wait_for_a_trim_ends),
         TEST(test_a_failed_sync_ends_the_steps),
         TEST(test_an_abandoned_log_keeps_what_was_durable),
         TEST(test_syncs_and_batches_are_counted),

@@ -1,0 +1,104 @@
+"""Tests servers on small volumes, with the default settings for snapshots and the log."""
+import concurrent.futures
+import contextlib
+import os
+import re
+
+from cluster import Cluster, wait_for
+from test_disk import STEADY, SmallDisk, create_session
+
+VALUE = os.urandom(512 * 1024)
+
+
+@contextlib.contextmanager
+def cluster_on(*sizes):
+    """Yields a cluster that is not started yet, and its volumes, which have `sizes` in MiB."""
+    cluster = Cluster(size=len(sizes), extra=STEADY)
+    with contextlib.ExitStack() as stack:
+        disks = [stack.enter_context(SmallDisk(server, ".", mib)) for server, mib in zip(cluster.servers, sizes)]
+        stack.callback(cluster.close, True)  # Always print the logs; pytest shows them only if the test failed.
+        yield cluster, disks
+
+
+def overwrite(server, mib, clients=4):
+    """Writes `mib` MiB to two keys. Every write must succeed."""
+    def write(number):
+        status, _, body = server.request("PUT", "/v1/kv/key/%d" % (number % 2), VALUE, timeout=60)
+        assert status == 200, body
+    with concurrent.futures.ThreadPoolExecutor(clients) as pool:
+        list(pool.map(write, range(2 * mib)))
+
+
+def snapshots_of(server):
+    return server.log().count("snapshot taken")
+
+
+def segment_sizes(server):
+    return {entry.stat().st_size for entry in os.scandir(os.path.join(server.data_dir, "raft")) if entry.name.endswith(".wal")}
+
+
+def test_a_server_on_64_mib_keeps_accepting_writes():
+    """Regression test: the log's files filled a small volume although the data did not grow."""
+    with cluster_on(64) as (cluster, (disk,)):
+        cluster.start()
+        server = cluster.wait_leader()
+        for stop in (server.stop, server.kill):
+            overwrite(server, 100)
+            stop()
+            server.start()
+            cluster.wait_leader()
+        create_session(server)
+        assert not re.search("too small|almost full|is full", server.log())
+        assert snapshots_of(server) < 40
+        # A volume that is grown gets larger segments without a restart.
+        disk.resize(256)
+        overwrite(server, 20)
+        assert 8 << 20 in segment_sizes(server)
+
+
+def test_servers_with_different_volumes_stay_in_step():
+    """The leader has the largest volume, so it does not slow down for the others."""
+    with cluster_on(64, 128, 2048) as (cluster, _):
+        cluster.start()
+        small, medium, large = cluster.servers
+        wait_for("the large server to lead", lambda: cluster.wait_leader() is large or not cluster.wait_leader().request(
+            "PUT", "/v1/operator/raft/transfer-leader?id=" + large.get_json("/v1/agent/self")["Config"]["NodeID"]), 60)
+        small.stop()
+        overwrite(large, 80)
+        small.start()  # It lacks more entries than its volume can hold.
+        overwrite(large, 60)
+        cluster.wait_equal(60)
+        wait_for("a write through the small server", lambda: small.put("small", "1"), 60)
+        assert snapshots_of(medium) > 0
+
+
+def test_a_volume_that_another_program_fills_causes_no_snapshot_storm():
+    with cluster_on(64) as (cluster, (disk,)):
+        cluster.start()
+        server = cluster.wait_leader()
+        overwrite(server, 30, clients=1)
+        disk.fill(left_kib=512)
+        # The server gives up the entries that it kept for followers, and continues in that space.
+        wait_for("a trimmed log", lambda: os.statvfs(disk.path).f_bavail * os.statvfs(disk.path).f_frsize > 5 << 20, 60)
+        before = snapshots_of(server)
+        for number in range(300):
+            server.store("small", str(number))
+        assert snapshots_of(server) <= before + 1
+        for number in range(60):
+            server.store("key/0", VALUE)
+        assert snapshots_of(server) <= before + 21  # A segment holds three of these values.
+
+
+def test_a_volume_that_is_too_small_is_reported_at_startup():
+    with cluster_on(24) as (cluster, (disk,)):
+        cluster.start()
+        server = cluster.wait_leader()
+        assert "it has 24 MiB, but this server needs at least 64 MiB" in server.log()
+        disk.resize(256)
+        for number in range(32):
+            server.store("key/%d" % number, VALUE)
+        server.stop()
+        disk.resize(80)
+        server.start()
+        cluster.wait_leader()  # A server that has state starts and votes in any case.
+        assert re.search(r"it has 80 MiB, but this server needs at least 13\d MiB", server.log())

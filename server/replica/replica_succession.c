@@ -152,13 +152,14 @@ static void succession_inherit(struct replica *replica, const struct message_tim
 {
     struct session_timers *inherited = replica->succession.inherited.timers;
     const uint64_t now_ms = replica_now_ms(replica);
+    const uint64_t age_ms = timer->renewal_age_ms;
 
     /* A timer that cannot be stored is restarted, which is safe. */
     if (session_timers_count(inherited) < REPLICA_INHERITED_TIMERS_MAX &&
         session_timers_retry(inherited, &timer->session, timer->remaining_ms) == STORE_OK &&
-        timer->renewal_index != 0 && timer->renewal_age_ms <= now_ms) {
-        session_timers_renewed(inherited, &timer->session, now_ms - timer->renewal_age_ms,
-                               timer->renewal_index, timer->sender);
+        timer->renewal_index != 0 && age_ms <= now_ms) {
+        session_timers_renewed(inherited, &timer->session, now_ms - age_ms, timer->renewal_index,
+                               timer->sender);
     }
 }
 

@@ -17,7 +17,7 @@
  * 5. A restore brings in sessions that may have been renewed in another cluster. The successor
  *    discards timers that are older than a restore.
  *
- * The timers stand still between the two leaders, because no session can be renewed then. */
+ * The timers are paused between the two leaders, because no session can be renewed then. */
 
 #include "server/replica/replica_succession.h"
 

@@ -183,6 +183,16 @@ static bool upstream_has_fit_server(const struct upstream *upstream)
     return upstream->line != NULL && !upstream->line->unfit && !upstream->line->silent;
 }
 
+/* Returns true if the fit server of `line` may replace the current one, which is unfit or silent.
+ */
+static bool line_may_take_over(const struct line *line, uint64_t now_ms)
+{
+    const struct upstream *upstream = line->upstream;
+
+    return now_ms >= line->usable_ms &&
+           (!upstream->line->silent || upstream_is_remote(upstream) || line_is_heard(line, now_ms));
+}
+
 /* Returns the connection that should replace the current one, or NULL. A fit server replaces an
  * unfit one. An unfit server is better only than none, because it still serves stale reads. */
 static struct line *upstream_better_line(const struct upstream *upstream, uint64_t now_ms)
@@ -202,7 +212,7 @@ static struct line *upstream_better_line(const struct upstream *upstream, uint64
             unfit_count++;
             searched = searched || now_ms >= line->usable_ms;
         } else if (upstream->line == NULL || line->preferred ||
-                   (!upstream_has_fit_server(upstream) && now_ms >= line->usable_ms)) {
+                   (!upstream_has_fit_server(upstream) && line_may_take_over(line, now_ms))) {
             return line;
         }
     }
@@ -210,8 +220,8 @@ static struct line *upstream_better_line(const struct upstream *upstream, uint64
     return upstream->line == NULL && searched ? fallback : NULL;
 }
 
-/* Moves the requests that wait on unfit servers to the current server, if that is fit. A request
- * that is not safe to repeat stays, because its server may still execute it. */
+/* Moves the requests that wait on unfit or silent servers to the current server, if that is fit. A
+ * request that is not safe to repeat stays, because its server may still execute it. */
 static void upstream_recall(struct upstream *upstream)
 {
     struct upstream_exchange *exchange;
@@ -239,10 +249,38 @@ static void upstream_report_connected(const struct upstream *upstream)
     }
 }
 
+/* Notices when a server of another datacenter falls silent. The search for another one then starts
+ * seconds before the connection times out. If it finds none, the requests fail with the connection
+ * and need not wait for a second timeout. */
+static void upstream_check_remote_silence(struct upstream *upstream)
+{
+    struct line *line;
+
+    LIST_FOREACH(line, &upstream->lines, entry)
+    {
+        const bool was_silent = line->silent;
+
+        line->silent = line->up && mux_conn_ping_age_ms(line->mux_conn) >= UPSTREAM_SILENT_MS;
+        if (line == upstream->line && line->silent) {
+            upstream_note_loss(upstream);
+        } else if (line == upstream->line && was_silent) {
+            upstream->lost_ms = UINT64_MAX;
+            upstream_report_connected(upstream);
+            upstream_send_waiting(upstream);
+        }
+    }
+}
+
 /* Switches to a better connection if there is one. */
 static void upstream_select(struct upstream *upstream)
 {
     const uint64_t now_ms = uv_now(upstream->options.loop);
+
+    if (upstream_is_remote(upstream)) {
+        upstream_check_remote_silence(upstream);
+    } else if (upstream_find_silent(upstream, now_ms)) {
+        upstream_recall(upstream);
+    }
     struct line *line = upstream_better_line(upstream, now_ms);
     const bool reconnected = !upstream_has_fit_server(upstream);
 
@@ -425,15 +463,15 @@ void upstream_look(struct upstream *upstream, uint64_t after_ms)
 /* Closes the connections that are not needed and have no requests left. Connections to unfit
  * servers stay open while the agent has no fit server, so that it learns at once when one recovers.
  * Returns true if any connection other than the current one remains. */
-static bool upstream_end_old(struct upstream *upstream)
+static bool upstream_end_old(struct upstream *upstream, uint64_t now_ms)
 {
+    const bool keeps = !upstream_has_fit_server(upstream) || now_ms < upstream->spare_until_ms;
     struct line *next;
     bool remain = false;
 
     for (struct line *line = LIST_FIRST(&upstream->lines); line != NULL; line = next) {
         next = LIST_NEXT(line, entry);
-        if (line->up && line != upstream->line &&
-            (line->retired || upstream_has_fit_server(upstream)) &&
+        if (line->up && line != upstream->line && (line->retired || !keeps) &&
             mux_conn_channel_count(line->mux_conn) == 0) {
             line_end(upstream, line);
         } else {
@@ -443,39 +481,14 @@ static bool upstream_end_old(struct upstream *upstream)
     return remain;
 }
 
-/* Notices when a server of another datacenter falls silent. The search for another one then starts
- * seconds before the connection times out. If it finds none, the requests fail with the connection
- * and need not wait for a second timeout. */
-static void upstream_check_silence(struct upstream *upstream)
-{
-    struct line *line;
-
-    LIST_FOREACH(line, &upstream->lines, entry)
-    {
-        const bool was_silent = line->silent;
-
-        line->silent = line->up && mux_conn_ping_age_ms(line->mux_conn) >= UPSTREAM_SILENT_MS;
-        if (line == upstream->line && line->silent) {
-            upstream_note_loss(upstream);
-        } else if (line == upstream->line && was_silent) {
-            upstream->lost_ms = UINT64_MAX;
-            upstream_report_connected(upstream);
-            upstream_send_waiting(upstream);
-        }
-    }
-}
-
 static void upstream_on_timer(uv_timer_t *timer)
 {
     struct upstream *upstream = timer->data;
     const uint64_t now_ms = uv_now(upstream->options.loop);
 
-    if (upstream_is_remote(upstream)) {
-        upstream_check_silence(upstream);
-    }
     upstream_select(upstream);
     upstream_give_up(upstream, now_ms);
-    const bool others = upstream_end_old(upstream);
+    const bool others = upstream_end_old(upstream, now_ms);
     const bool searches = !upstream_has_fit_server(upstream);
     const bool rebalances = !searches && now_ms >= upstream->rebalance_ms;
     struct upstream_peer *server = NULL;
@@ -648,11 +661,6 @@ void upstream_watch(struct upstream *upstream, void (*on_connected)(void *contex
 {
     upstream->on_connected = on_connected;
     upstream->on_connected_context = context;
-}
-
-void upstream_tick(struct upstream *upstream)
-{
-    mux_conns_tick(&upstream->mux_conns);
 }
 
 const char *upstream_server_name(const struct upstream *upstream)

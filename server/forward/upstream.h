@@ -12,6 +12,9 @@
  * unfit, the agent connects to the others. It moves to the first that is fit, and takes along all
  * waiting requests that are safe to repeat. If no server is fit, the agent uses an unfit one.
  *
+ * The agent also looks for another server while its own is silent (upstream_silence.c). It moves
+ * only if another one responds first, and it keeps using the silent server until then.
+ *
  * If no server is available, a request waits for up to rpc_hold_timeout. A failed request is
  * retried on the next server if both of these conditions hold:
  * - No part of the response has arrived.
@@ -107,8 +110,13 @@ void upstream_reconnect(struct upstream *upstream);
  * time, and that the cluster may have been rebuilt meanwhile. The callback may use upstream_call
  * and upstream_cancel. Pass NULL to remove the callback. */
 void upstream_watch(struct upstream *upstream, void (*on_connected)(void *context), void *context);
-/* Calls mux_conns_tick for the connections to the servers. */
+/* Calls mux_conns_tick for the connections to the servers, and probes a server that has missed a
+ * ping. It is only for the servers of this datacenter. */
 void upstream_tick(struct upstream *upstream);
+/* Pings the servers in use that have been quiet, and replaces one that does not reply in half a
+ * second. Call it when the result of a blocking query is used, because such a query cannot tell a
+ * frozen server from unchanged data. It is only for the servers of this datacenter. */
+void upstream_probe(struct upstream *upstream);
 /* Returns the name of the current server, or NULL if none is connected. The string is valid until
  * the next event loop iteration. */
 const char *upstream_server_name(const struct upstream *upstream);

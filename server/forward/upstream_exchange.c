@@ -275,8 +275,9 @@ static bool exchange_open_stream(struct upstream_exchange *exchange, const struc
 static void exchange_start(struct upstream_exchange *exchange)
 {
     const struct line *line = exchange->upstream->line;
+    const bool remote = upstream_is_remote(exchange->upstream);
 
-    if (exchange->surplus || (line != NULL && line->silent)) {
+    if (exchange->surplus || (remote && line != NULL && line->silent)) {
         exchange_wait(exchange);
         return;
     }
@@ -290,6 +291,9 @@ static void exchange_start(struct upstream_exchange *exchange)
     exchange->state = EXCHANGE_SENT;
     exchange->try_ms = uv_now(exchange->upstream->options.loop);
     exchange->server = line->server;
+    if (!remote && !exchange->waits) {
+        upstream_look(exchange->upstream, UPSTREAM_QUIET_MS);
+    }
     if (!exchange->paused) {
         (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
     }

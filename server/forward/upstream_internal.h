@@ -9,6 +9,10 @@
 #include "server/forward/upstream.h"
 #include "server/net/mux_conn.h"
 
+/* A server of this datacenter is probed if a request has waited this long, and nothing at all has
+ * arrived from that server meanwhile. */
+enum { UPSTREAM_QUIET_MS = 250 };
+
 struct upstream_peer {
     struct uuid id;
     char name[256];
@@ -37,9 +41,11 @@ struct line {
      * connection as soon as it is established. */
     bool preferred;
     bool unfit;         /* The server has reported that it cannot serve requests. */
-    bool silent;        /* The server is in another datacenter, and a ping to it is overdue. */
+    bool silent;        /* The server's reply to a ping is overdue. */
     bool retired;       /* The connection only finishes its requests, and gets no new ones. */
     uint64_t usable_ms; /* The connection does not become the current one before this time. */
+    uint64_t probed_ms; /* When the unanswered probe began, or 0 if there is none. */
+    uint64_t pinged_ms; /* When that probe last sent a ping. */
 };
 
 enum exchange_state {
@@ -98,6 +104,7 @@ struct upstream {
     uv_timer_t timer;
     uint64_t dialled_ms;
     uint64_t rebalance_ms;
+    uint64_t spare_until_ms; /* Unused connections to other servers stay open until this time. */
     /* The time since which no server of the other datacenter has responded, or UINT64_MAX while one
      * responds. */
     uint64_t lost_ms;
@@ -124,6 +131,13 @@ void upstream_retire(struct upstream *upstream);
 void upstream_avoid(struct upstream *upstream, const struct uuid *id);
 /* Makes the timer fire within `after_ms` milliseconds. */
 void upstream_look(struct upstream *upstream, uint64_t after_ms);
+
+/* --- upstream_silence.c --- */
+/* Probes the servers for which requests are waiting, and updates line.silent. Returns true if a
+ * server has just become silent. It is only for the servers of this datacenter. */
+bool upstream_find_silent(struct upstream *upstream, uint64_t now_ms);
+/* Returns true if data has arrived on the connection within UPSTREAM_QUIET_MS. */
+bool line_is_heard(const struct line *line, uint64_t now_ms);
 
 /* --- upstream_exchange.c --- */
 /* Sends the requests that wait for a server on the current connection. */

@@ -447,6 +447,17 @@ uint64_t mux_conn_ping_age_ms(const struct mux_conn *conn)
     return conn->pinged_ms == 0 ? 0 : duration_since_ms(conn->pinged_ms, uv_now(conn->owner->loop));
 }
 
+uint64_t mux_conn_heard_ms(const struct mux_conn *conn)
+{
+    return conn->heard_ms;
+}
+
+void mux_conn_ping(struct mux_conn *conn)
+{
+    mux_ping(&conn->mux, conn->status);
+    mux_conn_set_due(conn);
+}
+
 void mux_conn_set_status(struct mux_conn *conn, uint32_t status)
 {
     if (conn->state == MUX_CONN_UP && status != conn->status) {
@@ -506,13 +517,11 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
                 mux_conn_fail(conn, "no response to ping");
             } else if (duration_since_ms(conn->pinged_ms, now_ms) >= MUX_CONN_TICK_MS / 2) {
                 /* Stream repair notices a lost ping or reply only at the next write. */
-                mux_ping(&conn->mux, conn->status);
-                mux_conn_set_due(conn);
+                mux_conn_ping(conn);
             }
         } else if (conn->mux.opens && duration_since_ms(conn->heard_ms, now_ms) >= silent_ms) {
-            mux_ping(&conn->mux, conn->status);
+            mux_conn_ping(conn);
             conn->pinged_ms = now_ms;
-            mux_conn_set_due(conn);
         }
         break;
     case MUX_CONN_DOWN:

@@ -126,6 +126,11 @@ size_t mux_conn_channel_count(const struct mux_conn *conn);
 /* Returns the milliseconds since the peer was pinged. Returns 0 if no ping is outstanding, which is
  * the case once any data has arrived. */
 uint64_t mux_conn_ping_age_ms(const struct mux_conn *conn);
+/* Returns when data last arrived from the peer (uv_now). */
+uint64_t mux_conn_heard_ms(const struct mux_conn *conn);
+/* Sends an extra ping on an established connection. The reply advances mux_conn_heard_ms. This ping
+ * has no timeout, and mux_conn_ping_age_ms ignores it. */
+void mux_conn_ping(struct mux_conn *conn);
 
 /* Allocates a zeroed struct whose last member is a struct stream at `offset`. That stream may be
  * used only as a channel, because only its first STREAM_CHANNEL_BYTES are allocated. Release the

@@ -110,6 +110,8 @@ void fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void nodes_create(void);
 /* Returns whether the node's agent is running. */
 bool node_runs(const struct node *node);
+/* Returns whether the node's agent is running and is not suspended. */
+bool node_responds(const struct node *node);
 /* Returns the node's bit in a set of nodes. */
 unsigned node_bit(const struct node *node);
 /* Returns the set of the voters in the Raft configuration of a running server. */
@@ -164,7 +166,6 @@ enum check {
     CHECK_READ,
     CHECK_STATE,
     CHECK_AVAILABLE,
-    CHECK_REROUTE,
     CHECK_REJOIN,
     CHECK_TIMELY,
     CHECK_RENEWAL,

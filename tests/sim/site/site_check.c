@@ -53,7 +53,6 @@ static struct {
     [CHECK_READ] = {.name = "read"},
     [CHECK_STATE] = {.name = "state"},
     [CHECK_AVAILABLE] = {.name = "available"},
-    [CHECK_REROUTE] = {.name = "reroute"},
     [CHECK_REJOIN] = {.name = "rejoin"},
     [CHECK_TIMELY] = {.name = "timely"},
     [CHECK_RENEWAL] = {.name = "renewal"},
@@ -164,7 +163,7 @@ void check_print_summary(void)
 
 static bool server_works(const struct node *node)
 {
-    return node_runs(node) && node->wanted && node->replica != NULL && !node->host->disk_full &&
+    return node_responds(node) && node->wanted && node->replica != NULL && !node->host->disk_full &&
            disk_delay(node->host) == 0 && !node->host->commits_fail;
 }
 
@@ -281,7 +280,7 @@ static void find_freedom(const struct node *node)
 
     for (const struct node *server = site.nodes; server < site.databases; server++) {
         const bool in_reach =
-            node_runs(server) && net_passes(node->host, server->host, TRAFFIC_ALL);
+            node_responds(server) && net_passes(node->host, server->host, TRAFFIC_ALL);
 
         if (check_lasting(in_reach, &view->server_since[server->host->index]) > CONTACT_TIME_MAX) {
             known |= node_bit(server);

@@ -402,6 +402,23 @@ static void fault_freeze(void)
     thread_sleep(duration);
 }
 
+/* Suspends the server of the first application's agent, as SIGSTOP or a paused virtual machine
+ * does. Its connections stay open. The primary changes just then. */
+static void fault_suspend(void)
+{
+    thread_sleep(CONTACT_TIME_MAX);
+    bool stalled = false;
+    const unsigned used = net_servers_of(site.applications->agent, &stalled);
+    const struct node *server = &site.nodes[used == 0 ? 0 : __builtin_ctz(used)];
+    const uint64_t duration = pick(3 * SECOND, 15 * SECOND);
+
+    switch_over(NULL);
+    thread_sleep(pick(0, site.patroni.loop_wait));
+    trace("%s is suspended", server->host->name);
+    server->agent->stopped_until = now + duration;
+    thread_sleep(duration);
+}
+
 /* Runs `count` bursts. Each burst registers BURST_NAMES new services, each with a tag of
  * `tag_bytes` bytes, and then sends one client agent DNS queries for all of them at once. */
 static void bursts(unsigned count, int tag_bytes)
@@ -776,6 +793,7 @@ static struct fault server_faults[] = {
     {"blip", fault_blip, KIND_ALONE},
     {"transfer", fault_transfer, KIND_ALONE},
     {"commit", fault_commit, KIND_ALONE},
+    {"suspend", fault_suspend, KIND_ALONE},
 };
 
 /* These faults run with the probes. `small` is the last, because it runs only if it is selected. */

@@ -67,6 +67,11 @@ bool node_runs(const struct node *node)
     return node->agent != NULL && !node->agent->dead;
 }
 
+bool node_responds(const struct node *node)
+{
+    return node_runs(node) && now >= node->agent->stopped_until;
+}
+
 unsigned node_bit(const struct node *node)
 {
     return 1U << node->host->index;

@@ -43,7 +43,6 @@ struct prospect {
      * traffic has passed for CONTACT_TIME_MAX, and stays in it while the server port is open. */
     unsigned links;
     uint64_t open_since[HOSTS_MAX];
-    uint64_t unlinked_at;     /* when a server last left `links` */
     uint64_t available_since; /* since when its reads and renewals have had to succeed, or 0 */
     bool troubled;            /* The faults give its requests a reason to fail. */
     uint64_t trouble;         /* the total time for which `troubled` has been set */
@@ -63,7 +62,7 @@ static struct prospect *prospect_of(const struct node *node)
  * anything for lack of space counts as failed. */
 static bool node_takes_part(const struct node *node)
 {
-    const bool started = node_runs(node) && (!node->server || node->replica != NULL);
+    const bool started = node_responds(node) && (!node->server || node->replica != NULL);
 
     return started && node->wanted && !node->terminated && !node->host->disk_full &&
            !node->host->commits_fail;
@@ -82,8 +81,7 @@ static void update_links(const struct node *node)
         if (check_lasting(open && net_passes(node->host, server->host, TRAFFIC_ALL),
                           &prospect->open_since[server->host->index]) > CONTACT_TIME_MAX) {
             prospect->links |= node_bit(server);
-        } else if (!open && (prospect->links & node_bit(server)) != 0) {
-            prospect->unlinked_at = now;
+        } else if (!open) {
             prospect->links &= ~node_bit(server);
         }
     }
@@ -296,15 +294,12 @@ uint64_t promise_trouble(const struct node *node)
     return prospect_of(node)->trouble;
 }
 
-/* Returns the check that a failed request through `node` violates. Two cases of `available` have
- * names of their own, so that they can be skipped. */
+/* Returns the check that a failed request through `node` violates. One case of `available` has
+ * a name of its own, so that it can be skipped. */
 static enum check availability_check(const struct node *node)
 {
-    if (node->server) {
-        return (incumbent.voters & node_bit(node)) == 0 ? CHECK_REJOIN : CHECK_AVAILABLE;
-    }
-    return now - prospect_of(node)->unlinked_at < CONTACT_TIME_MAX ? CHECK_REROUTE
-                                                                   : CHECK_AVAILABLE;
+    return node->server && (incumbent.voters & node_bit(node)) == 0 ? CHECK_REJOIN
+                                                                    : CHECK_AVAILABLE;
 }
 
 void promise_request_failed(const struct node *node, const char *what, uint64_t began_at,

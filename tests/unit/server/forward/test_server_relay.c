@@ -202,6 +202,88 @@ static void drop_packets(const struct relay_server *server)
     assert_true(count > 0);
 }
 
+static size_t count_lines(const struct upstream *upstream, bool only_silent)
+{
+    const struct line *line;
+    size_t count = 0;
+
+    LIST_FOREACH(line, &upstream->lines, entry)
+    {
+        count += line->up && (line->silent || !only_silent);
+    }
+    return count;
+}
+
+/* Regression test: the read waited for the six seconds that the connection takes to time out. */
+static void test_a_read_leaves_a_silent_server_before_the_connection_fails(void **state)
+{
+    struct relay *relay = *state;
+    struct relay_server *used = relay_used(relay);
+    struct client client;
+
+    drop_packets(used);
+    client_open(&relay->fixture, &client);
+    client_send(&relay->fixture, &client, GET("/v1/kv/a"));
+    client_expect(&relay->fixture, &client, "404 Not Found", 1);
+    assert_ptr_not_equal(relay_used(relay), used);
+    assert_string_equal(relay->upstream->problem, "");
+    client_close(&client);
+}
+
+static void test_a_server_that_replies_to_pings_keeps_a_slow_request(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client client;
+
+    (void)relay_used(relay);
+    const struct line *line = relay->upstream->line;
+    const uint64_t dialled_ms = relay->upstream->dialled_ms;
+
+    fixture->replica.hold = true;
+    client_open(fixture, &client);
+    client_send(fixture, &client, PUT("/v1/kv/a", "1", "1"));
+    step_until(fixture, fixture->replica.first != NULL);
+    for (int i = 0; i < 4; i++) {
+        const uint64_t heard_ms = mux_conn_heard_ms(line->mux_conn);
+
+        step_until(fixture, mux_conn_heard_ms(line->mux_conn) > heard_ms);
+    }
+    assert_int_not_equal(line->pinged_ms, 0);
+    assert_int_equal(relay->upstream->dialled_ms, dialled_ms);
+    fixture->replica.hold = false;
+    fake_step(&fixture->replica.step_timer);
+    client_expect(fixture, &client, "\r\n\r\ntrue", 1);
+    client_close(&client);
+}
+
+/* If all servers are overloaded, moving would only add to their load. */
+static void test_the_agent_stays_if_all_servers_are_silent(void **state)
+{
+    struct relay *relay = *state;
+    struct upstream *upstream = relay->upstream;
+    struct client client;
+
+    (void)relay_used(relay);
+    const struct line *line = upstream->line;
+
+    upstream->spare_until_ms = UINT64_MAX; /* as after an earlier silence */
+    if (count_lines(upstream, false) < RELAY_SERVERS) {
+        upstream_dial(upstream, upstream_choose(upstream, UINT64_MAX), false);
+    }
+    step_until(&relay->fixture, count_lines(upstream, false) == RELAY_SERVERS);
+    const uint64_t dialled_ms = upstream->dialled_ms;
+
+    drop_packets(&relay->servers[0]);
+    drop_packets(&relay->servers[1]);
+    client_open(&relay->fixture, &client);
+    client_send(&relay->fixture, &client, GET("/v1/kv/a"));
+    step_until(&relay->fixture, count_lines(upstream, true) == RELAY_SERVERS);
+    assert_ptr_equal(upstream->line, line);
+    assert_int_equal(upstream->dialled_ms, dialled_ms);
+    client_close(&client);
+}
+
 static void test_only_a_stalled_connection_is_replaced_after_an_outage(void **state)
 {
     struct relay *relay = *state;
@@ -215,6 +297,8 @@ static void test_only_a_stalled_connection_is_replaced_after_an_outage(void **st
     upstream_reconnect(upstream);
     assert_non_null(upstream->line);
 
+    /* With no other server, only upstream_reconnect can replace the connection early. */
+    relay_know(relay, (size_t)(relay_used(relay) - relay->servers), 1);
     drop_packets(relay_used(relay));
     client_send(fixture, &client, GET("/v1/kv/a"));
     step_until(fixture, mux_conn_ping_age_ms(upstream->line->mux_conn) >= UPSTREAM_RACE_MS);
@@ -267,6 +351,7 @@ static void test_a_silent_server_is_dropped_as_soon_as_gossip_agrees(void **stat
     struct relay_server *used = relay_used(relay);
     struct client client;
 
+    relay_know(relay, (size_t)(used - relay->servers), 1);
     drop_packets(used);
     client_open(fixture, &client);
     client_send(fixture, &client, GET("/v1/kv/a"));
@@ -737,6 +822,9 @@ int main(int argc, char **argv)
         RELAY_TEST(test_an_outdated_agent_is_served),
         RELAY_TEST(test_agents_rebalance_periodically),
         RELAY_TEST(test_only_a_stalled_connection_is_replaced_after_an_outage),
+        RELAY_TEST(test_a_read_leaves_a_silent_server_before_the_connection_fails),
+        RELAY_TEST(test_a_server_that_replies_to_pings_keeps_a_slow_request),
+        RELAY_TEST(test_the_agent_stays_if_all_servers_are_silent),
         RELAY_TEST(test_the_server_sends_100_continue),
         RELAY_TEST(test_a_response_before_an_expected_body_closes_the_connection),
         RELAY_TEST(test_sessions_belong_to_the_agents_node),

@@ -85,6 +85,13 @@ static inline bool primary_adds_check(unsigned flags)
     return (flags & PRIMARY_OMITTED) != 0 && (flags & PRIMARY_DECLARED) != 0;
 }
 
+/* Returns true if an instance with these flags is omitted and still claims to be the primary, as a
+ * former primary does until it reports its demotion. */
+static inline bool primary_is_stale_claim(unsigned flags)
+{
+    return (flags & PRIMARY_OMITTED) != 0;
+}
+
 /* A synthetic health check that appears in responses but is not stored in the catalog. The struct
  * must not be copied, because `check` points into `id`. */
 struct primary_check {

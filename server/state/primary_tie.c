@@ -1,0 +1,131 @@
+/* Stores and removes ties, and publishes their changes. */
+
+#include "server/state/primary_internal.h"
+
+#include <assert.h>
+
+#include "server/state/catalog_internal.h"
+
+/* The flags of a tie that change how its instance appears in catalog and DNS responses. */
+enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT };
+
+int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes)
+{
+    primary_tie_encode(bytes, tie);
+    if (bytes->failed) {
+        return STORE_ENOMEM;
+    }
+    return primary_tie_decode(buffer_slice(bytes), tie) ? STORE_OK : STORE_ECORRUPT;
+}
+
+static void tie_report(const struct primary_update *update, enum journal_kind kind,
+                       const struct primary_tie *tie)
+{
+    struct journal_entry entry = {.kind = kind,
+                                  .text = {[JOURNAL_KEY] = tie->leader_key,
+                                           [JOURNAL_NODE] = tie->node,
+                                           [JOURNAL_SERVICE] = tie->service,
+                                           [JOURNAL_CHECK] = tie->service_id,
+                                           [JOURNAL_STATUS] = tie->member,
+                                           [JOURNAL_DETAIL] = tie->holder}};
+
+    journal_see(update->txn, &entry);
+    if (update->write->report != NULL) {
+        update->write->report(kind, tie);
+    }
+}
+
+/* Advances the catalog's indexes as if the tie's service instance had been written. This wakes
+ * blocking queries, updates the client agents' copies of the catalog, and makes the DNS threads
+ * reread the instance. */
+static int tie_touch_service(const struct primary_update *update, const struct primary_tie *tie)
+{
+    struct catalog_change change;
+    struct buffer ended = {0};
+
+    catalog_change_init(&change, update->txn, update->write->index, (struct session_stamp){0},
+                        &ended);
+    change.services = true;
+    int rc = catalog_change_touch_service(&change, tie->service);
+
+    rc = rc != STORE_OK ? rc : catalog_change_finish(&change, tie->node);
+    catalog_change_deinit(&change);
+    assert(ended.size == 0); /* No session can have ended, because no check has changed. */
+    return rc;
+}
+
+/* Publishes a change to a tie: records important changes of its flags in the journal and the log,
+ * and advances the indexes that wake blocking queries. `before` holds the tie's previous flags. */
+static int tie_announce(const struct primary_update *update, const struct primary_tie *tie,
+                        unsigned before)
+{
+    const unsigned changed = tie->flags ^ before;
+    struct catalog_key node;
+    const bool valid = catalog_key_begin(&node, tie->node);
+
+    assert(valid); /* Validated by primary_tie_decode. */
+    if ((changed & PRIMARY_OMITTED) != 0) {
+        tie_report(update,
+                   (before & PRIMARY_OMITTED) == 0 ? JOURNAL_PRIMARY_OMITTED
+                                                   : JOURNAL_PRIMARY_ADMITTED,
+                   tie);
+    }
+    if ((changed & tie->flags & PRIMARY_KEPT) != 0) {
+        tie_report(update, JOURNAL_PRIMARY_KEPT, tie);
+    }
+    store_note(update->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
+    const int rc = store_index_set(update->txn, PRIMARY_INDEX, update->write->index);
+
+    return rc != STORE_OK || (changed & VISIBLE_FLAGS) == 0 ? rc : tie_touch_service(update, tie);
+}
+
+int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie)
+{
+    struct primary_key key, value;
+
+    return store_put(txn, STORE_PRIMARY, primary_key_in_cluster(&key, tie),
+                     primary_key_of_tie(&value, tie->node, tie->service_id));
+}
+
+int primary_tie_put(const struct primary_update *update, struct primary_tie tie)
+{
+    struct primary_tie before = {.flags = 0};
+    struct primary_key key;
+    struct buffer bytes = {0};
+    struct slice stored = SLICE_EMPTY;
+    const struct slice at = primary_key_of_tie(&key, tie.node, tie.service_id);
+    int rc = primary_tie_detach(&tie, &bytes);
+
+    rc = rc != STORE_OK ? rc : store_get(update->txn, STORE_PRIMARY, at, &stored);
+    const bool same = rc == STORE_OK && slice_equal(stored, buffer_slice(&bytes));
+
+    if (rc == STORE_ENOTFOUND) {
+        rc = primary_tie_list(update->txn, &tie);
+    } else if (rc == STORE_OK && !primary_tie_decode(stored, &before)) {
+        rc = STORE_ECORRUPT;
+    }
+    if (rc == STORE_OK && !same) {
+        rc = store_put(update->txn, STORE_PRIMARY, at, buffer_slice(&bytes));
+        rc = rc != STORE_OK ? rc : tie_announce(update, &tie, before.flags);
+    }
+    buffer_deinit(&bytes);
+    return rc;
+}
+
+int primary_tie_remove(struct primary_update *update, struct primary_tie tie)
+{
+    const unsigned before = tie.flags;
+    struct primary_key key;
+    int rc = store_delete(update->txn, STORE_PRIMARY, primary_key_in_cluster(&key, &tie));
+
+    if (rc == STORE_OK) {
+        rc = store_delete(update->txn, STORE_PRIMARY,
+                          primary_key_of_tie(&key, tie.node, tie.service_id));
+    }
+    if (rc != STORE_OK) {
+        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    }
+    primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
+    tie.flags = 0;
+    return tie_announce(update, &tie, before);
+}

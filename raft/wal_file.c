@@ -136,7 +136,12 @@ static int file_open(void *context, int dir, const char *name, enum wal_file_mod
         flags |= O_RDWR | O_CREAT | O_EXCL;
         break;
     }
-    int fd = openat(dir, name, flags, 0600);
+    /* The event loop reads old entries, and an update of the access time can wait for the file
+     * system's journal. Only the file's owner may use O_NOATIME. */
+    int fd = openat(dir, name, flags | O_NOATIME, 0600);
+    if (fd < 0 && errno == EPERM) {
+        fd = openat(dir, name, flags, 0600);
+    }
     return fd < 0 ? -errno : fd;
 }
 

@@ -16,6 +16,20 @@
 
 enum { FORMAT_BYTES_MAX = 32 };
 
+static struct slice format_text(enum feature_level level, char out[FORMAT_BYTES_MAX])
+{
+    (void)snprintf(out, FORMAT_BYTES_MAX, "%d\n", (int)level);
+    return slice_from_text(out);
+}
+
+static int format_write(const char *data_dir, enum feature_level level, struct errmsg *err)
+{
+    char text[FORMAT_BYTES_MAX];
+
+    errno = file_replace(data_dir, FORMAT_FILE, format_text(level, text), true);
+    return errno == 0 ? 0 : errmsg_set_errno(err, -1, "cannot write %.300s/" FORMAT_FILE, data_dir);
+}
+
 static bool format_dir_has(const char *data_dir, const char *name)
 {
     char path[PATH_MAX];
@@ -88,8 +102,7 @@ int data_format_check(const char *data_dir, struct errmsg *err)
                           data_dir, format, FEATURE_LEVEL_MAX);
     }
     if (!format_dir_has_log(data_dir)) {
-        return format == FEATURE_LEVEL_MIN ? 0
-                                           : data_format_write(data_dir, FEATURE_LEVEL_MIN, err);
+        return format == FEATURE_LEVEL_MIN ? 0 : format_write(data_dir, FEATURE_LEVEL_MIN, err);
     }
     if (format < FEATURE_LEVEL_MIN) {
         return errmsg_set(err, -1,
@@ -100,11 +113,9 @@ int data_format_check(const char *data_dir, struct errmsg *err)
     return 0;
 }
 
-int data_format_write(const char *data_dir, enum feature_level level, struct errmsg *err)
+void data_format_save(struct file_queue *queue, const char *data_dir, enum feature_level level)
 {
     char text[FORMAT_BYTES_MAX];
 
-    (void)snprintf(text, sizeof(text), "%d\n", (int)level);
-    errno = file_replace(data_dir, FORMAT_FILE, slice_from_text(text), true);
-    return errno == 0 ? 0 : errmsg_set_errno(err, -1, "cannot write %.300s/" FORMAT_FILE, data_dir);
+    file_queue_replace(queue, data_dir, FORMAT_FILE, format_text(level, text), NULL);
 }

@@ -3,17 +3,18 @@
 
 /* The file data_dir/format of a server. It holds the feature level that a version must support to
  * use the directory, so that any other version stops before it changes anything. Both functions
- * block, and borrow their arguments. */
+ * borrow their arguments. */
 
 #include "kv/util/errmsg.h"
 #include "kv/util/feature_level.h"
+#include "server/base/file_queue.h"
 
 /* Checks that this version can use `data_dir`, and marks a directory without a Raft log with
  * FEATURE_LEVEL_MIN. Call it before anything else writes to the directory. Returns 0, or -1 with
  * `err` set if the file cannot be read or written, or if the directory belongs to Consul, to a
  * later version or to a version before 0.4.0. */
 int data_format_check(const char *data_dir, struct errmsg *err);
-/* Writes `level` to the file and syncs it. Returns 0, or -1 with `err` set. */
-int data_format_write(const char *data_dir, enum feature_level level, struct errmsg *err);
+/* Queues a durable write of `level` to the file. The queue logs a failure. */
+void data_format_save(struct file_queue *queue, const char *data_dir, enum feature_level level);
 
 #endif

@@ -622,6 +622,9 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     log_level_set(config->reloadable.log_level);
     process_tame_allocator(false);
     process_reset_signals();
+    if (config->server) {
+        process_enlarge_pool();
+    }
     daemon->open_files_before = process_raise_open_files();
 
     if (daemon_start(&life, &err) == 0) {

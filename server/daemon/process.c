@@ -72,6 +72,12 @@ void process_tame_allocator(bool started)
 #endif
 }
 
+void process_enlarge_pool(void)
+{
+    /* An operator's value takes precedence. If memory runs out, the pool keeps its default size. */
+    (void)setenv("UV_THREADPOOL_SIZE", "8", 0);
+}
+
 void process_trim(void)
 {
 #ifdef __GLIBC__

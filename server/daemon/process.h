@@ -15,6 +15,10 @@
  * Call it with `started` false before startup and with `started` true afterwards. Does nothing with
  * other C libraries. */
 void process_tame_allocator(bool started);
+/* Doubles the size of libuv's thread pool. Each of a server's file queues can occupy one thread
+ * while the disk is stalled, and large commands and script checks must still find one. Call it
+ * before the pool is first used. Cannot fail. */
+void process_enlarge_pool(void);
 /* Returns free pages in the middle of the heap to the system. A burst of requests leaves many such
  * pages behind. */
 void process_trim(void);

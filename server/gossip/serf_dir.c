@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "server/base/file.h"
+#include "server/base/file_queue.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/gossip/serf_snapshot.h"
@@ -23,18 +24,9 @@ static const char *const lan_names[SERF_FILES] = {"local.snapshot", "local.keyri
 static const char *const wan_names[SERF_FILES] = {"remote.snapshot", "remote.keyring"};
 
 struct serf_dir {
-    uv_loop_t *loop;
     char path[PATH_BYTES_MAX - 64];
     const char *const *names; /* lan_names or wan_names */
-    uv_work_t work;
-    bool working;
-    /* The owner has called serf_dir_free(). The struct is freed once all pending writes have
-     * finished. */
-    bool orphaned;
-    struct buffer waiting[SERF_FILES]; /* pending content of each file; empty if there is none */
-    enum serf_file file;               /* the file that the worker thread is writing */
-    struct buffer content;             /* the content that the worker thread is writing */
-    int failed_errno;
+    struct file_queue *queue;
 };
 
 static void file_path(const struct serf_dir *dir, enum serf_file file, char out[PATH_BYTES_MAX])
@@ -138,68 +130,13 @@ int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, s
 
 /* --- writing --- */
 
-static void dir_on_work(uv_work_t *work)
-{
-    struct serf_dir *dir = work->data;
-
-    dir->failed_errno =
-        file_replace(dir->path, dir->names[dir->file], buffer_slice(&dir->content), true);
-}
-
-static void dir_destroy(struct serf_dir *dir)
-{
-    for (size_t i = 0; i < SERF_FILES; i++) {
-        buffer_deinit(&dir->waiting[i]);
-    }
-    buffer_deinit(&dir->content);
-    free(dir);
-}
-
-static void dir_pump(struct serf_dir *dir);
-
-static void dir_on_done(uv_work_t *work, int status)
-{
-    struct serf_dir *dir = work->data;
-
-    (void)status; /* The work is never cancelled. */
-    if (dir->failed_errno != 0) {
-        log_write(LOG_ERROR, LOG_MODULE, "cannot write %s/%s: %s", dir->path, dir->names[dir->file],
-                  strerror(dir->failed_errno));
-    }
-    dir->working = false;
-    dir_pump(dir);
-}
-
-static void dir_pump(struct serf_dir *dir)
-{
-    enum serf_file file = SERF_FILE_MEMBERS;
-
-    if (dir->working) {
-        return;
-    }
-    while (file < SERF_FILES && dir->waiting[file].size == 0) {
-        file++;
-    }
-    if (file < SERF_FILES) {
-        buffer_deinit(&dir->content);
-        dir->content = dir->waiting[file];
-        dir->waiting[file] = (struct buffer){0};
-        dir->file = file;
-        dir->working = uv_queue_work(dir->loop, &dir->work, dir_on_work, dir_on_done) == 0;
-    } else if (dir->orphaned) {
-        dir_destroy(dir);
-    }
-}
-
 void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *content)
 {
-    if (!content->failed) { /* If memory ran out while building the content, keep the old file. */
-        buffer_deinit(&dir->waiting[file]);
-        dir->waiting[file] = *content;
-        *content = (struct buffer){0};
+    /* If memory ran out while building the content, keep the old file. */
+    if (!content->failed && content->size > 0) {
+        file_queue_replace(dir->queue, dir->path, dir->names[file], buffer_slice(content), NULL);
     }
     buffer_deinit(content);
-    dir_pump(dir);
 }
 
 void serf_dir_write_keys(struct serf_dir *dir, const struct gossip_keyring *keyring)
@@ -225,9 +162,7 @@ int serf_dir_new(uv_loop_t *loop, const char *data_dir, bool wan, struct serf_di
     if (dir == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
-    dir->loop = loop;
     dir->names = wan ? wan_names : lan_names;
-    dir->work.data = dir;
     const int size = snprintf(dir->path, sizeof(dir->path), "%s/serf", data_dir);
     if (size < 0 || (size_t)size >= sizeof(dir->path)) {
         free(dir);
@@ -239,6 +174,11 @@ int serf_dir_new(uv_loop_t *loop, const char *data_dir, bool wan, struct serf_di
         free(dir);
         return rc;
     }
+    dir->queue = file_queue_new(loop, LOG_ERROR, LOG_MODULE);
+    if (dir->queue == NULL) {
+        free(dir);
+        return errmsg_set(err, -1, "out of memory");
+    }
     *out = dir;
     return 0;
 }
@@ -246,7 +186,7 @@ int serf_dir_new(uv_loop_t *loop, const char *data_dir, bool wan, struct serf_di
 void serf_dir_free(struct serf_dir *dir)
 {
     if (dir != NULL) {
-        dir->orphaned = true;
-        dir_pump(dir);
+        file_queue_free(dir->queue);
+        free(dir);
     }
 }

@@ -11,6 +11,7 @@
 
 #include "kv/util/units.h"
 #include "server/base/duration.h"
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_acl.h"
@@ -778,10 +779,11 @@ int replica_open(const struct replica_options *options, struct replica **out, st
      * server cannot match a new request. */
     random_bytes(&replica->last_request, sizeof(replica->last_request));
     replica->entries = calloc(MESSAGE_ENTRIES_MAX, sizeof(*replica->entries));
+    replica->files = file_queue_new(options->loop, LOG_WARN, REPLICA_LOG);
     const bool writes_ready = replica_write_init(replica);
     const bool sessions_ready = replica_session_init(replica) && replica_succession_init(replica);
 
-    if (!writes_ready || !sessions_ready || replica->entries == NULL) {
+    if (!writes_ready || !sessions_ready || replica->entries == NULL || replica->files == NULL) {
         rc = errmsg_set(err, STORE_ENOMEM, "out of memory");
     }
     if (rc == 0) {
@@ -874,6 +876,9 @@ void replica_stop(struct replica *replica)
      * from the Raft log. */
     (void)replica_apply_flush(replica);
     replica_snapshot_stop(replica);
+    while (replica->files != NULL && file_queue_busy(replica->files)) {
+        (void)uv_run(replica->options.loop, UV_RUN_ONCE);
+    }
     assert(!replica->apply.batch.open);
     peers_free(replica->peers);
     replica->peers = NULL;
@@ -891,6 +896,7 @@ void replica_free(struct replica *replica)
     /* No worker thread may outlive the store. */
     assert(replica->worker_job == NULL);
     assert(replica->snapshots.work == NULL);
+    file_queue_free(replica->files);
     raft_free(replica->raft);
     replica_snapshot_deinit(replica);
     store_close(replica->store);

@@ -19,6 +19,7 @@
 #include <string.h>
 
 #include "server/base/file.h"
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_operator.h"
@@ -63,14 +64,8 @@ static void acl_save(struct replica *replica)
         return;
     }
     (void)snprintf(directory, sizeof(directory), "%s/raft", replica->options.data_dir);
-    const int error =
-        file_replace(directory, ACL_FILE, slice_from((const char *)&replica->acl.cluster, 1), true);
-
-    replica->acl.unsaved = error != 0;
-    if (error != 0) {
-        log_write(LOG_WARN, ACL_LOG, "cannot save the cluster's ACL policy in %s/" ACL_FILE ": %s",
-                  directory, strerror(error));
-    }
+    file_queue_replace(replica->files, directory, ACL_FILE,
+                       slice_from((const char *)&replica->acl.cluster, 1), &replica->acl.unsaved);
 }
 
 /* --- agreeing on the restrictions --- */

@@ -28,8 +28,11 @@
 #include <unistd.h>
 
 #include "server/base/file.h"
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
+
+#define CATCH_UP_FILE "catching-up"
 
 /* Longest path of the file data_dir/catching-up, which marks a server that may not vote yet. */
 enum { CATCH_UP_PATH_BYTES_MAX = 4096 };
@@ -51,9 +54,11 @@ enum {
 
 static void catch_up_path(const struct replica *replica, char *out)
 {
-    (void)snprintf(out, CATCH_UP_PATH_BYTES_MAX, "%s/catching-up", replica->options.data_dir);
+    (void)snprintf(out, CATCH_UP_PATH_BYTES_MAX, "%s/" CATCH_UP_FILE, replica->options.data_dir);
 }
 
+/* Blocks until the file is on disk. Only a server with an empty log writes the file, and such a
+ * server has nothing to serve. */
 static int catch_up_write(const struct replica *replica, const char *path, struct errmsg *err)
 {
     char text[CATCH_UP_FILE_BYTES_MAX];
@@ -97,6 +102,9 @@ static void catch_up_read(struct replica *replica, const char *path)
     }
 }
 
+/* A server that restarts with a leftover file does not vote until a leader has brought it up to
+ * date. A new cluster has no such leader yet. The removal therefore blocks while the server has
+ * nothing to serve, and is queued only afterwards. */
 static void catch_up_remove(const struct replica *replica)
 {
     char path[CATCH_UP_PATH_BYTES_MAX];
@@ -105,10 +113,12 @@ static void catch_up_remove(const struct replica *replica)
     if (replica->options.data_dir == NULL) {
         return;
     }
+    if (replica->raft != NULL && replica->apply.index > 0) {
+        file_queue_remove(replica->files, replica->options.data_dir, CATCH_UP_FILE);
+        return;
+    }
     catch_up_path(replica, path);
     if (unlink(path) != 0 && errno != ENOENT) {
-        /* A leftover file is harmless. After its next start, the server merely does not vote until
-         * it has caught up again. */
         log_write(LOG_WARN, REPLICA_LOG, "cannot remove %s: %s", path, strerror(errno));
     }
 }

@@ -14,11 +14,13 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "server/base/file.h"
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
 #include "server/state/cluster_id.h"
+
+#define CLUSTER_FILE "cluster-id"
 
 /* Longest path of the cluster-id file. */
 enum { CLUSTER_PATH_BYTES_MAX = 4096 };
@@ -27,7 +29,7 @@ enum { CLUSTER_PATH_BYTES_MAX = 4096 };
 
 static void cluster_path(const struct replica *replica, char *out)
 {
-    (void)snprintf(out, CLUSTER_PATH_BYTES_MAX, "%s/raft/cluster-id", replica->options.data_dir);
+    (void)snprintf(out, CLUSTER_PATH_BYTES_MAX, "%s/raft/" CLUSTER_FILE, replica->options.data_dir);
 }
 
 /* Reads the ID from the file. Sets `*out` to zero if the file is missing or was truncated by a
@@ -58,21 +60,16 @@ static int cluster_read(const struct replica *replica, struct uuid *out, struct 
     return 0;
 }
 
+/* If the write fails, the next start repeats it, because the ID is also in the store. */
 static void cluster_write(const struct replica *replica, const char *id)
 {
-    char path[CLUSTER_PATH_BYTES_MAX];
     char dir[CLUSTER_PATH_BYTES_MAX];
 
     if (replica->options.data_dir == NULL) {
         return;
     }
-    cluster_path(replica, path);
     (void)snprintf(dir, sizeof(dir), "%s/raft", replica->options.data_dir);
-    if ((errno = file_write_synced(path, slice_from(id, UUID_TEXT_BYTES))) != 0 ||
-        (errno = file_sync_directory(dir)) != 0) {
-        /* The ID is also in the store, so the next start writes the file again. */
-        log_write(LOG_WARN, REPLICA_LOG, "cannot write %s: %s", path, strerror(errno));
-    }
+    file_queue_replace(replica->files, dir, CLUSTER_FILE, slice_from(id, UUID_TEXT_BYTES), NULL);
 }
 
 /* --- learning the ID --- */

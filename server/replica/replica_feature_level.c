@@ -18,6 +18,7 @@
 
 #include "server/base/data_format.h"
 #include "server/base/file.h"
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/replica/replica_bootstrap.h"
@@ -80,14 +81,9 @@ static void removed_save(const struct replica *replica)
         return;
     }
     removed_servers_encode(&content, &replica->feature_level.removed);
-    const int error = content.failed
-                          ? ENOMEM
-                          : file_replace(data_dir, REMOVED_FILE, buffer_slice(&content), true);
-
-    if (error != 0) {
-        /* The other servers still have the list, and send it again after a restart. */
-        log_write(LOG_WARN, LEVEL_LOG, "cannot write %s/" REMOVED_FILE ": %s", data_dir,
-                  strerror(error));
+    /* If the file is not written, the other servers send the list again after a restart. */
+    if (!content.failed) {
+        file_queue_replace(replica->files, data_dir, REMOVED_FILE, buffer_slice(&content), NULL);
     }
     buffer_deinit(&content);
 }
@@ -283,19 +279,14 @@ uint8_t replica_feature_level_receive(struct replica *replica, struct slice payl
 /* Makes sure that older versions refuse the data directory. */
 static void level_save(const struct replica *replica)
 {
-    char path[PATH_MAX];
-    struct errmsg err;
-
     if (replica->options.data_dir == NULL) {
         return;
     }
-    /* The next start tries again. Until then, an older version stops at the log entry instead. */
-    if (data_format_write(replica->options.data_dir, replica->feature_level.cluster, &err) != 0) {
-        log_write(LOG_WARN, LEVEL_LOG, "%s", err.text);
-    }
+    /* If the write fails, the next start tries again. Until then, an older version stops at the
+     * log entry instead. */
+    data_format_save(replica->files, replica->options.data_dir, replica->feature_level.cluster);
     if (level_is_final(replica)) {
-        removed_path(replica, path);
-        (void)unlink(path); /* The file usually does not exist. */
+        file_queue_remove(replica->files, replica->options.data_dir, REMOVED_FILE);
     }
 }
 

@@ -120,6 +120,7 @@ struct replica {
     struct raft *raft;
     struct wal *wal;
     struct peers *peers;
+    struct file_queue *files; /* writes the small files in data_dir and reads snapshot chunks */
     raft_id id;
     bool stopping;
     struct replica_loop loop;

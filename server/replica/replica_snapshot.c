@@ -10,6 +10,7 @@
 
 #include "kv/watch.h"
 #include "server/base/duration.h"
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_bootstrap.h"
@@ -22,10 +23,10 @@
 
 #define SNAPSHOT_LOG "agent.server.snapshot"
 
-enum snapshot_step { SNAPSHOT_TAKE, SNAPSHOT_FINISH, SNAPSHOT_LOAD };
+enum snapshot_step { SNAPSHOT_TAKE, SNAPSHOT_RECEIVE, SNAPSHOT_FINISH, SNAPSHOT_LOAD };
 
-/* A slow snapshot operation that runs on a worker thread: writing a new snapshot, verifying a
- * received one, or loading one into the store. */
+/* A slow snapshot operation that runs on a worker thread: writing a new snapshot, storing a
+ * received chunk, verifying a received snapshot, or loading one into the store. */
 struct replica_snapshot_work {
     uv_work_t request;
     struct replica *replica;
@@ -36,6 +37,8 @@ struct replica_snapshot_work {
     struct snapshot_writer *writer;
     struct snapshot_receive *receive;
     struct snapshot_meta meta;
+    struct buffer data; /* the received chunk, which belongs at `offset` in the file */
+    uint64_t offset;
     uint64_t written_bytes; /* replica_apply.written_bytes at the start */
     uint64_t start_ms;
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
@@ -57,6 +60,22 @@ static void snapshot_take(struct replica_snapshot_work *work)
     }
 }
 
+/* Stores a received chunk. If it is the first one of this fetch, creates or reopens the file. */
+static int snapshot_store_chunk(struct replica_snapshot_work *work)
+{
+    int rc = SNAPSHOT_OK;
+
+    if (work->receive == NULL) {
+        rc = snapshot_receive_begin(work->dir, &work->meta, &work->receive, &work->err);
+    }
+    if (rc != SNAPSHOT_OK) {
+        return rc;
+    }
+    rc = snapshot_receive_chunk(work->receive, work->offset, buffer_slice(&work->data), &work->err);
+    /* After an unexpected chunk, the next request names the right offset. */
+    return rc == SNAPSHOT_EINVAL ? SNAPSHOT_OK : rc;
+}
+
 static void snapshot_on_work(uv_work_t *request)
 {
     struct replica_snapshot_work *work = request->data;
@@ -64,6 +83,9 @@ static void snapshot_on_work(uv_work_t *request)
     switch (work->step) {
     case SNAPSHOT_TAKE:
         snapshot_take(work);
+        break;
+    case SNAPSHOT_RECEIVE:
+        work->rc = snapshot_store_chunk(work);
         break;
     case SNAPSHOT_FINISH:
         work->rc = snapshot_receive_finish(work->receive, &work->meta, &work->err);
@@ -75,6 +97,7 @@ static void snapshot_on_work(uv_work_t *request)
 }
 
 static void snapshot_taken(struct replica *replica, struct replica_snapshot_work *work);
+static void snapshot_received(struct replica *replica, struct replica_snapshot_work *work);
 static void snapshot_finished(struct replica *replica, struct replica_snapshot_work *work);
 static void snapshot_loaded(struct replica *replica, struct replica_snapshot_work *work);
 
@@ -91,6 +114,9 @@ static void snapshot_on_worked(uv_work_t *request, int status)
         case SNAPSHOT_TAKE:
             snapshot_taken(replica, work);
             break;
+        case SNAPSHOT_RECEIVE:
+            snapshot_received(replica, work);
+            break;
         case SNAPSHOT_FINISH:
             snapshot_finished(replica, work);
             break;
@@ -102,19 +128,22 @@ static void snapshot_on_worked(uv_work_t *request, int status)
     }
     snapshot_writer_free(work->writer);
     snapshot_receive_free(work->receive);
+    buffer_deinit(&work->data);
     free(work);
 }
 
-/* Starts a job on a worker thread. Takes ownership of `writer` and `receive`. */
+/* Starts a job on a worker thread. Takes ownership of `writer` and `receive`, and copies
+ * `meta` and `message`. */
 static void snapshot_start(struct replica *replica, enum snapshot_step step,
                            struct snapshot_writer *writer, struct snapshot_receive *receive,
-                           const struct snapshot_meta *meta)
+                           const struct snapshot_meta *meta, const struct message_snapshot *message)
 {
     struct replica_snapshot_work *work = calloc(1, sizeof(*work));
 
     assert(replica->snapshots.work == NULL);
     assert((step == SNAPSHOT_TAKE) == (writer != NULL));
-    assert((step == SNAPSHOT_FINISH) == (receive != NULL));
+    assert((step == SNAPSHOT_RECEIVE) == (message != NULL));
+    assert(step != SNAPSHOT_FINISH || receive != NULL);
     /* A load writes to the store, so nothing else may. */
     assert(step != SNAPSHOT_LOAD || replica->apply.held);
     assert(step != SNAPSHOT_LOAD || replica->worker_job == NULL);
@@ -134,9 +163,13 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     if (meta != NULL) {
         work->meta = *meta;
     }
+    if (message != NULL) {
+        work->offset = message->offset;
+        buffer_append_slice(&work->data, message->data);
+    }
     replica->snapshots.work = work;
-    if (uv_queue_work(replica->options.loop, &work->request, snapshot_on_work,
-                      snapshot_on_worked) != 0) {
+    if (work->data.failed || uv_queue_work(replica->options.loop, &work->request, snapshot_on_work,
+                                           snapshot_on_worked) != 0) {
         replica_fatal("cannot start a worker thread");
     }
 }
@@ -351,7 +384,7 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
         return;
     }
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_CREATE, uv_hrtime() - start_ns);
-    snapshot_start(replica, SNAPSHOT_TAKE, writer, NULL, NULL);
+    snapshot_start(replica, SNAPSHOT_TAKE, writer, NULL, NULL, NULL);
 }
 
 /* LMDB cannot reuse any page while the snapshot's read transaction is open, and its file never
@@ -374,51 +407,95 @@ bool replica_snapshot_delays_apply(const struct replica *replica)
 
 /* --- sending --- */
 
+/* Returns whether `message` refers to the snapshot `meta`. */
+static bool snapshot_is_named(const struct snapshot_meta *meta,
+                              const struct message_snapshot *message)
+{
+    return message->index == meta->index && message->term == meta->term &&
+           message->bytes == meta->bytes && message->checksum == meta->checksum;
+}
+
+/* A job that reads a chunk of a snapshot, which is then sent to the server `to`. */
+struct snapshot_send {
+    struct file_job job;
+    struct replica *replica;
+    struct snapshot_dir *dir;
+    struct snapshot_meta meta;
+    raft_id to;
+    uint64_t offset;
+    int rc;
+    struct errmsg err;
+    size_t size;
+    char data[REPLICA_SNAPSHOT_CHUNK_BYTES];
+};
+
+static void snapshot_send_run(struct file_job *job)
+{
+    struct snapshot_send *send = (struct snapshot_send *)job;
+    struct snapshot_file file;
+
+    send->rc = snapshot_file_open(send->dir, &send->meta, &file, &send->err);
+    if (send->rc == SNAPSHOT_OK) {
+        send->rc = snapshot_file_read(&file, send->offset, send->data, sizeof(send->data),
+                                      &send->size, &send->err);
+        snapshot_file_close(&file);
+    }
+}
+
+static void snapshot_send_done(struct file_job *job)
+{
+    struct snapshot_send *send = (struct snapshot_send *)job;
+    struct replica *replica = send->replica;
+    const struct message_snapshot message = {.index = send->meta.index,
+                                             .term = send->meta.term,
+                                             .bytes = send->meta.bytes,
+                                             .checksum = send->meta.checksum,
+                                             .offset = send->offset,
+                                             .data = slice_from(send->data, send->size)};
+
+    replica->snapshots.send_count--;
+    if (send->rc != SNAPSHOT_OK) {
+        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot send the snapshot: %s", send->err.text);
+    } else if (!replica->stopping) {
+        buffer_clear(&replica->scratch);
+        message_put_snapshot(&replica->scratch, &message);
+        /* If the chunk is lost, the peer requests it again. */
+        (void)peers_send(replica->peers, send->to, MESSAGE_SNAPSHOT_CHUNK,
+                         buffer_slice(&replica->scratch));
+        replica_wake(replica);
+    }
+    free(send);
+}
+
 /* Responds with a chunk of the newest snapshot. If the peer requested a different snapshot, the
- * peer notices this from the response's header and starts over. Reading the file on the event loop
- * is acceptable, because the file was recently written or read and should be in the page cache. */
+ * peer notices this from the response's header and starts over. */
 void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
     struct message_snapshot wanted;
-    struct snapshot_file file;
-    struct errmsg err;
-    size_t got = 0;
-    char *chunk;
 
     if (!message_get_snapshot(payload, &wanted)) {
         log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed snapshot request");
         return;
     }
-    if (newest->index == 0) {
-        return; /* There is no snapshot yet. The peer will repeat its request. */
-    }
-    if (snapshot_file_open(replica->snapshots.dir, newest, &file, &err) != SNAPSHOT_OK) {
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot send the snapshot: %s", err.text);
+    /* The peer repeats a request that gets no response. */
+    if (newest->index == 0 || replica->snapshots.send_count == RAFT_SERVERS_MAX) {
         return;
     }
-    struct message_snapshot response = {.index = newest->index,
-                                        .term = newest->term,
-                                        .bytes = newest->bytes,
-                                        .checksum = newest->checksum};
-    const bool same = wanted.index == newest->index && wanted.term == newest->term &&
-                      wanted.bytes == newest->bytes && wanted.checksum == newest->checksum;
+    struct snapshot_send *send = calloc(1, sizeof(*send));
 
-    replica->snapshots.sent_ms = replica_now_ms(replica);
-    response.offset = same ? wanted.offset : 0;
-    chunk = malloc(REPLICA_SNAPSHOT_CHUNK_BYTES);
-    if (chunk != NULL &&
-        snapshot_file_read(&file, response.offset, chunk, REPLICA_SNAPSHOT_CHUNK_BYTES, &got,
-                           &err) == SNAPSHOT_OK) {
-        response.data = slice_from(chunk, got);
-        buffer_clear(&replica->scratch);
-        message_put_snapshot(&replica->scratch, &response);
-        (void)peers_send(replica->peers, from, MESSAGE_SNAPSHOT_CHUNK,
-                         /* If the chunk is lost, the peer requests it again. */
-                         buffer_slice(&replica->scratch));
+    if (send == NULL) {
+        return;
     }
-    free(chunk);
-    snapshot_file_close(&file);
+    send->job = (struct file_job){.run = snapshot_send_run, .done = snapshot_send_done};
+    send->replica = replica;
+    send->dir = replica->snapshots.dir;
+    send->meta = *newest;
+    send->to = from;
+    send->offset = snapshot_is_named(newest, &wanted) ? wanted.offset : 0;
+    replica->snapshots.sent_ms = replica_now_ms(replica);
+    replica->snapshots.send_count++;
+    file_queue_submit(replica->files, &send->job);
 }
 
 /* --- fetching --- */
@@ -483,70 +560,53 @@ void replica_snapshot_want(struct replica *replica, raft_id from, raft_index ind
     snapshot_request(replica, now_ms);
 }
 
-/* Prepares to receive `chunk`. If the chunk belongs to a different snapshot than the one in
- * progress, switches to that snapshot. Returns false on failure. */
-static bool snapshot_fetch_begin(struct replica *replica, const struct message_snapshot *chunk)
-{
-    struct snapshot_meta offer = {.index = chunk->index,
-                                  .term = chunk->term,
-                                  .bytes = chunk->bytes,
-                                  .checksum = chunk->checksum};
-    struct errmsg err;
-
-    assert(replica->snapshots.fetch.from != 0);
-    assert(replica->snapshots.load_waits.index == 0);
-    if (replica->snapshots.fetch.receive != NULL &&
-        replica->snapshots.fetch.meta.index == offer.index &&
-        replica->snapshots.fetch.meta.term == offer.term &&
-        replica->snapshots.fetch.meta.bytes == offer.bytes &&
-        replica->snapshots.fetch.meta.checksum == offer.checksum) {
-        return true;
-    }
-    snapshot_receive_free(replica->snapshots.fetch.receive);
-    replica->snapshots.fetch.receive = NULL;
-    replica->snapshots.fetch.meta = offer;
-    if (snapshot_receive_begin(replica->snapshots.dir, &offer, &replica->snapshots.fetch.receive,
-                               &err) != SNAPSHOT_OK) {
-        snapshot_fetch_failed(replica, &err);
-        return false;
-    }
-    return true;
-}
-
 void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct slice payload)
 {
+    struct snapshot_receive *receive = replica->snapshots.fetch.receive;
     struct message_snapshot chunk;
-    struct snapshot_receive *receive;
-    struct errmsg err;
-    int rc;
 
     if (!message_get_snapshot(payload, &chunk)) {
         log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed snapshot chunk");
         return;
     }
+    /* If another job is running, the fetch's timeout requests the chunk again. */
     if (from != replica->snapshots.fetch.from || chunk.index < replica->snapshots.fetch.index ||
-        !snapshot_fetch_begin(replica, &chunk)) {
+        replica->snapshots.work != NULL) {
         return;
     }
-    rc = snapshot_receive_chunk(replica->snapshots.fetch.receive, chunk.offset, chunk.data, &err);
-    if (rc != SNAPSHOT_OK && rc != SNAPSHOT_EINVAL) {
-        snapshot_fetch_failed(replica, &err);
-        return;
+    assert(replica->snapshots.load_waits.index == 0);
+    if (!snapshot_is_named(&replica->snapshots.fetch.meta, &chunk)) {
+        /* Switch to the snapshot that the sender has now. */
+        snapshot_receive_free(receive);
+        receive = NULL;
+        replica->snapshots.fetch.meta = (struct snapshot_meta){.index = chunk.index,
+                                                               .term = chunk.term,
+                                                               .bytes = chunk.bytes,
+                                                               .checksum = chunk.checksum};
     }
-    if (!snapshot_receive_complete(replica->snapshots.fetch.receive)) {
-        snapshot_request(replica, replica_now_ms(replica));
-        return;
-    }
-    if (replica->snapshots.work != NULL) {
-        /* The snapshot is complete, but another snapshot job is still running. The fetch stays
-         * open, so its timeout requests a chunk again and brings us back here until that job has
-         * finished. */
-        return;
-    }
-    receive = replica->snapshots.fetch.receive;
     replica->snapshots.fetch.receive = NULL;
-    snapshot_fetch_end(replica);
-    snapshot_start(replica, SNAPSHOT_FINISH, NULL, receive, NULL);
+    snapshot_start(replica, SNAPSHOT_RECEIVE, NULL, receive, &replica->snapshots.fetch.meta,
+                   &chunk);
+}
+
+static void snapshot_received(struct replica *replica, struct replica_snapshot_work *work)
+{
+    struct snapshot_receive *receive = work->receive;
+
+    assert(replica->snapshots.fetch.from != 0);
+    assert(replica->snapshots.fetch.receive == NULL);
+    if (work->rc != SNAPSHOT_OK) {
+        snapshot_fetch_failed(replica, &work->err);
+        return;
+    }
+    work->receive = NULL;
+    if (snapshot_receive_complete(receive)) {
+        snapshot_fetch_end(replica);
+        snapshot_start(replica, SNAPSHOT_FINISH, NULL, receive, NULL, NULL);
+    } else {
+        replica->snapshots.fetch.receive = receive;
+        snapshot_request(replica, replica_now_ms(replica));
+    }
 }
 
 /* --- installing --- */
@@ -601,7 +661,7 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
     }
     assert(replica->apply_index >= work->meta.index);
     assert(replica->snapshots.newest.index >= work->meta.index);
-    snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &work->meta);
+    snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &work->meta, NULL);
 }
 
 void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *meta, int rc,
@@ -659,7 +719,7 @@ void replica_snapshot_tick(struct replica *replica, uint64_t now_ms)
     }
     assert(replica->snapshots.load_waits.index == 0 || replica->apply.held);
     assert(replica->worker_job == NULL || replica->apply.held);
-    if (replica->snapshots.fetch.from != 0 &&
+    if (replica->snapshots.fetch.from != 0 && replica->snapshots.work == NULL &&
         duration_since_ms(replica->snapshots.fetch.requested_ms, now_ms) >=
             replica_extended_ms(replica, REPLICA_SNAPSHOT_REQUEST_MS)) {
         if (replica->role == RAFT_LEADER || replica->snapshots.fetch.from != replica->leader) {
@@ -672,7 +732,7 @@ void replica_snapshot_tick(struct replica *replica, uint64_t now_ms)
     }
     if (replica->snapshots.load_waits.index > 0 && !replica->apply.stalled &&
         replica->snapshots.work == NULL) {
-        snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &replica->snapshots.load_waits);
+        snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &replica->snapshots.load_waits, NULL);
     }
     if (!replica->apply.held) {
         snapshot_trim_for_space(replica);

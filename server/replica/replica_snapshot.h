@@ -39,12 +39,13 @@ struct replica_snapshots {
      * waiting. */
     struct snapshot_meta load_waits;
     unsigned store_holds; /* number of other modules' worker jobs that replica_stop must wait for */
+    unsigned send_count;  /* number of chunks that are being read for other servers */
     struct {
         raft_id from; /* the server from which a snapshot is being fetched, or 0 */
         raft_index index;
         /* the snapshot being fetched; its index is 0 until the first chunk arrives */
         struct snapshot_meta meta;
-        struct snapshot_receive *receive;
+        struct snapshot_receive *receive; /* NULL at first, and while a worker stores a chunk */
         uint64_t requested_ms;
     } fetch;
     uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */

@@ -336,6 +336,9 @@ static void a_snapshot_that_cannot_be_received_is_logged_once(void **state)
     for (int i = 0; i < 3; i++) {
         replica_snapshot_want(replica, 7, 1);
         replica_on_snapshot_chunk(replica, 7, buffer_slice(&payload));
+        while (replica->snapshots.work != NULL) { /* A worker thread stores the chunk. */
+            cluster_run(cluster, 1);
+        }
         assert_int_equal(replica->snapshots.fetch.from, 0);
     }
     log_tap_set(NULL, NULL, LOG_ERROR);

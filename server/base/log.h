@@ -102,7 +102,11 @@ bool log_is_persisted(void);
 bool log_is_json(void);
 /* Writes the event to stderr, the log file and syslog, as configured. A warning or error is dropped
  * if the same text has been logged too often within a minute. Only log_write should call this.
- * Write errors are ignored. */
+ * Write errors are ignored. After log_open, a slow or blocked output delays callers by at most
+ * 100 ms per second. Lines then wait in memory, and are dropped and counted if there are too many.
+ */
 void log_output(const struct log_event *event);
+/* Waits up to half a second for lines that have not been written yet. Call it before exiting. */
+void log_flush(void);
 
 #endif

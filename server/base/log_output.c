@@ -1,17 +1,26 @@
 /* Writes log lines to stderr, log files and syslog. A log that cannot be written must not stop the
- * server, so errors are ignored after log_open. */
+ * server, so errors are ignored after log_open.
+ *
+ * A write to a file or a pipe can block indefinitely, so a separate thread does the writing. A
+ * caller waits briefly for that thread, so that its line is normally out before the caller acts or
+ * crashes. These waits are limited to LOG_WAIT_MS in each second, because a slow output must not
+ * slow down the event loop. Once a wait has timed out, nobody waits until the thread has caught up.
+ */
 
 #include <fcntl.h>
 #include <glob.h>
 #include <limits.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 #include <sys/socket.h>
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "kv/util/condition.h"
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
@@ -25,6 +34,10 @@ enum {
     LOG_REPEAT_S = 60,
     LOG_REPEAT_SLOTS = 32,
     LOG_DAY_MS = 24 * 3600 * 1000,
+    LOG_WAIT_MS = 100,  /* how long all callers together wait for the thread in one second */
+    LOG_FLUSH_MS = 500, /* how long an exiting process waits for the remaining lines */
+    /* Lines are dropped while this many bytes are waiting for the thread. */
+    LOG_QUEUE_BYTES_MAX = 1024 * 1024,
 };
 
 #define LOG_FIVE_DIGITS "[0-9][0-9][0-9][0-9][0-9]"
@@ -35,16 +48,31 @@ struct log_repeat {
     unsigned count;
 };
 
-/* This lock protects `sinks`, except for `options`, which only log_open writes. */
+/* This lock protects `queue` and sinks.repeats. After log_open, only the thread that writes the
+ * lines changes the other fields of `sinks`. */
 static pthread_mutex_t log_lock = PTHREAD_MUTEX_INITIALIZER;
 static struct {
     bool open;
+    bool has_file;
     struct log_options options;
     char stem[PATH_MAX - 256], ending[64]; /* the parts of a log file name around the timestamp */
     int file, syslog;                      /* file descriptors, or -1 if unused */
     uint64_t file_bytes, file_ms;          /* size and creation time of the current file */
     struct log_repeat repeats[LOG_REPEAT_SLOTS];
 } sinks;
+
+/* The lines that wait for the thread. */
+static struct {
+    bool started;           /* the thread is running; until then, callers write their own lines */
+    pthread_cond_t filled;  /* signaled when `lines` has grown */
+    pthread_cond_t drained; /* signaled when the thread has written everything */
+    struct buffer lines;
+    bool busy;            /* there are lines that have not been written yet */
+    bool behind;          /* a caller's wait has timed out since the thread was last idle */
+    uint64_t wait_second; /* the second of the monotonic clock that `waited_ns` refers to */
+    uint64_t waited_ns;
+    uint64_t dropped_count;
+} queue;
 
 /* --- JSON --- */
 
@@ -153,14 +181,16 @@ static bool file_begin(const struct timespec *when)
     return true;
 }
 
-static void file_write(const struct log_event *event, struct slice line)
+static void file_write(struct slice line)
 {
     const struct log_options *options = &sinks.options;
+    struct timespec now;
 
+    (void)clock_gettime(CLOCK_REALTIME, &now);
     if ((options->rotate_bytes > 0 && sinks.file_bytes >= options->rotate_bytes) ||
-        log_ms(&event->when) >=
+        log_ms(&now) >=
             sinks.file_ms + (options->rotate_ms > 0 ? options->rotate_ms : LOG_DAY_MS)) {
-        (void)file_begin(&event->when);
+        (void)file_begin(&now);
     }
     sinks.file_bytes += write(sinks.file, line.data, line.size) > 0 ? line.size : 0;
 }
@@ -196,6 +226,134 @@ static void syslog_write(const struct log_event *event, struct slice line)
     buffer_deinit(&message);
 }
 
+/* --- The thread that writes to stderr and the log file --- */
+
+static void lines_write(struct slice lines)
+{
+    while (lines.size > 0) {
+        const char *newline = memchr(lines.data, '\n', lines.size);
+        const size_t size = newline != NULL ? (size_t)(newline - lines.data) + 1 : lines.size;
+        const ssize_t written = write(STDERR_FILENO, lines.data, size);
+
+        (void)written;
+        if (sinks.has_file) {
+            file_write(slice_from(lines.data, size));
+        }
+        lines = slice_from(lines.data + size, lines.size - size);
+    }
+}
+
+/* Passes a line to the thread, or drops it if the queue is full. The caller holds log_lock. */
+static void queue_add(struct slice line)
+{
+    const size_t size = queue.lines.size;
+
+    if (size >= LOG_QUEUE_BYTES_MAX) {
+        queue.dropped_count++;
+        return;
+    }
+    buffer_append_slice(&queue.lines, line);
+    queue.dropped_count += queue.lines.failed ? 1 : 0;
+    queue.busy = true;
+    (void)pthread_cond_signal(&queue.filled);
+}
+
+/* Waits up to `timeout_ms` until all lines are written. The caller holds log_lock. */
+static void queue_wait(long timeout_ms)
+{
+    const struct timespec until = condition_deadline(timeout_ms);
+
+    while (queue.busy && pthread_cond_timedwait(&queue.drained, &log_lock, &until) == 0) {
+    }
+    queue.behind = queue.busy;
+}
+
+static uint64_t queue_now_ns(void)
+{
+    const struct timespec now = condition_deadline(0);
+
+    return (uint64_t)now.tv_sec * NS_PER_S + (uint64_t)now.tv_nsec;
+}
+
+/* Waits until all lines are written, or until this second's time for waiting is used up. The caller
+ * holds log_lock. */
+static void queue_wait_briefly(void)
+{
+    const uint64_t start_ns = queue_now_ns();
+
+    if (queue.wait_second != start_ns / NS_PER_S) {
+        queue.wait_second = start_ns / NS_PER_S;
+        queue.waited_ns = 0;
+    }
+    if (!queue.behind && queue.waited_ns / NS_PER_MS < LOG_WAIT_MS) {
+        queue_wait(LOG_WAIT_MS - (long)(queue.waited_ns / NS_PER_MS));
+        queue.waited_ns += queue_now_ns() - start_ns;
+    }
+}
+
+static void log_emit(const struct log_event *event);
+
+/* Logs the number of lines that were dropped. The caller holds log_lock. */
+static void queue_report_dropped(void)
+{
+    char text[128];
+    struct log_event event = {.level = LOG_WARN, .module = "agent", .text = text};
+
+    (void)snprintf(text, sizeof(text), "dropped %llu log lines, because the output was blocked",
+                   (unsigned long long)queue.dropped_count);
+    (void)clock_gettime(CLOCK_REALTIME, &event.when);
+    event.message = slice_from_text(text);
+    queue.dropped_count = 0;
+    log_emit(&event);
+}
+
+static void *queue_run(void *context)
+{
+    (void)context;
+    (void)pthread_mutex_lock(&log_lock);
+    for (;;) {
+        while (!queue.busy) {
+            (void)pthread_cond_wait(&queue.filled, &log_lock);
+        }
+        struct buffer lines = queue.lines;
+
+        queue.lines = (struct buffer){0};
+        if (queue.dropped_count > 0) {
+            queue_report_dropped();
+        }
+        (void)pthread_mutex_unlock(&log_lock);
+        lines_write(slice_from(lines.data, lines.size));
+        buffer_deinit(&lines);
+        (void)pthread_mutex_lock(&log_lock);
+        if (queue.lines.size == 0) {
+            queue.busy = queue.behind = false;
+            (void)pthread_cond_broadcast(&queue.drained);
+        }
+    }
+    return NULL;
+}
+
+/* Starts the thread, which receives no signals. If that fails, callers write their own lines. */
+static void queue_start(void)
+{
+    sigset_t all, before;
+    pthread_t thread;
+
+    condition_init(&queue.filled);
+    condition_init(&queue.drained);
+    (void)sigfillset(&all);
+    (void)pthread_sigmask(SIG_SETMASK, &all, &before);
+    queue.started = pthread_create(&thread, NULL, queue_run, NULL) == 0;
+    (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
+}
+
+void log_flush(void)
+{
+    (void)pthread_mutex_lock(&log_lock);
+    queue_wait(LOG_FLUSH_MS);
+    (void)pthread_mutex_unlock(&log_lock);
+}
+
 /* --- All outputs --- */
 
 int log_open(const struct log_options *options, struct errmsg *err)
@@ -220,14 +378,15 @@ int log_open(const struct log_options *options, struct errmsg *err)
                    name[0] == '\0' ? "consul" : "");
     (void)snprintf(sinks.ending, sizeof(sinks.ending), "%s", dot != NULL ? dot : ".log");
     (void)clock_gettime(CLOCK_REALTIME, &now);
-    return file_begin(&now)
+    sinks.has_file = file_begin(&now);
+    return sinks.has_file
                ? 0
                : errmsg_set_errno(err, -1, "log_file: cannot write to %.300s", options->file);
 }
 
 bool log_is_persisted(void)
 {
-    return sinks.open && (sinks.file >= 0 || sinks.syslog >= 0);
+    return sinks.open && (sinks.has_file || sinks.syslog >= 0);
 }
 
 static void log_emit(const struct log_event *event)
@@ -240,11 +399,11 @@ static void log_emit(const struct log_event *event)
     }
     const struct slice line =
         sinks.options.json ? buffer_slice(&json) : slice_from(text, log_format(text, event));
-    const ssize_t written = write(STDERR_FILENO, line.data, line.size);
 
-    (void)written;
-    if (sinks.open && sinks.file >= 0) {
-        file_write(event, line);
+    if (queue.started) {
+        queue_add(line);
+    } else {
+        lines_write(line);
     }
     if (sinks.open && sinks.syslog >= 0) {
         syslog_write(event, line);
@@ -272,6 +431,9 @@ void log_output(const struct log_event *event)
         "the previous message is repeating and will be suppressed for up to a minute";
 
     (void)pthread_mutex_lock(&log_lock);
+    if (sinks.open && !queue.started) {
+        queue_start();
+    }
     const unsigned count = sinks.open && event->level >= LOG_WARN ? log_count(event) : 1;
 
     if (count <= LOG_REPEATS_MAX) {
@@ -284,5 +446,6 @@ void log_output(const struct log_event *event)
                                      .text = note,
                                      .message = SLICE_LITERAL(note)});
     }
+    queue_wait_briefly();
     (void)pthread_mutex_unlock(&log_lock);
 }

@@ -366,6 +366,7 @@ static void daemon_stop_signalled(void *context)
         return;
     }
     log_write(LOG_WARN, "agent", "caught a second signal, exiting immediately");
+    log_flush();
     /* Exiting without cleanup is safe, because every acknowledged write is already on disk. */
     _exit(1);
 }
@@ -600,6 +601,7 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     activation_end();
     daemon_watches_set(daemon, config);
     process_notify("READY=1");
+    log_flush();
     if (log_is_json()) {
         log_write(LOG_INFO, "agent", "Consul agent running!");
     } else {
@@ -639,6 +641,7 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
             life.exit_status = EX_CONFIG;
         }
         log_write(LOG_ERROR, "agent", "Error starting agent: error=\"%s\"", err.text);
+        log_flush();
         (void)fprintf(stderr, "==> %s\n", err.text);
     }
 
@@ -655,6 +658,7 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     }
     log_write(LOG_INFO, "agent", "shutdown complete");
     log_write(LOG_INFO, "agent", "Exit code: code=%d", life.exit_status);
+    log_flush();
     if (life.lock_fd >= 0) {
         (void)close(life.lock_fd); /* releases the lock */
     }

@@ -358,6 +358,7 @@ static void *process_guard_run(void *context)
                 LOG_ERROR, "agent",
                 "shutdown did not finish in %d ms, exiting immediately; check for a hung disk",
                 PROCESS_STOP_MS_MAX);
+            log_flush();
             _exit(1); /* Exit without further cleanup, as the process does on a second SIGTERM. */
         }
         if (poll(&notification, 1, (int)(end_ms - now_ms)) == 1 &&

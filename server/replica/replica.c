@@ -53,6 +53,7 @@ void replica_fatal(const char *format, ...)
     va_end(args);
     log_write(LOG_ERROR, REPLICA_LOG, "%s; this server is exiting, the other servers keep running",
               text);
+    log_flush();
     _exit(1);
 }
 

@@ -157,6 +157,9 @@ static void replica_on_durable_async(uv_async_t *async)
     int rc;
 
     if (event.sequence > 0) {
+        /* A leader takes a quick acknowledgement as a reason to hand over. It must learn first if
+         * storing those entries has used up this server's space. */
+        replica_space_report_change(replica);
         replica_step(replica, &event, &rc);
     }
 }

@@ -120,6 +120,17 @@ void replica_space_announce(struct replica *replica)
     peers_send_all(replica->peers, MESSAGE_SPACE, space_word(replica));
 }
 
+void replica_space_report_change(struct replica *replica)
+{
+    const bool runs_short =
+        replica->space.low || replica_volume_is_short(replica) || space_is_full(replica);
+
+    if (runs_short != replica->space.announced) {
+        replica->space.announced = runs_short;
+        replica_space_announce(replica);
+    }
+}
+
 /* If this server is short of space, reports that to a newly connected peer, so that the peer does
  * not transfer leadership to this server. */
 void replica_space_peer_up(struct replica *replica, raft_id id)
@@ -161,14 +172,9 @@ static void space_hand_over(struct replica *replica, uint64_t now_ms)
 void replica_space_tick(struct replica *replica, uint64_t now_ms)
 {
     struct replica_space *space = &replica->space;
-    bool runs_short;
 
     replica_space_check(replica, 0);
-    runs_short = space->low || replica_volume_is_short(replica) || space_is_full(replica);
-    if (runs_short != space->announced) {
-        space->announced = runs_short;
-        replica_space_announce(replica);
-    }
+    replica_space_report_change(replica);
     if (!space_is_full(replica)) {
         if (space->retry_ms < now_ms + SPACE_REPORT_WAIT_MS) {
             space->retry_ms = now_ms + SPACE_REPORT_WAIT_MS;

@@ -2,6 +2,7 @@
 
 Each scenario starts from a working database, causes one outage, waits for the fleet to recover, and
 returns what the clients noticed."""
+import contextlib
 import time
 
 from cluster import wait_for
@@ -213,3 +214,28 @@ def server_replaced(fleet, server):
     wait_for("all servers to have a vote", votes, SETTLED)
     settle(fleet)
     return Notice(fleet, start, {primary.address}, [host for host in fleet.hosts() if host is not server])
+
+
+def storage_fails(fleet, faults, seconds):
+    """Applies the given faults of storage.py to the servers for `seconds`."""
+    def term():
+        return int(fleet.wait_leader().get_json("/v1/agent/self")["Stats"]["raft"]["term"])
+
+    def demotions():
+        return sum(database.log().count("Demoting self") for database in fleet.databases)
+    primary = settle(fleet)
+    term_before, demotions_before, start = term(), demotions(), time.monotonic()
+    with contextlib.ExitStack() as stack:
+        for fault in faults:
+            stack.enter_context(fault)
+        watch(seconds)
+    watch(15)
+    last = settle(fleet)
+    notice = Notice(fleet, start, {primary.address})
+    if demotions() > demotions_before:
+        notice.remarks.append("the primary is demoted")
+    if last is not primary:
+        notice.remarks.append("another primary")
+    if elections := term() - term_before:
+        notice.remarks.append("Raft's term rises by %d" % elections)
+    return notice

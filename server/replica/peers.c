@@ -24,6 +24,7 @@ struct peer {
     struct link *link;
     char address[96];
     enum feature_level supported_level; /* from the last accepted hello; 0 if there was none */
+    bool same_cluster;                  /* that hello had this server's cluster ID */
     bool mistaken; /* a server with the wrong node ID responded at `address`, and this was logged */
 
     uint64_t due_ns; /* when the queued frames must be written; 0 if none are queued */
@@ -71,6 +72,12 @@ static struct peer *peers_find_link(struct peers *peers, const struct link *link
     return NULL;
 }
 
+static bool peers_has_cluster_id(const struct peers *peers, const struct link_identity *identity)
+{
+    return !uuid_is_zero(&peers->self.cluster_id) &&
+           uuid_equal(&peers->self.cluster_id, &identity->cluster_id);
+}
+
 static void peers_on_up(void *context, struct link *link, const struct link_identity *identity)
 {
     struct peers *peers = context;
@@ -89,6 +96,7 @@ static void peers_on_up(void *context, struct link *link, const struct link_iden
     }
     peer->mistaken = false;
     peer->supported_level = identity->supported_level;
+    peer->same_cluster = peers_has_cluster_id(peers, identity);
     log_write(LOG_DEBUG, LOG_MODULE, "connected: name=%s address=%s", identity->name,
               peer->address);
     peers->handlers.on_up(peers->handlers.context, peer->id);
@@ -124,8 +132,7 @@ static void peers_on_refused(void *context, struct link *link, const char *reaso
 static bool peers_hears(const struct peers *peers, const struct link_identity *identity)
 {
     return peers_find(peers, peers_id(&identity->id)) != NULL ||
-           (!uuid_is_zero(&peers->self.cluster_id) &&
-            uuid_equal(&peers->self.cluster_id, &identity->cluster_id));
+           peers_has_cluster_id(peers, identity);
 }
 
 /* Returns whether servers repeat messages of this type regularly, so that one may be lost. */
@@ -353,6 +360,11 @@ enum feature_level peers_last_supported_level(const struct peers *peers, raft_id
     const struct peer *peer = peers_find(peers, id);
 
     return peer != NULL ? peer->supported_level : 0;
+}
+
+bool peers_is_same_cluster(const struct peers *peers, raft_id id)
+{
+    return peers_is_up(peers, id) && peers_find(peers, id)->same_cluster;
 }
 
 bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,

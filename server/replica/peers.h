@@ -77,6 +77,9 @@ enum feature_level peers_supported_level(const struct peers *peers, raft_id id);
 /* Returns the level that server `id` supported when the outgoing link to it was last connected, or
  * 0 if it never was. That process is the last one that can have received a message from here. */
 enum feature_level peers_last_supported_level(const struct peers *peers, raft_id id);
+/* Returns whether the outgoing link to server `id` is connected, and both servers had the same
+ * cluster ID when it was opened. Servers without an ID do not count. */
+bool peers_is_same_cluster(const struct peers *peers, raft_id id);
 /* Calls peers_send for every connected server. */
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload);
 /* Pass this as `due_ns` to peers_send_paced to send a frame without delay. */

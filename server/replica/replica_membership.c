@@ -285,15 +285,18 @@ static bool membership_remove_namesake(struct replica *replica, raft_id id, cons
  * A server that was removed from this cluster reports that it has no leader. A server of another
  * cluster reports the same during an election. To tell them apart, a server with Raft state must
  * have no leader for MEMBERSHIP_ELECTIONS election timeouts before we add it. Consul refuses only a
- * second server in bootstrap mode, and does not wait. */
+ * second server in bootstrap mode, and does not wait.
+ *
+ * A server with our cluster ID can have another leader only after a recovery with peers.json. Its
+ * wait ignores raft_multiplier, because it cannot serve its own clients until it has been added. */
 static bool membership_is_foreign(struct replica *replica, const struct member *member,
                                   uint64_t now_ms)
 {
-    const uint64_t elections_ms =
-        MEMBERSHIP_ELECTIONS * REPLICA_ELECTION_MS * replica->options.raft_multiplier;
-
-    const struct replica_peer_status *peer_status =
-        replica_peer_status_of(replica, peers_id(&member->id));
+    const raft_id id = peers_id(&member->id);
+    const uint64_t multiplier =
+        peers_is_same_cluster(replica->peers, id) ? 1 : replica->options.raft_multiplier;
+    const uint64_t elections_ms = MEMBERSHIP_ELECTIONS * REPLICA_ELECTION_MS * multiplier;
+    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
 
     if (!replica_peer_status_is_recent(replica, peer_status)) {
         /* The server has sent no recent status, so assume for now that it may belong to another

@@ -34,6 +34,9 @@ struct patroni {
     uint64_t registered_at;
     /* Its latest response to the agent's health check for the registered role. */
     enum health reported;
+    /* It has sent a delete for the leader key, which a slow disk can apply much later. */
+    bool gave_up_lock;
+    long long read_index;      /* the ModifyIndex of the key that it read last */
     bool switchover_requested; /* A switchover has been requested. */
     uint64_t yields_until;
     /* When its last successful cycle began, and the result of promise_trouble at that time. */
@@ -166,7 +169,6 @@ enum check {
     CHECK_READ,
     CHECK_STATE,
     CHECK_AVAILABLE,
-    CHECK_REJOIN,
     CHECK_TIMELY,
     CHECK_RENEWAL,
     CHECK_DEMOTION,
@@ -183,8 +185,6 @@ uint64_t check_lasting(bool condition, uint64_t *since);
  * this: the violation has lasted longer than allowed, and the check is enabled and has not been
  * reported before. */
 bool check_exceeds(enum check check, uint64_t duration);
-/* Returns the name that the command line uses for `check`. */
-const char *check_name(enum check check);
 /* Starts the checks. */
 void check_start(void);
 /* Checks the site after a step of `process`, which may be NULL. */

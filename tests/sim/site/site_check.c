@@ -53,7 +53,6 @@ static struct {
     [CHECK_READ] = {.name = "read"},
     [CHECK_STATE] = {.name = "state"},
     [CHECK_AVAILABLE] = {.name = "available"},
-    [CHECK_REJOIN] = {.name = "rejoin"},
     [CHECK_TIMELY] = {.name = "timely"},
     [CHECK_RENEWAL] = {.name = "renewal"},
     [CHECK_DEMOTION] = {.name = "demotion"},
@@ -123,11 +122,6 @@ bool check_exceeds(enum check check, uint64_t duration)
     }
     checks[check].reported = true;
     return true;
-}
-
-const char *check_name(enum check check)
-{
-    return checks[check].name;
 }
 
 bool check_parse(const char *list, unsigned *set)

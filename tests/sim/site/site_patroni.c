@@ -128,6 +128,8 @@ static bool patroni_read_owner(const struct node *node, const char *key, enum ow
         const json_t *entry = json_array_get(entries, 0);
         const char *session = json_string_value(json_object_get(entry, "Session"));
 
+        node->patroni->read_index = json_integer_value(json_object_get(entry, "ModifyIndex"));
+
         /* This model stores the writer's host number in the key's Flags. That identifies a key held
          * by an earlier session of this member, without decoding the value. */
         if (session != NULL) {
@@ -141,11 +143,13 @@ static bool patroni_read_owner(const struct node *node, const char *key, enum ow
     return status == 200 || status == 404;
 }
 
-static bool patroni_delete(const char *key)
+/* Deletes the key that was read last, unless it has changed since. */
+static bool patroni_delete(const struct node *node, const char *key)
 {
     char target[TEXT_BYTES];
 
-    (void)snprintf(target, sizeof(target), "/v1/kv/%s", key);
+    (void)snprintf(target, sizeof(target), "/v1/kv/%s?cas=%lld", key, node->patroni->read_index);
+    node->patroni->gave_up_lock |= strcmp(key, LEADER_KEY) == 0;
     return call("DELETE", target, "", NULL) == 200;
 }
 
@@ -156,7 +160,7 @@ static bool patroni_acquire(const struct node *node, const char *key, enum owner
 
     (void)snprintf(target, sizeof(target), "/v1/kv/%s?acquire=%s&flags=%u", key,
                    node->patroni->session, node->host->index);
-    return (owner != OWNER_FORMER_SESSION || patroni_delete(key)) &&
+    return (owner != OWNER_FORMER_SESSION || patroni_delete(node, key)) &&
            call_for_key(key, "PUT", target, value, response) == 200 &&
            slice_starts_with(buffer_slice(response), SLICE_LITERAL("true"));
 }
@@ -223,7 +227,7 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
         /* In maintenance mode, PostgreSQL keeps its role. A replica gives up the leader lock, and a
          * primary tries to acquire it. */
         if (holds && before == ROLE_REPLICA) {
-            (void)patroni_delete(LEADER_KEY);
+            (void)patroni_delete(node, LEADER_KEY);
         } else if (!holds && owner != OWNER_OTHER && before == ROLE_PRIMARY) {
             (void)patroni_acquire(node, LEADER_KEY, owner, node->host->name, response);
         }
@@ -231,12 +235,14 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
     } else if (holds && patroni->switchover_requested) {
         patroni_become(node, ROLE_REPLICA);
         patroni->yields_until = now + YIELD_TIME;
-        (void)patroni_delete(LEADER_KEY);
+        (void)patroni_delete(node, LEADER_KEY);
         holds = false;
     } else if (!holds && owner != OWNER_OTHER && now >= patroni->yields_until) {
         holds = patroni_acquire(node, LEADER_KEY, owner, node->host->name, response);
+        patroni->gave_up_lock &= !holds;
     }
-    if (before == ROLE_PRIMARY && !holds && !patroni->switchover_requested) {
+    if (before == ROLE_PRIMARY && !holds && !patroni->switchover_requested &&
+        !patroni->gave_up_lock) {
         promise_demoted(node, "it has lost the lock");
     }
     patroni->switchover_requested = false;

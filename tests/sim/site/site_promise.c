@@ -13,6 +13,8 @@
 /* A leader cannot know about a stall of another disk that began this shortly before its handover.
  */
 #define STALL_NOTICE_TIME (500 * MS)
+/* A removed server must be back in the Raft configuration after this much time with fast disks. */
+#define ADMISSION_TIME (5 * SECOND)
 
 /* A server's Raft state after its latest Raft event. */
 struct raft_view {
@@ -43,9 +45,10 @@ struct prospect {
      * traffic has passed for CONTACT_TIME_MAX, and stays in it while the server port is open. */
     unsigned links;
     uint64_t open_since[HOSTS_MAX];
-    uint64_t available_since; /* since when its reads and renewals have had to succeed, or 0 */
-    bool troubled;            /* The faults give its requests a reason to fail. */
-    uint64_t trouble;         /* the total time for which `troubled` has been set */
+    uint64_t admissible_since; /* since when the leader has been able to add it as a server, or 0 */
+    uint64_t available_since;  /* since when its reads and renewals have had to succeed, or 0 */
+    bool troubled;             /* The faults give its requests a reason to fail. */
+    uint64_t trouble;          /* the total time for which `troubled` has been set */
 };
 
 static struct raft_view rafts[HOSTS_MAX];
@@ -200,7 +203,12 @@ static void update_prospect(const struct node *node)
     const bool suspended = node->patroni != NULL && node->patroni->process != NULL &&
                            now < node->patroni->process->stopped_until;
 
-    (void)check_lasting(reaches && !incumbent.changing, &prospect->available_since);
+    /* Adding a server is a write, so a removed server has to wait for the disks. */
+    const bool admissible =
+        check_lasting(reaches && commit_time == 0, &prospect->admissible_since) > ADMISSION_TIME;
+    const bool member = !node->server || (incumbent.voters & node_bit(node)) != 0 || admissible;
+
+    (void)check_lasting(reaches && member && !incumbent.changing, &prospect->available_since);
     /* A change of leader that the servers chose is an excuse only if further disks have failed. */
     prospect->troubled =
         !reaches || suspended ||
@@ -294,27 +302,17 @@ uint64_t promise_trouble(const struct node *node)
     return prospect_of(node)->trouble;
 }
 
-/* Returns the check that a failed request through `node` violates. One case of `available` has
- * a name of its own, so that it can be skipped. */
-static enum check availability_check(const struct node *node)
-{
-    return node->server && (incumbent.voters & node_bit(node)) == 0 ? CHECK_REJOIN
-                                                                    : CHECK_AVAILABLE;
-}
-
 void promise_request_failed(const struct node *node, const char *what, uint64_t began_at,
                             int status)
 {
     promise_update();
     const uint64_t since = prospect_of(node)->available_since;
-    const enum check check = availability_check(node);
 
     trace("a %s through %s fails with status %d", what, node->host->name, status);
-    if (since != 0 && since <= began_at && check_exceeds(check, 1)) {
-        fail("%s: a %s through %s has failed with status %d after %" PRIu64
+    if (since != 0 && since <= began_at && check_exceeds(CHECK_AVAILABLE, 1)) {
+        fail("available: a %s through %s has failed with status %d after %" PRIu64
              " ms, although %s leads a majority",
-             check_name(check), what, node->host->name, status, (now - began_at) / MS,
-             incumbent.node->host->name);
+             what, node->host->name, status, (now - began_at) / MS, incumbent.node->host->name);
     }
 }
 

@@ -851,7 +851,7 @@ void fault_prepare(void)
     site.probes |= fault_among(probed_faults, PROBED_FAULTS, site.only_fault) != NULL;
     site.snapshots = fault != NULL && fault->inject == fault_commit;
     if (fault != NULL && fault->inject == fault_small) {
-        site.disk_bytes = (uint64_t)MIB << pick(6, 8);
+        site.disk_bytes = (uint64_t)64 * MIB << (site.seed + 2) % 3; /* Seed 1 is the quickest. */
     }
     /* The promise of availability is made for Patroni's default ttl and retry_timeout. The other
      * runs use shorter ones, which makes failovers more frequent. */

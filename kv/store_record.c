@@ -404,7 +404,8 @@ static int store_delete_long(struct store_txn *txn, enum store_table table, stru
 static bool store_table_is_bookkeeping(enum store_table table)
 {
     return table == STORE_META || table == STORE_INDEX || table == STORE_TOMBSTONE ||
-           table == STORE_LOCK_DELAY || table == STORE_JOURNAL || table == STORE_PRIMARY;
+           table == STORE_LOCK_DELAY || table == STORE_JOURNAL || table == STORE_PRIMARY ||
+           table == STORE_CLAIM;
 }
 
 /* Returns an upper estimate of the space that a new record takes. */

@@ -16,6 +16,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} had no leader for more than 5 s of the last minute. Patroni demotes its primary if this lasts."
           page: docs/how-to/troubleshooting.md#the-cluster-has-no-leader
+      - alert: ProconsulPatroniFormerPrimary
+        expr: max by (job) (consul_patroni_former_primary) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "In {{ $value }} Patroni clusters, a former primary has not reported its demotion and may still accept writes. The web UI shows which ones."
+          page: docs/how-to/troubleshooting.md#a-former-primary-has-not-reported-its-demotion
       - alert: ProconsulPatroniNoPrimary
         expr: max by (job) (consul_patroni_no_primary) > 0
         for: 30s
@@ -30,6 +37,20 @@ groups:
         annotations:
           summary: "The primary's name and the leader lock disagree in {{ $value }} Patroni clusters. The web UI shows which ones."
           page: docs/how-to/troubleshooting.md#the-name-and-the-lock-disagree
+      - alert: ProconsulPatroniUnprotected
+        expr: max by (job) (consul_patroni_unprotected) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "In {{ $value }} Patroni clusters, DNS can name a former primary. The web UI gives the reason."
+          page: docs/reference/patroni-status.md#unprotected-clusters
+      - alert: ProconsulPatroniNoReplica
+        expr: max by (job) (consul_patroni_no_replica) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} Patroni clusters have no replica left. The web UI shows which ones."
+          page: docs/reference/patroni-status.md#replicas
       - alert: ProconsulNoServerToSpare
         expr: consul_autopilot_failure_tolerance < 1
         for: 2m

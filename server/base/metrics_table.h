@@ -103,10 +103,17 @@ METRIC(MEMBERS_FAILED, GAUGE, "members.failed", "", "Members that this agent con
 METRIC(MONITOR_CLIENTS, GAUGE, "monitor.clients", "", "Clients that are streaming the agent's log")
 METRIC(PATRONI_CLUSTERS, GAUGE, "patroni.clusters", "",
        "Patroni clusters, as counted by the leader")
+METRIC(PATRONI_FORMER_PRIMARY, GAUGE, "patroni.former_primary", "",
+       "Patroni clusters with a former primary that has not reported its demotion")
 METRIC(PATRONI_NAME_MISMATCH, GAUGE, "patroni.name_mismatch", "",
        "Patroni clusters whose lock holder is not the only healthy primary in the catalog")
 METRIC(PATRONI_NO_PRIMARY, GAUGE, "patroni.no_primary", "",
        "Patroni clusters in which nobody holds the leader lock")
+METRIC(PATRONI_NO_REPLICA, GAUGE, "patroni.no_replica", "",
+       "Patroni clusters that have no running replica left")
+METRIC(PATRONI_PAUSED, GAUGE, "patroni.paused", "", "Patroni clusters that are paused")
+METRIC(PATRONI_UNPROTECTED, GAUGE, "patroni.unprotected", "",
+       "Patroni clusters whose primary's name does not follow the leader lock")
 METRIC(PRIMARY_FOLLOWS_LOCK, GAUGE, "primary.follows_lock", "",
        "1 while the primary's name follows the Patroni leader lock")
 METRIC(PRIMARY_KEPT, GAUGE, "primary.kept", "",

@@ -110,6 +110,11 @@ int cli_members(const struct cli_call *call);
 /* `monitor`: streams the agent's log. SIGINT or SIGTERM exits the process with status 0. Returns 1
  * if the stream fails or ends. */
 int cli_monitor(const struct cli_call *call);
+/* `operator patroni status`: prints the problems of the Patroni clusters. Returns 2 if a cluster
+ * has a problem, and 1 if the request fails. */
+int cli_patroni_status(const struct cli_call *call);
+/* `operator patroni dismiss`: ends a warning. Returns 1 if there is none or the request fails. */
+int cli_patroni_dismiss(const struct cli_call *call);
 /* `operator raft list-peers`: prints the Raft configuration. Returns 1 if the request fails. */
 int cli_raft_list_peers(const struct cli_call *call);
 /* `operator raft remove-peer`: removes a server from the Raft configuration. Returns 1 if the

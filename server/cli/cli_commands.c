@@ -313,6 +313,30 @@ static const struct cli_command usage_commands[] = {
      .run = cli_usage_instances},
     CLI_END,
 };
+static const struct cli_option patroni_dismiss_options[] = {
+    {"no-replica", CLI_SWITCH, NULL,
+     "Accepts that the cluster has no replica. Use instead of MEMBER."},
+    CLI_END,
+};
+static const struct cli_command patroni_commands[] = {
+    {.name = "dismiss",
+     .synopsis = "Ends the warning about a former primary that will not report again",
+     .arguments = "[options] LEADER-KEY [MEMBER]",
+     .about = "First make sure that PostgreSQL on that member is stopped or read-only. The token "
+              "needs write access to the leader key. See docs/reference/patroni-status.md.",
+     .options = patroni_dismiss_options,
+     .arguments_max = 2,
+     .examples = "operator patroni dismiss service/billing/leader db-3",
+     .run = cli_patroni_dismiss},
+    {.name = "status",
+     .synopsis = "Shows the status of each Patroni cluster, and what to do about its problems",
+     .arguments = "[options]",
+     .about = "The exit status is 2 unless every cluster is ok.",
+     .options = table_options,
+     .examples = "operator patroni status",
+     .run = cli_patroni_status},
+    CLI_END,
+};
 static const struct cli_command operator_commands[] = {
     {.name = "autopilot",
      .synopsis = "Configures automatic server management (autopilot)",
@@ -322,6 +346,10 @@ static const struct cli_command operator_commands[] = {
      .synopsis = "Inspects the Raft log in a server's data directory",
      .arguments = "<subcommand> [options]",
      .commands = log_commands},
+    {.name = "patroni",
+     .synopsis = "Shows the status of the Patroni clusters, and dismisses warnings",
+     .arguments = "<subcommand> [options]",
+     .commands = patroni_commands},
     {.name = "raft",
      .synopsis = "Lists and removes Raft peers, and transfers leadership",
      .arguments = "<subcommand> [options]",

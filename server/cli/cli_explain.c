@@ -1,5 +1,5 @@
-/* The `explain` command. It prints the history of a key, node or service. A server derives this
- * history from its journal of cluster events (see server/explain/explain.h). */
+/* The commands that show the conclusions of server/explain. `explain` prints the history of a key,
+ * node or service, and `operator patroni` concerns the present state of the Patroni clusters. */
 
 #include <stdio.h>
 #include <string.h>
@@ -171,5 +171,92 @@ int cli_explain(const struct cli_call *call)
                               "check that more than half of the servers are alive.\n");
     }
     json_decref(response);
+    return 0;
+}
+
+/* --- operator patroni --- */
+
+static bool is_ok(const json_t *cluster)
+{
+    return slice_equal(json_get_slice(cluster, "Status"), SLICE_LITERAL("ok"));
+}
+
+static void print_cluster(const json_t *cluster)
+{
+    const json_t *problems = json_object_get(cluster, "Problems");
+    const json_t *formers = json_object_get(cluster, "FormerPrimaries");
+    const struct slice holder = json_get_slice(cluster, "Holder");
+
+    print_harmless(json_get_slice(cluster, "LeaderKey"));
+    (void)printf(": ");
+    print_harmless(json_get_slice(cluster, "Status"));
+    (void)printf("%s, held by ",
+                 json_is_true(json_object_get(cluster, "Paused")) ? ", paused" : "");
+    print_harmless(holder.size > 0 ? holder : SLICE_LITERAL("nobody"));
+    (void)putchar('\n');
+    for (size_t i = 0; i < json_array_size(formers); i++) {
+        print_paragraph("Former primary: ", EXPLAIN_INDENT + 6,
+                        json_get_slice(json_array_get(formers, i), "Name"));
+    }
+    for (size_t i = 0; i < json_array_size(problems); i++) {
+        print_paragraph("- ", 4, json_get_slice(json_array_get(problems, i), "Summary"));
+        print_paragraph("To do: ", 11, json_get_slice(json_array_get(problems, i), "Advice"));
+    }
+}
+
+int cli_patroni_status(const struct cli_call *call)
+{
+    struct errmsg err = {""};
+    json_t *clusters = cli_fetch(call, "/v1/operator/patroni", &err);
+    bool healthy = true;
+
+    if (clusters == NULL) {
+        return cli_fail("Error reading the status of the Patroni clusters: %s", err.text);
+    }
+    /* The first pass prints the clusters that have problems, and the second prints the others. */
+    for (int pass = 0; pass < 2; pass++) {
+        for (size_t i = 0; i < json_array_size(clusters); i++) {
+            const json_t *cluster = json_array_get(clusters, i);
+
+            healthy = healthy && is_ok(cluster);
+            if (is_ok(cluster) == (pass == 1) && !cli_wants_json(call)) {
+                print_cluster(cluster);
+            }
+        }
+    }
+    if (cli_wants_json(call)) {
+        (void)json_dumpf(clusters, stdout, JSON_INDENT(4));
+        (void)putchar('\n');
+    } else if (json_array_size(clusters) == 0) {
+        (void)printf("No Patroni cluster was found, or the token may not read its keys.\n");
+    }
+    json_decref(clusters);
+    return healthy ? 0 : 2;
+}
+
+int cli_patroni_dismiss(const struct cli_call *call)
+{
+    const bool no_replica = cli_option_on(call, "no-replica");
+    struct cli_response response = {0};
+    struct buffer path = {0};
+    struct errmsg err = {"out of memory"};
+
+    if (call->argc != (no_replica ? 1 : 2)) {
+        return cli_misuse(call, "Specify the leader key, and either a member or -no-replica.");
+    }
+    buffer_append_text(&path, "/v1/operator/patroni/dismiss?key=");
+    cli_put_escaped(&path, call->argv[0] + (call->argv[0][0] == '/'));
+    buffer_append_text(&path, no_replica ? "&no-replica" : "&member=");
+    cli_put_escaped(&path, no_replica ? "" : call->argv[1]);
+    buffer_append_char(&path, 0);
+    const bool done = !path.failed &&
+                      cli_send_buffered(call, "PUT", path.data, SLICE_EMPTY, &response, &err) == 0;
+
+    buffer_deinit(&path);
+    buffer_deinit(&response.body);
+    if (!done) {
+        return cli_fail("Error dismissing the warning: %s", err.text);
+    }
+    (void)printf("The warning was dismissed.\n");
     return 0;
 }

@@ -49,6 +49,7 @@ static const struct {
     [STORE_PRIMARY] = {"Register", true},
     [STORE_QUERY] = {"PreparedQuery", false},
     [STORE_QUERY_NAME] = {"PreparedQuery", true},
+    [STORE_CLAIM] = {"KVS", true},
 };
 
 /* --- totals by name --- */

@@ -53,7 +53,19 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_PRIMARY_ADMITTED] = "Instance {Check} on {Node} is no longer omitted",
     [JOURNAL_PRIMARY_KEPT] = ("Instance {Check} stays in DNS although {Node} was marked as failed, "
                               "because it still renews the session of its lock"),
+    [JOURNAL_PRIMARY_REMOVED] = ("Instance {Check} on {Node} was deregistered while it was omitted "
+                                 "from the primary's name"),
+    [JOURNAL_FORMER_SILENT] = ("The former primary {Status} on {Node} has NOT reported its "
+                               "demotion[, and {Detail} now holds {Key}]"),
+    [JOURNAL_FORMER_DEMOTED] = "The former primary {Status} on {Node} reported its demotion",
+    [JOURNAL_FORMER_RETURNED] =
+        "The former primary {Status} on {Node} returned, and may be accepting writes",
+    [JOURNAL_FORMER_DISMISSED] = "The warning about the former primary {Status} was dismissed",
 };
+
+static const char fence_advice[] =
+    "PostgreSQL on {Node} may still accept writes. Check that it is stopped or read-only. The "
+    "warning ends when {Status} reports again, or with `proconsul operator patroni dismiss`.";
 
 static const struct diagnosis causes[JOURNAL_CAUSES] = {
     [JOURNAL_DESTROYED] = {NULL, "a client destroyed the session", NULL},
@@ -86,6 +98,7 @@ static const struct diagnosis causes[JOURNAL_CAUSES] = {
     [JOURNAL_SILENCE] = {"raft-leader-gone", "the previous leader, {Detail}, stopped responding",
                          "Check that {Detail} is running and reachable. A Raft election does not "
                          "release any locks."},
+    [JOURNAL_NOT_DEMOTED] = {NULL, "{Status} had not reported its demotion", fence_advice},
 };
 
 /* The following causes are not recorded in the journal. They are inferred from related entries. */
@@ -110,6 +123,12 @@ static const struct diagnosis silent = {
     "the client stopped renewing the session, although the agent on {Node} was still running",
     "The client process (for example, Patroni) crashed or hung. Check its log on {Node}, and check "
     "the kernel log for out-of-memory kills."};
+static const struct diagnosis stopped_in_pause = {
+    "patroni-paused", "Patroni stopped renewing the session while its cluster was paused",
+    "This is expected if Patroni was stopped on purpose: during a pause, it leaves PostgreSQL "
+    "running and lets its keys expire. Start Patroni on {Node} before you resume the cluster. If "
+    "nobody stopped it, check its log."};
+static const struct diagnosis not_demoted = {"not-demoted", NULL, fence_advice};
 static const struct diagnosis lossy = {
     "packet-loss", "the network between {Node} and the servers was losing packets",
     "Check the network of {Node}. The metric consul.net.packet_loss shows the affected hosts."};
@@ -224,12 +243,19 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
     if (entry->kind == JOURNAL_PRIMARY_OMITTED) {
         return &omitted;
     }
+    if (entry->kind == JOURNAL_FORMER_SILENT) {
+        return &not_demoted;
+    }
     if (found->findings.flaps >= FLAPS_MIN &&
         slice_equal(entry->text[JOURNAL_STATUS], SLICE_LITERAL("critical"))) {
         return &flapping;
     }
     if (!is_of_silence(found)) {
         return &causes[entry->cause];
+    }
+    if (slice_equal(entry->text[JOURNAL_STATUS], JOURNAL_PAUSED) &&
+        (found->findings.blame == BLAME_CLIENT || found->findings.blame == BLAME_UNKNOWN)) {
+        return &stopped_in_pause;
     }
     switch (found->findings.blame) {
     case BLAME_CLIENT:
@@ -260,6 +286,9 @@ static const char *summary_sentence(const struct journal_entry *entry)
 {
     if (journal_is_loss(entry)) {
         return "{Server} did not receive {Status} of the packets from {Node}";
+    }
+    if (entry->kind == JOURNAL_PRIMARY_ADMITTED && entry->cause == JOURNAL_NOT_DEMOTED) {
+        return "DNS may name instance {Check} on {Node} as the primary again";
     }
     return is_restart(entry) ? "The agent on {Node} restarted" : summaries[entry->kind];
 }
@@ -340,7 +369,7 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_silence(out, found);
     } else if (diagnosis == &outage) {
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
-    } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_PRIMARY_KEPT) {
+    } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_FORMER_RETURNED) {
         /* Show no evidence. In these entries, the Check and Status fields hold a service ID and a
          * Patroni member's name, so they must not be presented as a health check. */
         return;
@@ -348,7 +377,8 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_line(out, found, entry,
                  "Check {Check} was reported as {Status}[ through agent {Agent}][: {Detail}]");
     } else if (entry->text[JOURNAL_ADDRESS].size > 0 && entry->kind != JOURNAL_LOCK_REFUSED &&
-               (entry->cause != JOURNAL_NO_CAUSE || entry->kind == JOURNAL_STATE_RESTORED)) {
+               (entry->cause != JOURNAL_NO_CAUSE || entry->kind == JOURNAL_STATE_RESTORED ||
+                entry->kind == JOURNAL_FORMER_DISMISSED)) {
         put_line(out, found, entry,
                  "The request came from {Address}[, through agent {Agent}][, with token "
                  "{Accessor}][ ({Token})].");

@@ -262,6 +262,7 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_AGENT_CAS:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
+    case COMMAND_DISMISS:
     case COMMAND_ACL:
     case COMMAND_QUERY:
     case COMMAND_ACL_COPY:

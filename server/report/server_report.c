@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "raft/raft.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
@@ -42,13 +43,36 @@ static void server_log_leaderless(const struct server_report *report)
     buffer_deinit(&missing);
 }
 
+/* Sets the patroni.* gauges to `counts`, or ends them if the counts are not `known`. */
+static void server_publish_patroni(struct metrics *metrics, const struct patroni_counts *counts,
+                                   bool known)
+{
+    const struct {
+        int metric;
+        unsigned count;
+    } gauges[] = {{METRIC_PATRONI_CLUSTERS, counts->clusters},
+                  {METRIC_PATRONI_FORMER_PRIMARY, counts->former_primary},
+                  {METRIC_PATRONI_NO_PRIMARY, counts->no_primary},
+                  {METRIC_PATRONI_NAME_MISMATCH, counts->name_mismatch},
+                  {METRIC_PATRONI_UNPROTECTED, counts->unprotected},
+                  {METRIC_PATRONI_NO_REPLICA, counts->no_replica},
+                  {METRIC_PATRONI_PAUSED, counts->paused}};
+
+    for (size_t i = 0; i < ARRAY_COUNT(gauges); i++) {
+        if (known) {
+            metrics_gauge(metrics, gauges[i].metric, gauges[i].count);
+        } else {
+            metrics_gauge_end(metrics, gauges[i].metric);
+        }
+    }
+}
+
 /* Does one step of an incremental scan that counts the Patroni clusters in the store
  * by their health. When the scan is complete, publishes the counts as the patroni.* gauges. Only
  * the leader does this, because a server that is cut off would raise alerts from old data. */
 static void server_scan_patroni(struct server_report *report, uint64_t elapsed_ms)
 {
     static const struct caller anyone = {.unrestricted = true};
-    struct metrics *metrics = report->metrics;
     struct patroni_scan *scan = &report->scan;
     struct store_txn txn;
     bool done = false;
@@ -59,29 +83,17 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
         if (report->scan_age_ms < SERVER_PATRONI_SCAN_MS) {
             return;
         }
-        scan->caller = &anyone;
-        scan->key_access = ACCESS_READ;
-        scan->only_passing = report->config->dns.only_passing;
+        scan->view = (struct patroni_view){&anyone, ACCESS_READ, report->config->dns.only_passing};
         if ((rc = store_read_begin(report->store, &txn)) == STORE_OK) {
             rc = patroni_scan_step(scan, &txn, NULL, &done);
             store_read_end(&txn);
         }
     }
-    if (rc != STORE_OK) {
-        metrics_gauge_end(metrics, METRIC_PATRONI_CLUSTERS);
-        metrics_gauge_end(metrics, METRIC_PATRONI_NO_PRIMARY);
-        metrics_gauge_end(metrics, METRIC_PATRONI_NAME_MISMATCH);
+    if (rc != STORE_OK || done) {
+        server_publish_patroni(report->metrics, &scan->counts, done);
         patroni_scan_deinit(scan);
-    } else if (done) {
-        const unsigned *counts = scan->counts;
-        const unsigned mismatches =
-            counts[PATRONI_WRONG_NAME] + counts[PATRONI_NOT_IN_DNS] + counts[PATRONI_STALE_CLAIM];
-
-        metrics_gauge(metrics, METRIC_PATRONI_CLUSTERS,
-                      counts[PATRONI_OK] + counts[PATRONI_NO_PRIMARY] + mismatches);
-        metrics_gauge(metrics, METRIC_PATRONI_NO_PRIMARY, counts[PATRONI_NO_PRIMARY]);
-        metrics_gauge(metrics, METRIC_PATRONI_NAME_MISMATCH, mismatches);
-        patroni_scan_deinit(scan);
+    }
+    if (done) {
         report->scan_age_ms = 0;
     }
 }

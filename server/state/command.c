@@ -54,6 +54,9 @@ static int authorize_command(struct store_txn *txn, const struct caller *caller,
     case COMMAND_QUERY:
         may = query_authorize(txn, caller, &command->query.record);
         break;
+    case COMMAND_DISMISS:
+        may = caller_may(caller, RESOURCE_KEY, command->dismissal.leader_key, ACCESS_WRITE);
+        break;
     case COMMAND_AUTOPILOT:
         may = caller_may(caller, RESOURCE_OPERATOR, SLICE_EMPTY, ACCESS_WRITE);
         break;
@@ -434,6 +437,14 @@ static int apply_acl_copy(struct apply *apply, const struct command *command)
     return rc == ACL_EINVAL ? apply_refused(apply) : rc;
 }
 
+static int apply_feature_level(struct apply *apply, const struct command *command,
+                               const struct primary_write *primary)
+{
+    const int rc = feature_level_raise(apply->txn, command->feature_level);
+
+    return rc != 0 ? rc : claim_rebuild(primary);
+}
+
 static int apply_type(struct apply *apply, const struct command *command,
                       const struct primary_write *primary)
 {
@@ -479,7 +490,7 @@ static int apply_type(struct apply *apply, const struct command *command,
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
     case COMMAND_FEATURE_LEVEL:
         apply->result->ok = true;
-        return feature_level_raise(apply->txn, command->feature_level);
+        return apply_feature_level(apply, command, primary);
     case COMMAND_AGENT_CAS:
         apply->result->ok = true;
         return agent_cas_add(apply->txn, apply->index, &command->agent_cas);
@@ -489,6 +500,8 @@ static int apply_type(struct apply *apply, const struct command *command,
     case COMMAND_PRIMARY_KEEP:
         apply->result->ok = true;
         return primary_keep_apply(primary, &command->keep);
+    case COMMAND_DISMISS:
+        return claim_dismiss(primary, &command->dismissal, &apply->result->ok);
     case COMMAND_ATTESTED:
         apply->result->ok = true;
         return 0;
@@ -510,6 +523,7 @@ static int apply_command(struct apply *apply, const struct command *command)
         return rc;
     }
     rc = apply_sessions_ended(apply);
+    rc = rc != 0 ? rc : claim_follow(&primary, mark);
     /* Update the links between service instances and Patroni leader keys ("ties") to match the
      * command's changes. A restore rebuilds them itself, because it may write at a higher index
      * than apply->index. */

@@ -21,6 +21,7 @@
 #include "server/state/agent_ca.h"
 #include "server/state/autopilot.h"
 #include "server/state/catalog_write.h"
+#include "server/state/claim.h"
 #include "server/state/journal.h"
 #include "server/state/primary_write.h"
 #include "server/state/query_write.h"
@@ -81,6 +82,7 @@ enum command_type {
     COMMAND_QUERY = 20,         /* Writes a prepared query (state/query_write.h). */
     COMMAND_TAKEOVER = 25,      /* Sets the phase of a migration from Consul (state/takeover.h). */
     COMMAND_FEATURE_LEVEL = 26, /* Raises the cluster's feature level (state/feature_level.h). */
+    COMMAND_DISMISS = 30,       /* Ends a warning about a Patroni cluster (state/claim.h). */
 };
 
 enum command_kv_verb {
@@ -153,6 +155,9 @@ void command_encode_primary_switch(struct buffer *out, bool on);
 /* Encodes the leader's finding on whether a Patroni primary whose node has failed still renews its
  * session. Servers apply it with primary_keep_apply. */
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep);
+/* Encodes the dismissal of a warning about a Patroni cluster (claim_dismiss). The result's `ok` is
+ * true if there was such a warning. */
+void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *dismissal);
 /* Encodes a change of the migration's phase. Servers apply it with takeover_set. */
 void command_encode_takeover(struct buffer *out, const struct takeover *change);
 /* Encodes a write of an ACL token, policy or role. Servers apply it with acl_apply. */

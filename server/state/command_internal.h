@@ -61,6 +61,7 @@ struct command {
         bool primary_on;
         struct takeover takeover;
         struct primary_keep keep;
+        struct claim_dismissal dismissal;
         struct {
             enum acl_verb verb;
             struct acl_record record;

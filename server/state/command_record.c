@@ -178,6 +178,13 @@ void command_encode_primary_keep(struct buffer *out, const struct primary_keep *
     buffer_put_u8(out, keep->kept);
 }
 
+void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *dismissal)
+{
+    encode_header_at(out, COMMAND_DISMISS, FEATURE_LEVEL_0_5);
+    buffer_put_string(out, dismissal->leader_key);
+    buffer_put_string(out, dismissal->member);
+}
+
 void command_encode_restore(struct buffer *out, enum command_restore_step step,
                             const struct uuid *id, struct slice records,
                             const struct restore_sum *sum)
@@ -322,6 +329,7 @@ bool command_grows(struct slice command)
     case COMMAND_TAKEOVER:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
+    case COMMAND_DISMISS:
     case COMMAND_FEATURE_LEVEL:
     case COMMAND_CLUSTER_ID:
     case COMMAND_AGENT_CAS:
@@ -538,6 +546,10 @@ static bool decode_plain(struct slice bytes, struct command *out)
         return decode_last_flag(&reader, &out->primary_on);
     case COMMAND_PRIMARY_KEEP:
         return decode_keep(&reader, &out->keep);
+    case COMMAND_DISMISS:
+        out->dismissal.leader_key = reader_string(&reader);
+        out->dismissal.member = reader_string(&reader);
+        return reader_done(&reader) && version >= FEATURE_LEVEL_0_5;
     }
     return false;
 }

@@ -48,6 +48,11 @@ const char *const journal_kind_names[JOURNAL_KINDS] = {
     "primary-omitted",
     "primary-admitted",
     "primary-kept",
+    "primary-removed",
+    "former-primary-silent",
+    "former-primary-demoted",
+    "former-primary-returned",
+    "former-primary-dismissed",
 };
 const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "",
@@ -65,6 +70,7 @@ const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "handed-over",
     "connection-lost",
     "silence",
+    "not-demoted",
 };
 const char *const journal_field_names[JOURNAL_FIELDS] = {
     "Key",    "Session", "SessionName", "TTL",    "Node",      "Service",  "Check", "Status",
@@ -135,6 +141,16 @@ bool journal_record_valid(struct slice key, struct slice value)
 
     return journal_record_decode(key, value, &entry) &&
            entry.id <= 2 * JOURNAL_LAST_MS * JOURNAL_IDS_PER_MS;
+}
+
+enum feature_level journal_record_level(struct slice value)
+{
+    struct journal_entry entry;
+
+    return journal_decode(value, &entry) && entry.kind < JOURNAL_PRIMARY_REMOVED &&
+                   entry.cause < JOURNAL_NOT_DEMOTED
+               ? FEATURE_LEVEL_0_4
+               : FEATURE_LEVEL_0_5;
 }
 
 /* Returns the key for an entry ID. The result points into `*bytes`. */
@@ -229,7 +245,8 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
                          (text[JOURNAL_SERVICE].size == 0 ||
                           redact_may(caller, RESOURCE_SERVICE, text[JOURNAL_SERVICE]));
 
-    if (text[JOURNAL_SESSION].size == 0) {
+    /* An entry about a former primary is made from a key and a session, like one about a lock. */
+    if (text[JOURNAL_SESSION].size == 0 && !journal_is_of_former(entry->kind)) {
         if (text[JOURNAL_KEY].size > 0 && !redact_may(caller, RESOURCE_KEY, text[JOURNAL_KEY])) {
             /* In an entry without a session, the key is a Patroni leader key and the detail is that
              * key's value, so hide both. */

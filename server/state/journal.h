@@ -15,6 +15,7 @@
 #include "kv/acl/caller.h"
 #include "kv/catalog/catalog.h"
 #include "kv/journal_hook.h"
+#include "kv/util/feature_level.h"
 
 enum {
     /* Maximum size of the journal in the store. Beyond it, the oldest entries are dropped. */
@@ -53,11 +54,17 @@ enum journal_kind {
     JOURNAL_SERVERS_CHANGED,
     JOURNAL_STATE_RESTORED,
     JOURNAL_SENDER_MUTED,
-    /* The next three kinds concern a service instance that is linked to a Patroni leader key, and
+    /* The next four kinds concern a service instance that is linked to a Patroni leader key, and
      * whether it is listed as the primary (primary_write.h). */
     JOURNAL_PRIMARY_OMITTED,
     JOURNAL_PRIMARY_ADMITTED,
     JOURNAL_PRIMARY_KEPT,
+    JOURNAL_PRIMARY_REMOVED, /* This kind and the following ones need FEATURE_LEVEL_0_5. */
+    /* The next four kinds concern a former primary that has not reported its demotion (claim.h). */
+    JOURNAL_FORMER_SILENT,
+    JOURNAL_FORMER_DEMOTED,
+    JOURNAL_FORMER_RETURNED,
+    JOURNAL_FORMER_DISMISSED,
     JOURNAL_KINDS
 };
 
@@ -77,6 +84,7 @@ enum journal_cause {
     JOURNAL_HANDED_OVER,
     JOURNAL_CONNECTION_LOST,
     JOURNAL_SILENCE,
+    JOURNAL_NOT_DEMOTED, /* Needs FEATURE_LEVEL_0_5. */
     JOURNAL_CAUSES
 };
 
@@ -134,6 +142,15 @@ static inline bool journal_is_of_cluster(enum journal_kind kind)
 {
     return kind >= JOURNAL_LEADER_ELECTED && kind <= JOURNAL_SENDER_MUTED;
 }
+
+/* Returns true if entries of this kind concern a former primary rather than a service instance. */
+static inline bool journal_is_of_former(enum journal_kind kind)
+{
+    return kind >= JOURNAL_FORMER_SILENT && kind <= JOURNAL_FORMER_DISMISSED;
+}
+
+/* The Status of an entry about an expired session whose Patroni cluster was paused. */
+#define JOURNAL_PAUSED SLICE_LITERAL("paused")
 
 /* A server's report of packet loss from a node is an entry of the kind JOURNAL_SERVER_UNREACHABLE
  * whose Status is the lost share, such as "23%". While the loss lasts, the report is repeated at
@@ -197,6 +214,7 @@ struct journal_recorder {
     size_t count;
     struct uuid ending; /* The session that is being invalidated. */
     struct slice check; /* The check that invalidates that session, if any. */
+    bool paused;        /* That session has expired while its Patroni cluster was paused. */
     int error;          /* A store error from a lookup, or 0. */
 };
 
@@ -224,6 +242,8 @@ void journal_see(struct store_txn *txn, struct journal_entry *entry);
 int journal_append(struct store_txn *txn, const struct journal_entry *entry);
 /* Returns true if a STORE_JOURNAL record from a backup is well-formed. */
 bool journal_record_valid(struct slice key, struct slice value);
+/* Returns the feature level that a server must support to read a valid STORE_JOURNAL record. */
+enum feature_level journal_record_level(struct slice value);
 /* Adds a record from a backup unless its ID is already in use, so that a restore keeps the existing
  * journal. `index` is the Raft index of the restore. Returns 0 or a store error. */
 int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);

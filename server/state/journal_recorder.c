@@ -6,7 +6,9 @@
 
 #include "kv/kv.h"
 #include "server/state/acl.h"
+#include "server/state/feature_level.h"
 #include "server/state/journal.h"
+#include "server/state/patroni_read.h"
 #include "session/session.h"
 
 enum {
@@ -66,6 +68,18 @@ static void describe_check(struct journal_entry *entry, const struct catalog_che
     entry->text[JOURNAL_DETAIL] = check->output;
 }
 
+/* Returns true if the session is expiring while its Patroni cluster is paused. Patroni releases
+ * nothing when it is stopped during a pause, so such an expiry need not be a failure. */
+static bool expires_in_pause(struct store_txn *txn, const struct uuid *session)
+{
+    enum feature_level level;
+    bool paused;
+
+    return recorder_of(txn)->evidence.cause == JOURNAL_TTL_EXPIRED &&
+           recorder_found(txn, feature_level_get(txn, &level)) && level >= FEATURE_LEVEL_0_5 &&
+           recorder_found(txn, patroni_session_is_paused(txn, session, &paused)) && paused;
+}
+
 /* Fills in the reason why the session is ending. */
 static void describe_end(struct store_txn *txn, struct journal_entry *entry)
 {
@@ -75,6 +89,7 @@ static void describe_end(struct store_txn *txn, struct journal_entry *entry)
     if (recorder->check.size == 0) {
         entry->cause = recorder->evidence.cause != JOURNAL_NO_CAUSE ? recorder->evidence.cause
                                                                     : JOURNAL_NODE_REMOVED;
+        entry->text[JOURNAL_STATUS] = recorder->paused ? JOURNAL_PAUSED : SLICE_EMPTY;
     } else if (recorder_found(txn, catalog_check_get(txn, entry->text[JOURNAL_NODE],
                                                      recorder->check, &check))) {
         entry->cause = recorder->evidence.kind == JOURNAL_MEMBER_FAILED ? JOURNAL_NODE_FAILED
@@ -170,6 +185,7 @@ static void recorder_on_event(struct store_txn *txn, enum journal_hook_event eve
     case JOURNAL_HOOK_SESSION_ENDS:
         recorder->ending = *id;
         recorder->check = name;
+        recorder->paused = expires_in_pause(txn, id);
         entry.kind = JOURNAL_SESSION_ENDED;
         entry.text[JOURNAL_KEY] = SLICE_EMPTY;
         describe_end(txn, &entry);

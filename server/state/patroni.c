@@ -2,6 +2,8 @@
 
 #include "server/state/patroni.h"
 
+#include <ctype.h>
+
 enum { SERVICE_NAME_BYTES_MAX = 230 }; /* Patroni cuts a service name to this length. */
 
 static struct slice text_after(struct slice text, size_t size)
@@ -83,8 +85,9 @@ void patroni_service_name(struct buffer *out, struct slice scope)
 /* --- the value of a member key --- */
 
 /* Returns the string member `name` of a JSON object without decoding escapes, or an empty slice.
- * Members of nested objects, such as Patroni's tags, are skipped. */
-static struct slice member_text(struct slice json, const char *name)
+ * If `bare` is set, a value without quotes, such as true or 1, is returned too. Members of nested
+ * objects, such as Patroni's tags, are skipped. */
+static struct slice member_value(struct slice json, const char *name, bool bare)
 {
     /* The previous JSON string, which is the member's name when a value follows. */
     struct slice last = SLICE_EMPTY;
@@ -109,6 +112,14 @@ static struct slice member_text(struct slice json, const char *name)
                 return text;
             }
             last = text;
+        } else if (bare && is_value && depth == 1 && isalnum((unsigned char)c) &&
+                   slice_equal(last, slice_from_text(name))) {
+            const size_t begin = i;
+
+            while (i < json.size && isalnum((unsigned char)json.data[i])) {
+                i++;
+            }
+            return slice_from(json.data + begin, i - begin);
         } else if (c == ':' || c == ',') {
             is_value = c == ':';
         } else {
@@ -116,6 +127,11 @@ static struct slice member_text(struct slice json, const char *name)
         }
     }
     return SLICE_EMPTY;
+}
+
+static struct slice member_text(struct slice json, const char *name)
+{
+    return member_value(json, name, false);
 }
 
 bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port)
@@ -158,4 +174,67 @@ bool patroni_member_leads(struct slice value)
            (slice_equal(role, SLICE_LITERAL("primary")) ||
             slice_equal(role, SLICE_LITERAL("master")) ||
             slice_equal(role, SLICE_LITERAL("standby_leader")));
+}
+
+/* Returns true if `text` is one of the `words`, which end with NULL. Ignores case. */
+static bool is_one_of(struct slice text, const char *const *words)
+{
+    while (*words != NULL && !slice_equal_nocase(text, slice_from_text(*words))) {
+        words++;
+    }
+    return *words != NULL;
+}
+
+bool patroni_member_writes(struct slice value, bool holds_lock)
+{
+    static const char *const read_only[] = {"standby_leader", "demoted", NULL};
+    static const char *const writing[] = {"primary", "master", "promoted", NULL};
+    static const char *const down[] = {"stopping", "stopped", "crashed", "start failed", NULL};
+    const struct slice role = member_text(value, "role");
+
+    return holds_lock ? !is_one_of(role, read_only)
+                      : is_one_of(role, writing) && !is_one_of(member_text(value, "state"), down);
+}
+
+bool patroni_member_replicates(struct slice value)
+{
+    static const char *const up[] = {"running", "streaming", NULL};
+
+    return slice_equal(member_text(value, "role"), SLICE_LITERAL("replica")) &&
+           is_one_of(member_text(value, "state"), up);
+}
+
+bool patroni_member_is_standby_leader(struct slice value)
+{
+    return slice_equal(member_text(value, "role"), SLICE_LITERAL("standby_leader"));
+}
+
+struct slice patroni_member_address(struct slice value)
+{
+    const struct slice url = member_text(value, "conn_url");
+    const char *slashes = memmem(url.data, url.size, "://", 3);
+
+    if (slashes == NULL) {
+        return SLICE_EMPTY;
+    }
+    const struct slice rest = text_after(url, (size_t)(slashes - url.data) + 3);
+    size_t begin = 0, end = 0;
+
+    for (; end < rest.size && rest.data[end] != '/' && rest.data[end] != '?'; end++) {
+        begin = rest.data[end] == '@' ? end + 1 : begin;
+    }
+    return slice_from(rest.data + begin, end - begin);
+}
+
+bool patroni_is_set(struct slice value, const char *name)
+{
+    static const char *const yes[] = {"true", "on", "yes", "1", NULL}; /* Patroni's parse_bool */
+
+    return is_one_of(member_value(value, name, true), yes);
+}
+
+bool patroni_is_synchronous(struct slice config)
+{
+    return patroni_is_set(config, "synchronous_mode") ||
+           slice_equal_nocase(member_text(config, "synchronous_mode"), SLICE_LITERAL("quorum"));
 }

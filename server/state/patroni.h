@@ -39,4 +39,18 @@ bool patroni_member_leads(struct slice value);
  * expected to be ASCII. Sets out->failed if memory runs out. */
 void patroni_service_name(struct buffer *out, struct slice scope);
 
+/* Returns true if the member whose key has the JSON `value` may be accepting writes. A member that
+ * holds the lock may, even if it still reports the role "replica". */
+bool patroni_member_writes(struct slice value, bool holds_lock);
+/* Returns true if `value`, the JSON in a member key, describes a running replica. */
+bool patroni_member_replicates(struct slice value);
+/* Returns true if `value`, the JSON in a member key, has the role "standby_leader". */
+bool patroni_member_is_standby_leader(struct slice value);
+/* Returns the HOST or HOST:PORT of the conn_url in `value`, or an empty slice. */
+struct slice patroni_member_address(struct slice value);
+/* Returns true if the JSON object `value` turns on the setting `name`, such as "pause". */
+bool patroni_is_set(struct slice value, const char *name);
+/* Returns true if `config`, the JSON in a cluster's "config" key, turns on synchronous_mode. */
+bool patroni_is_synchronous(struct slice config);
+
 #endif

@@ -5,6 +5,9 @@
 #include <assert.h>
 
 #include "server/state/catalog_internal.h"
+#include "server/state/claim.h"
+#include "server/state/feature_level.h"
+#include "server/state/patroni.h"
 
 /* The flags of a tie that change how its instance appears in catalog and DNS responses. */
 enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT };
@@ -19,9 +22,10 @@ int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes)
 }
 
 static void tie_report(const struct primary_update *update, enum journal_kind kind,
-                       const struct primary_tie *tie)
+                       enum journal_cause cause, const struct primary_tie *tie)
 {
     struct journal_entry entry = {.kind = kind,
+                                  .cause = cause,
                                   .text = {[JOURNAL_KEY] = tie->leader_key,
                                            [JOURNAL_NODE] = tie->node,
                                            [JOURNAL_SERVICE] = tie->service,
@@ -33,6 +37,30 @@ static void tie_report(const struct primary_update *update, enum journal_kind ki
     if (update->write->report != NULL) {
         update->write->report(kind, tie);
     }
+}
+
+/* Reports that an instance is no longer omitted. An operator takes that for a demotion, so the
+ * report says if the instance has merely been deregistered, or if the lock has become free. */
+static int tie_report_admitted(const struct primary_update *update, const struct primary_tie *tie)
+{
+    struct catalog_service service;
+    struct slice prefix;
+    enum feature_level level;
+    bool removed = false, former = false;
+    int rc = feature_level_get(update->txn, &level);
+
+    if (rc == STORE_OK && level >= FEATURE_LEVEL_0_5) {
+        rc = catalog_service_get(update->txn, tie->node, tie->service_id, &service);
+        removed = rc == STORE_ENOTFOUND;
+        if ((removed || (rc == STORE_OK && tie->holder.size == 0)) &&
+            patroni_leader_key(tie->leader_key, &prefix)) {
+            rc = claim_find(update->txn, CLAIM_FORMER, prefix, tie->member);
+            former = rc == STORE_OK;
+        }
+    }
+    tie_report(update, removed ? JOURNAL_PRIMARY_REMOVED : JOURNAL_PRIMARY_ADMITTED,
+               former ? JOURNAL_NOT_DEMOTED : JOURNAL_NO_CAUSE, tie);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
 /* Advances the catalog's indexes as if the tie's service instance had been written. This wakes
@@ -64,17 +92,18 @@ static int tie_announce(const struct primary_update *update, const struct primar
     const bool valid = catalog_key_begin(&node, tie->node);
 
     assert(valid); /* Validated by primary_tie_decode. */
-    if ((changed & PRIMARY_OMITTED) != 0) {
-        tie_report(update,
-                   (before & PRIMARY_OMITTED) == 0 ? JOURNAL_PRIMARY_OMITTED
-                                                   : JOURNAL_PRIMARY_ADMITTED,
-                   tie);
+    int rc = STORE_OK;
+
+    if ((changed & before & PRIMARY_OMITTED) != 0) {
+        rc = tie_report_admitted(update, tie);
+    } else if ((changed & PRIMARY_OMITTED) != 0) {
+        tie_report(update, JOURNAL_PRIMARY_OMITTED, JOURNAL_NO_CAUSE, tie);
     }
     if ((changed & tie->flags & PRIMARY_KEPT) != 0) {
-        tie_report(update, JOURNAL_PRIMARY_KEPT, tie);
+        tie_report(update, JOURNAL_PRIMARY_KEPT, JOURNAL_NO_CAUSE, tie);
     }
     store_note(update->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
-    const int rc = store_index_set(update->txn, PRIMARY_INDEX, update->write->index);
+    rc = rc != STORE_OK ? rc : store_index_set(update->txn, PRIMARY_INDEX, update->write->index);
 
     return rc != STORE_OK || (changed & VISIBLE_FLAGS) == 0 ? rc : tie_touch_service(update, tie);
 }

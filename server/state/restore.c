@@ -7,6 +7,7 @@
 
 #include "kv/util/hash.h"
 #include "server/state/catalog_internal.h"
+#include "server/state/claim.h"
 #include "server/state/primary_write.h"
 #include "server/state/restore_internal.h"
 
@@ -98,6 +99,8 @@ enum feature_level restore_records_level(struct slice records)
         level = feature_level_higher(level, rules->level);
         if (rules->schema != NULL) {
             level = feature_level_higher(level, catalog_encoded_level(rules->schema, value));
+        } else if (rules->level_of != NULL) {
+            level = feature_level_higher(level, rules->level_of(value));
         }
     }
     return level;
@@ -618,6 +621,9 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     }
     if (rc == 0) {
         rc = primary_rebuild(&(struct primary_write){.txn = txn, .index = index});
+    }
+    if (rc == 0) {
+        rc = claim_rebuild(&(struct primary_write){.txn = txn, .index = index});
     }
     if (rc == 0 && agent_cas_decode(origin->agent_cas, &cas)) {
         rc = agent_cas_add(txn, index, &cas);

@@ -19,6 +19,8 @@ struct restore_table {
     enum feature_level level;
     /* The fields of a catalog record. A record that uses a later field needs that field's level. */
     const struct catalog_schema *schema;
+    /* Returns the level that a valid record of any other table needs. */
+    enum feature_level (*level_of)(struct slice value);
     /* The table that `derive` fills, and that is emptied first. STORE_META, which is 0, means
      * none. */
     enum store_table secondary;

@@ -7,6 +7,7 @@
 #include "kv/util/macros.h"
 #include "server/state/acl.h"
 #include "server/state/catalog_internal.h"
+#include "server/state/claim.h"
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
 #include "server/state/primary_write.h"
@@ -533,6 +534,7 @@ const struct restore_table restore_tables[] = {
     },
     {
         .table = STORE_JOURNAL,
+        .level_of = journal_record_level,
         .valid = journal_record_valid,
         .merge = journal_merge,
     },
@@ -550,6 +552,11 @@ const struct restore_table restore_tables[] = {
         .adapt = query_adapt,
         .derive = query_derive,
         .deleted = query_deleted,
+    },
+    {
+        .table = STORE_CLAIM,
+        .level = FEATURE_LEVEL_0_5,
+        .valid = claim_record_valid,
     },
 };
 const size_t restore_table_count = ARRAY_COUNT(restore_tables);

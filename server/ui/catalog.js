@@ -41,7 +41,7 @@ export function service(view) {
   const name = escapePath(view.name);
   view.search();
   view.live([`health/service/${name}`, `operator/explain/service/${name}`, CLUSTERS], (found, response, clusters) => {
-    const ties = new Map((clusters ?? []).flatMap(cluster => cluster.Instances.map(one => [`${one.Node}\0${one.ID}`, { ...one, note: ruling(cluster, one) }])));
+    const ties = new Map((clusters ?? []).flatMap(cluster => cluster.Instances.filter(one => !one.Foreign).map(one => [`${one.Node}\0${one.ID}`, { ...one, note: ruling(cluster, one) }])));
     const instances = found?.map(one => ({ ...one, tie: ties.get(`${one.Node.Node}\0${one.Service.ID}`) }));
     const tags = [...new Set((instances ?? []).flatMap(one => one.Service.Tags ?? []))].filter(Boolean).sort();
     const records = tag => {
@@ -54,7 +54,7 @@ export function service(view) {
       card('Instances', view.found(instances?.sort((a, b) => inDNS(a) - inDNS(b)), one => `${one.Node.Node} ${addressOf(one)} ${one.Service.Tags}`,
         shown => table(['Node', 'Address', 'Tags', 'In DNS', 'Checks'], shown.map(one => [
           link('nodes', one.Node.Node), addressOf(one), one.Service.Tags?.join(', '),
-          [!inDNS(one) ? state('critical', 'no') : one.tie?.Omitted ? state('warning', 'not as primary') : state('passing', 'yes'), one.tie?.note && h('div', one.tie.note)],
+          [!inDNS(one) ? state('critical', 'no') : one.tie?.StaleClaim ? state('warning', 'not as primary') : state('passing', 'yes'), one.tie?.note && h('div', one.tie.note)],
           one.Checks.map(check => h('details', { open: check.Status !== 'passing' }, h('summary', state(check.Status, ''), check.CheckID), h('code', reason(check))))])))),
       story(view, response),
     ];

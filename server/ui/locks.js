@@ -110,7 +110,7 @@ export function locks(view) {
 /** Draws the events of an explanation, newest first. */
 export function story(view, response) {
   const address = id => `${location.hash.split('?')[0]}?${new URLSearchParams({ ...Object.fromEntries(view.query), at: id })}`;
-  const draw = event => h(event.Entry.Kind === 'lock-lost' ? 'article.event.lost' : 'article.event',
+  const draw = event => h(['lock-lost', 'former-primary-silent'].includes(event.Entry.Kind) ? 'article.event.lost' : 'article.event',
     { 'aria-current': String(event.Entry.ID) === view.query.get('at') },
     h('a', { href: address(event.Entry.ID) }, clock(event.Time)),
     h('div', h('p', event.Advice ? h('strong', event.Summary) : event.Summary),
@@ -128,7 +128,7 @@ export function lock(view) {
   view.root.append(h('div.tools', rangeChoice(view, range)));
   view.live([`operator/explain/key/${escapePath(key)}?since=${range}`, HELD[0]], (response, held) => {
     const { Spans = [], Events = [] } = response ?? {};
-    const marks = Events.filter(event => !/^(lock-acquired|lock-refused|primary-)/.test(event.Entry.Kind)).map(event => ({ ...event.Entry, Summary: event.Summary }));
+    const marks = Events.filter(event => !/^(lock-acquired|lock-refused|(former-)?primary-)/.test(event.Entry.Kind)).map(event => ({ ...event.Entry, Summary: event.Summary }));
     const seconds = span => span.Current && span.From ? Math.max(0, now() - Date.parse(span.From)) / 1000 : span.Seconds;
     return response && [
       h('section.lock', h('div', heldBy(Spans.at(-1)), band(key, Spans, marks, startOf(range, Events.map(event => event.Time)), range)), members(key, held ?? [])),

@@ -3,14 +3,12 @@
 import { checkTable, node, nodes, service, services } from './catalog.js';
 import { key, keys, session, sessions } from './keys.js';
 import { lock, locks } from './locks.js';
-import { CLUSTERS, clusterCards, problemOf } from './patroni.js';
-import { View, callApi, card, clock, count, datacenter, h, href, link, settings, state, table } from './parts.js';
+import { CLUSTERS, clusterCards, problemsOf } from './patroni.js';
+import { View, callApi, card, clock, count, datacenter, h, href, link, settings, size, state, table } from './parts.js';
 
 const CLUSTER_PROBLEMS = 10; // Patroni clusters that the summary names
 const SLOW_SYNC_US = 50000;
 const BEHIND_ENTRIES = 100000; // A smaller lag may only mean that a server's status report is slightly old.
-
-const size = bytes => bytes >= 2 ** 30 ? `${(bytes / 2 ** 30).toFixed(1)} GiB` : `${(bytes / 2 ** 20).toFixed(1)} MiB`;
 
 /** Yields [severity, description, advice] for each problem that the cluster has now. */
 function* problems(servers, failing, clusters) {
@@ -19,9 +17,9 @@ function* problems(servers, failing, clusters) {
   if (servers.length && !servers.some(server => server.Leader)) {
     yield ['critical', 'The cluster has no leader.', 'All writes fail, and Patroni will demote its primaries. Make sure that more than half of the servers are running and can reach each other.'];
   }
-  const troubled = clusters.map(problemOf).filter(Boolean).sort(([a], [b]) => a.localeCompare(b)); // Critical problems come first.
+  const troubled = problemsOf(clusters);
   yield* troubled.slice(0, CLUSTER_PROBLEMS);
-  if (troubled.length > CLUSTER_PROBLEMS) yield [troubled[CLUSTER_PROBLEMS][0], `${count(troubled.length, 'Patroni cluster')} have problems in total.`, 'They are listed first below.'];
+  if (troubled.length > CLUSTER_PROBLEMS) yield [troubled[CLUSTER_PROBLEMS][0], `The Patroni clusters have ${count(troubled.length, 'problem')} in total.`, 'The affected clusters are listed first below.'];
   for (const { Name, ...server } of servers) {
     if (!server.Heard) yield ['critical', `${Name} is not responding.`, 'Start the server or fix its network. If it is permanently lost, remove it with proconsul force-leave.'];
     else if (server.DiskStalled) yield ['critical', `Disk writes on ${Name} are stalled.`, 'Check the kernel log on that server.'];

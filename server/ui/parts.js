@@ -52,6 +52,10 @@ export const card = (title, ...children) => h('section', title && h('h2', title)
 export const state = (status, text = status) => h('span.state.' + (['passing', 'critical'].includes(status) ? status : 'warning'), text);
 export const clock = time => h('time', new Date(time).toLocaleString('sv')); // The Swedish locale formats dates as in ISO 8601.
 export const count = (number, noun) => `${number.toLocaleString('en')} ${noun}${number === 1 ? '' : 's'}`;
+export function size(bytes) {
+  const power = Math.min(3, Math.floor(Math.log2(bytes || 1) / 10));
+  return power ? `${(bytes / 1024 ** power).toFixed(1)} ${' KMG'[power]}iB` : `${bytes} B`;
+}
 /** Returns why a check has its status. A maintenance check has its reason in Notes. */
 export const reason = check => check.Output || check.Notes || (check.Status === 'passing' ? '' : 'The check has reported no reason. It may not have run yet.');
 export const holderOf = session => session.Name || session.ID;

@@ -1,81 +1,96 @@
 // The Patroni clusters on the Overview page: who holds each leader lock, and whom DNS names as primary.
 
-import { card, groupBy, h, link, reason, settings, state, table } from './parts.js';
+import { callApi, card, clock, groupBy, h, link, reason, settings, size, state, table } from './parts.js';
 
 /** The API path that reports on all Patroni clusters. */
 export const CLUSTERS = 'operator/patroni';
 
 const nameOf = cluster => cluster.LeaderKey.replace(/^service\/|\/leader$/g, '');
 const who = instance => instance.Member || `${instance.ID} on ${instance.Node}`;
-const list = instances => [...new Set(instances.map(who))].join(' and ');
-const isStale = instance => instance.Omitted && !instance.Checks.length;
+const isStale = instance => instance.StaleClaim && !instance.Checks.length;
 // If a file defines the primary's service, every replica has an omitted instance whose check fails. That is normal.
 const isStandby = instance => instance.Declared && instance.Omitted && instance.Checks.length > 0;
+/** Adds what a server of release 0.4.0 does not report. */
+const complete = cluster => ({ FormerPrimaries: [], ...cluster, Problems: cluster.Problems ?? [cluster.Status].filter(status => status !== 'ok').map(Status => (
+  { Status, Severity: Status === 'unknown' ? 'info' : 'critical', Summary: `Patroni cluster ${nameOf(cluster)} has the status ${Status}.` })) });
+const troubles = cluster => cluster.Problems.filter(problem => problem.Severity !== 'info');
+/** Orders problems: a former primary first, then the other critical ones, then warnings, then none. */
+const rank = problem => problem?.Status === 'former-primary' ? 0 : { critical: 1, warning: 2 }[problem?.Severity] ?? 3;
 
 /** Says why the instance is omitted from the primary's name, or why it is kept in DNS. Returns false if neither applies. */
-export const ruling = (cluster, instance) => instance.Omitted
+export const ruling = (cluster, instance) => instance.StaleClaim
   ? `Omitted from the primary's name, because ${cluster.Holder} holds ${cluster.LeaderKey}.`
-  : instance.Kept && 'Kept in DNS although its node is marked as failed, because it still renews the lock.';
+  : instance.Kept && 'Kept in DNS although its node is marked as failed, because it still renews its session.';
 
-/** Returns [severity, description, advice] if the cluster has a problem. */
-export function problemOf(cluster) {
-  const { Status, Holder, Members, Instances } = cluster;
-  const name = `Patroni cluster ${nameOf(cluster)}`;
-  const named = Instances.filter(instance => instance.Primary);
-  switch (Status) {
-  case 'no-primary':
-    return ['critical', `${name} has no primary.`, named.length
-      ? `Nobody holds the leader lock, but DNS still names ${list(named)}. Check whether that member accepts writes.`
-      : Members.length ? 'Nobody holds the leader lock. Run patronictl list, and check the Patroni log of each member.'
-        : 'No member is running. Start Patroni. If the cluster no longer exists, delete it with patronictl remove.'];
-  case 'wrong-name':
-    return ['critical', `${name}: DNS and the lock disagree.`,
-      `${Holder} holds the lock, but DNS names ${list(named.filter(instance => instance.Member !== Holder))}. Writes may reach the wrong member.`];
-  case 'not-in-dns':
-    return ['critical', `${name} has no primary in DNS.`, `${Holder} holds the lock, but its instance is missing, fails a check, or lacks the primary's tag.`];
-  case 'stale-claim':
-    return ['warning', `${name}: the catalog still lists ${list(Instances.filter(isStale))} as primary.`,
-      `DNS names only ${Holder}, which holds the lock. Check that the other member is read-only and that its agent can reach the servers.`];
-  }
+/** Returns [severity, description, advice] for each problem of the clusters, the most severe first. */
+export const problemsOf = clusters => clusters.map(complete).flatMap(troubles).sort((a, b) => rank(a) - rank(b)).map(one => [one.Severity, one.Summary, one.Advice]);
+
+function dismissal(cluster, question, which) {
+  const path = `${CLUSTERS}/dismiss?${new URLSearchParams({ key: cluster.LeaderKey, ...which })}`;
+  // The attribute makes two buttons differ, so that redrawing replaces the handler of a reused element.
+  return h('button', { 'data-path': path, onclick: () => confirm(question) && callApi(path, { method: 'PUT' }).catch(error => alert(error.message)) }, 'Dismiss');
+}
+
+function formerPrimary(cluster, { Name, Node, Address, Since, Reporting }) {
+  return h('p', h('strong.critical', `${Name} may still accept writes.`), Address && ` Its PostgreSQL is at ${Address}`, Node && [', on ', link('nodes', Node)], Address && '.',
+    Reporting ? ' It reports that it is a primary, but does not hold the lock.'
+      : [Since && [' It was replaced at ', clock(Since), '.'], ' ',
+        dismissal(cluster, `Is PostgreSQL on ${Name} stopped or read-only? Dismiss the warning only if you have checked.`, { member: Name })]);
 }
 
 function dnsOf(cluster, instance) {
-  const note = ruling(cluster, instance);
-  const named = instance.Primary ? state(instance.Member && instance.Member !== cluster.Holder ? 'critical' : 'passing', 'primary')
+  const note = instance.Foreign ? 'Belongs to another cluster.' : ruling(cluster, instance) || instance.Tied === false && 'Not tied to the lock.';
+  const wrong = instance.Foreign || instance.Member && instance.Member !== cluster.Holder;
+  const named = instance.Primary ? state(wrong ? 'critical' : 'passing', 'primary')
     : isStale(instance) ? state('warning', 'omitted')
       : instance.Checks.length ? state('critical', 'not in DNS') : state('passing', 'in DNS');
   return h('div', named, ' ', h('small', [instance.Service, ...instance.Tags ?? []].join(' · ')), note && h('div', note),
     instance.Checks.map(check => h('div', h('code', `${check.CheckID}: ${reason(check)}`))));
 }
 
-function clusterCard(cluster) {
-  const { LeaderKey, Status, Holder, HolderNode, Members, Instances } = cluster;
-  const named = Instances.filter(instance => instance.Primary);
+function memberRows({ Holder, Members, Instances, FormerPrimaries }, dns) {
   const instances = groupBy(Instances.filter(one => !isStandby(one)), who);
   const members = new Map(Members.map(member => [member.Name, member]));
-  const rows = [...new Set([...members.keys(), ...instances.keys()])].sort((a, b) => (b === Holder) - (a === Holder) || a.localeCompare(b)).map(name => {
+  const formers = new Map(FormerPrimaries.map(former => [former.Name, former]));
+  const order = (a, b) => formers.has(b) - formers.has(a) || (b === Holder) - (a === Holder) || a.localeCompare(b);
+  return [...new Set([...formers.keys(), ...members.keys(), ...instances.keys()])].sort(order).map(name => {
     const member = members.get(name);
     const own = instances.get(name) ?? [];
-    const node = member?.Node ?? own[0]?.Node;
+    const node = member?.Node ?? own[0]?.Node ?? formers.get(name)?.Node;
+    const running = ['running', 'streaming'].includes(member?.State) ? 'passing' : 'warning';
     return [name, node ? link('nodes', node) : '',
-      member ? state(['running', 'streaming'].includes(member.State) ? 'passing' : 'warning', `${member.Role || '?'}, ${member.State || '?'}`)
-        : own[0].Member ? state('critical', 'not reporting') : state('warning', 'not a known member'),
-      own.map(instance => dnsOf(cluster, instance))];
+      member ? state(formers.has(name) ? 'critical' : running, `${member.Role || '?'}, ${member.State || '?'}`)
+        : formers.has(name) || own[0].Member ? state('critical', 'not reporting') : state('warning', 'not a member'),
+      member?.LagBytes === undefined ? '' : size(member.LagBytes), own.map(dns)];
   });
-  const dnsName = ({ Tags, Service }) => [Tags?.find(tag => /^(primary|master|standby-leader)$/i.test(tag)), Service, 'service', settings.Domain].filter(Boolean).join('.');
-  return card(['Patroni cluster ', link('locks', LeaderKey, nameOf(cluster))],
-    h('dl',
-      h('dt', 'Lock holder'), h('dd', Holder === undefined ? state('critical', 'nobody') : [state('passing', Holder), HolderNode && [' on ', link('nodes', HolderNode)]]),
-      h('dt', 'DNS names'), h('dd', named.map(one => h('div', state(['no-primary', 'wrong-name'].includes(Status) ? 'warning' : 'passing', who(one)),
-        ` at ${one.Address} port ${one.Port}, as `, link('services', one.Service, dnsName(one)))),
-      Status === 'unknown' ? h('small', 'This token may not read all instances.')
-        : !named.length && (Instances.length ? state('critical', 'nobody') : h('small', 'Unknown. No service is tied to this cluster.')))),
-    rows.length > 0 && table(['Member', 'Node', 'Patroni reports', 'DNS'], rows));
 }
 
-/** Draws the clusters, starting with those that have a problem, and then those with a failing instance. */
+function clusterCard(cluster) {
+  const { LeaderKey, Holder, HolderNode, Paused, SynchronousMode, Members, Instances, FormerPrimaries, Problems } = cluster;
+  const has = (...statuses) => Problems.some(problem => statuses.includes(problem.Status));
+  const named = Instances.filter(instance => instance.Primary);
+  const synchronous = Members.filter(member => member.Synchronous).map(member => member.Name).join(', ');
+  const rows = memberRows(cluster, instance => dnsOf(cluster, instance));
+  const dnsName = ({ Tags, Service }) => [Tags?.find(tag => /^(primary|master|standby-leader)$/i.test(tag)), Service, 'service', settings.Domain].filter(Boolean).join('.');
+  const unprotected = Problems.find(problem => problem.Status === 'unprotected');
+  return card(['Patroni cluster ', link('locks', LeaderKey, nameOf(cluster))],
+    FormerPrimaries.slice(0, 10).map(former => formerPrimary(cluster, former)),
+    has('no-replica') && h('p', h('strong.warning', 'No replica is running.'), ' ', dismissal(cluster, 'Is this cluster meant to have only one member?', { 'no-replica': '' })),
+    h('dl',
+      h('dt', 'Lock holder'), h('dd', Holder === undefined ? state('critical', 'nobody') : [state('passing', Holder), HolderNode && [' on ', link('nodes', HolderNode)]]),
+      h('dt', 'DNS names'), h('dd', named.map(one => h('div', state(has('no-primary', 'wrong-name', 'shared-name') ? 'warning' : 'passing', who(one)),
+        ` at ${one.Address} port ${one.Port}, as `, link('services', one.Service, dnsName(one)))),
+      has('unknown') ? h('small', 'This token may not read all instances.')
+        : !named.length && (Instances.length || has('not-in-dns') ? state('critical', 'nobody') : h('small', 'Unknown. No service is tied to this cluster.'))),
+      unprotected && [h('dt', 'Protection'), h('dd', state('warning', 'unprotected'), ' ', unprotected.Summary.replace(/^.*? is unprotected/, 'Reason'), ' ', unprotected.Advice)],
+      Paused && [h('dt', 'Failover'), h('dd', state('warning', 'paused'), ' Patroni does not fail over until you run patronictl resume.')],
+      SynchronousMode && [h('dt', 'Sync standby'), h('dd', synchronous ? state('passing', synchronous) : state('warning', 'none'))]),
+    rows.length > 0 && table(['Member', 'Node', 'Patroni reports', 'Lag', 'DNS'], rows));
+}
+
+/** Draws the clusters, starting with those that have a problem, and then those that are paused or have a failing instance. */
 export function clusterCards(view, clusters) {
-  const isWhole = cluster => cluster.Instances.every(one => !one.Checks.length || isStandby(one));
-  const sorted = [...clusters].sort((a, b) => !problemOf(a) - !problemOf(b) || isWhole(a) - isWhole(b) || a.LeaderKey.localeCompare(b.LeaderKey));
+  const isWhole = cluster => !cluster.Paused && cluster.Instances.every(one => !one.Checks.length || isStandby(one));
+  const sorted = clusters.map(complete).sort((a, b) => rank(troubles(a)[0]) - rank(troubles(b)[0]) || isWhole(a) - isWhole(b) || a.LeaderKey.localeCompare(b.LeaderKey));
   return view.found(sorted, nameOf, shown => shown.map(clusterCard));
 }

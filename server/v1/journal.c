@@ -280,9 +280,8 @@ static int patroni_chunk(struct http_request *request, struct store_txn *txn,
         if ((scan = calloc(1, sizeof(*scan))) == NULL) {
             return STORE_ENOMEM;
         }
-        scan->caller = &request->caller;
-        scan->key_access = listing_access(request);
-        scan->only_passing = v1_of(request)->config->dns.only_passing;
+        scan->view = (struct patroni_view){&request->caller, listing_access(request),
+                                           v1_of(request)->config->dns.only_passing};
         chunk->state = scan;
         chunk->on_free = patroni_free;
     }
@@ -293,6 +292,38 @@ static void journal_patroni(struct http_request *request)
 {
     http_read_start(request, &(struct http_read_spec){.flags = HTTP_READ_LEADER_HEADERS,
                                                       .chunk = patroni_chunk});
+}
+
+static void patroni_on_dismissed(struct http_request *request, const struct command_result *result)
+{
+    if (result->ok) {
+        http_reply_json(request, SLICE_LITERAL("true"));
+    } else {
+        http_reply_error(request, 404,
+                         "No such warning. Check the leader key and the member's name. A member "
+                         "that still holds its member key cannot be dismissed.");
+    }
+}
+
+static void journal_dismiss(struct http_request *request)
+{
+    const struct claim_dismissal dismissal = {.leader_key = http_param_value(request, "key"),
+                                              .member = http_param_value(request, "member")};
+
+    if (dismissal.leader_key.size == 0 ||
+        (dismissal.member.size > 0) == http_has_param(request, "no-replica")) {
+        http_reply_error(request, 400,
+                         "Specify ?key with the leader key, and either ?member or ?no-replica");
+    } else if (http_check_datacenter(request, 0)) {
+        struct buffer *command = http_command(request);
+
+        command_encode_dismiss(command, &dismissal);
+        if (command->failed) {
+            http_reply_failure(request, 0, "out of memory");
+        } else {
+            http_write_start(request, buffer_slice(command), patroni_on_dismissed);
+        }
+    }
 }
 
 static int locks_item(const struct http_request *request, struct store_txn *txn, struct slice key,
@@ -343,6 +374,8 @@ const struct http_route v1_routes_journal[] = {
     {"/v1/operator/explain/service/", GET, RESOURCE_SERVICE, .handler = journal_explain},
     {"/v1/operator/vitals", GET, RESOURCE_OPERATOR, .handler = journal_vitals},
     {"/v1/operator/patroni", GET, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = journal_patroni},
+    {"/v1/operator/patroni/dismiss", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_KEY, HTTP_AUTHZ_NAMES,
+     .handler = journal_dismiss},
     {"/v1/internal/ui/locks", GET, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = journal_locks},
     {"/v1/internal/ui/writable/", GET, RESOURCE_KEY, .handler = journal_writable},
     {.path = NULL},

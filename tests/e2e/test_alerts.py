@@ -65,7 +65,11 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         fire("PatroniNoPrimary")
         new.lead()
         new.register("primary")
-        fire("PatroniNameMismatch")
+        unprotected = Member(one, "bare", 1, register=False)
+        unprotected.lead()
+        fire("PatroniFormerPrimary PatroniNameMismatch PatroniNoReplica PatroniUnprotected")
+        unprotected.register("primary")
+        old.start("replica")
         old.register("replica")
         with Cluster(1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [one.address]}):
             wait_for("the second datacenter", lambda: "dc2" in one.get_json("/v1/catalog/datacenters"), 60)
@@ -95,4 +99,4 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         two.start()
         three.start()
         wait_for("the alerts to clear", lambda: not firing() & {"Down", "NoServerToSpare", "ServerUnhealthy", "MemberFailed", "StaleDNS", "DiskFilling",
-                                                      "PatroniNoPrimary", "PatroniNameMismatch"}, 120)
+                                                      "PatroniNoPrimary", "PatroniNameMismatch", "PatroniFormerPrimary", "PatroniNoReplica", "PatroniUnprotected"}, 120)

@@ -78,6 +78,10 @@ def build_site():
         site.close(True)  # pytest shows the logs only if a test has failed.
 
 
+def status_of(database):
+    return next(cluster for cluster in database.server.get_json("/v1/operator/patroni") if cluster["LeaderKey"] == database.key)
+
+
 def explained(site, cause, *subject):
     """Waits for an event with this cause. Returns its summary and evidence as one string."""
     def found():
@@ -121,6 +125,7 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
         # The promotion can make pg2's check critical until Patroni registers its new role. The kill is
         # explained only if it changes the check.
         wait_for("the primary's check", lambda: first.server.get_json("/v1/health/service/%s?passing&tag=master&filter=Node.Node==`db-12`" % PAIR), 180)
+        wait_for("a healthy status", lambda: (cluster := status_of(first))["Status"] == "ok" and "LagBytes" in cluster["Members"][0], 60)
         # Patroni renews its session every other second. The lock is held for 20 s after the last renewal,
         # which must therefore follow the acquisition.
         wait_for("a renewal", lambda: first.server.get_json("/v1/operator/explain/key/" + first.key)["Spans"][-1]["Seconds"] > 6, 60)
@@ -137,6 +142,7 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
         page.click("Overview")
         page.sees(first.key)
         page.sees("pg1 at 10.213.77.11 port 5432", "dd")
+        page.sees("may have two primaries: pg2 has not reported its demotion")
         page.picture("now")
         page.click("Locks")
         page.sees("pg-ha-cluster-pg2", ".band span")

@@ -22,12 +22,34 @@ def status_of(member, token=None):
     return cluster["Status"], sorted(instance["Node"] for instance in cluster["Instances"] if instance["Primary"])
 
 
+def problems_of(member):
+    """Returns the cluster's problems, each with its reason if it has one."""
+    problems = clusters(member.server)[member.prefix + "/leader"]["Problems"]
+    assert all(problem["Summary"] and problem["Advice"] for problem in problems)
+    return " ".join(problem.get("Reason", problem["Status"]) for problem in problems)
+
+
+def primary(*arguments, **options):
+    member = Member(*arguments, role="primary", **options)
+    member.lead()
+    return member
+
+
+def history(member):
+    return " ".join(member.server.cli("explain", member.prefix + "/leader").stdout.split())
+
+
 def wait_ties(server):
     """Waits until the new cluster has turned the rule on."""
     member = Member(server, "probe", 1, "primary")
-    wait_for("a tie", lambda: status_of(member)[1], 60)
+    wait_for("a tie", lambda: clusters(server)[member.prefix + "/leader"]["Instances"][0]["Tied"], 60)
+    wait_level(server)
     put(server, "catalog/deregister", {"Node": member.node})
     assert not clusters(server)
+
+
+def wait_level(server):
+    wait_for("feature level 5", lambda: server.request("PUT", "/v1/operator/patroni/dismiss?key=a/leader&member=a")[0] == 404, 60)
 
 
 @pytest.fixture(name="one", scope="module")
@@ -50,6 +72,9 @@ def test_the_status_follows_a_failover_and_agrees_with_lookups(one):
     old.expire()
     expect("no-primary", "pg-1")
     new.lead()
+    expect("former-primary")
+    assert problems_of(old) == "former-primary not-in-dns stale-claim no-replica"
+    old.start("replica")
     expect("not-in-dns")
     new.register("primary", "connection refused")
     expect("not-in-dns")
@@ -81,7 +106,7 @@ def test_clusters_are_found_without_services_and_without_members(one):
     keys_only = Member(one, "bare", 1, register=False, namespace="a/b")
     assert status_of(keys_only) == ("no-primary", [])
     keys_only.lead()
-    assert status_of(keys_only) == ("ok", [])
+    assert status_of(keys_only) == ("unprotected", []) and problems_of(keys_only) == "no-service"
     for key in ["down", "down-too/config", "down-too/initialize", "down/config", "down/initialize", "other/config", ""]:
         assert one.put("service/" + key, "{}")
     found = clusters(one)
@@ -95,13 +120,126 @@ def test_a_token_sees_only_what_it_may_read(one):
     catalog = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } session_prefix "" { policy = "read" }'
     leader = 'key "service/secret/leader" { policy = "read" }'
     assert clusters(one, grant(one, "catalog", catalog)) == {}
-    assert list(clusters(one, grant(one, "leader", leader)).values()) == [
-        {"LeaderKey": "service/secret/leader", "Holder": "pg1", "Members": [], "Instances": [], "Status": "unknown"}]
+    member.write("kv/service/secret/config", pause=True)
+    cluster, = clusters(one, grant(one, "leader", leader)).values()
+    assert [problem["Status"] for problem in cluster.pop("Problems")] == ["unknown"]
+    assert cluster == {"LeaderKey": "service/secret/leader", "Holder": "pg1", "FormerPrimaries": [], "Members": [], "Instances": [], "Status": "unknown"}
     keys = 'key_prefix "service/secret/" { policy = "read" }'
     for kind in "node", "service":
         cluster, = clusters(one, grant(one, kind, keys + ' %s_prefix "" { policy = "read" }' % kind)).values()
         assert (cluster["Members"], cluster["Instances"]) == ([{"Name": "pg1", "Role": "primary", "State": "running"}], [])
     assert status_of(member, grant(one, "all", keys + catalog)) == ("ok", ["secret-1"])
+
+
+def test_a_silent_former_primary_is_shown_until_it_is_dismissed(one):
+    old, new = primary(one, "frozen", 1, namespace="other"), Member(one, "frozen", 2, namespace="other")
+    key = old.prefix + "/leader"
+    old.register("primary", "timeout")
+    old.expire()
+    new.lead()
+    new.register("primary")
+    put(one, "catalog/deregister", {"Node": old.node, "ServiceID": "frozen/pg1"})
+    assert status_of(old) == ("former-primary", ["frozen-2"])
+    assert "deregistered while it was omitted from the primary's name: pg1 had not reported its demotion" in history(old)
+    assert "pg1 on frozen-1 has NOT reported" in history(old) and "no longer omitted" not in history(old)
+    status = one.cli("operator", "patroni", "status")
+    assert status.returncode == 2 and status.stdout.startswith(key + ": former-primary")
+    # Nothing else is left of the cluster.
+    put(one, "catalog/deregister", {"Node": new.node})
+    former, = clusters(one)[key]["FormerPrimaries"]
+    assert former.pop("Since") and former == {"Name": "pg1", "Reporting": False, "Address": "10.0.0.1:5432", "Node": "frozen-1"}
+
+    reader = grant(one, "reader", 'key "%s" { policy = "read" } operator = "write"' % key)
+    assert set(clusters(one, reader)[key]["FormerPrimaries"][0]) == {"Name", "Reporting", "Since"}
+    assert b"former-primary" not in one.request("GET", "/v1/operator/journal", token=grant(one, "nodes", 'node_prefix "" { policy = "read" }'))[2]
+    for query, token, expected in [("member=pg1", reader, 403), ("member=pg2", None, 404), ("", None, 400), ("member=pg1&no-replica", None, 400)]:
+        assert one.request("PUT", "/v1/operator/patroni/dismiss?key=%s&%s" % (key, query), token=token)[0] == expected
+    writer = grant(one, "writer", 'key "%s" { policy = "write" }' % key)
+    assert [one.cli("operator", "patroni", "dismiss", "-token=" + writer, key, "pg1").returncode for _ in range(2)] == [0, 1]
+    assert key not in clusters(one)
+    assert "pg1 was dismissed. - The request came from" in history(old)
+
+
+def test_a_former_primary_survives_a_new_leader_a_restart_and_a_restore(tmp_path):
+    with Cluster(3, {"primary_follows_lock": False}) as cluster:
+        leader = cluster.wait_leader()
+        cluster.wait_members()
+        wait_level(leader)
+        old, new = primary(leader, "pg", 1), Member(leader, "pg", 2)
+        assert problems_of(old) == "rule-off"
+        old.expire()
+        new.lead()
+        new.register("primary")
+        assert problems_of(old) == "former-primary wrong-name rule-off no-replica"
+        formers = clusters(leader)["service/pg/leader"]["FormerPrimaries"]
+        assert leader.cli("snapshot", "save", str(tmp_path / "backup")).returncode == 0
+        leader.stop()
+        heir = cluster.wait_leader()
+        leader.start()
+        wait_for("the gauge", lambda: any(gauge["Name"].endswith("patroni.former_primary") and gauge["Value"] == 1
+                                          for gauge in heir.get_json("/v1/agent/metrics")["Gauges"]), 60)
+        assert clusters(leader)["service/pg/leader"]["FormerPrimaries"] == formers
+        old.start("replica")
+        assert problems_of(old) == "wrong-name rule-off"
+        assert heir.cli("snapshot", "restore", str(tmp_path / "backup")).returncode == 0
+        assert clusters(heir)["service/pg/leader"]["FormerPrimaries"] == formers
+
+
+def test_clusters_that_share_a_name_are_not_ok_unless_they_are_citus_groups(one):
+    for first, second in [(primary(one, "db_main", 1), primary(one, "db-main", 2)), (primary(one, "twice", 1), primary(one, "twice", 2, namespace="eu")),
+                          (primary(one, "7", 1), primary(one, "7", 2, namespace="eu"))]:
+        assert status_of(first) == status_of(second) == ("shared-name", sorted([first.node, second.node]))
+    groups = [primary(one, "citus", group + 1, group=group) for group in (0, 1, 12)]
+    assert [status_of(group) for group in groups] == [("ok", [group.node]) for group in groups]
+    primary(one, "citus", 9, namespace="eu", group=0)
+    assert problems_of(groups[0]) == "shared-name"
+    source, standby = primary(one, "copied", 1), Member(one, "copied", 2, "standby_leader", register=False, namespace="dr")
+    standby.register("standby-leader")
+    standby.lead()
+    assert (status_of(source), status_of(standby)) == (("ok", [source.node]), ("ok", [standby.node]))
+
+
+def test_a_cluster_without_ties_is_unprotected_and_its_name_is_still_judged(one):
+    holder, other = primary(one, "moved", 1, register=False), Member(one, "moved", 2, register=False)
+    holder.register("primary", Address="10.9.9.1")
+    assert problems_of(holder) == "address-mismatch"
+    other.register("primary", Address="10.9.9.2")
+    assert status_of(holder) == ("wrong-name", ["moved-1", "moved-2"])
+    other.register("replica", Address="10.9.9.2")
+    holder.register("primary", "connection refused", Address="10.9.9.1")
+    assert problems_of(holder) == "not-in-dns address-mismatch"
+    holder.register("primary")
+    assert problems_of(holder) == "address-mismatch"
+    other.register("replica")
+    assert problems_of(holder) == ""
+
+    by_file = primary(one, "plain", 1, register=False)
+    by_file.register("primary", ID="db")
+    assert problems_of(by_file) == "not-declared"
+    by_file.register("primary", ID="db", Meta={"patroni-leader-key": "service/plain/leader", "patroni-member": "typo"})
+    assert "unknown-holder" in problems_of(by_file)
+
+
+def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_warning(one):
+    leader = primary(one, "repl", 1)
+    assert problems_of(leader) == ""
+    near, far = Member(one, "repl", 2), Member(one, "repl", 3)
+    near.report("replica", xlog_location=(5 << 32) + 8)
+    far.report("replica", xlog_location=4 << 32)
+    leader.write("kv/service/repl/status", optime=5 << 32)
+    leader.write("kv/service/repl/sync", leader="pg1", sync_standby="gone,PG2")
+    leader.write("kv/service/repl/config", pause=True, synchronous_mode=True)
+    cluster = clusters(one)["service/repl/leader"]
+    assert (cluster["Status"], cluster["Paused"], cluster["SynchronousMode"]) == ("ok", True, True)
+    assert [(member.get("Synchronous"), member.get("LagBytes")) for member in cluster["Members"]] == [(None, None), (True, 0), (None, 1 << 32)]
+    far.expire()
+    assert problems_of(leader) == ""
+    near.report("replica", "stopped")
+    assert problems_of(leader) == "no-replica"
+    near.expire()
+    assert problems_of(leader) == "no-replica"
+    assert one.cli("operator", "patroni", "dismiss", "-no-replica", "service/repl/leader").returncode == 0
+    assert problems_of(leader) == ""
 
 
 def test_the_web_ui_names_the_cluster_and_gives_each_reason():
@@ -117,6 +255,14 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             new.lead()
             third.register("replica", "dial tcp 10.0.0.3:8008: connect: connection refused")
             page.sees("the catalog still lists pg1 as primary")
+            assert "billing may have two primaries: pg1 has not reported" in page.texts("section p")[0]
+            third.report("replica", xlog_location=1 << 20)
+            third.write("kv/service/billing/status", optime=4 << 20)
+            third.write("kv/service/billing/sync", leader="pg2", sync_standby="pg3")
+            third.write("kv/service/billing/config", pause=True, synchronous_mode=True)
+            page.sees("paused Patroni does not fail over", "dd")
+            page.sees("pg3", "dd")
+            page.sees("3.0 MiB", "td")
             page.sees("pg2 at 10.0.0.2 port 5432, as primary.billing.service.consul", "dd")
             page.sees("Omitted from the primary's name, because pg2 holds service/billing/leader.", "td")
             page.sees("1 critical check")
@@ -124,6 +270,9 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.screen(390, 844)
             assert page.execute_script("return document.documentElement.scrollWidth <= innerWidth")
             page.screen(1200, 800)
+            page.execute_script("confirm = () => true")
+            page.click("Dismiss")
+            wait_for("the warning to end", lambda: "two primaries" not in page.texts("main")[0], 60)
             third.write("catalog/register", Node=third.node, SkipNodeUpdate=True, Check={"Name": "_node_maintenance", "Notes": "new disks"})
             page.click("Nodes")
             page.sees("_node_maintenance on billing-3: new disks", "td")

@@ -13,6 +13,7 @@ enum { STEPS_MAX = 6, PAUSE_S = 19 };
 enum step_kind {
     NONE,
     EXPIRED,
+    EXPIRED_PAUSED,
     CRITICAL,
     PASSING,
     STOPPED,
@@ -79,6 +80,8 @@ static const struct scene {
     {"packet loss, and the client dies",
      "holder-stopped",
      {{CRITICAL, 1}, {LOSS, 5}, {EXPIRED, 20}}},
+    {"Patroni is stopped during a pause", "patroni-paused", {{CRITICAL, 1}, {EXPIRED_PAUSED, 20}}},
+    {"the host of a paused cluster dies", "host-unreachable", {{FAILED, 6}, {EXPIRED_PAUSED, 20}}},
     {"a pause", "machine-paused", {{FAILED, 9}, {EXPIRED, 20}, {ALIVE, 23}, {RESUMED, 22}}},
     {"a pause that begins after the renewal was due", "unknown", {{EXPIRED, 20}, {RESUMED, 35}}},
 };
@@ -86,16 +89,17 @@ static const struct scene {
 static struct journal_entry entry_of(struct step step)
 {
     static const enum journal_kind kinds[] = {
-        [EXPIRED] = JOURNAL_LOCK_LOST,      [CRITICAL] = JOURNAL_CHECK_CHANGED,
-        [PASSING] = JOURNAL_CHECK_CHANGED,  [STOPPED] = JOURNAL_AGENT_STOPPED,
-        [RESTARTED] = JOURNAL_MEMBER_ALIVE, [FAILED] = JOURNAL_MEMBER_FAILED,
-        [ALIVE] = JOURNAL_MEMBER_ALIVE,     [RESUMED] = JOURNAL_NODE_PAUSED,
-        [LOSS] = JOURNAL_SERVER_UNREACHABLE};
+        [EXPIRED] = JOURNAL_LOCK_LOST,       [CRITICAL] = JOURNAL_CHECK_CHANGED,
+        [PASSING] = JOURNAL_CHECK_CHANGED,   [STOPPED] = JOURNAL_AGENT_STOPPED,
+        [RESTARTED] = JOURNAL_MEMBER_ALIVE,  [FAILED] = JOURNAL_MEMBER_FAILED,
+        [ALIVE] = JOURNAL_MEMBER_ALIVE,      [RESUMED] = JOURNAL_NODE_PAUSED,
+        [LOSS] = JOURNAL_SERVER_UNREACHABLE, [EXPIRED_PAUSED] = JOURNAL_LOCK_LOST};
     struct journal_entry entry = {.kind = kinds[step.kind],
                                   .time_ms = START_MS + (uint64_t)((int64_t)step.at_s * 1000),
                                   .text[JOURNAL_NODE] = SLICE_LITERAL("db")};
 
-    if (step.kind == EXPIRED) {
+    if (entry.kind == JOURNAL_LOCK_LOST) {
+        entry.text[JOURNAL_STATUS] = step.kind == EXPIRED_PAUSED ? JOURNAL_PAUSED : SLICE_EMPTY;
         entry.cause = JOURNAL_TTL_EXPIRED;
         entry.since_ms = START_MS;
         entry.text[JOURNAL_KEY] = SLICE_LITERAL("leader");

@@ -1,0 +1,86 @@
+/* Fuzzes the readers of what Patroni writes. The input is up to five values, separated by newlines:
+ * two member keys, and the keys "config", "sync" and "status". The status of the cluster must be
+ * valid JSON, and must not depend on whether that JSON is wanted. */
+
+#include <assert.h>
+
+#include "server/base/json.h"
+#include "server/explain/patroni_scan.h"
+#include "server/state/command.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+static void fuzz_apply(struct store_txn *txn, struct buffer *command)
+{
+    struct command_result result;
+    const int rc = command_apply(txn, 1, 1, buffer_slice(command), NULL, &result);
+
+    assert(rc == 0 && result.ok);
+    buffer_clear(command);
+}
+
+static void fuzz_write(struct store_txn *txn, struct slice input)
+{
+    static const char *const keys[] = {"pg/members/a", "pg/members/b", "pg/config", "pg/sync",
+                                       "pg/status"};
+    static const struct uuid ids[] = {{{1}}, {{2}}};
+    struct buffer command = {0};
+
+    command_encode_feature_level(&command, FEATURE_LEVEL_0_5);
+    fuzz_apply(txn, &command);
+    command_encode_register(
+        &command, &(struct catalog_registration){
+                      .node = {.name = SLICE_LITERAL("n"), .address = SLICE_LITERAL("1")}});
+    fuzz_apply(txn, &command);
+    for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++) {
+        const char *end = memchr(input.data, '\n', input.size);
+        const struct slice value =
+            slice_from(input.data, end != NULL ? (size_t)(end - input.data) : input.size);
+
+        if (i < 2) {
+            command_encode_session_create(
+                &command, &(struct session){.id = ids[i],
+                                            .name = slice_from_text(i == 0 ? "pg-a" : "pg-b"),
+                                            .node = SLICE_LITERAL("n"),
+                                            .ttl = SLICE_EMPTY});
+            fuzz_apply(txn, &command);
+        }
+        command_encode_kv(&command, i < 2 ? COMMAND_KV_LOCK : COMMAND_KV_SET,
+                          slice_from_text(keys[i]), value, 0, 0, i < 2 ? &ids[i] : NULL);
+        fuzz_apply(txn, &command);
+        (void)slice_take_prefix(&input, value);
+        (void)slice_take_prefix(&input, SLICE_LITERAL("\n"));
+    }
+    command_encode_kv(&command, COMMAND_KV_LOCK, SLICE_LITERAL("pg/leader"), SLICE_LITERAL("a"), 0,
+                      0, &ids[0]);
+    fuzz_apply(txn, &command);
+    buffer_deinit(&command);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    static struct store *store; /* The store stays empty because every transaction is aborted. */
+    const struct patroni_view view = {&(struct caller){.unrestricted = true}, ACCESS_READ, false};
+    const struct slice input = size > 0 ? slice_from((const char *)data, size) : SLICE_EMPTY;
+    struct patroni_health shown, counted;
+    struct store_txn txn;
+    struct buffer out = {0};
+    int rc =
+        store != NULL ? 0 : store_open(&(struct store_options){0}, &store, &(bool){false}, NULL);
+
+    rc = rc != 0 ? rc : store_write_begin(store, &txn);
+    assert(rc == 0);
+    (void)claim_record_valid(slice_from(input.data, size / 2),
+                             slice_from(input.data + size / 2, size - size / 2));
+    fuzz_write(&txn, input);
+    rc = patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), &out, &shown);
+    rc = rc != 0 ? rc : patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), NULL, &counted);
+    json_t *status = json_loadb(out.data, out.size, JSON_ALLOW_NUL, NULL);
+
+    assert(rc == 0 && status != NULL);
+    assert(memcmp(shown.has, counted.has, sizeof(shown.has)) == 0);
+    json_decref(status);
+    buffer_deinit(&out);
+    store_write_abort(&txn);
+    return 0;
+}

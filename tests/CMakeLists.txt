@@ -84,6 +84,8 @@ add_test(NAME sim_site_slow COMMAND site_sim --fault slow --seeds 6)
 add_test(NAME sim_site_stall COMMAND site_sim --fault stall --seeds 6)
 add_test(NAME sim_site_suspend COMMAND site_sim --probes --fault suspend --seeds 4)
 add_test(NAME sim_site_settings COMMAND site_sim --fault reboot --random-settings --seeds 4)
+add_test(NAME sim_site_move COMMAND site_sim --fault move --seeds 2)
+add_test(NAME sim_site_reuse COMMAND site_sim --fault reuse --seeds 3)
 add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)
 
 # gossip_sim tests the gossip protocol by running many members in one process.

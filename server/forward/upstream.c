@@ -296,6 +296,7 @@ static void upstream_select(struct upstream *upstream)
               server->name, server->address, server->port);
     upstream_retire(upstream);
     upstream->line = line;
+    upstream->displaced = false;
     upstream->lost_ms = UINT64_MAX;
     upstream->rebalance_ms =
         now_ms + UPSTREAM_REBALANCE_MS + upstream_random(UPSTREAM_REBALANCE_MS / 2);
@@ -324,13 +325,56 @@ static void line_on_up(struct mux_conn *mux_conn)
     upstream_look(upstream, 0);
 }
 
+/* Closes a connection if its server has reported another cluster than this agent's. Returns whether
+ * it has done so. */
+static bool line_end_if_foreign(struct upstream *upstream, struct line *line)
+{
+    struct upstream_peer *server = upstream_find(upstream, &line->server);
+
+    if (upstream->cluster == 0 || line->cluster == 0 || line->cluster == upstream->cluster) {
+        return false;
+    }
+    log_write(LOG_ERROR, upstream_log_module(upstream),
+              "refused a server, because it belongs to another cluster: name=%s address=%s:%u",
+              server->name, server->address, server->port);
+    server->retry_ms = uv_now(upstream->options.loop) + UPSTREAM_REFUSED_MS;
+    upstream->displaced = true;
+    upstream->dialled_ms = 0;
+    line_end(upstream, line);
+    upstream_look(upstream, 0);
+    return true;
+}
+
+void upstream_set_cluster(struct upstream *upstream, const struct uuid *id)
+{
+    struct line *next;
+
+    if (upstream->cluster == hello_cluster_bits(id)) {
+        return;
+    }
+    upstream->cluster = hello_cluster_bits(id);
+    for (size_t i = 0; i < upstream->server_count; i++) {
+        upstream->servers[i].retry_ms = 0;
+    }
+    for (struct line *line = LIST_FIRST(&upstream->lines); line != NULL; line = next) {
+        next = LIST_NEXT(line, entry);
+        (void)line_end_if_foreign(upstream, line);
+    }
+}
+
+bool upstream_is_displaced(const struct upstream *upstream)
+{
+    return upstream->displaced;
+}
+
 static void line_on_status(struct mux_conn *mux_conn, uint32_t status)
 {
     struct line *line = mux_conn_context(mux_conn);
     struct upstream *upstream = line->upstream;
     const bool unfit = (status & HELLO_SERVER_UNFIT) != 0;
 
-    if (unfit == line->unfit) {
+    line->cluster = status & HELLO_SERVER_CLUSTER_MASK;
+    if (line_end_if_foreign(upstream, line) || unfit == line->unfit) {
         return;
     }
     line->unfit = unfit;

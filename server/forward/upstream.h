@@ -100,6 +100,12 @@ void upstream_free(struct upstream *upstream);
  * safe. If a server's `doubtful` changes, its connection is closed only if it is unresponsive. */
 void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
                           size_t count);
+/* Sets the agent's cluster. From then on, the agent closes each connection whose server reports
+ * another cluster, before it sends a request on it. A zero `id` accepts any server. */
+void upstream_set_cluster(struct upstream *upstream, const struct uuid *id);
+/* Returns true if the agent has found a server of another cluster at a listed address since it last
+ * chose a server. */
+bool upstream_is_displaced(const struct upstream *upstream);
 /* Call this function when the network is back after an outage. Unless the current connection is
  * healthy, the function closes all connections and dials again without delay. Requests that are
  * safe to repeat move to the new connection. Any other request that was already sent fails. */

@@ -34,8 +34,9 @@ struct line {
     struct mux_conn *mux_conn;
     struct uuid server;
     struct sockaddr_storage endpoint;
-    bool consul;   /* The server runs Consul, so its requests go through a bridge. */
-    bool doubtful; /* The last value of upstream_server.doubtful. */
+    bool consul;      /* The server runs Consul, so its requests go through a bridge. */
+    bool doubtful;    /* The last value of upstream_server.doubtful. */
+    uint32_t cluster; /* The server's hello_cluster_bits, or 0 if it has reported none. */
     bool up;
     /* This connection was dialed to spread the load over the servers, so it replaces the current
      * connection as soon as it is established. */
@@ -93,6 +94,8 @@ struct upstream {
     struct upstream_options options;
     struct mux_conns mux_conns;
     struct buffer hello;
+    uint32_t cluster; /* This agent's hello_cluster_bits, or 0 to accept any server. */
+    bool displaced;   /* See upstream_is_displaced. */
     struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
     size_t server_count;
     LIST_HEAD(, line) lines;

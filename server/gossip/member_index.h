@@ -3,7 +3,7 @@
 
 /* An index of the gossip members by name, node id and address. Gossip identifies members only by
  * name, so a node that was renamed or replaced can appear twice. The index hides the outdated
- * entry. Only membership.c uses this module. */
+ * entry. Only the membership uses this module. */
 
 #include <sys/queue.h>
 

@@ -10,15 +10,14 @@
 
 #include "kv/util/decimal.h"
 #include "kv/util/units.h"
-#include "server/base/cidr.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
-#include "server/gossip/member_index.h"
-#include "server/gossip/pool.h"
+#include "server/gossip/membership_internal.h"
 #include "server/gossip/serf_dir.h"
 #include "server/gossip/serf_snapshot.h"
+#include "server/net/address.h"
 #include "server/net/hello.h"
 
 #define LOG_MODULE "agent.server.membership"
@@ -29,57 +28,9 @@
 enum {
     /* Maximum number of gossip tags that this agent publishes. */
     TAGS_MAX = 20,
-    /* Maximum number of networks in serf_lan_allowed_cidrs. */
-    NETWORKS_MAX = 64,
-    /* Maximum number of servers that are read from serf/local.snapshot. */
-    SAVED_SERVERS_MAX = 16,
     /* As in Serf, a failed member that returns within this time counts as flapping. */
     FLAP_MS = 60 * 1000,
     REMEMBER_MS = 10 * 1000, /* minimum interval between two writes of serf/local.snapshot */
-};
-
-struct membership {
-    uv_loop_t *loop;
-    struct pool *pool;
-    /* Handle for the files in data_dir/serf, or NULL if nothing is saved to disk. */
-    struct serf_dir *dir;
-    bool keeps_keys;
-    struct metrics *metrics;
-    void (*on_change)(void *context, const struct member *member);
-    void (*on_event)(void *context, const struct gossip_event *event);
-    void (*on_alone)(void *context);
-    void (*on_back)(void *context);
-    void (*on_tick)(void *context);
-    void *context;
-    struct link_identity identity;
-    bool acls;
-    char reconnect[16]; /* The value of GOSSIP_TAG_RECONNECT, or empty. */
-    bool synced;
-    uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
-    struct membership_takeover takeover;
-    struct membership_policy policy;
-    bool expels; /* Consul servers are being expelled. */
-    struct {
-        bool consul, proconsul;
-    } peeked; /* the kinds of servers in the pool that is being peeked at */
-    struct cidr allowed[NETWORKS_MAX];
-    size_t allowed_count;
-
-    struct entry *self;
-    struct member_index member_index;
-    struct member saved_servers[SAVED_SERVERS_MAX]; /* See membership_saved_servers. */
-    size_t saved_server_count;
-    /* A timer that delivers member changes to on_change after the gossip core has returned.
-     * on_change may call the core, which must not be called from inside its own callbacks. */
-    uv_timer_t timer;
-    /* when to write the member list to serf/local.snapshot next, or 0 if nothing has changed since
-     * the last write */
-    uint64_t remember_ms;
-    uint64_t remembered_ms;
-    void (*left_done)(void *context);
-    void *left_context;
-    bool left;
-    char reason[ERRMSG_BYTES_MAX]; /* reason for the most recent refusal of a node */
 };
 
 /* --- tags --- */
@@ -148,15 +99,18 @@ static void own_tags(const struct membership *membership, const struct member *s
     if (membership->reconnect[0] != '\0') {
         tag_add(out, GOSSIP_TAG_RECONNECT, membership->reconnect);
     }
-    if (!server) {
-        return;
-    }
-    (void)snprintf(out->port, sizeof(out->port), "%u", identity->server_port);
-    (void)snprintf(out->expect, sizeof(out->expect), "%u", self->bootstrap_expect);
     (void)snprintf(out->cluster, sizeof(out->cluster), CLUSTER_NONE);
     if (!uuid_is_zero(&identity->cluster_id)) {
         uuid_format(&identity->cluster_id, out->cluster);
     }
+    if (!server) {
+        if (!uuid_is_zero(&identity->cluster_id)) {
+            tag_add(out, GOSSIP_TAG_MEMBER_OF, out->cluster);
+        }
+        return;
+    }
+    (void)snprintf(out->port, sizeof(out->port), "%u", identity->server_port);
+    (void)snprintf(out->expect, sizeof(out->expect), "%u", self->bootstrap_expect);
     tag_add(out, "port", out->port);
     tag_add(out, "raft_vsn", "3");
     tag_add(out, MEMBER_TAG_CLUSTER, out->cluster);
@@ -187,6 +141,15 @@ static void on_timer(uv_timer_t *timer);
 static void wake(struct membership *membership)
 {
     (void)uv_timer_start(&membership->timer, on_timer, 0, 0);
+}
+
+void membership_save_now(struct membership *membership)
+{
+    /* The times lie in the past. If there is nothing to save yet, the next change is saved at once.
+     */
+    membership->remember_ms = 1;
+    membership->remembered_ms = 0;
+    wake(membership);
 }
 
 static void entry_set_status(struct membership *membership, struct entry *entry,
@@ -276,13 +239,12 @@ static void on_gossip(void *context, const struct gossip_event *event)
         membership->peeked.consul |=
             member_is_consul_server(&(struct member){.tags = event->member->meta});
         membership->peeked.proconsul |= gossip_tag(event->member, MEMBER_TAG_CLUSTER).size > 0;
+        binding_observe(&membership->client.binding, &membership->client.peeked, event);
         return;
     }
     if (event->type == GOSSIP_EVENT_GONE) {
         membership->left = true;
-        /* A time in the past, so that the timer saves the member list at once. */
-        membership->remember_ms = 1;
-        wake(membership);
+        membership_save_now(membership);
     } else if (event->type == GOSSIP_EVENT_KEYRING) {
         if (membership->keeps_keys) {
             serf_dir_write_keys(membership->dir, gossip_keyring(pool_gossip(membership->pool)));
@@ -352,6 +314,8 @@ static bool on_peeked(void *context, bool requested)
                                            membership->peeked.proconsul);
 
     membership->peeked.consul = membership->peeked.proconsul = false;
+    membership->client.binding.view = membership->client.peeked;
+    membership->client.peeked = (struct binding_view){.mixed = false};
     return avoided;
 }
 
@@ -396,7 +360,8 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
         member_index_reject(&membership->member_index, entry);
         wake(membership);
     }
-    return membership->reason;
+    return membership->identity.server_port != 0 ? membership->reason
+                                                 : "it is a server of another cluster";
 }
 
 /* --- deferred work --- */
@@ -438,6 +403,7 @@ static void remember(struct membership *membership)
     /* If no other member is known, keep the old file, because its addresses may still help this
      * node to rejoin after a restart. */
     if (text.size > 0) {
+        binding_save(&membership->client.binding, &text);
         buffer_printf(&text, "event-clock: %llu\n",
                       (unsigned long long)gossip_event_clock(pool_gossip(membership->pool)) - 1);
         serf_dir_write(membership->dir, SERF_FILE_MEMBERS, &text);
@@ -452,12 +418,13 @@ static void on_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(membership->loop);
     struct entry *entry;
 
+    membership_client_learn(membership);
     apply_admission(membership);
     while ((entry = TAILQ_FIRST(&membership->member_index.changes)) != NULL) {
         TAILQ_REMOVE(&membership->member_index.changes, entry, change);
         entry->changed = false;
         if (entry->member.server_port != 0 || member_is_consul_server(&entry->member)) {
-            membership->saved_server_count = 0;
+            membership->saved_server_count = membership->scanned_server_count = 0;
         }
         if (membership->remember_ms == 0) {
             membership->remember_ms = membership->remembered_ms + REMEMBER_MS;
@@ -519,14 +486,17 @@ void membership_unsynced(struct membership *membership)
  * Its services and checks in the catalog may now be out of date, so it sets MEMBER_TAG_UNSYNCED on
  * itself. This happens before the node refutes any claim that it has failed, so the `alive` message
  * with the refutation already carries the tag. */
-static void on_back(void *context)
+void membership_report_back(struct membership *membership)
 {
-    struct membership *membership = context;
-
     self_set_synced(membership, false);
     if (membership->on_back != NULL) {
         membership->on_back(membership->context);
     }
+}
+
+static void on_back(void *context)
+{
+    membership_report_back(context);
 }
 
 static void on_tick(void *context)
@@ -544,16 +514,11 @@ void membership_cluster_id(struct membership *membership, const struct uuid *id)
         return;
     }
     membership->identity.cluster_id = *id;
-    self_announce(membership);
-    for (size_t i = membership->member_index.server_count; i > 1; i--) {
-        struct entry *entry = membership->member_index.shown[i - 1];
-        struct uuid other;
-
-        if (uuid_parse(member_tag(&entry->member, MEMBER_TAG_CLUSTER), &other) &&
-            !uuid_equal(&other, id)) {
-            member_index_reject(&membership->member_index, entry);
-        }
+    if (gossip_set_cluster(pool_gossip(membership->pool), id)) {
+        /* The forgotten members may have stood in the way of those with the same addresses. */
+        pool_rejoin(membership->pool, NULL);
     }
+    self_announce(membership);
 }
 
 void membership_wan_port(struct membership *membership, uint16_t port)
@@ -647,26 +612,58 @@ static int read_networks(struct membership *membership, const struct membership_
     return 0;
 }
 
-static void load_servers(struct membership *membership, bool after_leave)
+static void load_servers(struct membership *membership, struct slice snapshot, bool after_leave)
 {
-    struct buffer text = {0};
     struct serf_record record;
+    uint16_t serf_port = membership->identity.serf_port;
+    char host[sizeof(membership->identity.address)];
+    char endpoint[96];
+    size_t count = 0;
+    bool left = false;
 
-    serf_dir_read_snapshot(membership->dir, &text);
-    for (struct slice rest = buffer_slice(&text); serf_snapshot_next(&rest, &record);) {
-        struct member server = {
-            .id = record.id, .server_port = record.port, .status = MEMBER_FAILED};
+    while (serf_snapshot_next(&snapshot, &record)) {
+        struct member server = {.id = record.id,
+                                .serf_port = serf_port,
+                                .server_port = record.port,
+                                .status = MEMBER_FAILED};
 
-        if (record.kind == SERF_RECORD_LEAVE && !after_leave) {
-            membership->saved_server_count = 0;
-        } else if (record.kind == SERF_RECORD_SERVER &&
-                   membership->saved_server_count < SAVED_SERVERS_MAX &&
+        left |= record.kind == SERF_RECORD_LEAVE && !after_leave;
+        /* The line before that of a server has its gossip port. */
+        if (record.kind == SERF_RECORD_ALIVE &&
+            slice_copy_text(record.address, endpoint, sizeof(endpoint))) {
+            (void)address_parse(endpoint, serf_port, host, sizeof(host), &serf_port);
+        } else if (record.kind == SERF_RECORD_SERVER && count < SAVED_SERVERS_MAX &&
                    slice_copy_text(record.name, server.name, sizeof(server.name)) &&
                    slice_copy_text(record.address, server.address, sizeof(server.address))) {
-            membership->saved_servers[membership->saved_server_count++] = server;
+            membership->saved_servers[count++] = server;
         }
     }
+    membership->saved_server_count = left ? 0 : count;
+    membership->scanned_server_count = count;
+}
+
+/* Reads serf/local.snapshot. The results are those of serf_dir_read_members(). */
+static int load_members(struct membership *membership, const struct membership_options *options,
+                        struct buffer *known, size_t *known_count, uint64_t *event_clock,
+                        struct errmsg *err)
+{
+    struct buffer text = {0};
+
+    if (membership->dir != NULL) {
+        serf_dir_read_snapshot(membership->dir, &text);
+        *known_count =
+            serf_dir_read_members(membership->dir, options->rejoin_after_leave, known, event_clock);
+    }
+    const bool ok = membership->identity.server_port != 0 ||
+                    membership_client_init(membership, options, buffer_slice(&text));
+
+    if (membership_is_reconfigured(membership)) {
+        *known_count = 0;
+    } else {
+        load_servers(membership, buffer_slice(&text), options->rejoin_after_leave);
+    }
     buffer_deinit(&text);
+    return ok ? 0 : errmsg_set(err, -1, "out of memory");
 }
 
 /* Starts the gossip pool. `known` holds the member addresses that an earlier run saved, as
@@ -712,6 +709,13 @@ static int start_pool(struct membership *membership, const struct membership_opt
         list[i] = known;
         known += strlen(known) + 1;
     }
+    if (identity->server_port == 0) {
+        pool.check_join = membership_client_check_join;
+    }
+    if (identity->server_port == 0 && uuid_is_zero(&identity->cluster_id)) {
+        pool.access =
+            membership_is_reconfigured(membership) ? POOL_CLOSED : POOL_CLOSED_UNLESS_LISTED;
+    }
     own_tags(membership, &self, &tags);
     pool.gossip.tags = tags.list;
     pool.gossip.tag_count = tags.count;
@@ -742,6 +746,7 @@ static int start_self(struct membership *membership, struct errmsg *err)
     self->member.self = true;
     self->member.status = MEMBER_ALIVE;
     membership->self = self;
+    (void)gossip_set_cluster(pool_gossip(membership->pool), &membership->identity.cluster_id);
     entry_update(membership, self, gossip_self(pool_gossip(membership->pool)));
     return 0;
 }
@@ -782,10 +787,8 @@ int membership_new(const struct membership_options *options, struct membership *
         rc = serf_dir_new(options->loop, options->data_dir, false, &membership->dir, err);
         membership->keeps_keys = !options->forget_keys;
     }
-    if (rc == 0 && membership->dir != NULL) {
-        known_count = serf_dir_read_members(membership->dir, options->rejoin_after_leave, &known,
-                                            &event_clock);
-        load_servers(membership, options->rejoin_after_leave);
+    if (rc == 0) {
+        rc = load_members(membership, options, &known, &known_count, &event_clock, err);
     }
     if (rc == 0) {
         rc = start_pool(membership, options, known.data, known_count, event_clock, err);
@@ -815,6 +818,7 @@ void membership_free(struct membership *membership)
     pool_free(membership->pool);
     serf_dir_free(membership->dir);
     member_index_deinit(&membership->member_index);
+    buffer_deinit(&membership->client.join);
     uv_close((uv_handle_t *)&membership->timer, on_timer_closed);
 }
 

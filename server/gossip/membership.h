@@ -33,7 +33,7 @@ enum member_status {
 /* Only Proconsul servers have this gossip tag. Its value is the cluster id, or "new" until the
  * server has an id. The tag distinguishes Proconsul servers from Consul servers, which speak a
  * different protocol on the server port. */
-#define MEMBER_TAG_CLUSTER "cluster"
+#define MEMBER_TAG_CLUSTER GOSSIP_TAG_CLUSTER
 /* The port on which a server listens for WAN gossip. */
 #define MEMBER_TAG_WAN_PORT "wan_join_port"
 /* A gossip tag of Proconsul servers: the phase of a migration from Consul. */
@@ -190,7 +190,7 @@ const struct member *membership_find(const struct membership *membership, const 
 const struct member *membership_find_name(const struct membership *membership, struct slice name);
 
 /* Returns the number of Proconsul servers that the previous run saved, and points `*out` to them.
- * They have only an id, a name, an address and a server port, and their status is MEMBER_FAILED.
+ * They have only an id, a name, an address and ports, and their status is MEMBER_FAILED.
  * They are not members, and are forgotten as soon as gossip finds any server. The membership owns
  * them. */
 size_t membership_saved_servers(const struct membership *membership, const struct member **out);
@@ -216,9 +216,20 @@ void membership_synced(struct membership *membership);
  * date, by setting the gossip tag MEMBER_TAG_UNSYNCED on it. The tag stays until the next
  * membership_synced(). Cannot fail. */
 void membership_unsynced(struct membership *membership);
-/* Sets and advertises this server's cluster id. From then on, servers of other clusters are hidden
- * and refused. */
+/* Sets and advertises this server's cluster id. The members of other clusters are forgotten, and
+ * are refused from then on. */
 void membership_cluster_id(struct membership *membership, const struct uuid *id);
+/* Returns this member's cluster id, which is zero while it is unknown. A client agent's id can
+ * change (binding.h), and on_change reports that as a change of the agent itself. The membership
+ * owns the result. */
+const struct uuid *membership_cluster(const struct membership *membership);
+/* Returns true if this client agent's join addresses have changed since its last run, and have not
+ * led to a cluster yet. What that run saved may then describe another cluster. */
+bool membership_is_reconfigured(const struct membership *membership);
+/* Lets a client agent that has lost its servers look for a rebuilt cluster. Call it once a second.
+ * `connected` says that the agent has a connection to a server. `displaced` says that it has found
+ * a server of another cluster at the address of one of its own. */
+void membership_client_tick(struct membership *membership, bool connected, bool displaced);
 /* Advertises the port of this server's WAN pool, so that the other servers can join it there. */
 void membership_wan_port(struct membership *membership, uint16_t port);
 /* What a server advertises about a migration from Consul. */

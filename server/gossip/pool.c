@@ -1,4 +1,4 @@
-/* Connects the gossip core to UDP and TCP sockets and a timer, and retries joins. */
+/* Connects the gossip core to UDP and TCP sockets and a timer. */
 
 #include "server/gossip/pool.h"
 
@@ -10,105 +10,11 @@
 
 #include "server/base/log.h"
 #include "server/base/random.h"
-#include "server/net/address.h"
+#include "server/gossip/pool_internal.h"
 #include "server/net/link.h"
-#include "server/net/resolve.h"
 #include "server/net/stream.h"
 
-#define LOG_MODULE "agent.gossip"
-#define SHUTTING_DOWN "this agent is shutting down"
-
-enum { READ_BYTES = 16 * 1024, BACKLOG = 511, MS_US = 1000 };
-
-/* One request and its response over a TCP connection. */
-struct exchange {
-    LIST_ENTRY(exchange) entry;
-    struct pool *pool;
-    struct stream stream;
-    struct stream_write write;
-    struct buffer sent;     /* our request or response */
-    struct buffer received; /* the peer's request or response */
-    struct gossip_scan scan;
-    struct gossip_address peer;
-    uint64_t deadline_us;
-    struct join *join; /* the join attempt that this exchange belongs to, or NULL */
-    /* This node opened the connection and sends the request. If false, it accepted the connection
-     * and sends the response. */
-    bool outgoing;
-    bool peeks; /* The request is that of gossip_peek, and the join follows. */
-};
-
-/* An attempt to join. It resolves a host name and then contacts each of its addresses. */
-struct join {
-    LIST_ENTRY(join) entry; /* in pool->resolving, until the lookup has ended */
-    struct pool *pool;
-    struct resolve *lookup;
-    char address[256];
-    size_t waiting; /* number of exchanges in progress */
-    /* Do not log it if this attempt fails. Set for an address that an earlier run saved, which may
-     * be long obsolete. */
-    bool quiet;
-    bool only_peeks; /* set by pool_peek */
-    bool joined;
-    struct errmsg failure;
-    /* Receives the result of a join requested with pool_join(). NULL for the pool's automatic
-     * attempts. */
-    void (*done)(void *context, const char *failure);
-    void *context;
-};
-
-/* A list of addresses that owns its strings. */
-struct addresses {
-    char **texts;
-    size_t count;
-};
-
-struct pool {
-    uv_loop_t *loop;
-    struct gossip *gossip;
-    void (*on_event)(void *context, const struct gossip_event *event);
-    void (*on_alone)(void *context);
-    void (*on_back)(void *context);
-    void (*on_tick)(void *context);
-    const char *(*refuse)(void *context, const struct gossip_member *newcomer);
-    bool (*is_outcast)(void *context, const struct gossip_member *node);
-    bool (*on_peeked)(void *context, bool requested);
-    void *context;
-    bool (*take)(void *context, struct slice datagram); /* see pool_share */
-    void *take_context;
-    uv_udp_t udp;
-    uv_timer_t timer;
-    struct stream_listener listener;
-    /* Source address of outgoing TCP connections. It has the same IP address that the UDP socket is
-     * bound to. */
-    struct sockaddr_storage source;
-    size_t handles; /* number of open handles */
-    bool closing;
-    bool sleeps_alone;
-    LIST_HEAD(exchanges, exchange) exchanges;
-    size_t exchange_count;
-    size_t exchange_bytes;
-    struct addresses join;
-    LIST_HEAD(joins, join) resolving; /* attempts that wait for a lookup */
-    struct addresses known;
-    size_t known_next;
-    uint32_t join_interval_ms;
-    /* current interval between attempts to join, used while this node has not found another live
-     * member */
-    uint32_t join_alone_ms;
-    uint64_t join_us; /* time of the next attempt to join */
-    bool peeks;       /* set by pool_peek_before_join */
-    bool screens;     /* set by pool_screen_joins */
-    bool postponed;   /* A join waits for `screens` to be cleared. */
-    bool joined;      /* A join has succeeded, so we have received a member's full state. */
-    /* when to report through on_alone that no other member has been found within retry_max, or
-     * GOSSIP_NEVER */
-    uint64_t alone_us;
-    uint64_t heard_us;     /* when a message last arrived from any sender */
-    uint64_t failed_us;    /* when a repeated join failure was last logged */
-    struct errmsg failure; /* the most recently logged join failure */
-    char datagram[GOSSIP_PACKET_BYTES_MAX];
-};
+enum { READ_BYTES = 16 * 1024, BACKLOG = 511 };
 
 uint64_t pool_now_us(void)
 {
@@ -120,28 +26,10 @@ struct gossip *pool_gossip(struct pool *pool)
     return pool->gossip;
 }
 
-static bool addresses_copy(struct addresses *out, const char *const *texts, size_t count)
-{
-    out->texts = calloc(count + 1, sizeof(char *));
-    while (out->texts != NULL && out->count < count &&
-           (out->texts[out->count] = strdup(texts[out->count])) != NULL) {
-        out->count++;
-    }
-    return out->texts != NULL && out->count == count;
-}
-
-static void addresses_free(struct addresses *addresses)
-{
-    for (size_t i = 0; i < addresses->count; i++) {
-        free(addresses->texts[i]);
-    }
-    free(addresses->texts);
-}
-
 static void pool_destroy(struct pool *pool)
 {
-    addresses_free(&pool->join);
-    addresses_free(&pool->known);
+    pool_addresses_free(&pool->join);
+    pool_addresses_free(&pool->known);
     gossip_free(pool->gossip);
     free(pool);
 }
@@ -153,17 +41,6 @@ static void pool_release(struct pool *pool)
     if (--pool->handles == 0) {
         pool_destroy(pool);
     }
-}
-
-/* Rate-limits a log message. `*last_us` is the time when the message was last logged, or 0 for
- * never. If the message may be logged again, updates `*last_us` and returns true. */
-static bool is_time_again(uint64_t *last_us)
-{
-    const uint64_t now_us = pool_now_us();
-    const bool due = *last_us == 0 || now_us - *last_us > (uint64_t)POOL_REPEAT_MS * MS_US;
-
-    *last_us = due ? now_us : *last_us;
-    return due;
 }
 
 /* --- addresses --- */
@@ -186,7 +63,7 @@ static void address_to_socket(const struct gossip_address *address, struct socka
     }
 }
 
-static struct gossip_address address_from_socket(const struct sockaddr *from)
+struct gossip_address pool_address_from(const struct sockaddr *from)
 {
     struct gossip_address address = {0};
 
@@ -216,8 +93,6 @@ static void address_format(const struct gossip_address *address, char *out, size
 
 /* --- exchanges --- */
 
-static void join_finish(struct join *join);
-
 static void exchange_on_close(struct stream *stream)
 {
     struct exchange *exchange = stream->context;
@@ -238,13 +113,19 @@ static void exchange_end(struct exchange *exchange, const char *failure)
     LIST_REMOVE(exchange, entry);
     pool->exchange_count--;
     pool->exchange_bytes -= exchange->received.size;
+    if (join != NULL && join->scan != NULL) {
+        char address[96];
+
+        address_format(&exchange->peer, address, sizeof(address));
+        join->scan->on_result(join->scan, failure == NULL ? address : NULL);
+    }
     if (join != NULL) {
         join->joined |= failure == NULL && (!exchange->peeks || join->only_peeks);
         join->waiting--;
         if (failure != NULL) {
             (void)errmsg_set(&join->failure, 0, "%s", failure);
         }
-        join_finish(join);
+        pool_join_finish(join);
     }
     stream_close(&exchange->stream);
 }
@@ -305,23 +186,6 @@ static void pool_note_heard(struct pool *pool)
     }
 }
 
-static bool exchange_request(struct pool *pool, const struct gossip_address *to,
-                             struct slice request, struct join *join, bool peeks);
-
-/* Sends `to` a request to join, or to see its members first. */
-static void join_send(struct join *join, const struct gossip_address *to, bool peeks)
-{
-    struct buffer request = {0};
-
-    if (peeks) {
-        gossip_peek(join->pool->gossip, &request);
-    } else {
-        gossip_join(join->pool->gossip, &request);
-    }
-    (void)exchange_request(join->pool, to, buffer_slice(&request), join, peeks);
-    buffer_deinit(&request);
-}
-
 /* Processes the peer's message once it has been received completely. */
 static void exchange_process(struct exchange *exchange)
 {
@@ -331,21 +195,7 @@ static void exchange_process(struct exchange *exchange)
     stream_read_stop(&exchange->stream);
     pool_note_heard(pool);
     if (exchange->peeks) {
-        bool fits =
-            gossip_peeked(pool->gossip, pool_now_us(), buffer_slice(&exchange->received), &err);
-        const bool doubtful =
-            pool->on_peeked != NULL && pool->on_peeked(pool->context, exchange->join->only_peeks);
-
-        if (fits && doubtful && pool->screens && exchange->join->done == NULL) {
-            pool->postponed = true;
-            fits = errmsg_set(&err, false,
-                              "that pool belongs to Consul, and this server must hear from its own "
-                              "cluster first");
-        }
-        if (fits && !exchange->join->only_peeks) {
-            join_send(exchange->join, &exchange->peer, false);
-        }
-        exchange_end(exchange, fits ? NULL : err.text);
+        exchange_end(exchange, pool_join_on_peeked(exchange, &err) ? NULL : err.text);
     } else if (exchange->outgoing) {
         const bool taken = gossip_receive_response(pool->gossip, pool_now_us(),
                                                    buffer_slice(&exchange->received), &err);
@@ -408,9 +258,8 @@ static struct exchange *exchange_new(struct pool *pool)
     return exchange;
 }
 
-/* Opens a connection and sends `request`. Returns false if no exchange could be created. */
-static bool exchange_request(struct pool *pool, const struct gossip_address *to,
-                             struct slice request, struct join *join, bool peeks)
+bool pool_request(struct pool *pool, const struct gossip_address *to, struct slice request,
+                  struct join *join, bool peeks)
 {
     struct exchange *exchange = exchange_new(pool);
     struct sockaddr_storage address;
@@ -424,6 +273,9 @@ static bool exchange_request(struct pool *pool, const struct gossip_address *to,
     exchange->join = join;
     if (join != NULL) {
         join->waiting++;
+    }
+    if (join != NULL && join->scan != NULL) {
+        exchange->deadline_us = pool_now_us() + (uint64_t)POOL_SCAN_MS * MS_US;
     }
     buffer_append_slice(&exchange->sent, request);
     address_to_socket(to, &address);
@@ -453,198 +305,11 @@ static void pool_on_connection(struct stream_listener *listener, int status)
         rc = stream_peer(&exchange->stream, &peer);
     }
     if (rc == 0) {
-        exchange->peer = address_from_socket((struct sockaddr *)&peer);
+        exchange->peer = pool_address_from((struct sockaddr *)&peer);
         rc = stream_read_start(&exchange->stream);
     }
     if (rc < 0) {
         exchange_end(exchange, uv_strerror(rc));
-    }
-}
-
-/* --- joining --- */
-
-static void join_finish(struct join *join)
-{
-    struct pool *pool = join->pool;
-
-    if (join->waiting > 0) {
-        return;
-    }
-    /* Log a new kind of failure immediately, and a repeated one at most once per POOL_REPEAT_MS. */
-    if (!join->joined && join->done == NULL && !join->quiet &&
-        (strcmp(pool->failure.text, join->failure.text) != 0 || is_time_again(&pool->failed_us))) {
-        pool->failure = join->failure;
-        log_write(LOG_WARN, LOG_MODULE, "cannot join, will retry: address=%s error=\"%s\"",
-                  join->address, join->failure.text);
-    }
-    if (join->done != NULL) {
-        join->done(join->context, join->joined ? NULL : join->failure.text);
-    }
-    free(join);
-}
-
-/* Ends an attempt that has not contacted any address. */
-static void join_abandon(struct join *join, const char *failure)
-{
-    join->quiet = true;
-    (void)errmsg_set(&join->failure, 0, "%s", failure);
-    join_finish(join);
-}
-
-/* Returns whether a live member has this address, in which case there is no need to join through
- * it. This member's own address counts too, because the configured list often includes it. Other
- * members count only after a join has succeeded. Before that, we may know a member from an incoming
- * message without having received its full state. */
-static bool pool_has_address(const struct pool *pool, const struct gossip_address *address)
-{
-    if (!pool->joined) {
-        return gossip_address_equal(&gossip_self(pool->gossip)->address, address);
-    }
-    for (size_t i = 0; i < gossip_count(pool->gossip); i++) {
-        const struct gossip_member *member = gossip_at(pool->gossip, i);
-
-        if (member != NULL && member->status == GOSSIP_ALIVE &&
-            gossip_address_equal(&member->address, address)) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* Contacts each address of the host. */
-static void join_on_resolved(void *context, int status, const struct resolve_result *result)
-{
-    struct join *join = context;
-    const struct pool *pool = join->pool;
-
-    LIST_REMOVE(join, entry);
-    /* Count this function as a pending exchange, so that an exchange that fails at once cannot free
-     * the join during the loop below. */
-    join->waiting = 1;
-    (void)errmsg_set(&join->failure, 0, "%s",
-                     status < 0 ? resolve_strerror(status) : "too many connections");
-    for (size_t i = 0; i < result->count && !pool->closing; i++) {
-        const struct gossip_address address = address_from_socket(&result->addresses[i].any);
-
-        if (pool_has_address(pool, &address)) {
-            join->joined = true;
-            continue;
-        }
-        join_send(join, &address,
-                  pool->peeks || join->only_peeks || (pool->screens && join->done == NULL));
-    }
-    join->waiting--;
-    join_finish(join);
-}
-
-static void join_start(struct pool *pool, const char *address, const struct join *how)
-{
-    struct join *join = calloc(1, sizeof(*join));
-    char host[sizeof(join->address)];
-    uint16_t port;
-
-    if (join == NULL || !address_parse(address, gossip_self(pool->gossip)->address.port, host,
-                                       sizeof(host), &port)) {
-        free(join);
-        if (how->done != NULL) {
-            how->done(how->context, "bad address");
-        }
-        return;
-    }
-    *join = *how;
-    join->pool = pool;
-    (void)snprintf(join->address, sizeof(join->address), "%s", address);
-    if (pool->closing) {
-        join_abandon(join, SHUTTING_DOWN);
-        return;
-    }
-    join->lookup = resolve_start(pool->loop, host, port, join_on_resolved, join);
-    if (join->lookup == NULL) {
-        join_abandon(join, uv_strerror(UV_ENOMEM));
-        return;
-    }
-    LIST_INSERT_HEAD(&pool->resolving, join, entry);
-}
-
-/* Starts an automatic attempt, unless an earlier one still waits for the lookup of this address.
- * Attempts would otherwise pile up while a name server does not respond. */
-static void join_retry(struct pool *pool, const char *address, bool quiet)
-{
-    for (struct join *join = LIST_FIRST(&pool->resolving); join != NULL;
-         join = LIST_NEXT(join, entry)) {
-        if (join->done == NULL && strcmp(join->address, address) == 0) {
-            return;
-        }
-    }
-    join_start(pool, address, &(struct join){.quiet = quiet});
-}
-
-void pool_peek(struct pool *pool, const char *address,
-               void (*done)(void *context, const char *failure), void *context)
-{
-    join_start(pool, address, &(struct join){.only_peeks = true, .done = done, .context = context});
-}
-
-void pool_peek_before_join(struct pool *pool, bool on)
-{
-    pool->peeks = on;
-}
-
-void pool_screen_joins(struct pool *pool, bool on)
-{
-    pool->screens = on;
-    if (!on && pool->postponed) {
-        pool->postponed = false;
-        pool->join_us = 0;
-        pool_wake(pool);
-    }
-}
-
-bool pool_has_postponed_join(const struct pool *pool)
-{
-    return pool->postponed;
-}
-
-void pool_join(struct pool *pool, const char *address,
-               void (*done)(void *context, const char *failure), void *context)
-{
-    join_start(pool, address, &(struct join){.done = done, .context = context});
-}
-
-/* Starts the join attempts that are due. Configured addresses are always retried, so that the two
- * halves of a partitioned pool find each other again. Saved addresses are tried only while this
- * member is alone. */
-static void pool_join_all(struct pool *pool, uint64_t now_us)
-{
-    const bool alone = gossip_alive(pool->gossip) == 1 || !pool->joined;
-
-    if (!alone) {
-        pool->join_alone_ms = POOL_JOIN_ALONE_MS;
-    }
-    if (gossip_alive(pool->gossip) > 1) {
-        pool->alone_us = GOSSIP_NEVER;
-    } else if (now_us >= pool->alone_us) {
-        pool->alone_us = GOSSIP_NEVER;
-        pool->on_alone(pool->context);
-    }
-    if (now_us < pool->join_us) {
-        return;
-    }
-    for (size_t i = 0; i < pool->join.count; i++) {
-        join_retry(pool, pool->join.texts[i], false);
-    }
-    for (size_t i = 0; alone && i < POOL_KNOWN_TRIED && i < pool->known.count; i++) {
-        join_retry(pool, pool->known.texts[pool->known_next++ % pool->known.count], true);
-    }
-    pool->join_us =
-        now_us + (uint64_t)MS_US * (alone ? pool->join_alone_ms : pool->join_interval_ms);
-    if (alone) { /* Back off by 50%, but never beyond retry_interval or POOL_JOIN_ALONE_MS_MAX. */
-        const uint32_t most_ms = pool->join_interval_ms < POOL_JOIN_ALONE_MS_MAX
-                                     ? pool->join_interval_ms
-                                     : POOL_JOIN_ALONE_MS_MAX;
-        const uint32_t next_ms = pool->join_alone_ms + pool->join_alone_ms / 2;
-
-        pool->join_alone_ms = next_ms < most_ms ? next_ms : most_ms;
     }
 }
 
@@ -664,7 +329,7 @@ static void pool_on_datagram(uv_udp_t *udp, ssize_t count, const uv_buf_t *bytes
     struct pool *pool = udp->data;
 
     if (count > 0 && from != NULL && (flags & UV_UDP_PARTIAL) == 0) {
-        const struct gossip_address address = address_from_socket(from);
+        const struct gossip_address address = pool_address_from(from);
         const struct slice datagram = slice_from(bytes->base, (size_t)count);
 
         if (pool->take != NULL && pool->take(pool->take_context, datagram)) {
@@ -712,6 +377,13 @@ static void pool_on_timer(uv_timer_t *timer)
     }
 }
 
+void pool_wake_now(struct pool *pool)
+{
+    if (!pool->closing) {
+        (void)uv_timer_start(&pool->timer, pool_on_timer, 0, 0);
+    }
+}
+
 void pool_wake(struct pool *pool)
 {
     const uint64_t now_us = pool_now_us();
@@ -740,7 +412,7 @@ static void pool_on_send(void *context, const struct gossip_address *to, struct 
 
 static void pool_on_call(void *context, const struct gossip_address *to, struct slice request)
 {
-    (void)exchange_request(context, to, request, NULL, false);
+    (void)pool_request(context, to, request, NULL, false);
 }
 
 static void pool_on_notify(void *context, const struct gossip_event *event)
@@ -753,7 +425,12 @@ static void pool_on_notify(void *context, const struct gossip_event *event)
         log_write(LOG_ERROR, LOG_MODULE, "refused a member: name=%.*s address=%s reason=\"%s\"",
                   (int)event->name.size, event->name.data, address, event->reason);
     }
-    pool->on_event(pool->context, event);
+    struct gossip_event reported = *event;
+
+    if (event->type == GOSSIP_EVENT_PEEKED) {
+        reported.address = pool->peeked;
+    }
+    pool->on_event(pool->context, &reported);
 }
 
 static const char *pool_on_newcomer(void *context, const struct gossip_member *newcomer)
@@ -828,6 +505,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->refuse = options->refuse;
     pool->is_outcast = options->is_outcast;
     pool->on_peeked = options->on_peeked;
+    pool->check_join = options->check_join;
     pool->context = options->context;
     core.callbacks = (struct gossip_callbacks){
         .context = pool,
@@ -847,11 +525,17 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
             ? GOSSIP_NEVER
             : pool_now_us() + options->join_attempts_max * (uint64_t)pool->join_interval_ms * MS_US;
     pool->gossip = gossip_new(&core, pool_now_us());
-    if (pool->gossip == NULL || !addresses_copy(&pool->join, options->join, options->join_count) ||
-        !addresses_copy(&pool->known, options->known, options->known_count)) {
+    if (pool->gossip == NULL ||
+        !pool_addresses_copy(&pool->join, options->join, options->join_count) ||
+        !pool_addresses_copy(&pool->known, options->known, options->known_count)) {
         pool_destroy(pool);
         return errmsg_set(err, UV_EINVAL,
                           "failed to start gossip: the node name or the member tags are too long");
+    }
+    if (options->access != POOL_OPEN && options->join_count > 0) {
+        gossip_set_closed(pool->gossip, true);
+        pool->opens_if_listed = options->access == POOL_CLOSED_UNLESS_LISTED;
+        pool->defers_known = true; /* The join addresses decide first which pool this is. */
     }
     (void)uv_timer_init(pool->loop, &pool->timer);
     (void)uv_udp_init(pool->loop, &pool->udp);
@@ -876,13 +560,7 @@ void pool_free(struct pool *pool)
     while (!LIST_EMPTY(&pool->exchanges)) {
         exchange_end(LIST_FIRST(&pool->exchanges), SHUTTING_DOWN);
     }
-    while (!LIST_EMPTY(&pool->resolving)) {
-        struct join *join = LIST_FIRST(&pool->resolving);
-
-        LIST_REMOVE(join, entry);
-        resolve_cancel(join->lookup);
-        join_abandon(join, SHUTTING_DOWN);
-    }
+    pool_join_cancel(pool);
     if (pool->listener.context != NULL) {
         stream_listener_close(&pool->listener);
     }

@@ -27,6 +27,7 @@ enum {
      * network or stalled, and that the other members may have declared it dead. The next message
      * then triggers pool_options.on_back. */
     POOL_SILENCE_MS = 3000,
+    POOL_SCAN_MS = 2000,        /* time that an address has to respond to pool_scan */
     POOL_REPEAT_MS = 60 * 1000, /* interval at which the same join failure is logged again */
 };
 
@@ -50,6 +51,13 @@ struct pool_options {
     /* retry_max: how many join intervals this member waits to find another member, or 0 for no
      * limit. */
     uint32_t join_attempts_max;
+    /* Whether other members may contact this one before check_join has accepted a join. Without
+     * join addresses, they always may. */
+    enum {
+        POOL_OPEN,
+        POOL_CLOSED,
+        POOL_CLOSED_UNLESS_LISTED, /* They may if this member's own address is a join address. */
+    } access;
     /* Run no timer while there are no other members, join addresses or connections. */
     bool sleeps_alone;
     /* Called once if this member is still alone after join_attempts_max intervals. May be NULL if
@@ -70,6 +78,10 @@ struct pool_options {
     /* Called after the GOSSIP_EVENT_PEEKED events of each response. `requested` is true for
      * pool_peek(). Returns whether pool_screen_joins() applies to that pool. May be NULL. */
     bool (*on_peeked)(void *context, bool requested);
+    /* If this is set, every join peeks first. It is called after on_peeked, and returns NULL to
+     * proceed, or the reason for not joining that pool. `requested` is true for pool_join(). It may
+     * modify the core. */
+    const char *(*check_join)(void *context, bool requested);
     void *context;
 };
 
@@ -102,9 +114,24 @@ void pool_send(struct pool *pool, const struct sockaddr *to, struct slice datagr
  * invalid or the lookup cannot start, `done` is called before this function returns. */
 void pool_join(struct pool *pool, const char *address,
                void (*done)(void *context, const char *failure), void *context);
-/* Like pool_join(), but only reports the other pool's members with GOSSIP_EVENT_PEEKED. */
+/* Like pool_join(), but only reports the other pool's members with GOSSIP_EVENT_PEEKED. The
+ * `address` of these events is that of the responder. */
 void pool_peek(struct pool *pool, const char *address,
                void (*done)(void *context, const char *failure), void *context);
+/* The receiver of the results of pool_scan(). */
+struct pool_scan {
+    /* Called once for each IP address other than this member's own, or once if the lookup fails.
+     * `address` is "ip:port" and follows the GOSSIP_EVENT_PEEKED events of the response. It is NULL
+     * if there was no valid response. */
+    void (*on_result)(struct pool_scan *scan, const char *address);
+    size_t pending; /* the number of calls of pool_scan() that have not finished */
+};
+/* Like pool_peek(), but also contacts the addresses of live members, and waits for at most
+ * POOL_SCAN_MS. `scan` must stay valid until it has nothing pending or the pool is freed. */
+void pool_scan(struct pool *pool, const char *address, struct pool_scan *scan);
+/* Joins again at once, as if this member had just started. If `known` is not NULL, that "ip:port"
+ * replaces pool_options.known. */
+void pool_rejoin(struct pool *pool, const char *known);
 /* Sets whether each join begins with gossip_peek. Turn this on while there can be outcasts. */
 void pool_peek_before_join(struct pool *pool, bool on);
 /* While this is on, each automatic join peeks first, and is postponed if on_peeked returns true.

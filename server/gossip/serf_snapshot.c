@@ -35,8 +35,21 @@ static struct serf_record parse_server(struct slice text)
     return record;
 }
 
+/* Parses "ID HASH". */
+static struct serf_record parse_cluster(struct slice text)
+{
+    const struct serf_record words = parse_alive(text);
+    struct serf_record record = {.kind = SERF_RECORD_CLUSTER};
+
+    return uuid_parse(words.name, &record.id) &&
+                   decimal_parse(words.address, UINT64_MAX, &record.hash)
+               ? record
+               : (struct serf_record){.kind = SERF_RECORD_OTHER};
+}
+
 static struct serf_record parse_line(struct slice line)
 {
+    struct uuid id;
     uint64_t time;
 
     if (slice_equal(line, SLICE_LITERAL("leave"))) {
@@ -47,6 +60,13 @@ static struct serf_record parse_line(struct slice line)
     }
     if (slice_take_prefix(&line, SLICE_LITERAL(SERF_SERVER_PREFIX))) {
         return parse_server(line);
+    }
+    if (slice_take_prefix(&line, SLICE_LITERAL(SERF_CLUSTER_PREFIX))) {
+        return parse_cluster(line);
+    }
+    if (slice_take_prefix(&line, SLICE_LITERAL(SERF_NEIGHBOR_PREFIX))) {
+        return uuid_parse(line, &id) ? (struct serf_record){.kind = SERF_RECORD_NEIGHBOR, .id = id}
+                                     : (struct serf_record){.kind = SERF_RECORD_OTHER};
     }
     if (slice_take_prefix(&line, SLICE_LITERAL("not-alive: "))) {
         return (struct serf_record){.kind = SERF_RECORD_NOT_ALIVE, .name = line};

@@ -12,6 +12,8 @@
 
 /* Only Proconsul writes these lines. Consul takes them for comments. */
 #define SERF_SERVER_PREFIX "# server: "
+#define SERF_CLUSTER_PREFIX "# cluster: "
+#define SERF_NEIGHBOR_PREFIX "# neighbor: "
 
 enum serf_record_kind {
     SERF_RECORD_OTHER,       /* An unknown or invalid line. */
@@ -20,6 +22,9 @@ enum serf_record_kind {
     SERF_RECORD_LEAVE,       /* "leave": this node has left the pool. */
     SERF_RECORD_EVENT_CLOCK, /* "event-clock: TIME": the Lamport time of the last user event. */
     SERF_RECORD_SERVER, /* "# server: ID NAME IP PORT": a Proconsul server and its server port. */
+    /* "# cluster: ID HASH": a client agent's cluster, and a hash of its join addresses. */
+    SERF_RECORD_CLUSTER,
+    SERF_RECORD_NEIGHBOR, /* "# neighbor: ID": another cluster that a client agent has met. */
 };
 
 /* One line. The slices borrow from the text, and are not validated. */
@@ -28,6 +33,7 @@ struct serf_record {
     struct slice name; /* It may contain spaces. */
     struct slice address;
     uint64_t time;
+    uint64_t hash;
     struct uuid id;
     uint16_t port;
 };

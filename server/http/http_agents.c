@@ -187,8 +187,12 @@ static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
 
 static void agent_report_fitness(struct http_agent *agent, enum replica_fitness fitness)
 {
-    agent->http->unfit_reported |= fitness != REPLICA_FIT;
-    mux_conn_set_status(agent->mux_conn, fitness == REPLICA_FIT ? 0 : HELLO_SERVER_UNFIT);
+    const uint32_t cluster = hello_cluster_bits(replica_cluster_id(agent->http->options.replica));
+
+    /* A report without the cluster must be repeated, like that of an unfit server. */
+    agent->http->unfit_reported |= fitness != REPLICA_FIT || cluster == 0;
+    mux_conn_set_status(agent->mux_conn,
+                        cluster | (fitness == REPLICA_FIT ? 0 : HELLO_SERVER_UNFIT));
 }
 
 static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)

@@ -458,7 +458,8 @@ struct http_server {
     uv_timer_t agents_timer;
     enum replica_fitness fitness; /* The server's fitness at the last tick of agents_timer. */
 
-    bool unfit_reported; /* Some agent was last told that this server is unfit. */
+    /* Some agent was last told that this server is unfit, or has no cluster ID. */
+    bool unfit_reported;
     /* The server port on which client agents are accepted. NULL if they are not being accepted. */
     struct port *port;
     struct mux_conns mux_conns;

@@ -382,6 +382,7 @@ static void feed_load(struct dns_feed *feed, const char *path)
     size_t count = 0;
 
     if (snapshot_dir_open(path, &feed->snapshots, &err) != 0 ||
+        (feed->options.discards_saved && snapshot_prune(feed->snapshots, 0, &err) != 0) ||
         snapshot_list(feed->snapshots, metas, SNAPSHOT_KEPT, &count, &err) != 0) {
         log_write(LOG_WARN, "agent.dns", "failed to load the saved DNS mirror: %s", err.text);
     }

@@ -35,6 +35,8 @@ struct dns_feed_agent {
 struct dns_feed_options {
     struct dns_feed_agent agent;
     const char *datacenter; /* NULL for this agent's own. It must pass dns_datacenter_valid. */
+    bool
+        discards_saved; /* Delete what an earlier run saved, because it may be another cluster's. */
     void *context;
     /* These two are the callbacks of struct mirror_options. */
     uint32_t (*queried_s)(void *context, enum dns_mirror_kind kind, struct slice name);

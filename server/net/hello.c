@@ -89,6 +89,13 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
     return false;
 }
 
+uint32_t hello_cluster_bits(const struct uuid *id)
+{
+    struct reader reader = reader_from(slice_from((const char *)id->bytes, UUID_BYTES));
+
+    return reader_u32(&reader) & HELLO_SERVER_CLUSTER_MASK;
+}
+
 /* Releases before 0.4.0 sent version 1, which has the same format. */
 enum { HELLO_AGENT_VERSION = 2 };
 

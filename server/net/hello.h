@@ -36,6 +36,11 @@ struct hello_agent {
 /* A bit in the status that a server sends to a client agent (mux_conn_set_status). It is set while
  * the server is not REPLICA_FIT. */
 enum { HELLO_SERVER_UNFIT = 1 };
+/* The bits of that status that identify the server's cluster. They are 0 if the server has no
+ * cluster ID yet, or runs version 0.4.0. */
+#define HELLO_SERVER_CLUSTER_MASK UINT32_C(0xfffffff0)
+/* Returns those bits for the cluster `id`. */
+uint32_t hello_cluster_bits(const struct uuid *id);
 /* Appends a client agent's hello to `out`. Each name is truncated to 255 bytes. */
 void hello_agent_put(struct buffer *out, const char *datacenter, const char *node);
 /* Decodes a client agent's hello from untrusted input. Returns its size in bytes, 0 if more input

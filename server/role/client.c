@@ -80,6 +80,7 @@ static void client_on_member(void *context, const struct member *changed)
         client_certificate_tick(&client->certificate, false);
         return;
     }
+    upstream_set_cluster(client->upstream, membership_cluster(client->daemon.membership));
     upstream_set_servers(client->upstream, servers, client_list_servers(client, servers));
 }
 
@@ -256,6 +257,9 @@ static void client_tick(void *context, uint64_t elapsed_ms)
         client_on_member(client, NULL);
     }
     upstream_tick(client->upstream);
+    membership_client_tick(client->daemon.membership,
+                           upstream_server_name(client->upstream) != NULL,
+                           upstream_is_displaced(client->upstream));
     client_catalog_tick(&client->catalog);
     client_ties_tick(&client->ties);
     client_dns_tick(client->dns);

@@ -97,6 +97,8 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
 
     agent.upstream = upstream;
     const struct dns_feed_options options = {.agent = agent,
+                                             .discards_saved =
+                                                 membership_is_reconfigured(daemon->membership),
                                              .context = dns,
                                              .queried_s = dns_queried_s,
                                              .on_confirmed = dns_on_confirmed};

@@ -87,7 +87,7 @@ int snapshot_list(struct snapshot_dir *dir, struct snapshot_meta *out, size_t ou
 /* Stores the newest snapshot that snapshot_list would report in `*out`. Fails with
  * SNAPSHOT_ENOTFOUND if there is none. */
 int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct errmsg *err);
-/* Removes old snapshots, keeping the newest `keep` valid ones (at least 1). Also removes any
+/* Removes old snapshots, keeping the newest `keep` valid ones. Also removes any
  * unfinished file that a crashed writer left. Damaged snapshots are not removed. This function must
  * not be called while a snapshot is being written. Stops at the first I/O error. */
 int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err);

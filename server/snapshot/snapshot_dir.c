@@ -338,7 +338,6 @@ int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err)
     char name[SNAPSHOT_NAME_BYTES_MAX];
     size_t count = 0;
 
-    assert(keep >= 1);
     int rc = snapshot_dir_visit(dir, snapshot_prune_visit, dir, err);
     if (rc != SNAPSHOT_OK) {
         return rc;

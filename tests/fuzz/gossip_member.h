@@ -52,6 +52,7 @@ static struct gossip *fuzz_member(const char *name, const char *key)
     }
     struct gossip *member = gossip_new(&options, 0);
     assert(member != NULL);
+    (void)gossip_set_cluster(member, &(struct uuid){.bytes = {1}});
     return member;
 }
 

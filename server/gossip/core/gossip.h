@@ -28,10 +28,15 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "server/gossip/core/keyring.h"
 
 /* The tag that says how long a member is remembered after it has failed, as a Go duration. */
 #define GOSSIP_TAG_RECONNECT "rc_tm"
+/* The tags with the cluster ID of a Proconsul server and of a Proconsul client agent. They differ
+ * because version 0.4.0 takes every member with the first tag for a server. */
+#define GOSSIP_TAG_CLUSTER "cluster"
+#define GOSSIP_TAG_MEMBER_OF "member_of"
 
 enum {
     /* Maximum length of a member's name. */
@@ -250,6 +255,14 @@ void gossip_leave(struct gossip *gossip, uint64_t now_us);
 /* Marks a failed member as left throughout the pool. If `prune` is set, the member is also
  * forgotten. Returns false if the name is unknown. This member's own name has no effect. */
 bool gossip_force_leave(struct gossip *gossip, uint64_t now_us, struct slice name, bool prune);
+/* Sets this member's cluster. From then on, the core labels its messages with that cluster, and
+ * ignores the messages and the client agents of other clusters. gossip_callbacks.refuse decides
+ * about servers. The known members of other clusters are reported with GOSSIP_EVENT_REAPED and
+ * forgotten. If this member had another cluster, that applies to all members. Returns whether any
+ * member was forgotten. The caller must advertise the ID with gossip_set_tags(). */
+bool gossip_set_cluster(struct gossip *gossip, const struct uuid *id);
+/* Sets whether the core ignores all datagrams and requests, except those of gossip_peek(). */
+void gossip_set_closed(struct gossip *gossip, bool closed);
 /* Expels the live members for which gossip_callbacks.is_outcast has become true. */
 void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us);
 /* Sets whether outcasts are tolerated as members. A pool around one is refused nevertheless. */
@@ -292,6 +305,9 @@ const struct gossip_member *gossip_find(const struct gossip *gossip, struct slic
 /* Returns the value of a tag, or an empty slice if the member has no such tag. The result points
  * into `member->meta`. */
 struct slice gossip_tag(const struct gossip_member *member, const char *key);
+/* Stores the cluster ID that a server or a client agent advertises in `*out`. Returns false and
+ * leaves `*out` unchanged if it advertises none. */
+bool gossip_member_cluster(const struct gossip_member *member, struct uuid *out);
 /* Iterates over a member's tags. Set `*position` to 0 before the first call. Returns false if no
  * tags remain or they are malformed. The slices in `out` point into `member->meta`. */
 bool gossip_tag_next(const struct gossip_member *member, size_t *position, struct gossip_tag *out);

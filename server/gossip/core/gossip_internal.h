@@ -10,6 +10,7 @@
  * - gossip_probe.c: failure detection (SWIM)
  * - gossip_reach.c: direct pings to suspected and failed members
  * - gossip_state.c: the alive, suspect and dead states (SWIM, Lifeguard)
+ * - gossip_cluster.c: the separation of clusters
  * - gossip_sync.c: TCP messages and the push/pull exchange of the full state
  * - gossip_serf.c: graceful leaves and user events
  * - gossip_query.c: Serf queries and the responses that Consul needs
@@ -44,7 +45,8 @@ enum {
     /* A datagram is filled up to this many bytes, including the encryption overhead. A datagram of
      * this size fits into an Ethernet frame. */
     PACKET_CAPACITY = 1400,
-    PART_BYTES = 2, /* bytes that a compound message spends on the length of each message in it */
+    PART_BYTES = 2,   /* bytes that a compound message spends on the length of each message in it */
+    LABEL_BYTES = 28, /* space for the message that labels a datagram of broadcasts */
     /* Maximum number of parts in a compound message. memberlist 0.2 misreads messages with more
      * parts. */
     PARTS_MAX = 127,
@@ -222,6 +224,8 @@ struct gossip {
      * broadcast the members that it learns about then, because the rest of the pool already knows
      * them. */
     bool newcomer;
+    uint64_t label;       /* the first bytes of the cluster ID, or 0 if it is not known */
+    bool closed;          /* set by gossip_set_closed */
     bool admits_strays;   /* set by gossip_admit_strays */
     bool spares_outcasts; /* set by gossip_spare_outcasts */
     uint64_t expelled_us; /* when any member last expelled a node, or 0 if none has */
@@ -314,6 +318,8 @@ bool gossip_member_is_at(const struct gossip *gossip, struct slice name,
  * or memory runs out. */
 struct gossip_peer *gossip_member_add(struct gossip *gossip, struct slice name);
 void gossip_member_remove(struct gossip *gossip, struct gossip_peer *member);
+/* Removes a member, and reports that with GOSSIP_EVENT_REAPED. */
+void gossip_member_reap(struct gossip *gossip, struct gossip_peer *member);
 /* Picks up to `wanted` random members that are alive or suspected, other than this member and
  * `except`. Returns how many it stored in `out`. */
 size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct gossip_peer *except,
@@ -402,6 +408,14 @@ void gossip_health_change(struct gossip *gossip, int change);
 void gossip_suspicion_tick(struct gossip *gossip);
 /* Extends all suspicions by `us` microseconds. */
 void gossip_suspicion_extend(struct gossip *gossip, uint64_t us);
+
+/* gossip_cluster.c */
+/* Returns whether a message with this label comes from another cluster. */
+bool gossip_label_is_foreign(const struct gossip *gossip, uint64_t label);
+/* How a node relates to this member's cluster. The foreign kinds come last. */
+enum kinship { KINSHIP_OTHER, KINSHIP_OWN_SERVER, KINSHIP_FOREIGN_SERVER, KINSHIP_FOREIGN_AGENT };
+/* Classifies a node by its encoded tags. Returns KINSHIP_OTHER if either side has no cluster ID. */
+enum kinship gossip_kinship(const struct gossip *gossip, struct slice meta);
 
 /* gossip_sync.c */
 /* Sends a message over a new TCP connection, using the `call` callback. */

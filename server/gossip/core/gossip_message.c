@@ -40,6 +40,7 @@ static const struct field fields[] = {
     FIELD("Key", RAW, key),
     FIELD("Keys", ENCODED, keys),
     FIELD("LTime", U64, ltime),
+    FIELD("Label", U64, label),
     FIELD("LeftMembers", ENCODED, left_members),
     FIELD("Message", RAW, text),
     FIELD("Meta", RAW, meta),
@@ -151,6 +152,12 @@ static void field_write(msgpack_packer *packer, struct buffer *out, const struct
     }
 }
 
+bool message_has_label(enum message_type type)
+{
+    return type == MESSAGE_PING || type == MESSAGE_INDIRECT_PING || type == MESSAGE_NACK ||
+           type == MESSAGE_PUSH_PULL;
+}
+
 void message_write(struct buffer *out, enum message_type type, const struct message *message)
 {
     msgpack_packer packer = pack_into(out);
@@ -164,7 +171,9 @@ void message_write(struct buffer *out, enum message_type type, const struct mess
     for (const char *at = names; *at != '\0'; at++) {
         count += *at == ' ';
     }
-    msgpack_pack_map(&packer, count);
+    const bool labeled = message->label != 0 && message_has_label(type);
+
+    msgpack_pack_map(&packer, count + labeled);
     for (size_t i = 0; i < count; i++) {
         const size_t size = strcspn(names, " ");
         const struct field *field = field_find(slice_from(names, size));
@@ -172,6 +181,9 @@ void message_write(struct buffer *out, enum message_type type, const struct mess
         assert(field != NULL);
         field_write(&packer, out, field, (const char *)message + field->offset);
         names += size + 1;
+    }
+    if (labeled) {
+        field_write(&packer, out, field_find(SLICE_LITERAL("Label")), &message->label);
     }
 }
 

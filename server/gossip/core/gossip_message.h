@@ -58,6 +58,9 @@ struct message {
     struct slice dest_addr, events, filters, keys, left_members, status_ltimes,
         tags; /* These fields hold nested MessagePack values, which are left encoded. */
     uint64_t ltime, event_ltime, query_ltime, timeout_ns;
+    /* Proconsul's addition to pings, nacks and push/pulls: the label of the sender's cluster. The
+     * field is omitted if it is 0. */
+    uint64_t label;
     uint32_t seq_no, incarnation, state, status, id, flags;
     uint32_t port, source_port, relay_factor, algo, nodes, user_state_bytes, user_bytes;
     /* current, maximum and minimum protocol version of memberlist (`protocol`) and of Serf
@@ -66,6 +69,8 @@ struct message {
     bool nack, join, cc, prune, result;
 };
 
+/* Returns whether messages of this type can carry message.label. */
+bool message_has_label(enum message_type type);
 /* Appends the type byte, if the type has one, and the map of the type's fields. Sets `out->failed`
  * if memory runs out. */
 void message_write(struct buffer *out, enum message_type type, const struct message *message);

@@ -173,24 +173,55 @@ static void hear(struct gossip *gossip, const struct gossip_address *from, struc
     }
 }
 
-static void hear_compound(struct gossip *gossip, const struct gossip_address *from,
-                          struct slice compound)
+/* Stores the messages of a datagram in `parts`, and returns their number. */
+static size_t split(struct gossip *gossip, struct slice datagram, struct slice parts[UINT8_MAX])
 {
-    struct reader sizes = reader_from(compound);
+    struct reader sizes = reader_from(datagram);
+    size_t found = 0;
 
-    (void)reader_u8(&sizes);
+    if (reader_u8(&sizes) != MESSAGE_COMPOUND) {
+        parts[0] = datagram;
+        return 1;
+    }
     const size_t count = reader_u8(&sizes);
-    struct reader parts = sizes;
-    (void)reader_bytes(&parts, PART_BYTES * count);
-    for (size_t i = 0; i < count && !parts.failed; i++) {
+    struct reader bodies = sizes;
+    (void)reader_bytes(&bodies, PART_BYTES * count);
+    while (found < count && !bodies.failed) {
         const size_t high = reader_u8(&sizes);
-        const struct slice part = reader_bytes(&parts, high << 8 | reader_u8(&sizes));
 
-        if (!parts.failed) {
-            hear(gossip, from, part);
+        parts[found] = reader_bytes(&bodies, high << 8 | reader_u8(&sizes));
+        found += bodies.failed ? 0 : 1;
+    }
+    gossip->counters.dropped += bodies.failed ? 1 : 0;
+    return found;
+}
+
+static bool has_foreign_label(const struct gossip *gossip, struct slice message)
+{
+    struct reader reader = reader_from(message);
+    struct message read;
+
+    return message_has_label(reader_u8(&reader)) && message_read(&reader, &read) &&
+           gossip_label_is_foreign(gossip, read.label);
+}
+
+/* Processes the messages of a datagram. One label applies to all of them. */
+static void hear_datagram(struct gossip *gossip, const struct gossip_address *from,
+                          struct slice datagram)
+{
+    struct slice parts[UINT8_MAX];
+    const size_t count = split(gossip, datagram, parts);
+
+    for (size_t i = 0; i < count; i++) {
+        if (has_foreign_label(gossip, parts[i])) {
+            gossip->counters.dropped++;
+            return;
         }
     }
-    gossip->counters.dropped += parts.failed ? 1 : 0;
+    gossip_heard(gossip);
+    for (size_t i = 0; i < count; i++) {
+        hear(gossip, from, parts[i]);
+    }
 }
 
 void gossip_receive(struct gossip *gossip, uint64_t now_us, const struct gossip_address *from,
@@ -209,15 +240,10 @@ void gossip_receive(struct gossip *gossip, uint64_t now_us, const struct gossip_
     } else if (gossip->keyring.count > 0 && !gossip->accept_plain) {
         packet = SLICE_EMPTY;
     }
-    if (!gossip_unwrap(packet, INFLATED_BYTES_MAX, &inflated, &message)) {
+    if (gossip->closed || !gossip_unwrap(packet, INFLATED_BYTES_MAX, &inflated, &message)) {
         gossip->counters.dropped++;
     } else {
-        gossip_heard(gossip);
-        if (message.data[0] == MESSAGE_COMPOUND) {
-            hear_compound(gossip, from, message);
-        } else {
-            hear(gossip, from, message);
-        }
+        hear_datagram(gossip, from, message);
     }
     buffer_deinit(&plain);
     buffer_deinit(&inflated);

@@ -27,6 +27,7 @@ static struct message ping_of(const struct gossip *gossip, struct slice name, ui
         .source_addr = gossip_address_ip(&self->address),
         .source_port = self->address.port,
         .source_node = self->name,
+        .label = gossip->label,
     };
 }
 

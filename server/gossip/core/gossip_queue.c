@@ -85,7 +85,7 @@ void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
     if (owner != NULL) {
         gossip_queue_drop(gossip, *owner);
     }
-    if (bytes.size + PART_BYTES * 2 > PACKET_CAPACITY - KEYRING_OVERHEAD_BYTES) {
+    if (bytes.size + PART_BYTES * 2 + LABEL_BYTES > PACKET_CAPACITY - KEYRING_OVERHEAD_BYTES) {
         gossip->counters.dropped++;
         return;
     }
@@ -186,6 +186,11 @@ void gossip_queue_tick(struct gossip *gossip)
     gossip->spread_us = gossip->now_us;
     const size_t burst = 1 + gossip->queue_count / BURST_BROADCASTS;
     for (size_t i = 0; i < count * (burst < BURST_MAX ? burst : BURST_MAX); i++) {
+        /* Broadcasts are passed on unchanged, so the label needs a message of its own. Every
+         * version ignores a nack that belongs to no ping. */
+        if (gossip->label != 0 && gossip->queue_count > 0) {
+            gossip_put(gossip, MESSAGE_NACK, &(struct message){.label = gossip->label});
+        }
         gossip_send(gossip, &chosen[i % count]->shown.address, true);
     }
     /* Schedule another round only if there are broadcasts to send and members to send them to. When

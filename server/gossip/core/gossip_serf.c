@@ -214,10 +214,7 @@ void gossip_reap_tick(struct gossip *gossip)
         struct gossip_peer *member = gossip->members[i - 1];
 
         if (is_forgotten(gossip, member)) {
-            if (member->state != STATE_UNKNOWN) {
-                gossip_notify(gossip, GOSSIP_EVENT_REAPED, member);
-            }
-            gossip_member_remove(gossip, member);
+            gossip_member_reap(gossip, member);
         }
     }
     gossip_wake(gossip, TIMER_REAP, gossip->now_us + (uint64_t)REAP_MS * MS);

@@ -369,7 +369,8 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         expel(gossip, &claimed);
         return;
     }
-    if (gossip_refusal(gossip, alive) != NULL) {
+    if (gossip_kinship(gossip, claimed.meta) == KINSHIP_FOREIGN_AGENT ||
+        gossip_refusal(gossip, alive) != NULL) {
         return;
     }
     if (member != NULL && member->expelled) {

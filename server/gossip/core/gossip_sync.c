@@ -27,6 +27,9 @@ enum {
 };
 
 static const char unreadable[] = "the gossip message is malformed";
+static const char other_cluster[] = "the two members belong to different clusters; check "
+                                    "retry_join, and whether an address has been reused";
+static const char not_joined[] = "the agent has not yet reached any of its retry_join addresses";
 
 /* --- framing --- */
 
@@ -164,7 +167,7 @@ static void sync_write(struct gossip *gossip, bool join, struct buffer *out)
     struct buffer plain = {0};
     struct buffer nodes = {0};
     struct buffer state = {0};
-    struct message head = {.join = join};
+    struct message head = {.join = join, .label = gossip->label};
 
     for (size_t i = 0; i < gossip->member_count; i++) {
         const struct gossip_peer *member = gossip->members[i];
@@ -227,6 +230,44 @@ static bool sync_is_hearsay(struct gossip *gossip, const struct message *node,
            (from->ip_size != address.ip_size || memcmp(from->ip, address.ip, address.ip_size) != 0);
 }
 
+/* Returns NULL if the sender of a push/pull may be of this member's cluster, or the reason for
+ * refusing it. `nodes` is positioned after `head`. A sender without a label counts as foreign if it
+ * knows live servers only of other clusters. */
+static const char *sync_check_cluster(struct gossip *gossip, const struct message *head,
+                                      struct reader nodes, const struct gossip_address *from)
+{
+    struct message node;
+    struct message foreign = {.node = SLICE_EMPTY};
+    bool own = false;
+
+    if (gossip->closed && from != NULL && (head->nodes > 0 || head->user_state_bytes > 0)) {
+        return not_joined;
+    }
+    if (gossip->label == 0 || head->label == gossip->label) {
+        return NULL;
+    }
+    for (uint32_t i = 0; i < head->nodes && message_read(&nodes, &node); i++) {
+        const enum kinship kinship =
+            node.state == STATE_ALIVE ? gossip_kinship(gossip, node.meta) : KINSHIP_OTHER;
+
+        node.node = node.name;
+        own |= kinship == KINSHIP_OWN_SERVER;
+        if (kinship == KINSHIP_FOREIGN_SERVER && !sync_is_hearsay(gossip, &node, from)) {
+            foreign = node;
+        }
+    }
+    if (head->label == 0 && (own || foreign.node.size == 0)) {
+        return NULL;
+    }
+    /* The reason for refusing a server names both clusters. */
+    const char *reason = foreign.node.size > 0 ? gossip_refusal(gossip, &foreign) : NULL;
+
+    if (reason == NULL && from != NULL) {
+        gossip_refuse(gossip, SLICE_EMPTY, from, other_cluster);
+    }
+    return reason != NULL ? reason : other_cluster;
+}
+
 enum sync_use { SYNC_PEEK, SYNC_CHECK, SYNC_MERGE };
 
 /* Reads a push/pull message. SYNC_CHECK only checks whether the message is acceptable, and
@@ -242,6 +283,12 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
 
     if (!message_read(&reader, &head)) {
         return unreadable;
+    }
+    const char *refusal =
+        use == SYNC_CHECK ? sync_check_cluster(gossip, &head, reader, from) : NULL;
+
+    if (refusal != NULL) {
+        return refusal;
     }
     gossip->newcomer = use == SYNC_MERGE && gossip->alive_count == 1;
     gossip->newcomers = 0;
@@ -259,6 +306,7 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
             if (use == SYNC_PEEK) {
                 gossip_notify_peeked(gossip, &node);
             } else if (!sync_is_hearsay(gossip, &node, from) &&
+                       gossip_kinship(gossip, node.meta) < KINSHIP_FOREIGN_SERVER &&
                        (reason = gossip_refusal(gossip, &node)) != NULL) {
                 return reason;
             }
@@ -317,7 +365,8 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
         struct reader reader = reader_from(stream.message);
 
         (void)reader_u8(&reader);
-        if (message_read(&reader, &ping) && slice_equal(ping.node, gossip->self->shown.name)) {
+        if (message_read(&reader, &ping) && slice_equal(ping.node, gossip->self->shown.name) &&
+            !gossip->closed && !gossip_label_is_foreign(gossip, ping.label)) {
             ping = (struct message){.seq_no = ping.seq_no};
             stream_write_message(gossip, MESSAGE_ACK, &ping, response);
         }

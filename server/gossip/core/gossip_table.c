@@ -110,6 +110,7 @@ void gossip_member_remove(struct gossip *gossip, struct gossip_peer *member)
     hash_table_remove(&gossip->by_name, &member->link);
     members_swap(gossip, member->position, gossip->member_count - 1);
     gossip->member_count--;
+    gossip->alive_count -= member->state <= STATE_SUSPECT;
     gossip->unknown_count -= member->state == STATE_UNKNOWN;
     gossip->failed_count -= member->shown.status == GOSSIP_FAILED;
     gossip_queue_drop(gossip, member->broadcast);
@@ -117,6 +118,14 @@ void gossip_member_remove(struct gossip *gossip, struct gossip_peer *member)
         gossip->probe.target = NULL;
     }
     member_free(member);
+}
+
+void gossip_member_reap(struct gossip *gossip, struct gossip_peer *member)
+{
+    if (member->state != STATE_UNKNOWN) {
+        gossip_notify(gossip, GOSSIP_EVENT_REAPED, member);
+    }
+    gossip_member_remove(gossip, member);
 }
 
 size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct gossip_peer *except,

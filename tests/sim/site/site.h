@@ -121,6 +121,8 @@ unsigned node_bit(const struct node *node);
 unsigned node_voters(const struct node *server);
 /* Turns the host on, and starts its agent and its Patroni unless they are already running. */
 void node_start(struct node *node);
+/* Runs an agent in the calling process until it exits. `argument` is its command line. */
+void node_run_agent(char *argument);
 /* Kills the node's agent. If `power` is set, the whole host loses power. */
 void node_kill(struct node *node, bool power);
 /* Sends SIGTERM to the agent. */
@@ -151,6 +153,13 @@ bool fault_exists(const char *name);
 /* Sets the parameters of the run that site.only_fault needs. */
 void fault_prepare(void);
 
+/* --- site_neighbor.c. These faults start a second cluster on the last two hosts. --- */
+
+/* Moves an application host to the second cluster and back. */
+void fault_move(void);
+/* Gives a server's address to the second cluster's server, and then stops all other servers. */
+void fault_reuse(void);
+
 /* --- site_check.c --- */
 
 enum check {
@@ -175,6 +184,7 @@ enum check {
     CHECK_ELECTION,
     CHECK_VOTER,
     CHECK_SPACE,
+    CHECK_CLUSTER,
     CHECKS
 };
 

@@ -57,6 +57,7 @@ static struct {
     [CHECK_RENEWAL] = {.name = "renewal"},
     [CHECK_DEMOTION] = {.name = "demotion"},
     [CHECK_ELECTION] = {.name = "election", .allowed = 60 * SECOND},
+    [CHECK_CLUSTER] = {.name = "cluster"},
     [CHECK_VOTER] = {.name = "voter"},
     [CHECK_SPACE] = {.name = "space", .allowed = 5 * SECOND},
 };

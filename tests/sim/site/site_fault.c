@@ -788,12 +788,11 @@ static struct fault faults[] = {
     {"overflow", fault_overflow, KIND_ALONE},
 };
 
-/* These faults test the servers alone, and run only if they are selected with --fault. */
+/* These faults run only if they are selected with --fault. */
 static struct fault server_faults[] = {
-    {"blip", fault_blip, KIND_ALONE},
-    {"transfer", fault_transfer, KIND_ALONE},
-    {"commit", fault_commit, KIND_ALONE},
-    {"suspend", fault_suspend, KIND_ALONE},
+    {"blip", fault_blip, KIND_ALONE},     {"transfer", fault_transfer, KIND_ALONE},
+    {"commit", fault_commit, KIND_ALONE}, {"move", fault_move, KIND_ALONE},
+    {"reuse", fault_reuse, KIND_ALONE},   {"suspend", fault_suspend, KIND_ALONE},
 };
 
 /* These faults run with the probes. `small` is the last, because it runs only if it is selected. */

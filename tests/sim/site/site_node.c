@@ -136,25 +136,32 @@ static void node_put_config(struct buffer *out, struct node *node)
     buffer_append_char(out, '\0');
 }
 
-static void agent_main(void *context)
+void node_run_agent(char *argument)
 {
-    struct node *node = context;
-    struct buffer argument = {0}, lock = {0};
+    const struct host *host = process_current()->host;
+    struct buffer lock = {0};
     struct config *config;
     struct errmsg err;
 
     /* Remove LMDB's lock file, so that the server creates a new one. A killed server ran in this
      * same real process, and still has the old file mapped. */
-    buffer_append_text(&lock, node->host->directory);
+    buffer_append_text(&lock, host->directory);
     buffer_append(&lock, "/state/lock.mdb", sizeof("/state/lock.mdb"));
     (void)unlink(lock.data);
     buffer_deinit(&lock);
-    node_put_config(&argument, node);
-    if (config_load(1, &argument.data, &config, &err) != 0) {
-        fail("the configuration of %s is invalid: %s", node->host->name, err.text);
+    if (config_load(1, &argument, &config, &err) != 0) {
+        fail("the configuration of %s is invalid: %s", host->name, err.text);
         return;
     }
-    (void)(node->server ? server_run(config) : client_run(config));
+    (void)(config->server ? server_run(config) : client_run(config));
+}
+
+static void agent_main(void *context)
+{
+    struct buffer argument = {0};
+
+    node_put_config(&argument, context);
+    node_run_agent(argument.data);
 }
 
 /* Restarts an agent that has exited, as a service manager does. */
@@ -224,7 +231,9 @@ WRAP(int, replica_start,
 {
     const int rc = REAL(replica_start)(replica, membership, err);
 
-    node_current()->replica = rc == 0 ? replica : NULL;
+    /* A server of the second cluster may run on the host of a node. */
+    node_current()->replica =
+        rc == 0 && node_current()->agent == process_current() ? replica : NULL;
     return rc;
 }
 

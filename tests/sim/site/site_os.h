@@ -26,7 +26,7 @@
 #define SECOND (1000 * MS)
 #define NEVER UINT64_MAX
 
-enum { HOSTS_MAX = 12, PORT_SERVER = 8300, PORT_GOSSIP = 8301, PORT_HTTP = 8500, PORT_DNS = 8600 };
+enum { HOSTS_MAX = 14, PORT_SERVER = 8300, PORT_GOSSIP = 8301, PORT_HTTP = 8500, PORT_DNS = 8600 };
 
 /* The kinds of traffic that a partition can block. */
 enum traffic { TRAFFIC_SERVER = 1, TRAFFIC_GOSSIP = 2, TRAFFIC_ALL = 3 };

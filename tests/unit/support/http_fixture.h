@@ -366,6 +366,14 @@ bool replica_is_leader(const struct replica *replica)
     return replica->failure == REPLICA_OK;
 }
 
+const struct uuid *replica_cluster_id(const struct replica *replica)
+{
+    static const struct uuid id = {.bytes = {1, 2, 3, 4}};
+
+    (void)replica;
+    return &id;
+}
+
 enum replica_fitness replica_fitness(struct replica *replica)
 {
     return replica->fitness;

@@ -379,6 +379,97 @@ static void a_join_gives_up_after_the_configured_attempts(void **state)
     WAIT(pond, pond->ones[2].alone);
 }
 
+/* --- clusters --- */
+
+/* Starts members 0 and 1 as the servers of the clusters 1 and 2. */
+static void start_two_clusters(struct pond *pond)
+{
+    for (int i = 0; i < 2; i++) {
+        pond->ones[i].options.self.cluster_id.bytes[0] = (uint8_t)(i + 1);
+        pond->ones[i].options.join_count = 0;
+        start(&pond->ones[i]);
+    }
+}
+
+static int cluster_of(const struct one *one)
+{
+    return membership_cluster(one->membership)->bytes[0];
+}
+
+static void on_joined(void *context, const char *failure)
+{
+    *(int *)context = failure == NULL ? 1 : -1;
+}
+
+static bool joins(struct pond *pond, const struct one *one, const struct one *target)
+{
+    int result = 0;
+
+    membership_join(one->membership, target->options.self.address, on_joined, &result);
+    WAIT(pond, result != 0);
+    return result > 0;
+}
+
+static void an_agent_keeps_its_cluster_until_its_join_address_changes(void **state)
+{
+    struct pond *pond = *state;
+    struct one *agent = &pond->ones[2];
+
+    start_two_clusters(pond);
+    start(agent);
+    WAIT(pond, status(agent, 0) == MEMBER_ALIVE && remembers(agent, "# cluster: 01"));
+    assert_false(joins(pond, agent, &pond->ones[1]));
+    assert_false(joins(pond, &pond->ones[1], agent));
+    stop(agent);
+    start(agent);
+    assert_int_equal(cluster_of(agent), 1);
+    stop(agent);
+
+    /* The former cluster reaches the agent before the new one is up. */
+    stop(&pond->ones[1]);
+    (void)strcpy(agent->join, pond->ones[1].options.self.address);
+    start(agent);
+    assert_false(joins(pond, &pond->ones[0], agent));
+    assert_true(membership_is_reconfigured(agent->membership));
+    start(&pond->ones[1]);
+    WAIT(pond, status(agent, 1) == MEMBER_ALIVE && remembers(agent, "# cluster: 02"));
+    WAIT(pond, status(&pond->ones[0], 2) == MEMBER_FAILED);
+    assert_false(remembers(agent, "m0"));
+    assert_int_equal(status(agent, 0) + status(&pond->ones[0], 1) + status(&pond->ones[1], 0), 0);
+}
+
+/* Runs the agent's periodic work, and returns its cluster. */
+static int cluster_after_tick(const struct one *one)
+{
+    membership_client_tick(one->membership, false, false);
+    return cluster_of(one);
+}
+
+static void an_agent_without_join_addresses_follows_a_rebuild(void **state)
+{
+    struct pond *pond = *state;
+    struct one *agent = &pond->ones[2];
+
+    start_two_clusters(pond);
+    agent->options.join_count = 0;
+    start(agent);
+    assert_true(joins(pond, &pond->ones[0], agent));
+    WAIT(pond, cluster_of(agent) == 1);
+    stop(&pond->ones[0]);
+    pond->ones[0].options.self.cluster_id.bytes[0] = 3;
+    start(&pond->ones[0]);
+    WAIT(pond, cluster_after_tick(agent) == 3);
+    WAIT(pond, status(agent, 0) == MEMBER_ALIVE && status(&pond->ones[0], 2) == MEMBER_ALIVE);
+
+    /* Only a request leads it to new addresses. */
+    stop(&pond->ones[0]);
+    WAIT(pond, status(agent, 0) == MEMBER_FAILED);
+    assert_false(joins(pond, &pond->ones[1], agent));
+    assert_true(joins(pond, agent, &pond->ones[1]));
+    assert_int_equal(cluster_of(agent), 2);
+    assert_int_equal(status(agent, 0), 0);
+}
+
 /* --- encryption keys --- */
 
 static void persisted_keys_override_the_configured_key(void **state)
@@ -428,6 +519,8 @@ int main(int argc, char **argv)
         TEST(a_failed_member_is_reaped),
         TEST(a_member_outside_the_allowed_networks_is_refused),
         TEST(a_join_gives_up_after_the_configured_attempts),
+        TEST(an_agent_keeps_its_cluster_until_its_join_address_changes),
+        TEST(an_agent_without_join_addresses_follows_a_rebuild),
         TEST(persisted_keys_override_the_configured_key),
     };
 #undef TEST

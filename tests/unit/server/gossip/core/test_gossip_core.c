@@ -843,6 +843,137 @@ static void test_a_push_pull_marks_no_member_dead(void **state)
     story_deinit(&other);
 }
 
+#define OWN_CLUSTER "01000000-0000-0000-0000-000000000000"
+#define OTHER_CLUSTER "02000000-0000-0000-0000-000000000000"
+
+static void set_cluster(struct story *story, uint8_t number)
+{
+    (void)gossip_set_cluster(story->core, &(struct uuid){.bytes = {number}});
+}
+
+/* Delivers an alive message for a member that has the tag `key` with the value `cluster`. */
+static void hear_tagged(struct story *story, const char *name, uint8_t last, const char *key,
+                        const char *cluster)
+{
+    const struct gossip_tag tags[] = {{SLICE_LITERAL("dc"), SLICE_LITERAL("dc1")},
+                                      {slice_from_text(key), slice_from_text(cluster)}};
+    struct gossip *core = gossip_new(&(struct gossip_options){.name = slice_from_text(name),
+                                                              .address = address(last),
+                                                              .tags = tags,
+                                                              .tag_count = 2,
+                                                              .timing = GOSSIP_TIMING_LAN},
+                                     START_US);
+    const struct message alive = gossip_message_about(core->self);
+
+    hear(story, MESSAGE_ALIVE, &alive);
+    gossip_free(core);
+}
+
+static void deliver(void *context, const struct gossip_address *to, struct slice packet)
+{
+    struct story *story = context;
+
+    gossip_receive(story->core, story->now_us, to, packet);
+}
+
+static void ignore_call(void *context, const struct gossip_address *to, struct slice request)
+{
+    (void)context;
+    (void)to;
+    (void)request;
+}
+
+static void ignore_event(void *context, const struct gossip_event *event)
+{
+    (void)context;
+    (void)event;
+}
+
+/* A host of another cluster has taken over the address of a member, and gets its datagrams. */
+static void test_the_datagrams_of_another_cluster_are_ignored(void **state)
+{
+    (void)state;
+    for (uint8_t cluster = 0; cluster <= 2; cluster++) {
+        struct story story;
+        struct story sender;
+
+        story_init(&story);
+        story_init(&sender);
+        set_cluster(&story, 1);
+        set_cluster(&sender, cluster);
+        sender.core->callbacks = (struct gossip_callbacks){
+            .context = &story, .send = deliver, .call = ignore_call, .notify = ignore_event};
+        hear_alive(&sender, "a", 2, 1, "dc1", "id-a");
+        assert_true(gossip_fire(sender.core, sender.now_us, SLICE_LITERAL("deploy"), SLICE_EMPTY));
+        elapse(&sender, 3000);
+        assert_true(gossip_counters(story.core)->received > 3);
+        assert_int_equal(gossip_count(story.core), cluster == 2 ? 1 : 2);
+        assert_int_equal(story.core->events.total, cluster == 2 ? 0 : 1);
+        story_deinit(&story);
+        story_deinit(&sender);
+    }
+}
+
+/* Returns whether `story` accepts a join of `sender`. */
+static bool accepts_join(struct story *story, struct story *sender)
+{
+    const struct gossip_address from = address(9);
+    struct buffer request = {0};
+    struct buffer response = {0};
+
+    gossip_join(sender->core, &request);
+    gossip_serve(story->core, story->now_us, &from, buffer_slice(&request), &response);
+    const bool accepted = response.data[0] == MESSAGE_PUSH_PULL;
+
+    buffer_deinit(&request);
+    buffer_deinit(&response);
+    return accepted;
+}
+
+static void test_a_member_without_a_label_is_judged_by_its_servers(void **state)
+{
+    struct story story;
+    struct story sender;
+
+    (void)state;
+    story_init(&story);
+    story_init(&sender);
+    set_cluster(&story, 1);
+    hear_tagged(&sender, "their-agent", 2, GOSSIP_TAG_MEMBER_OF, OTHER_CLUSTER);
+    gossip_set_closed(story.core, true);
+    assert_false(accepts_join(&story, &sender));
+    gossip_set_closed(story.core, false);
+    assert_true(accepts_join(&story, &sender));
+    assert_null(gossip_find(story.core, SLICE_LITERAL("their-agent")));
+    hear_tagged(&sender, "their-server", 3, GOSSIP_TAG_CLUSTER, OTHER_CLUSTER);
+    assert_false(accepts_join(&story, &sender));
+    hear_tagged(&sender, "our-server", 4, GOSSIP_TAG_CLUSTER, OWN_CLUSTER);
+    assert_true(accepts_join(&story, &sender));
+    set_cluster(&sender, 2);
+    assert_false(accepts_join(&story, &sender));
+    story_deinit(&story);
+    story_deinit(&sender);
+}
+
+static void test_a_member_that_changes_its_cluster_forgets_everything(void **state)
+{
+    struct story story;
+
+    (void)state;
+    story_init(&story);
+    hear_alive(&story, "plain", 2, 1, "dc1", "id-a");
+    hear_tagged(&story, "theirs", 3, GOSSIP_TAG_MEMBER_OF, OTHER_CLUSTER);
+    assert_true(gossip_fire(story.core, story.now_us, SLICE_LITERAL("deploy"), SLICE_EMPTY));
+    forget(&story);
+    set_cluster(&story, 1);
+    expect(&story, "reaped theirs\n");
+    set_cluster(&story, 2);
+    expect(&story, "reaped plain\n");
+    assert_int_equal(gossip_alive(story.core), 1);
+    assert_int_equal(story.core->queue_count + story.core->events.total, 0);
+    story_deinit(&story);
+}
+
 static void test_a_push_pull_that_overtakes_a_leave_is_not_a_failure(void **state)
 {
     const struct message leave = {.node = SLICE_LITERAL("a"), .ltime = 9};
@@ -924,6 +1055,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_relayed_response_counts_once),
         cmocka_unit_test(test_a_push_pull_marks_no_member_dead),
         cmocka_unit_test(test_a_push_pull_that_overtakes_a_leave_is_not_a_failure),
+        cmocka_unit_test(test_the_datagrams_of_another_cluster_are_ignored),
+        cmocka_unit_test(test_a_member_without_a_label_is_judged_by_its_servers),
+        cmocka_unit_test(test_a_member_that_changes_its_cluster_forgets_everything),
         cmocka_unit_test(test_coordinates_converge_to_the_distance),
     };
 

@@ -1,0 +1,91 @@
+#ifndef SERVER_GOSSIP_BINDING_H
+#define SERVER_GOSSIP_BINDING_H
+
+/* Decides which cluster a client agent belongs to. The agent learns the cluster ID when it first
+ * joins, and changes it only if its join addresses lead to another cluster and one of the following
+ * is true:
+ * - The join addresses have changed since the ID was saved.
+ * - None of the agent's servers responds. The cluster has then probably been rebuilt.
+ *
+ * The module does no I/O. The membership passes it the responses of other members, and carries out
+ * its decisions. docs/internals/gossip.md explains the rules. */
+
+#include "kv/util/buffer.h"
+#include "kv/util/uuid.h"
+#include "server/gossip/core/gossip.h"
+#include "server/gossip/serf_snapshot.h"
+
+enum {
+    /* If fewer than half of the join addresses lead to a new cluster, an agent waits this long for
+     * its own servers before it moves. */
+    BINDING_PATIENCE_MS = 30 * 1000,
+};
+
+/* What one response to a peek says about clusters. IDs that are not known are zero. */
+struct binding_view {
+    struct uuid responder; /* the ID that the responder itself advertises */
+    struct uuid servers;   /* the ID of a live server; this agent's own has precedence */
+    bool from_server;      /* The responder is a server with an ID. */
+    bool mixed;            /* The live servers belong to several clusters. */
+};
+
+/* The responses to one scan, which peeks at the join addresses and at the known servers. */
+struct binding_tally {
+    size_t addresses; /* the number of join addresses */
+    size_t leads;     /* how many of them lead to `cluster` */
+    struct uuid cluster;
+    char address[96]; /* one address that leads to `cluster` */
+    bool refuted;     /* A server of the agent's own cluster, or a third cluster, has responded. */
+};
+
+/* Initialize it with binding_init(). The caller may read all fields. */
+struct binding {
+    struct uuid id; /* zero until the agent has learned it */
+    /* The saved ID, if the join addresses have changed and have not led to a cluster yet. */
+    struct uuid former;
+    /* A cluster that the agent has met while its own servers worked, so it has not replaced them.
+     */
+    struct uuid neighbor;
+    uint64_t join_hash;
+    struct binding_view view;
+    struct binding_tally tally;
+    struct uuid candidate; /* the cluster that the latest scans have found */
+    uint64_t candidate_ms; /* when the first of them ended */
+};
+
+/* The agent's relation to its own servers. */
+enum binding_contact {
+    BINDING_CONNECTED, /* Gossip reports a live server, and the agent is connected to one. */
+    BINDING_DOUBTFUL,  /* Only one of the two is true. */
+    BINDING_LOST,      /* Neither is true. */
+};
+
+/* Initializes a binding without a cluster. The order of the join addresses does not matter. */
+void binding_init(struct binding *binding, const char *const *join, size_t join_count);
+/* Takes in one line of serf/local.snapshot. Ignores the lines of other modules. */
+void binding_load(struct binding *binding, const struct serf_record *record);
+/* Appends the lines that binding_load() reads to `out`. */
+void binding_save(const struct binding *binding, struct buffer *out);
+/* Binds the agent to the cluster `id`, and logs that. */
+void binding_set(struct binding *binding, const struct uuid *id);
+
+/* Adds a GOSSIP_EVENT_PEEKED to `view`, which starts zeroed for each response. The caller copies
+ * the complete view to binding.view. */
+void binding_observe(const struct binding *binding, struct binding_view *view,
+                     const struct gossip_event *event);
+/* Decides whether the agent may join the pool in binding.view. `requested` means that an operator
+ * has asked for the join. Returns NULL and stores the cluster that the agent must be bound to in
+ * `*id`, which may be zero. Otherwise returns a static text with the reason for refusing. */
+const char *binding_check_join(struct binding *binding, bool requested,
+                               enum binding_contact contact, struct uuid *id);
+
+/* Counts one result of a scan. `address` is the responder of binding.view, or NULL if the address
+ * has not responded. */
+void binding_count(struct binding *binding, const char *address, bool is_join_address);
+/* Ends a scan and stores its responses in `*out`. Returns true if the agent must move to
+ * out->cluster. */
+bool binding_conclude(struct binding *binding, uint64_t now_ms, struct binding_tally *out);
+/* Discards what the scans have found, because the agent has its servers again. */
+void binding_reset(struct binding *binding);
+
+#endif

@@ -1,0 +1,197 @@
+/* Keeps a client agent in its cluster. It runs the peeks that binding.c needs, and carries out that
+ * module's decisions. */
+
+#include <string.h>
+
+#include "kv/util/macros.h"
+#include "server/base/duration.h"
+#include "server/gossip/membership_internal.h"
+
+enum {
+    /* The time between two scans is the duration of the outage, divided by this number. */
+    SCAN_AGE_SHARE = 16,
+    /* Maximum time between two scans of a client agent that has lost its servers. */
+    SCAN_PAUSE_MS_MAX = 4000,
+};
+
+const struct uuid *membership_cluster(const struct membership *membership)
+{
+    return &membership->identity.cluster_id;
+}
+
+bool membership_is_reconfigured(const struct membership *membership)
+{
+    return !uuid_is_zero(&membership->client.binding.former);
+}
+
+/* Returns true if a server with a cluster ID is alive, and stores that ID in `*id`. */
+static bool find_live_server(const struct membership *membership, struct uuid *id)
+{
+    for (size_t i = 1; i < membership_server_count(membership); i++) {
+        const struct member *server = membership_at(membership, i);
+
+        if (server->status == MEMBER_ALIVE &&
+            uuid_parse(member_tag(server, MEMBER_TAG_CLUSTER), id)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static enum binding_contact contact(const struct membership *membership)
+{
+    struct uuid id;
+
+    if (find_live_server(membership, &id) != membership->client.connected) {
+        return BINDING_DOUBTFUL;
+    }
+    return membership->client.connected ? BINDING_CONNECTED : BINDING_LOST;
+}
+
+/* Binds the agent to the cluster `id`. `address`, which may be NULL, leads to that cluster. */
+static void bind_to(struct membership *membership, const struct uuid *id, const char *address)
+{
+    struct binding *binding = &membership->client.binding;
+    const bool moves = !uuid_is_zero(&binding->id);
+
+    binding_set(binding, id);
+    membership_cluster_id(membership, id);
+    if (moves) {
+        membership->saved_server_count = membership->scanned_server_count = 0;
+        pool_rejoin(membership->pool, address);
+        membership_report_back(membership);
+    }
+    membership_save_now(membership);
+}
+
+void membership_client_learn(struct membership *membership)
+{
+    struct uuid id;
+
+    if (membership->identity.server_port == 0 && uuid_is_zero(&membership->client.binding.id) &&
+        find_live_server(membership, &id) && !uuid_is_zero(&id)) {
+        bind_to(membership, &id, NULL);
+    }
+}
+
+const char *membership_client_check_join(void *context, bool requested)
+{
+    struct membership *membership = context;
+    struct binding *binding = &membership->client.binding;
+    const struct uuid neighbor = binding->neighbor;
+    struct uuid id;
+    const char *refusal = binding_check_join(binding, requested, contact(membership), &id);
+
+    if (refusal == NULL && !uuid_equal(&id, &binding->id)) {
+        bind_to(membership, &id, NULL);
+    } else if (uuid_is_zero(&neighbor) && !uuid_is_zero(&binding->neighbor)) {
+        membership_save_now(membership);
+    }
+    return refusal;
+}
+
+/* --- scans --- */
+
+static void on_join_result(struct pool_scan *scan, const char *address)
+{
+    binding_count(&CONTAINER_OF(scan, struct membership_client, at_joins)->binding, address, true);
+}
+
+static void on_server_result(struct pool_scan *scan, const char *address)
+{
+    struct membership_client *client = CONTAINER_OF(scan, struct membership_client, at_servers);
+
+    /* The addresses of the servers stand in for missing join addresses. */
+    binding_count(&client->binding, address, client->join.size == 0);
+}
+
+static void scan_server(struct membership *membership, const struct member *server)
+{
+    char endpoint[96];
+
+    link_endpoint(endpoint, sizeof(endpoint), server->address, server->serf_port);
+    pool_scan(membership->pool, endpoint, &membership->client.at_servers);
+}
+
+static void scan_start(struct membership *membership)
+{
+    struct membership_client *client = &membership->client;
+    /* An agent that has left does not follow its former servers, but they can still hold it. */
+    const size_t saved_count =
+        client->join.size > 0 ? membership->scanned_server_count : membership->saved_server_count;
+
+    client->scanning = true;
+    for (size_t at = 0; at < client->join.size; at += strlen(client->join.data + at) + 1) {
+        pool_scan(membership->pool, client->join.data + at, &client->at_joins);
+    }
+    for (size_t i = 1; i < membership_server_count(membership); i++) {
+        if (membership_at(membership, i)->status != MEMBER_LEFT) {
+            scan_server(membership, membership_at(membership, i));
+        }
+    }
+    for (size_t i = 0; i < saved_count; i++) {
+        scan_server(membership, &membership->saved_servers[i]);
+    }
+}
+
+/* Ends a scan. Returns true if the agent has moved to another cluster. */
+static bool scan_end(struct membership *membership, uint64_t now_ms)
+{
+    struct membership_client *client = &membership->client;
+    struct binding_tally tally;
+
+    client->scanning = false;
+    if (binding_conclude(&client->binding, now_ms, &tally) && client->lost_ms != 0) {
+        bind_to(membership, &tally.cluster, tally.address);
+        return true;
+    }
+    if (tally.leads > 0 && !tally.refuted && 2 * tally.leads >= tally.addresses) {
+        client->scan_ms = 0; /* The next scan confirms the result. */
+    }
+    return false;
+}
+
+void membership_client_tick(struct membership *membership, bool connected, bool displaced)
+{
+    struct membership_client *client = &membership->client;
+    const uint64_t now_ms = uv_now(membership->loop);
+    struct uuid id;
+
+    client->connected = connected;
+    if (connected || uuid_is_zero(&client->binding.id) ||
+        (!displaced && find_live_server(membership, &id))) {
+        client->lost_ms = client->scan_ms = 0;
+        binding_reset(&client->binding);
+    } else if (client->lost_ms == 0) {
+        client->lost_ms = now_ms;
+    }
+    if (client->at_joins.pending + client->at_servers.pending > 0 ||
+        (client->scanning && scan_end(membership, now_ms))) {
+        return;
+    }
+    if (client->lost_ms != 0 && now_ms >= client->scan_ms) {
+        const uint64_t pause_ms = duration_since_ms(client->lost_ms, now_ms) / SCAN_AGE_SHARE;
+
+        client->scan_ms = now_ms + (pause_ms < SCAN_PAUSE_MS_MAX ? pause_ms : SCAN_PAUSE_MS_MAX);
+        scan_start(membership);
+    }
+}
+
+bool membership_client_init(struct membership *membership, const struct membership_options *options,
+                            struct slice snapshot)
+{
+    struct membership_client *client = &membership->client;
+    struct serf_record record;
+
+    client->at_joins.on_result = on_join_result;
+    client->at_servers.on_result = on_server_result;
+    for (size_t i = 0; i < options->join_count; i++) {
+        buffer_append(&client->join, options->join[i], strlen(options->join[i]) + 1);
+    }
+    binding_init(&client->binding, options->join, options->join_count);
+    while (serf_snapshot_next(&snapshot, &record)) {
+        binding_load(&client->binding, &record);
+    }
+    membership->identity.cluster_id = client->binding.id;
+    return !client->join.failed;
+}

@@ -1,0 +1,94 @@
+#ifndef SERVER_GOSSIP_MEMBERSHIP_INTERNAL_H
+#define SERVER_GOSSIP_MEMBERSHIP_INTERNAL_H
+
+/* The state that membership.c shares with membership_client.c, which keeps a client agent in its
+ * cluster. */
+
+#include "server/base/cidr.h"
+#include "server/gossip/binding.h"
+#include "server/gossip/member_index.h"
+#include "server/gossip/pool.h"
+
+enum {
+    /* Maximum number of networks in serf_lan_allowed_cidrs. */
+    NETWORKS_MAX = 64,
+    /* Maximum number of servers that are read from serf/local.snapshot. */
+    SAVED_SERVERS_MAX = 16,
+};
+
+/* Only membership_client.c changes this part. A server does not use it. */
+struct membership_client {
+    struct binding binding;
+    struct binding_view peeked; /* the response to a peek that is being read */
+    struct buffer join;         /* the join addresses, as consecutive NUL-terminated strings */
+    struct pool_scan at_joins, at_servers;
+    bool scanning;    /* A scan has started and has not been concluded. */
+    bool connected;   /* The agent has a connection to a server. */
+    uint64_t lost_ms; /* since when the agent has been looking for its servers, or 0 */
+    uint64_t scan_ms; /* the earliest time for the next scan */
+};
+
+struct membership {
+    uv_loop_t *loop;
+    struct pool *pool;
+    /* Handle for the files in data_dir/serf, or NULL if nothing is saved to disk. */
+    struct serf_dir *dir;
+    bool keeps_keys;
+    struct metrics *metrics;
+    void (*on_change)(void *context, const struct member *member);
+    void (*on_event)(void *context, const struct gossip_event *event);
+    void (*on_alone)(void *context);
+    void (*on_back)(void *context);
+    void (*on_tick)(void *context);
+    void *context;
+    struct link_identity identity;
+    bool acls;
+    char reconnect[16]; /* The value of GOSSIP_TAG_RECONNECT, or empty. */
+    bool synced;
+    uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
+    struct membership_takeover takeover;
+    struct membership_policy policy;
+    bool expels; /* Consul servers are being expelled. */
+    struct {
+        bool consul, proconsul;
+    } peeked; /* the kinds of servers in the pool that is being peeked at */
+    struct cidr allowed[NETWORKS_MAX];
+    size_t allowed_count;
+
+    struct entry *self;
+    struct member_index member_index;
+    struct member saved_servers[SAVED_SERVERS_MAX]; /* See membership_saved_servers. */
+    size_t saved_server_count;
+    /* Like saved_server_count, but a graceful leave does not make it 0. */
+    size_t scanned_server_count;
+    struct membership_client client;
+    /* A timer that delivers member changes to on_change after the gossip core has returned.
+     * on_change may call the core, which must not be called from inside its own callbacks. */
+    uv_timer_t timer;
+    /* when to write the member list to serf/local.snapshot next, or 0 if nothing has changed since
+     * the last write */
+    uint64_t remember_ms;
+    uint64_t remembered_ms;
+    void (*left_done)(void *context);
+    void *left_context;
+    bool left;
+    char reason[ERRMSG_BYTES_MAX]; /* reason for the most recent refusal of a node */
+};
+
+/* --- membership.c --- */
+/* Makes the next iteration of the event loop save the members. */
+void membership_save_now(struct membership *membership);
+/* Advertises MEMBER_TAG_UNSYNCED and calls membership_options.on_back. */
+void membership_report_back(struct membership *membership);
+
+/* --- membership_client.c --- */
+/* Takes the join addresses and the saved binding. Call it before the pool starts. Returns false if
+ * memory runs out. */
+bool membership_client_init(struct membership *membership, const struct membership_options *options,
+                            struct slice snapshot);
+/* Implements pool_options.check_join. `context` is the membership. */
+const char *membership_client_check_join(void *context, bool requested);
+/* Binds an agent that has no cluster yet to that of a live server, if gossip knows one. */
+void membership_client_learn(struct membership *membership);
+
+#endif

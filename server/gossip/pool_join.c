@@ -1,0 +1,312 @@
+/* Joins other members: on request, and by retrying the configured and the saved addresses. */
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/base/log.h"
+#include "server/gossip/pool_internal.h"
+#include "server/net/address.h"
+#include "server/net/resolve.h"
+
+bool pool_addresses_copy(struct addresses *out, const char *const *texts, size_t count)
+{
+    out->texts = calloc(count + 1, sizeof(char *));
+    while (out->texts != NULL && out->count < count &&
+           (out->texts[out->count] = strdup(texts[out->count])) != NULL) {
+        out->count++;
+    }
+    return out->texts != NULL && out->count == count;
+}
+
+void pool_addresses_free(struct addresses *addresses)
+{
+    for (size_t i = 0; i < addresses->count; i++) {
+        free(addresses->texts[i]);
+    }
+    free(addresses->texts);
+}
+
+/* Rate-limits a log message. `*last_us` is the time when the message was last logged, or 0 for
+ * never. If the message may be logged again, updates `*last_us` and returns true. */
+static bool is_time_again(uint64_t *last_us)
+{
+    const uint64_t now_us = pool_now_us();
+    const bool due = *last_us == 0 || now_us - *last_us > (uint64_t)POOL_REPEAT_MS * MS_US;
+
+    *last_us = due ? now_us : *last_us;
+    return due;
+}
+
+/* Sends `to` a request to join, or to see its members first. */
+static void join_send(struct join *join, const struct gossip_address *to, bool peeks)
+{
+    struct buffer request = {0};
+
+    if (peeks) {
+        gossip_peek(join->pool->gossip, &request);
+    } else {
+        gossip_join(join->pool->gossip, &request);
+    }
+    (void)pool_request(join->pool, to, buffer_slice(&request), join, peeks);
+    buffer_deinit(&request);
+}
+
+bool pool_join_on_peeked(struct exchange *exchange, struct errmsg *err)
+{
+    struct pool *pool = exchange->pool;
+    struct join *join = exchange->join;
+
+    pool->peeked = exchange->peer;
+    const bool fits =
+        gossip_peeked(pool->gossip, pool_now_us(), buffer_slice(&exchange->received), err);
+    const bool doubtful = pool->on_peeked != NULL &&
+                          pool->on_peeked(pool->context, join->only_peeks && join->scan == NULL);
+
+    if (!fits || join->only_peeks) {
+        return fits;
+    }
+    if (doubtful && pool->screens && join->done == NULL) {
+        pool->postponed = true;
+        return errmsg_set(err, false,
+                          "that pool belongs to Consul, and this server must hear from its own "
+                          "cluster first");
+    }
+    const char *refusal =
+        pool->check_join == NULL ? NULL : pool->check_join(pool->context, join->done != NULL);
+
+    if (refusal != NULL) {
+        return errmsg_set(err, false, "%s", refusal);
+    }
+    gossip_set_closed(pool->gossip, false);
+    join_send(join, &exchange->peer, false);
+    return true;
+}
+
+void pool_join_finish(struct join *join)
+{
+    struct pool *pool = join->pool;
+
+    if (join->waiting > 0) {
+        return;
+    }
+    /* Log a new kind of failure immediately, and a repeated one at most once per POOL_REPEAT_MS. */
+    if (!join->joined && join->done == NULL && !join->quiet &&
+        (strcmp(pool->failure.text, join->failure.text) != 0 || is_time_again(&pool->failed_us))) {
+        pool->failure = join->failure;
+        log_write(LOG_WARN, LOG_MODULE, "cannot join, will retry: address=%s error=\"%s\"",
+                  join->address, join->failure.text);
+    }
+    if (join->done != NULL) {
+        join->done(join->context, join->joined ? NULL : join->failure.text);
+    }
+    free(join);
+}
+
+/* Ends an attempt that has not contacted any address. */
+static void join_abandon(struct join *join, const char *failure)
+{
+    join->quiet = true;
+    (void)errmsg_set(&join->failure, 0, "%s", failure);
+    pool_join_finish(join);
+}
+
+/* Returns whether a live member has this address, in which case there is no need to join through
+ * it. Members count only after a join has succeeded. Before that, we may know a member from an
+ * incoming message without having received its full state. */
+static bool pool_has_address(const struct pool *pool, const struct gossip_address *address)
+{
+    for (size_t i = 0; pool->joined && i < gossip_count(pool->gossip); i++) {
+        const struct gossip_member *member = gossip_at(pool->gossip, i);
+
+        if (member != NULL && member->status == GOSSIP_ALIVE &&
+            gossip_address_equal(&member->address, address)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Contacts each address of the host. */
+static void join_on_resolved(void *context, int status, const struct resolve_result *result)
+{
+    struct join *join = context;
+    const struct pool *pool = join->pool;
+
+    LIST_REMOVE(join, entry);
+    /* Count this function as a pending exchange, so that an exchange that fails at once cannot free
+     * the join during the loop below. */
+    join->waiting = 1;
+    (void)errmsg_set(&join->failure, 0, "%s",
+                     status < 0 ? resolve_strerror(status) : "too many connections");
+    if (result->count == 0 && join->scan != NULL) {
+        join->scan->on_result(join->scan, NULL);
+    }
+    for (size_t i = 0; i < result->count && !pool->closing; i++) {
+        const struct gossip_address address = pool_address_from(&result->addresses[i].any);
+        const bool own = gossip_address_equal(&gossip_self(pool->gossip)->address, &address);
+
+        if (own && pool->opens_if_listed) {
+            gossip_set_closed(pool->gossip, false);
+        }
+        if (own || (join->scan == NULL && pool_has_address(pool, &address))) {
+            join->joined = true;
+            continue;
+        }
+        join_send(join, &address,
+                  pool->peeks || pool->check_join != NULL || join->only_peeks ||
+                      (pool->screens && join->done == NULL));
+    }
+    join->waiting--;
+    pool_join_finish(join);
+}
+
+static void join_start(struct pool *pool, const char *address, const struct join *how)
+{
+    struct join *join = calloc(1, sizeof(*join));
+    char host[sizeof(join->address)];
+    uint16_t port;
+
+    if (join == NULL || !address_parse(address, gossip_self(pool->gossip)->address.port, host,
+                                       sizeof(host), &port)) {
+        free(join);
+        if (how->done != NULL) {
+            how->done(how->context, "bad address");
+        }
+        return;
+    }
+    *join = *how;
+    join->pool = pool;
+    (void)snprintf(join->address, sizeof(join->address), "%s", address);
+    if (pool->closing) {
+        join_abandon(join, SHUTTING_DOWN);
+        return;
+    }
+    join->lookup = resolve_start(pool->loop, host, port, join_on_resolved, join);
+    if (join->lookup == NULL) {
+        join_abandon(join, uv_strerror(UV_ENOMEM));
+        return;
+    }
+    LIST_INSERT_HEAD(&pool->resolving, join, entry);
+}
+
+/* Starts an automatic attempt, unless an earlier one still waits for the lookup of this address.
+ * Attempts would otherwise pile up while a name server does not respond. */
+static void join_retry(struct pool *pool, const char *address, bool quiet)
+{
+    for (struct join *join = LIST_FIRST(&pool->resolving); join != NULL;
+         join = LIST_NEXT(join, entry)) {
+        if (join->done == NULL && strcmp(join->address, address) == 0) {
+            return;
+        }
+    }
+    join_start(pool, address, &(struct join){.quiet = quiet});
+}
+
+void pool_peek(struct pool *pool, const char *address,
+               void (*done)(void *context, const char *failure), void *context)
+{
+    join_start(pool, address, &(struct join){.only_peeks = true, .done = done, .context = context});
+}
+
+static void scan_on_done(void *context, const char *failure)
+{
+    struct pool_scan *scan = context;
+
+    (void)failure;
+    scan->pending--;
+}
+
+void pool_scan(struct pool *pool, const char *address, struct pool_scan *scan)
+{
+    scan->pending++;
+    join_start(
+        pool, address,
+        &(struct join){.only_peeks = true, .scan = scan, .done = scan_on_done, .context = scan});
+}
+
+void pool_rejoin(struct pool *pool, const char *known)
+{
+    if (known != NULL) {
+        pool_addresses_free(&pool->known);
+        pool->known = (struct addresses){0};
+        (void)pool_addresses_copy(&pool->known, &known, 1); /* The join addresses remain. */
+    }
+    pool->joined = false;
+    pool->join_alone_ms = POOL_JOIN_ALONE_MS;
+    pool->join_us = 0;
+    pool_wake_now(pool);
+}
+
+void pool_peek_before_join(struct pool *pool, bool on)
+{
+    pool->peeks = on;
+}
+
+void pool_screen_joins(struct pool *pool, bool on)
+{
+    pool->screens = on;
+    if (!on && pool->postponed) {
+        pool->postponed = false;
+        pool->join_us = 0;
+        pool_wake(pool);
+    }
+}
+
+bool pool_has_postponed_join(const struct pool *pool)
+{
+    return pool->postponed;
+}
+
+void pool_join(struct pool *pool, const char *address,
+               void (*done)(void *context, const char *failure), void *context)
+{
+    join_start(pool, address, &(struct join){.done = done, .context = context});
+}
+
+void pool_join_all(struct pool *pool, uint64_t now_us)
+{
+    const bool alone = gossip_alive(pool->gossip) == 1 || !pool->joined;
+
+    if (!alone) {
+        pool->join_alone_ms = POOL_JOIN_ALONE_MS;
+    }
+    if (gossip_alive(pool->gossip) > 1) {
+        pool->alone_us = GOSSIP_NEVER;
+    } else if (now_us >= pool->alone_us) {
+        pool->alone_us = GOSSIP_NEVER;
+        pool->on_alone(pool->context);
+    }
+    if (now_us < pool->join_us) {
+        return;
+    }
+    for (size_t i = 0; i < pool->join.count; i++) {
+        join_retry(pool, pool->join.texts[i], false);
+    }
+    for (size_t i = 0;
+         alone && !pool->defers_known && i < POOL_KNOWN_TRIED && i < pool->known.count; i++) {
+        join_retry(pool, pool->known.texts[pool->known_next++ % pool->known.count], true);
+    }
+    pool->defers_known = false;
+    pool->join_us =
+        now_us + (uint64_t)MS_US * (alone ? pool->join_alone_ms : pool->join_interval_ms);
+    if (alone) { /* Back off by 50%, but never beyond retry_interval or POOL_JOIN_ALONE_MS_MAX. */
+        const uint32_t most_ms = pool->join_interval_ms < POOL_JOIN_ALONE_MS_MAX
+                                     ? pool->join_interval_ms
+                                     : POOL_JOIN_ALONE_MS_MAX;
+        const uint32_t next_ms = pool->join_alone_ms + pool->join_alone_ms / 2;
+
+        pool->join_alone_ms = next_ms < most_ms ? next_ms : most_ms;
+    }
+}
+
+void pool_join_cancel(struct pool *pool)
+{
+    while (!LIST_EMPTY(&pool->resolving)) {
+        struct join *join = LIST_FIRST(&pool->resolving);
+
+        LIST_REMOVE(join, entry);
+        resolve_cancel(join->lookup);
+        join_abandon(join, SHUTTING_DOWN);
+    }
+}

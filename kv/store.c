@@ -1,5 +1,4 @@
-/* Opens and closes the state store, and runs its transactions and savepoints. This file also keeps
- * the list of changes that is used to wake blocking queries. */
+/* Opens and closes the state store, and runs its transactions and savepoints. */
 
 #include "kv/store_internal.h"
 #include "kv/util/macros.h"
@@ -22,8 +21,8 @@ enum {
     STORE_SPARSE_FACTOR = 4,
     /* Maximum size of the mark file, which records whether data.mdb can be trusted. */
     STORE_MARK_BYTES_MAX = 512,
-    STORE_BLOCK_BYTES = 512, /* The unit of st_blocks. */
-    STORE_MEMORY_PATH_BYTES = 64,
+    STORE_BLOCK_BYTES = 512,  /* The unit of st_blocks. */
+    STORE_ID_COPY_SHIFT = 48, /* The position of a copy's number in a store_read_id. */
 };
 
 /* Default limit on the size of the data in the state store. */
@@ -31,27 +30,21 @@ enum {
 /* Minimum size of the reserve, which is extra space above bytes_max that allows deletions in a full
  * store. The reserve is normally an eighth of bytes_max. */
 #define STORE_RESERVE_BYTES_MIN ((size_t)4 << 20)
-/* Upper bound for the size of LMDB's lock file: a cache line per reader, plus a page for the
- * header. */
-#define STORE_LOCK_BYTES (STORE_READERS_MAX * 64 + 4096)
 /* The store allocates its space in advance in this many steps. */
 #define STORE_AHEAD_STEPS 4
 /* LMDB reports a short write as EIO. If less than this much disk space is free, the store treats
  * that error as a full disk instead. */
 #define STORE_DISK_FULL_BYTES ((uint64_t)16 << 20)
 
-static const char STORE_DATA_NAME[] = "data.mdb";
 static const char STORE_COPY_NAME[] = "data.new";
-static const char STORE_LOCK_NAME[] = "lock.mdb";
 static const char STORE_MARK_NAME[] = "mark";
-static const char STORE_MARK_NEW_NAME[] = "mark.new";
 /* The LMDB key of the record that holds the store's format version. Like every key, it begins with
  * the byte STORE_KEY_TAG (0x6b). */
 static const char store_format_name[] = "\x6b"
                                         "format";
 static const char STORE_MARK_CLEAN[] = "proconsul-store 1 clean\n";
 
-static const char *const store_dbi_names[STORE_DBI_COUNT] = {
+const char *const store_dbi_names[STORE_DBI_COUNT] = {
     [STORE_META] = "meta",
     [STORE_INDEX] = "index",
     [STORE_KV] = "kv",
@@ -104,7 +97,7 @@ const char *store_strerror(int code)
     return "unknown state store error";
 }
 
-static int store_error_from(int rc)
+int store_error_from(int rc)
 {
     switch (rc) {
     case 0:
@@ -180,30 +173,26 @@ static void store_mark_read(int dir_fd, char out[STORE_MARK_BYTES_MAX])
     close(fd);
 }
 
+/* Overwrites the mark file in place, which needs no free space. A crash in between leaves a text
+ * that is not trusted. */
 static int store_mark_write(int dir_fd, const char *text, struct errmsg *err)
 {
     const size_t size = strlen(text);
-    const int fd =
-        openat(dir_fd, STORE_MARK_NEW_NAME, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+    const int fd = openat(dir_fd, STORE_MARK_NAME, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+    int rc = STORE_OK;
 
-    if (fd < 0) {
-        return errmsg_set_errno(err, store_error_from(errno),
-                                "failed to create the state store's file %s", STORE_MARK_NEW_NAME);
+    if (fd >= 0) {
+        errno = ENOSPC; /* A short write does not set errno; report it as a full disk. */
     }
-    errno = ENOSPC; /* A short write does not set errno; report it as a full disk. */
-    if (write(fd, text, size) != (ssize_t)size || fsync(fd) != 0) {
-        const int rc =
-            errmsg_set_errno(err, store_error_from(errno),
-                             "failed to write the state store's file %s", STORE_MARK_NEW_NAME);
+    if (fd < 0 || write(fd, text, size) != (ssize_t)size || ftruncate(fd, (off_t)size) != 0 ||
+        fsync(fd) != 0 || fsync(dir_fd) != 0) {
+        rc = errmsg_set_errno(err, store_error_from(errno),
+                              "failed to write the state store's file %s", STORE_MARK_NAME);
+    }
+    if (fd >= 0) {
         close(fd);
-        return rc;
     }
-    close(fd);
-    if (renameat(dir_fd, STORE_MARK_NEW_NAME, dir_fd, STORE_MARK_NAME) != 0 || fsync(dir_fd) != 0) {
-        return errmsg_set_errno(err, store_error_from(errno),
-                                "failed to rename the state store's file %s", STORE_MARK_NEW_NAME);
-    }
-    return STORE_OK;
+    return rc;
 }
 
 /* Deletes the store's files. The mark file, which vouches for data.mdb, goes first. If the process
@@ -254,19 +243,6 @@ const char *store_boot_id(char out[STORE_BOOT_ID_BYTES])
     out[size] = 0;
     out[strcspn(out, "\n")] = 0;
     return out;
-}
-
-/* Creates a temporary directory, in /dev/shm if possible, and writes its name to `path`. */
-static int store_make_memory_dir(char path[STORE_MEMORY_PATH_BYTES], struct errmsg *err)
-{
-    const char *base = access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp";
-
-    (void)snprintf(path, STORE_MEMORY_PATH_BYTES, "%s/proconsul-XXXXXX", base);
-    if (mkdtemp(path) == NULL) {
-        return errmsg_set_errno(err, STORE_EIO, "failed to create a temporary directory in %s",
-                                base);
-    }
-    return STORE_OK;
 }
 
 /* Unlinks the files and directory of an in-memory store, so that nothing is left behind however the
@@ -338,42 +314,6 @@ static size_t store_map_bytes(const struct store *store)
     return (2 * data_bytes + reserve_bytes) / store->page_bytes * store->page_bytes;
 }
 
-/* Allocates disk blocks for LMDB's lock file. LMDB maps this file and leaves holes in it. Touching
- * a hole on a full disk would kill the process with SIGBUS. This function must run before LMDB
- * opens the file, because closing our descriptor afterwards would release LMDB's file locks. Errors
- * are ignored so that a server can start on a full disk. */
-static void store_allocate_lock(const struct store *store)
-{
-    const int fd = openat(store->dir_fd, STORE_LOCK_NAME, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-
-    if (fd >= 0) {
-        (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, STORE_LOCK_BYTES);
-        (void)close(fd);
-    }
-}
-
-static int store_open_env(struct store *store)
-{
-    const size_t map_bytes = store_map_bytes(store);
-
-    store_allocate_lock(store);
-    int rc = mdb_env_create(&store->env);
-    if (rc != 0) {
-        return rc;
-    }
-    rc = mdb_env_set_maxdbs(store->env, STORE_DBI_COUNT);
-    if (rc == 0) {
-        rc = mdb_env_set_maxreaders(store->env, STORE_READERS_MAX);
-    }
-    if (rc == 0) {
-        rc = mdb_env_set_mapsize(store->env, map_bytes);
-    }
-    if (rc == 0) {
-        rc = mdb_env_open(store->env, store->dir, MDB_NOTLS | MDB_NOSYNC | MDB_NOMETASYNC, 0600);
-    }
-    return rc;
-}
-
 int store_format_put(const struct store *store, MDB_txn *mdb_txn)
 {
     MDB_val key = {sizeof(store_format_name) - 1, (void *)(uintptr_t)store_format_name};
@@ -425,13 +365,17 @@ static struct volume store_volume(const struct store *store)
                            .free_bytes = (uint64_t)fs.f_bavail * fs.f_frsize};
 }
 
-/* Returns the file offset at which LMDB would add its next page. */
-static uint64_t store_end_bytes(const struct store *store)
+uint64_t store_env_end_bytes(const struct store *store, MDB_env *env)
 {
     MDB_envinfo info;
 
-    (void)mdb_env_info(store->env, &info); /* Fails only for a NULL environment. */
+    (void)mdb_env_info(env, &info); /* Fails only for a NULL environment. */
     return ((uint64_t)info.me_last_pgno + 1) * store->page_bytes;
+}
+
+static uint64_t store_end_bytes(const struct store *store)
+{
+    return store_env_end_bytes(store, store->env);
 }
 
 /* Replaces a mostly empty file with a compact copy, because LMDB reuses free pages but never
@@ -461,7 +405,7 @@ static bool store_compact(struct store *store)
 
 static int store_open_data(struct store *store)
 {
-    int rc = store_open_env(store);
+    int rc = store_env_open(store, store_map_bytes(store));
 
     if (rc == 0) {
         rc = store_open_tables(store);
@@ -507,6 +451,33 @@ static int store_open_trusted(struct store *store, const char *boot_id, bool *wi
     }
 }
 
+/* Records that the store is in use rather than cleanly closed. That must be on disk before the
+ * first commit, because commits are not synced, and data.mdb must not be trusted after a machine
+ * crash. */
+static int store_mark_in_use(const struct store *store, const char *boot_id, struct errmsg *err)
+{
+    char mark[STORE_MARK_BYTES_MAX];
+    char found[STORE_MARK_BYTES_MAX];
+    struct stat data;
+
+    if (fstatat(store->dir_fd, STORE_DATA_NAME, &data, 0) != 0) {
+        return errmsg_set_errno(err, STORE_EIO, "failed to stat %s/%s", store->dir,
+                                STORE_DATA_NAME);
+    }
+    store_mark_open(boot_id, &data, mark);
+    store_mark_read(store->dir_fd, found);
+    const int rc = strcmp(found, mark) == 0 ? STORE_OK : store_mark_write(store->dir_fd, mark, err);
+
+    /* A copy-on-write file system needs space even to overwrite a file. The server must still
+     * start. Without the file, it merely rebuilds the store after a crash. */
+    if (rc == STORE_EFULL &&
+        (unlinkat(store->dir_fd, STORE_MARK_NAME, 0) == 0 || errno == ENOENT) &&
+        fsync(store->dir_fd) == 0) {
+        return STORE_OK;
+    }
+    return rc;
+}
+
 /* Frees the store without recording a clean shutdown in the mark file. */
 static void store_free(struct store *store)
 {
@@ -525,10 +496,7 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
 {
     struct store *store = calloc(1, sizeof(*store));
     const bool in_memory = options->dir == NULL;
-    char memory_dir[STORE_MEMORY_PATH_BYTES];
-    char mark[STORE_MARK_BYTES_MAX];
-    char found[STORE_MARK_BYTES_MAX];
-    struct stat data;
+    char memory_dir[STORE_TEMPORARY_PATH_BYTES];
     bool was_wiped = false;
     int rc;
 
@@ -540,35 +508,22 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
     store->limit_bytes = options->bytes_max == 0 ? STORE_BYTES_MAX_DEFAULT : options->bytes_max;
 
     store->in_memory = in_memory;
-    rc = in_memory ? store_make_memory_dir(memory_dir, err) : STORE_OK;
-    if (rc == 0) {
-        rc = store_open_dir(store, in_memory ? memory_dir : options->dir, err);
+    if (in_memory && (errno = store_temporary_dir(memory_dir)) != 0) {
+        rc = errmsg_set_errno(err, STORE_EIO, "failed to create a directory in /dev/shm or /tmp");
+        goto fail;
     }
+    rc = store_open_dir(store, in_memory ? memory_dir : options->dir, err);
     if (rc != 0) {
         goto fail;
     }
     store->ahead_bytes = volume_unit_bytes(volume_measure(store->dir).size_bytes) /
                          (VOLUME_UNIT_BYTES_MAX / STORE_AHEAD_BYTES);
     rc = store_open_trusted(store, options->boot_id, &was_wiped, err);
+    if (rc == 0 && !in_memory) {
+        rc = store_mark_in_use(store, options->boot_id, err);
+    }
     if (rc != 0) {
         goto fail;
-    }
-    if (fstatat(store->dir_fd, STORE_DATA_NAME, &data, 0) != 0) {
-        rc = errmsg_set_errno(err, STORE_EIO, "failed to stat %s/%s", store->dir, STORE_DATA_NAME);
-        goto fail;
-    }
-    /* Before the first commit, the mark file on disk must say that the store is in use rather than
-     * cleanly closed. Commits are not synced, so data.mdb must not be trusted after a machine
-     * crash. */
-    store_mark_open(options->boot_id, &data, mark);
-    store_mark_read(store->dir_fd, found);
-    /* Do not rewrite the mark file if it is unchanged, so that a server can restart on a full
-     * disk. */
-    if (strcmp(found, mark) != 0) {
-        rc = store_mark_write(store->dir_fd, mark, err);
-        if (rc != 0) {
-            goto fail;
-        }
     }
     if (in_memory) {
         store_remove_names(store);
@@ -591,6 +546,7 @@ void store_close(struct store *store)
         return;
     }
     assert(!atomic_load(&store->write_active));
+    store_writer_stop(store);
     if (!store->suspect && !store->in_memory) {
         if (mdb_env_sync(store->env, 1) != 0) {
             store_suspect(store);
@@ -622,7 +578,7 @@ uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn)
     return pages * store->page_bytes;
 }
 
-void store_allocate_ahead(struct store *store)
+void store_allocate(struct store *store)
 {
     const uint64_t wanted_bytes = store_end_bytes(store) + store->ahead_bytes;
     const uint64_t step_bytes = store->ahead_bytes / STORE_AHEAD_STEPS;
@@ -641,6 +597,27 @@ void store_allocate_ahead(struct store *store)
                   (off_t)(target_bytes - store->allocated_bytes)) == 0) {
         store->allocated_bytes = target_bytes;
     }
+}
+
+/* Begins an LMDB read transaction on the copy if there is one, and otherwise on data.mdb. */
+static int store_read_open(struct store *store, MDB_txn **out)
+{
+    struct store_copy *copy = store_writer_copy(store);
+    const int rc = mdb_txn_begin(copy != NULL ? copy->env : store->env, NULL, MDB_RDONLY, out);
+
+    if (rc != 0) {
+        store_copy_release(copy);
+    }
+    return rc;
+}
+
+/* Ends a transaction that store_read_open has begun. */
+static void store_read_abort(MDB_txn *mdb_txn)
+{
+    struct store_copy *copy = store_copy_of(mdb_txn);
+
+    mdb_txn_abort(mdb_txn);
+    store_copy_release(copy);
 }
 
 void store_usage(struct store *store, struct store_usage *out)
@@ -663,9 +640,9 @@ void store_usage(struct store *store, struct store_usage *out)
             out->file_bytes = end_bytes;
         }
     }
-    if (mdb_txn_begin(store->env, NULL, MDB_RDONLY, &mdb_txn) == 0) {
+    if (store_read_open(store, &mdb_txn) == 0) {
         out->used_bytes = store_used_bytes(store, mdb_txn);
-        mdb_txn_abort(mdb_txn);
+        store_read_abort(mdb_txn);
     }
 }
 
@@ -685,6 +662,18 @@ static int store_read_prepare(const struct store *store)
                : STORE_OK;
 }
 
+/* Ends the LMDB transaction of `txn`, and closes the cursors that belong to it. */
+static void store_read_close(struct store_txn *txn)
+{
+    for (size_t i = 0; i < STORE_DBI_COUNT; i++) {
+        if (txn->cursors->at[i] != NULL) {
+            mdb_cursor_close(txn->cursors->at[i]);
+            txn->cursors->at[i] = NULL;
+        }
+    }
+    store_read_abort(txn->mdb_txn);
+}
+
 int store_read_begin(struct store *store, struct store_txn *txn)
 {
     const int prepared = store_read_prepare(store);
@@ -698,7 +687,7 @@ int store_read_begin(struct store *store, struct store_txn *txn)
     if (txn->cursors == NULL) {
         return STORE_ENOMEM;
     }
-    const int rc = mdb_txn_begin(store->env, NULL, MDB_RDONLY, &mdb_txn);
+    const int rc = store_read_open(store, &mdb_txn);
     if (rc != 0) {
         free(txn->cursors);
         txn->cursors = NULL;
@@ -717,10 +706,24 @@ void store_read_reset(struct store_txn *txn)
 int store_read_renew(struct store_txn *txn)
 {
     assert(!txn->write);
-    const int rc = store_read_prepare(txn->store);
+    const int prepared = store_read_prepare(txn->store);
+    MDB_txn *mdb_txn;
 
     txn->failure = 0;
-    return rc != STORE_OK ? rc : store_error_from(mdb_txn_renew(txn->mdb_txn));
+    if (prepared != STORE_OK) {
+        return prepared;
+    }
+    if (store_copy_of(txn->mdb_txn) == atomic_load(&txn->store->copy)) {
+        return store_error_from(mdb_txn_renew(txn->mdb_txn));
+    }
+    /* The store has switched between data.mdb and a copy. */
+    const int rc = store_read_open(txn->store, &mdb_txn);
+
+    if (rc == 0) {
+        store_read_close(txn);
+        txn->mdb_txn = mdb_txn;
+    }
+    return store_error_from(rc);
 }
 
 void store_read_end(struct store_txn *txn)
@@ -729,13 +732,8 @@ void store_read_end(struct store_txn *txn)
     if (txn->mdb_txn == NULL) {
         return;
     }
-    for (size_t i = 0; i < STORE_DBI_COUNT; i++) {
-        if (txn->cursors->at[i] != NULL) {
-            mdb_cursor_close(txn->cursors->at[i]);
-        }
-    }
+    store_read_close(txn);
     free(txn->cursors);
-    mdb_txn_abort(txn->mdb_txn);
     buffer_deinit(&txn->scratch);
     txn->cursors = NULL;
     txn->mdb_txn = NULL;
@@ -744,24 +742,54 @@ void store_read_end(struct store_txn *txn)
 uint64_t store_read_id(const struct store_txn *txn)
 {
     assert(!txn->write);
-    return mdb_txn_id(txn->mdb_txn);
+    const struct store_copy *copy = store_copy_of(txn->mdb_txn);
+    const uint64_t source = copy != NULL ? (uint64_t)copy->number << STORE_ID_COPY_SHIFT : 0;
+
+    return source | mdb_txn_id(txn->mdb_txn);
 }
 
-int store_write_begin(struct store *store, struct store_txn *txn)
+static int store_write_start(struct store *store, struct store_txn *txn, bool may_divert)
 {
     MDB_txn *mdb_txn;
 
     *txn = (struct store_txn){.store = store, .write = true, .note_last_offset = SIZE_MAX};
     const bool others = atomic_exchange(&store->write_active, true);
     assert(!others); /* A second writer would block in LMDB, forever or until a load finishes. */
-    const int rc = mdb_txn_begin(store->env, NULL, 0, &mdb_txn);
+    const int rc = store->writer != NULL
+                       ? store_writer_begin(store, may_divert, &mdb_txn)
+                       : store_error_from(mdb_txn_begin(store->env, NULL, 0, &mdb_txn));
     if (rc != 0) {
         atomic_store(&store->write_active, false);
-        return store_error_from(rc);
+        return rc;
     }
     txn->mdb_txn = mdb_txn;
-    txn->used_bytes = store_end_bytes(store);
+    txn->used_bytes = store_env_end_bytes(store, mdb_txn_env(mdb_txn));
     return STORE_OK;
+}
+
+int store_write_begin(struct store *store, struct store_txn *txn)
+{
+    return store_write_start(store, txn, true);
+}
+
+int store_write_begin_on_disk(struct store *store, struct store_txn *txn)
+{
+    return store_write_start(store, txn, false);
+}
+
+int store_commit_disk(struct store *store, MDB_txn *mdb_txn)
+{
+    const int rc = mdb_txn_commit(mdb_txn);
+
+    if (store_error_from(rc) != STORE_EIO) {
+        return store_error_from(rc);
+    }
+    /* LMDB reports every short write as EIO, even if the cause is a full disk. */
+    if (rc == EIO && store_volume(store).free_bytes < STORE_DISK_FULL_BYTES) {
+        return STORE_EFULL;
+    }
+    store_suspect(store);
+    return STORE_EIO;
 }
 
 static void store_write_over(struct store_txn *txn)
@@ -771,40 +799,51 @@ static void store_write_over(struct store_txn *txn)
     buffer_deinit(&txn->scratch);
 }
 
+void store_write_submit(struct store_txn *txn)
+{
+    assert(txn->write);
+    assert(txn->mdb_txn != NULL);
+    if (txn->submitted) {
+        return;
+    }
+    txn->submitted = true;
+    if (txn->failure == 0 && txn->changes.failed) {
+        txn->failure = STORE_ENOMEM;
+    }
+    if (txn->failure == 0 && txn->store->writer != NULL) {
+        store_writer_submit(txn->store, txn->mdb_txn);
+    }
+}
+
 int store_write_commit(struct store_txn *txn)
 {
     struct store *store = txn->store;
 
-    assert(txn->write);
-    assert(txn->mdb_txn != NULL);
-    if (txn->failure != 0 || txn->changes.failed) {
-        const int code = txn->failure != 0 ? txn->failure : STORE_ENOMEM;
+    store_write_submit(txn);
+    if (txn->failure != 0) {
         store_write_abort(txn);
-        return code;
+        return txn->failure;
     }
-    const int rc = mdb_txn_commit(txn->mdb_txn);
+    const int rc = store->writer != NULL ? store_writer_commit(store, txn->mdb_txn)
+                                         : store_commit_disk(store, txn->mdb_txn);
+
     store_write_over(txn);
-    if (rc == 0) {
-        return STORE_OK;
+    if (rc != STORE_OK) {
+        store_changes_free(txn);
     }
-    store_changes_free(txn);
-    int code = store_error_from(rc);
-    if (code == STORE_EIO) {
-        /* LMDB reports every short write as EIO, even if the cause is a full disk. */
-        if (rc == EIO && store_volume(store).free_bytes < STORE_DISK_FULL_BYTES) {
-            code = STORE_EFULL;
-        } else {
-            store_suspect(store);
-        }
-    }
-    return code;
+    return rc;
 }
 
 void store_write_abort(struct store_txn *txn)
 {
     assert(txn->write);
     if (txn->mdb_txn != NULL) {
-        mdb_txn_abort(txn->mdb_txn);
+        assert(!txn->submitted || txn->failure != 0);
+        if (txn->store->writer != NULL) {
+            store_writer_abort(txn->store, txn->mdb_txn);
+        } else {
+            mdb_txn_abort(txn->mdb_txn);
+        }
         store_write_over(txn);
     }
     store_changes_free(txn);
@@ -828,7 +867,7 @@ int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoi
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
     store_cached_cursors_close(txn);
-    const int rc = mdb_txn_begin(txn->store->env, txn->mdb_txn, 0, &child);
+    const int rc = mdb_txn_begin(mdb_txn_env(txn->mdb_txn), txn->mdb_txn, 0, &child);
     if (rc != 0) {
         return store_txn_error(txn, rc);
     }
@@ -840,6 +879,7 @@ int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoi
         .note_last_offset = txn->note_last_offset,
     };
     txn->mdb_txn = child;
+    txn->store->redo_savepoint_bytes = txn->store->redo.size;
     return STORE_OK;
 }
 
@@ -863,83 +903,9 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
     mdb_txn_abort(txn->mdb_txn);
     txn->mdb_txn = savepoint->mdb_parent;
     savepoint->mdb_parent = NULL;
+    txn->store->redo.size = txn->store->redo_savepoint_bytes;
     txn->used_bytes = savepoint->used_bytes;
     txn->topics_noted = savepoint->topics_noted;
     txn->changes.size = savepoint->changes_bytes;
     txn->note_last_offset = savepoint->note_last_offset;
-}
-
-/* --- changes --- */
-
-void store_note(struct store_txn *txn, enum store_topic topic, struct slice key)
-{
-    assert(txn->write);
-    assert(topic < STORE_TOPIC_COUNT);
-    if (key.size == 0) {
-        if ((txn->topics_noted >> topic & 1) != 0) {
-            return;
-        }
-        txn->topics_noted |= UINT64_C(1) << topic;
-    } else if (txn->note_last_offset < txn->changes.size) {
-        struct reader it = reader_from(buffer_slice(&txn->changes));
-        enum store_topic last_topic;
-        struct slice last_key;
-
-        it.at += txn->note_last_offset;
-        if (store_changes_next(&it, &last_topic, &last_key) && last_topic == topic &&
-            slice_equal(last_key, key)) {
-            return;
-        }
-    }
-    txn->note_last_offset = txn->changes.size;
-    buffer_put_u8(&txn->changes, (uint8_t)topic);
-    buffer_put_string(&txn->changes, key);
-}
-
-struct reader store_changes_begin(const struct store_txn *txn)
-{
-    return reader_from(buffer_slice(&txn->changes));
-}
-
-size_t store_changes_mark(struct store_txn *txn)
-{
-    txn->note_last_offset = txn->changes.size;
-    return txn->changes.size;
-}
-
-struct reader store_changes_since(const struct store_txn *txn, size_t mark)
-{
-    struct reader it = store_changes_begin(txn);
-
-    (void)reader_bytes(&it, mark);
-    return it;
-}
-
-bool store_changes_next(struct reader *it, enum store_topic *topic, struct slice *key)
-{
-    if (it->failed || it->at == it->end) {
-        return false;
-    }
-    const uint8_t number = reader_u8(it);
-    *key = reader_string(it);
-    assert(!it->failed); /* store_note wrote these bytes, so they are valid. */
-    assert(number < STORE_TOPIC_COUNT);
-    *topic = (enum store_topic)number;
-    return true;
-}
-
-void store_changes_free(struct store_txn *txn)
-{
-    buffer_deinit(&txn->changes);
-    txn->note_last_offset = SIZE_MAX;
-}
-
-struct store_txn store_changes_take(struct store_txn *txn)
-{
-    const struct store_txn noted = {.changes = txn->changes};
-
-    txn->changes = (struct buffer){0};
-    txn->note_last_offset = SIZE_MAX;
-    txn->topics_noted = 0;
-    return noted;
 }

@@ -151,7 +151,7 @@ void store_discard(struct store *store);
 /* Allocates up to STORE_AHEAD_BYTES of disk space beyond the data, so that writes can continue for
  * a while if another program fills the disk. Call it periodically from one thread. It makes a
  * system call only if the data has grown. It does nothing if the file system cannot allocate the
- * space. */
+ * space. After store_writer_start, the space is allocated together with the next commit. */
 void store_allocate_ahead(struct store *store);
 
 /* The store's space usage. `used_bytes` counts the pages that hold data, and `file_bytes` is the
@@ -172,6 +172,7 @@ struct store_txn {
     struct store *store;
     void *mdb_txn;
     bool write;
+    bool submitted; /* store_write_submit has been called. */
     /* The keys that this write transaction has changed, as recorded by store_note for waking
      * blocking queries. */
     struct buffer changes;
@@ -222,9 +223,32 @@ uint64_t store_read_id(const struct store_txn *txn);
  * see only committed data. Call this function before any other thread uses the store. */
 void store_before_read(struct store *store, int (*commit)(void *context), void *context);
 
+/* Starts a thread that commits, so that a stalled disk does not block the thread that writes. If a
+ * commit takes too long, the store continues on a copy in memory until the disk has caught up. A
+ * process crash loses the commits made meanwhile. If the disk then fails, store_write_begin reports
+ * the error.
+ *
+ * The copy and the pending changes may take `memory_bytes_max` together. A write waits for the disk
+ * if they exceed that size, or if the state alone exceeds half of it.
+ *
+ * Call this function before any other thread uses the store. It does nothing for an in-memory
+ * store. Returns 0, or STORE_ENOMEM with the reason in `err`. */
+int store_writer_start(struct store *store, uint64_t memory_bytes_max, struct errmsg *err);
+/* Returns false if LMDB's lock file had to be created on disk. Reads and writes then wait while the
+ * file system is stalled. */
+bool store_tolerates_stalls(const struct store *store);
+/* Returns whether the store is using a copy in memory, because its disk has stalled. */
+bool store_is_diverted(const struct store *store);
+
 /* Begins the write transaction. No other write transaction may be open. On success, end it with
  * store_write_commit or store_write_abort. Returns 0 or a store error. */
 int store_write_begin(struct store *store, struct store_txn *txn);
+/* Like store_write_begin, but the transaction waits for a stalled disk. Use it for replacing the
+ * whole state, because the store need not keep a second copy of these changes in memory. */
+int store_write_begin_on_disk(struct store *store, struct store_txn *txn);
+/* Lets the store's thread begin the commit while the caller does other work. The caller's next use
+ * of the transaction must be store_write_commit, which reports the result. */
+void store_write_submit(struct store_txn *txn);
 /* Commits and ends the transaction. On success, the changes that store_note recorded remain
  * readable, and the caller frees them with store_changes_free. The commit fails if an earlier error
  * broke the transaction. On failure, returns a store error and leaves the store unchanged. */

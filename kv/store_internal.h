@@ -2,7 +2,9 @@
 #define KV_STORE_INTERNAL_H
 
 /* Declarations shared by the store's source files. store.c opens the store and runs transactions,
- * store_record.c reads and writes single records, and store_scan.c iterates over records. */
+ * store_env.c opens LMDB, store_record.c reads and writes single records, store_scan.c iterates
+ * over records, and store_changes.c lists the changes for blocking queries.
+ * store_writer.c and store_copy.c keep the store usable while its disk is stalled. */
 
 #include <assert.h>
 #include <lmdb.h>
@@ -31,7 +33,11 @@ enum {
     STORE_DBI_COUNT = STORE_TABLE_COUNT + 1,
     STORE_DIRECTORIES = STORE_TABLE_COUNT, /* Index of the `folders` database in store.dbis. */
     STORE_KEY_TAG = 'k',
+    STORE_TEMPORARY_PATH_BYTES = 64,
 };
+
+#define STORE_DATA_NAME "data.mdb"
+#define STORE_LOCK_NAME "lock.mdb"
 
 static_assert(STORE_LMDB_KEY_BYTES_MAX <= 511, "LMDB takes keys of at most 511 bytes");
 
@@ -40,7 +46,8 @@ struct store {
     MDB_dbi dbis[STORE_DBI_COUNT];
     int dir_fd; /* Locked with flock, so that only one process uses the store. */
     char *dir;
-    bool in_memory; /* The files have been unlinked, so the store cannot be reopened. */
+    bool in_memory;    /* The files have been unlinked, so the store cannot be reopened. */
+    bool lock_on_disk; /* LMDB's lock file could not be created in memory. */
     size_t limit_bytes;
     size_t page_bytes;
     /* Disk space that store_allocate_ahead has preallocated for data.mdb, counted from the start of
@@ -58,7 +65,24 @@ struct store {
     int (*before_read)(void *context);
     void *context;
     pthread_t owner_thread;
+    struct store_writer *writer; /* NULL unless store_writer_start has started a thread. */
+    /* The copy that replaces `env` while the disk is stalled, or NULL. */
+    struct store_copy *_Atomic copy;
+    /* The remaining fields belong to the thread that writes. */
+    uint16_t copy_count; /* The number of the latest copy. It wraps around to 1. */
+    bool redo_wanted;    /* The open write transaction records its changes in `redo`. */
+    struct buffer redo;
+    size_t redo_savepoint_bytes; /* The size of `redo` when the savepoint began. */
 };
+
+/* An in-memory copy of the store. It is the user context of its LMDB environment. */
+struct store_copy {
+    MDB_env *env;
+    atomic_uint references; /* One for store.copy, and one for each read transaction. */
+    uint16_t number;        /* Distinguishes its transaction IDs from those of other copies. */
+};
+
+enum store_redo { STORE_REDO_PUT, STORE_REDO_DELETE, STORE_REDO_CLEAR };
 
 /* The cursors that a read transaction caches between scans, so that a scan does not allocate. */
 struct store_cursors {
@@ -78,6 +102,50 @@ struct store_key {
     char bytes[STORE_LMDB_KEY_BYTES_MAX];
     size_t size;
 };
+
+extern const char *const store_dbi_names[STORE_DBI_COUNT];
+
+/* Converts an LMDB error code to a store_error. */
+int store_error_from(int rc);
+/* Creates a temporary directory, in /dev/shm if possible, and writes its name to `path`. Returns 0
+ * or an errno value. */
+int store_temporary_dir(char path[STORE_TEMPORARY_PATH_BYTES]);
+/* Opens store.env with a map of `map_bytes`. Returns an LMDB error code. */
+int store_env_open(struct store *store, size_t map_bytes);
+/* Opens an empty environment in anonymous memory. Returns an LMDB error code. */
+int store_env_open_memory(size_t map_bytes, MDB_env **out);
+/* Returns the file offset at which LMDB would add the next page of `env`. */
+uint64_t store_env_end_bytes(const struct store *store, MDB_env *env);
+/* Commits a transaction to data.mdb on the calling thread. Returns a store_error. */
+int store_commit_disk(struct store *store, MDB_txn *mdb_txn);
+/* Does the work of store_allocate_ahead on the calling thread. */
+void store_allocate(struct store *store);
+
+/* Records a change of the open write transaction, if store.redo_wanted is set. `table` is an index
+ * in store.dbis. `key` and `value` are NULL if the operation has none. */
+void store_redo_add(struct store *store, enum store_redo operation, unsigned table,
+                    const MDB_val *key, const MDB_val *value);
+/* Repeats recorded changes in `mdb_txn`. Returns an LMDB error code. */
+int store_redo_replay(const struct store *store, MDB_txn *mdb_txn, struct slice redo);
+/* Returns an owned copy of the state on disk, with store.redo applied. Returns NULL if the state
+ * exceeds `bytes_max`, if resources run out, or soon after `*cancel` becomes true. */
+struct store_copy *store_copy_make(struct store *store, uint64_t bytes_max,
+                                   const atomic_bool *cancel);
+/* Returns the copy that `mdb_txn` belongs to, or NULL if it belongs to data.mdb. */
+struct store_copy *store_copy_of(MDB_txn *mdb_txn);
+/* Gives up one reference. Accepts NULL. */
+void store_copy_release(struct store_copy *copy);
+
+/* These four functions replace LMDB's for the write transaction if store.writer is set. They
+ * return store errors. store_writer_submit must precede store_writer_commit. */
+int store_writer_begin(struct store *store, bool may_divert, MDB_txn **out);
+void store_writer_submit(struct store *store, MDB_txn *mdb_txn);
+int store_writer_commit(struct store *store, MDB_txn *mdb_txn);
+void store_writer_abort(struct store *store, MDB_txn *mdb_txn);
+/* Returns a new reference to store.copy, or NULL if there is none. */
+struct store_copy *store_writer_copy(struct store *store);
+/* Writes any backlog, and ends the writer thread if there is one. */
+void store_writer_stop(struct store *store);
 
 /* Converts an LMDB error code to a store_error. Also saves the first error that breaks the
  * transaction, because LMDB reports only MDB_BAD_TXN for later calls. */

@@ -6,7 +6,7 @@
 int store_load_begin(struct store *store, struct store_load *load)
 {
     *load = (struct store_load){.table = STORE_META};
-    int rc = store_write_begin(store, &load->txn);
+    int rc = store_write_begin_on_disk(store, &load->txn);
     if (rc != 0) {
         return rc;
     }

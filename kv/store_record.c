@@ -159,6 +159,9 @@ static int store_level_put_parts(struct store_txn *txn, const struct store_level
     if (rc == 0 && tail.size > 0) {
         memcpy((char *)mdb_value.mv_data + head.size, tail.data, tail.size);
     }
+    if (rc == 0) {
+        store_redo_add(txn->store, STORE_REDO_PUT, level->table, &mdb_key, &mdb_value);
+    }
     if (rc == 0 && level->table == STORE_KV) {
         store_count_page(txn, cursor);
     }
@@ -179,6 +182,7 @@ static int store_level_delete(struct store_txn *txn, const struct store_level *l
 
     store_cached_cursor_close(
         txn, level->table); /* The delete may free the page that the cursor is on. */
+    store_redo_add(txn->store, STORE_REDO_DELETE, level->table, &mdb_key, NULL);
     return store_txn_error(txn, mdb_del(txn->mdb_txn, level->dbi, &mdb_key, NULL));
 }
 
@@ -554,9 +558,11 @@ int store_table_clear(struct store_txn *txn, enum store_table table)
     const int rc = store_table_clear_long(txn, table);
 
     store_cached_cursor_close(txn, table);
-    return rc != STORE_OK
-               ? rc
-               : store_txn_error(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    store_redo_add(txn->store, STORE_REDO_CLEAR, table, NULL, NULL);
+    return store_txn_error(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));
 }
 
 /* --- applied position and indexes --- */

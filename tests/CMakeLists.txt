@@ -82,6 +82,7 @@ add_test(NAME sim_site_checkpoints COMMAND site_sim --fault checkpoints --seeds 
 add_test(NAME sim_site_election COMMAND site_sim --fault election --seeds 6)
 add_test(NAME sim_site_slow COMMAND site_sim --fault slow --seeds 6)
 add_test(NAME sim_site_stall COMMAND site_sim --fault stall --seeds 6)
+add_test(NAME sim_site_frozen COMMAND site_sim --fault frozen --seeds 4)
 add_test(NAME sim_site_suspend COMMAND site_sim --probes --fault suspend --seeds 4)
 add_test(NAME sim_site_settings COMMAND site_sim --fault reboot --random-settings --seeds 4)
 add_test(NAME sim_site_move COMMAND site_sim --fault move --seeds 2)

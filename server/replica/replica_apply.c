@@ -4,7 +4,8 @@
  * write visible to readers, and one commit costs as much as twenty writes. The transaction
  * therefore stays open across batches until a reader needs the data. The event loop commits the
  * transaction before it reads. A transaction that changes tables that the DNS threads read is
- * committed immediately.
+ * committed immediately. A transaction that has grown large is committed by the store's thread,
+ * while the event loop sends the responses.
  *
  * A server normally applies an entry once the entry is committed and in its own log on disk. If the
  * disk is slow, the server applies committed entries without waiting for it, so that reads and
@@ -37,6 +38,8 @@ enum {
     APPLY_SYNC_WAIT_MS = 200,
     /* The store's open transaction is committed once it holds this many bytes of commands. */
     APPLY_OPEN_BYTES_MAX = 64 * 1024,
+    /* With this many bytes of commands, the responses wait for the result of that commit. */
+    APPLY_UNCOMMITTED_BYTES_MAX = 256 * 1024,
     /* The store's open transaction is committed once it has changed this many KV pages. LMDB never
      * frees the memory that it allocates for changed pages. */
     APPLY_OPEN_PAGES_MAX = 56,
@@ -195,6 +198,26 @@ static void replica_apply_respond(struct replica *replica, raft_index first, raf
     replica_write_complete(replica);
 }
 
+/* Records the applied position in the transaction, and lets the store's thread begin the commit.
+ * The transaction remembers a failure, which replica_apply_end then reports. */
+static void replica_apply_submit(struct replica *replica)
+{
+    struct replica_applying *applying = &replica->apply.batch;
+
+    if (applying->txn.submitted) {
+        return;
+    }
+    replica->apply.written_bytes +=
+        applying->bytes + (applying->txn.kv_pages + APPLY_COMMIT_PAGES) * APPLY_PAGE_BYTES;
+    int rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
+
+    if (rc == STORE_OK && replica->apply.index > raft_durable_index(replica->raft)) {
+        rc = store_unlogged_set(&applying->txn, replica->apply.index);
+    }
+    assert(rc == STORE_OK || applying->txn.failure != 0);
+    store_write_submit(&applying->txn);
+}
+
 /* Commits the transaction, or aborts it if `rc` is an error. */
 static int replica_apply_end(struct replica *replica, int rc)
 {
@@ -204,19 +227,21 @@ static int replica_apply_end(struct replica *replica, int rc)
     assert(applying->index <= replica->apply.index);
     applying->open = false;
     if (rc == STORE_OK && replica->apply.index > applying->index) {
-        replica->apply.written_bytes +=
-            applying->bytes + (applying->txn.kv_pages + APPLY_COMMIT_PAGES) * APPLY_PAGE_BYTES;
-        rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
-        if (rc == STORE_OK && replica->apply.index > raft_durable_index(replica->raft)) {
-            rc = store_unlogged_set(&applying->txn, replica->apply.index);
-        }
-        rc = rc != STORE_OK ? rc : store_write_commit(&applying->txn);
+        replica_apply_submit(replica);
+        rc = store_write_commit(&applying->txn);
     }
     store_write_abort(&applying->txn); /* Does nothing after a commit. */
     if (rc != STORE_OK) {
         replica->apply.index = applying->index;
         replica->apply.term = applying->term;
         replica_apply_failed(replica, rc, replica_now_ms(replica));
+    }
+    if (store_is_diverted(replica->store) != replica->apply.diverted) {
+        replica->apply.diverted = !replica->apply.diverted;
+        log_write(LOG_INFO, REPLICA_LOG,
+                  replica->apply.diverted
+                      ? "a write to the state's disk has stalled, so the state is kept in memory"
+                      : "the state's disk has caught up");
     }
     return rc;
 }
@@ -252,8 +277,7 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
 static bool replica_apply_may_stay_open(const struct replica *replica)
 {
     return !replica->space.low && !replica->apply.failed && replica->options.data_dir != NULL &&
-           replica->apply.batch.bytes < APPLY_OPEN_BYTES_MAX &&
-           replica->apply.batch.txn.kv_pages < APPLY_OPEN_PAGES_MAX &&
+           replica->apply.batch.bytes < APPLY_UNCOMMITTED_BYTES_MAX &&
            (replica->apply.batch.txn.tables_written & ~(uint64_t)APPLY_LOOP_TABLES) == 0;
 }
 
@@ -272,6 +296,9 @@ void replica_apply(struct replica *replica)
     }
     if (!replica_apply_pending(replica)) {
         replica_session_applied(replica);
+        return;
+    }
+    if (replica->apply.batch.txn.submitted && replica_apply_flush(replica) != STORE_OK) {
         return;
     }
     if (last - before > REPLICA_ITERATION_APPLY_MAX) {
@@ -303,6 +330,10 @@ void replica_apply(struct replica *replica)
         }
         replica_session_applied(replica);
         return;
+    }
+    if (replica->apply.batch.open && (replica->apply.batch.bytes >= APPLY_OPEN_BYTES_MAX ||
+                                      replica->apply.batch.txn.kv_pages >= APPLY_OPEN_PAGES_MAX)) {
+        replica_apply_submit(replica); /* The commit runs while the responses are sent. */
     }
     assert(replica->apply.index == reached);
     wal_applied(replica->wal, reached);

@@ -35,6 +35,7 @@ struct replica_apply {
     bool held;
     bool stalled;       /* applying failed and is suspended until retry_ms */
     bool failed;        /* the last attempt to apply entries ran out of disk space or memory */
+    bool diverted;      /* the last value of store_is_diverted that was logged */
     uint64_t failed_ms; /* when the current series of failures began */
     uint64_t retry_ms;
     uint64_t written_bytes; /* estimated size of all pages that commits have written to the store */

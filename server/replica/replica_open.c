@@ -25,6 +25,13 @@
 #include "server/replica/replica_snapshot.h"
 #include "server/replica/replica_volume.h"
 
+enum {
+    /* While the disk is stalled, the store may take this fraction of the machine's memory. */
+    OPEN_COPY_MEMORY_DIVISOR = 4,
+    /* The event loop makes the copy, and a larger one would outlast the election timeout. */
+    OPEN_COPY_BYTES_MAX = 1024 * 1024 * 1024,
+};
+
 static int open_make_dir(const char *path, struct errmsg *err)
 {
     if (mkdir(path, 0700) != 0 && errno != EEXIST) {
@@ -44,6 +51,25 @@ static int open_store(struct replica *replica, bool *wiped, struct errmsg *err)
 
     (void)snprintf(path, sizeof(path), "%s/state", data_dir == NULL ? "" : data_dir);
     return store_open(&options, &replica->store, wiped, err);
+}
+
+/* Lets the store continue in memory while its disk is stalled. */
+static int open_store_writer(struct replica *replica, struct errmsg *err)
+{
+    const uint64_t limit_bytes = uv_get_constrained_memory(); /* 0 or huge if there is no limit */
+    uint64_t bytes = uv_get_total_memory();
+
+    if (limit_bytes > 0 && limit_bytes < bytes) {
+        bytes = limit_bytes;
+    }
+    bytes /= OPEN_COPY_MEMORY_DIVISOR;
+    if (!store_tolerates_stalls(replica->store)) {
+        log_write(LOG_WARN, REPLICA_LOG,
+                  "cannot keep the store's lock file in memory, so this server stops responding "
+                  "while its file system is stalled: mount /proc, and make /dev/shm writable");
+    }
+    return store_writer_start(replica->store,
+                              bytes < OPEN_COPY_BYTES_MAX ? bytes : OPEN_COPY_BYTES_MAX, err);
 }
 
 /* Returns the options for the Raft log. `path` is a 4096-byte buffer that must outlive the
@@ -382,6 +408,9 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     }
     if (rc == 0) {
         rc = replica_acl_open(replica, err);
+    }
+    if (rc == 0) {
+        rc = open_store_writer(replica, err);
     }
     if (rc != 0) {
         return rc;

@@ -60,7 +60,8 @@ static void worker_on_work(uv_work_t *request)
                                                   replica_observer_template.session_end_recorded,
                                               .responses = &job->responses};
 
-    job->rc = store_write_begin(job->replica->store, &job->txn);
+    job->rc = job->replaces ? store_write_begin_on_disk(job->replica->store, &job->txn)
+                            : store_write_begin(job->replica->store, &job->txn);
     if (job->rc != STORE_OK) {
         return;
     }

@@ -852,7 +852,7 @@ def test_a_follower_without_space_for_a_snapshot_gets_it_later():
 
 @pytest.mark.parametrize("left_kib", [0, 8, 64, 1024])
 def test_a_server_reports_a_full_disk_at_startup(left_kib):
-    """The error must be clear regardless of which file does not fit: the node id, the store's mark
+    """The error must be clear regardless of which file does not fit: the node id, the store's data
     file or a log segment."""
     cluster = Cluster(size=1)
     server = cluster.servers[0]
@@ -869,6 +869,26 @@ def test_a_server_reports_a_full_disk_at_startup(left_kib):
             server.start()
             cluster.wait_leader(60)
             assert server.put("k", "v")
+            server.kill()
+        failed = False
+    finally:
+        cluster.close(failed)
+
+
+def test_a_server_restarts_on_a_full_disk():
+    """Regression test: after a graceful stop, the start needed a new block for the store's mark
+    file."""
+    cluster = Cluster(size=1)
+    server = cluster.servers[0]
+    failed = True
+    try:
+        with SmallDisk(server, ".", 64) as disk:
+            cluster.start()
+            assert server.put("k", "v")
+            server.stop()
+            disk.fill()
+            server.start()
+            wait_for("the key", lambda: server.request("GET", "/v1/kv/k?raw")[2] == b"v", 60)
             server.kill()
         failed = False
     finally:

@@ -48,6 +48,20 @@ static void disk_await_thaw(void)
     }
 }
 
+/* Returns whether `fd` is in the data directory of the running agent. The store also uses files in
+ * memory, which no fault of the disk affects. */
+static bool disk_holds_fd(int fd)
+{
+    char link[sizeof("/proc/self/fd/2147483647")];
+    char path[PATH_MAX];
+
+    (void)snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
+    const ssize_t size = readlink(link, path, sizeof(path));
+
+    return size < 0 || slice_starts_with(slice_from(path, (size_t)size),
+                                         slice_from_text(disk_host()->directory));
+}
+
 /* --- space --- */
 
 static uint64_t used_bytes; /* the result of disk_count; nftw passes no context */
@@ -124,9 +138,9 @@ WRAP(ssize_t, pwritev, (int fd, const struct iovec *parts, int count, off_t offs
 }
 
 /* Returns the mode among the `arguments` of a call to open. Blocks if the call is a write. */
-static mode_t disk_prepare_open(int flags, va_list arguments)
+static mode_t disk_prepare_open(int directory, int flags, va_list arguments)
 {
-    if ((flags & (O_CREAT | O_TRUNC)) != 0) {
+    if ((flags & (O_CREAT | O_TRUNC)) != 0 && disk_holds_fd(directory)) {
         disk_await_thaw();
     }
     return (flags & O_CREAT) != 0 ? va_arg(arguments, mode_t) : S_IRUSR | S_IWUSR;
@@ -137,7 +151,7 @@ WRAP(int, open, (const char *path, int flags, ...))
     va_list arguments;
 
     va_start(arguments, flags);
-    const mode_t mode = disk_prepare_open(flags, arguments);
+    const mode_t mode = disk_prepare_open(AT_FDCWD, flags, arguments);
 
     va_end(arguments);
     return REAL(open)(path, flags, mode);
@@ -148,7 +162,7 @@ WRAP(int, openat, (int directory, const char *path, int flags, ...))
     va_list arguments;
 
     va_start(arguments, flags);
-    const mode_t mode = disk_prepare_open(flags, arguments);
+    const mode_t mode = disk_prepare_open(directory, flags, arguments);
 
     va_end(arguments);
     return REAL(openat)(directory, path, flags, mode);
@@ -180,7 +194,9 @@ WRAP(int, unlink, (const char *path))
 
 WRAP(int, unlinkat, (int directory, const char *path, int flags))
 {
-    disk_await_thaw();
+    if (disk_holds_fd(directory)) {
+        disk_await_thaw();
+    }
     return REAL(unlinkat)(directory, path, flags);
 }
 
@@ -299,9 +315,10 @@ WRAP(int, mdb_txn_renew, (MDB_txn * txn))
 WRAP(int, mdb_txn_commit, (MDB_txn * txn))
 {
     struct host *host = disk_host();
+    int fd;
 
     if (txn == host->transaction && (host->disk_frozen || host->disk_bytes != 0) &&
-        disk_holds(mdb_txn_env(txn), "data.mdb")) {
+        mdb_env_get_fd(mdb_txn_env(txn), &fd) == 0 && disk_holds_fd(fd)) {
         disk_await_thaw();
         if (host->disk_bytes != 0 && disk_free_bytes() == 0) {
             mdb_txn_abort(txn);

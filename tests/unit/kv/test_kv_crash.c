@@ -221,7 +221,7 @@ static void a_store_in_memory_leaves_nothing(void **state)
         const ssize_t size = readlink(path, target, sizeof(target) - 1);
 
         target[size < 0 ? 0 : size] = '\0';
-        if (strstr(target, "/proconsul-") != NULL) {
+        if (strstr(target, "proconsul-") != NULL) {
             assert_non_null(strstr(target, "(deleted)"));
             files++;
         }

@@ -623,21 +623,27 @@ static void a_lowered_limit_refuses_and_can_be_emptied(void **state)
     fixture_deinit(&fixture);
 }
 
-/* The file lock.mdb, which holds LMDB's table of readers, must have all its disk blocks allocated.
- * LMDB maps the file into memory, so touching an unallocated page on a full disk would kill the
- * process with SIGBUS. */
-static void the_lock_file_is_fully_allocated(void **state)
+/* Every read transaction writes to LMDB's lock file. That file must not be on the store's disk,
+ * because the write would block while the disk is stalled. */
+static void reads_write_to_no_file_on_disk(void **state)
 {
     struct fixture fixture;
-    char path[4096];
-    struct stat file;
+    char line[4096];
+    bool data_mapped = false;
 
     (void)state;
     fixture_init(&fixture);
-    (void)snprintf(path, sizeof(path), "%s/lock.mdb", fixture.dir);
-    assert_int_equal(stat(path, &file), 0);
-    assert_true(file.st_size > 64 * (STORE_READERS_MAX - 1));
-    assert_true(file.st_blocks * 512 >= file.st_size);
+    FILE *maps = fopen("/proc/self/maps", "re");
+
+    assert_non_null(maps);
+    while (fgets(line, sizeof(line), maps) != NULL) {
+        if (strstr(line, fixture.dir) != NULL) {
+            assert_non_null(strstr(line, " r--s "));
+            data_mapped = true;
+        }
+    }
+    assert_int_equal(fclose(maps), 0);
+    assert_true(data_mapped);
     fixture_deinit(&fixture);
 }
 
@@ -937,7 +943,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_full_store_reads_and_can_be_emptied),
         cmocka_unit_test(a_lowered_limit_refuses_and_can_be_emptied),
         cmocka_unit_test(a_file_that_is_mostly_free_shrinks_at_the_next_open),
-        cmocka_unit_test(the_lock_file_is_fully_allocated),
+        cmocka_unit_test(reads_write_to_no_file_on_disk),
         cmocka_unit_test(a_full_store_accepts_only_bookkeeping_writes),
         cmocka_unit_test(a_failed_transaction_does_not_commit),
         cmocka_unit_test(readers_in_threads_see_whole_commits),

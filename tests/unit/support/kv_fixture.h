@@ -56,7 +56,7 @@ static inline void fixture_init(struct fixture *fixture)
 
 static inline void fixture_remove_dir(const struct fixture *fixture)
 {
-    static const char *const names[] = {"data.mdb", "lock.mdb", "mark", "mark.new"};
+    static const char *const names[] = {"data.mdb", "lock.mdb", "mark"};
     char path[128];
 
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {

@@ -1,0 +1,143 @@
+"""Tests that reads, renewals and DNS continue while every write to the file system blocks.
+
+The file system is a real ext4 on a loop device. It is either frozen, or its device stalls because
+the device's image is on a frozen file system."""
+import contextlib
+import fcntl
+import json
+import os
+import shutil
+import subprocess
+import threading
+import time
+
+import dns.message
+import dns.query
+import pytest
+
+from cluster import DNS_PORT, Cluster, wait_for
+from test_disk import leader_besides
+
+FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
+STALL_S = 3
+# Logs a line for almost every read, without refusing it.
+VERBOSE = {"log_level": "debug", "limits": {"request_limits": {"mode": "permissive", "read_rate": 0.001}}}
+
+
+@contextlib.contextmanager
+def mounted(parent):
+    """Mounts a new file system below `parent`, and yields its path."""
+    image, path = os.path.join(parent, "image"), os.path.join(parent, "volume")
+    if shutil.which("mkfs.ext4") is None:
+        pytest.skip("because e2fsprogs is not installed")
+    os.mkdir(path)
+    subprocess.run(["mkfs.ext4", "-q", "-E", "lazy_journal_init=1", image, "2g"], check=True, capture_output=True)
+    if subprocess.run(["mount", "-o", "loop,noinit_itable", image, path], check=False).returncode != 0:
+        pytest.skip("because there is no loop device")
+    try:
+        yield path
+    finally:
+        subprocess.run(["umount", "--lazy", path], check=True)
+        os.unlink(image)
+
+
+@contextlib.contextmanager
+def frozen(path):
+    assert os.path.ismount(path) and path != "/"
+    descriptor = os.open(path, os.O_RDONLY)
+    fcntl.ioctl(descriptor, FIFREEZE)
+    try:
+        yield
+    finally:
+        fcntl.ioctl(descriptor, FITHAW)
+        os.close(descriptor)
+
+
+class Counter(threading.Thread):
+    """Writes increasing numbers to a key. `acknowledged` is the last one that succeeded."""
+
+    def __init__(self, server):
+        super().__init__(daemon=True)
+        self.server, self.acknowledged, self.stopping = server, 0, False
+
+    def run(self):
+        while not self.stopping:
+            try:
+                self.server.put("counter", str(self.acknowledged + 1))
+                self.acknowledged += 1
+            except (OSError, ValueError):
+                time.sleep(0.1)
+
+
+def serves(node, session, counter):
+    acknowledged = counter.acknowledged
+    status, _, body = node.request("GET", "/v1/kv/counter?raw")
+    assert status == 200 and int(body) >= acknowledged, body
+    assert node.request("PUT", "/v1/session/renew/" + session)[0] == 200
+    query = dns.message.make_query("server-1.node.consul", "A")
+    return dns.query.udp(query, node.address, timeout=30, port=DNS_PORT).answer
+
+
+@pytest.mark.parametrize("stalled", ["file system", "device"])
+def test_a_stall_during_writes_stops_no_read_or_renewal(tmp_path, stalled):
+    """The logs are on the same file system, and every read adds a line to them."""
+    with contextlib.ExitStack() as stack:
+        volume = outer = stack.enter_context(mounted(str(tmp_path)))
+        if stalled == "device":
+            volume = stack.enter_context(mounted(outer))
+        cluster = stack.enter_context(Cluster(size=1, parent_dir=volume, extra={"log_file": volume + "/", **VERBOSE}))
+        server, agent = cluster.servers[0], cluster.start_agent()
+        cluster.wait_members()
+        agent.store("counter", "0")
+        session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "60s"}')[2])["ID"]
+        counter = Counter(server)
+        counter.start()
+        try:
+            wait_for("DNS on the agent", lambda: serves(agent, session, counter), 60)
+            with frozen(outer):
+                # Writing back the dirty pages makes later writes wait for the device.
+                stack.enter_context(subprocess.Popen(["sync", "--file-system", volume]))
+                end = time.monotonic() + STALL_S
+                while time.monotonic() < end:
+                    assert serves(server, session, counter) and serves(agent, session, counter)
+                    time.sleep(0.1)
+            assert server.log().count("exceeded allowed rate limit") > 1
+            before = counter.acknowledged
+            wait_for("more writes", lambda: counter.acknowledged > before + 1, 60)
+        finally:
+            counter.stopping = True
+        counter.join()
+        server.kill()
+        server.start()
+        cluster.wait_leader()
+        assert int(server.request("GET", "/v1/kv/counter?raw")[2]) >= counter.acknowledged
+
+
+def test_a_frozen_follower_with_a_large_state_keeps_up_with_the_others(tmp_path):
+    """The event loop applies the registration, and a worker thread applies the large delete."""
+    cluster = Cluster(size=3)
+    follower = cluster.servers[0]
+    with mounted(str(tmp_path)) as volume:
+        follower.data_dir = volume + "/data"
+        with cluster:
+            leader = leader_besides(cluster, follower)
+            for number in range(80):
+                assert leader.put("large/%d" % number, "v" * 500_000)
+            for batch in range(200):
+                operations = [{"KV": {"Verb": "set", "Key": "tree/%d/%d" % (batch, number)}} for number in range(64)]
+                assert leader.request("PUT", "/v1/txn", json.dumps(operations))[0] == 200
+            assert follower.request("GET", "/v1/kv/tree/199/63")[0] == 200
+            with frozen(volume):
+                assert leader.request("DELETE", "/v1/kv/tree/?recurse")[0] == 200
+                assert follower.request("GET", "/v1/kv/tree/199/63")[0] == 404
+                assert leader.request("PUT", "/v1/catalog/register", '{"Node": "new", "Address": "192.0.2.1"}')[0] == 200
+                assert follower.request("GET", "/v1/kv/large/79?raw")[2] == b"v" * 500_000
+                query = dns.message.make_query("new.node.consul", "A")
+                assert dns.query.udp(query, follower.address, timeout=30, port=DNS_PORT).answer
+                assert "the state is kept in memory" in follower.log()
+            wait_for("the disk", lambda: leader.put("k", "v") and follower.get_json("/v1/kv/k") and
+                     follower.log().count("disk has caught up") == follower.log().count("kept in memory"), 60)
+            follower.kill()
+            follower.start()
+            wait_for("the node", lambda: follower.get_json("/v1/catalog/node/new?stale"), 60)
+            assert "rebuilding the state" not in follower.log()

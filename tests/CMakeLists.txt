@@ -5,6 +5,10 @@ if(NOT CMOCKA_FOUND)
                       "(or configure with -DPROCONSUL_TESTS=OFF)")
 endif()
 
+# The tests link the fortified modules. Their own code is not fortified, because it replaces some of
+# the C library's functions.
+add_compile_options(-U_FORTIFY_SOURCE)
+
 # tests/unit mirrors the source tree, and a test links the module of its directory. The fixtures
 # listed here assemble several modules, so a test that includes one links the whole program.
 set(WHOLE_PROGRAM_FIXTURES "support/(agent_fixture|http_client|http_fixture|records_fixture|relay_fixture)[.]h")

@@ -115,12 +115,13 @@ check_ages() {
 }
 
 # The compile commands are gcc's, so the options that only clang needs are added here.
+# _FORTIFY_SOURCE is off, because it hides the C library's functions from the checks.
 # The static analyzer explores 60,000 states per function. Its default of 225,000 takes most of the
 # suite's CPU time.
 check_tidy() {
     find raft kv session dns server -name '*.c' | xargs -P "$jobs" -n 4 clang-tidy --quiet \
         --extra-arg=-Wno-ignored-optimization-argument --extra-arg=-Wno-enum-float-conversion \
-        --extra-arg=-Xclang --extra-arg=-analyzer-config \
+        --extra-arg=-U_FORTIFY_SOURCE --extra-arg=-Xclang --extra-arg=-analyzer-config \
         --extra-arg=-Xclang --extra-arg=max-nodes=60000 \
         -p build/release >"$logs/tidy-all.log" 2>&1
     status=$?

@@ -63,6 +63,14 @@ def make_packages(tmp_path_factory):
     return list(directory.glob("*.deb"))
 
 
+def test_the_release_build_is_hardened():
+    if "CMAKE_BUILD_TYPE:STRING=Release" not in pathlib.Path(BINARY).with_name("CMakeCache.txt").read_text(encoding="utf-8"):
+        pytest.skip("because this is not a release build")
+    text = output("readelf", "--wide", "--segments", "--dynamic", "--dyn-syms", BINARY)
+    for pattern in ("FLAGS_1.*PIE", "GNU_RELRO", "BIND_NOW", "GNU_STACK.* RW ", "__stack_chk_fail", r"__\w+printf_chk@"):
+        assert re.search(pattern, text), pattern
+
+
 def test_lintian_has_no_errors(packages):
     assert len(packages) == 2
     subprocess.run(["lintian", "--allow-root", "--fail-on", "error", *packages], timeout=600, check=True)

@@ -754,3 +754,17 @@ WRAP(int, poll, (struct pollfd * polled, nfds_t count, int timeout_ms))
         thread_wait(deadline);
     }
 }
+
+/* Code that is compiled with _FORTIFY_SOURCE calls these functions instead of poll and read if the
+ * compiler cannot prove that the buffer is large enough. */
+WRAP(int, __poll_chk, (struct pollfd * polled, nfds_t count, int timeout_ms, size_t capacity))
+{
+    assert(count <= capacity / sizeof(*polled));
+    return __wrap_poll(polled, count, timeout_ms);
+}
+
+WRAP(ssize_t, __read_chk, (int fd, void *out, size_t bytes, size_t capacity))
+{
+    assert(bytes <= capacity);
+    return __wrap_read(fd, out, bytes);
+}

@@ -95,6 +95,26 @@ def test_indexes_continue_above_consuls_on_every_server_and_after_a_crash():
         assert entry["CreateIndex"] == 5 and 12000000 < entry["ModifyIndex"] < 12001000
 
 
+def test_an_overlong_key_or_name_is_left_out_and_named():
+    node, long = {"Node": "db", "Address": "10.0.0.1"}, "x" * 1025
+    far = {**node, "Node": long}
+    with Cluster(1) as cluster:
+        server = cluster.servers[0]
+        report = restore(server, archive([
+            (0, far), (0, {**far, "Service": {"ID": "s", "Service": "s"}}), (0, {**far, "Check": {"CheckID": "c"}}), (0, node),
+            (0, {**node, "Service": {"ID": long, "Service": "s"}}), (0, {**node, "Service": {"ID": "named", "Service": long}}),
+            (0, {**node, "Service": {"ID": "pg", "Service": "pg"}}), (0, {**node, "Check": {"CheckID": long}}),
+            (0, {**node, "Check": {"CheckID": "c", "ServiceID": "named"}}), (6, [{"Node": long}]), (2, {"Key": "x" * 65537}), (2, {"Key": "a"})]))
+        cut = '"%s"... (%%d bytes)' % long[:100]
+        assert re.findall("Left out: the invalid (.*)", report) == [
+            "node %s, with its services and checks" % (cut % 1025), 'service %s on node "db", with its checks' % (cut % 1025),
+            'service "named" on node "db", with its checks', 'check %s on node "db"' % (cut % 1025), "key " + cut % 65537]
+        assert list(server.get_json("/v1/catalog/node/db")["Services"]) == ["pg"] and server.get_json("/v1/kv/?keys") == ["a"]
+        # A session may hold a lock, so it is not left out.
+        with pytest.raises(ValueError, match="patroni.*too long"):
+            restore(server, archive([(0, far), (3, {"ID": "aaaaaaaa-0000-0000-0000-000000000001", "Name": "patroni", "Node": long})]))
+
+
 def test_later_records_are_counted_and_dangerous_ones_refused():
     node = {"Node": "db", "Address": "10.0.0.1", "Locality": {"Region": "r"}}
     with Cluster(1) as cluster:

@@ -1,7 +1,9 @@
 /* Translates the records of a Consul state.bin into Proconsul's store records during a restore. */
 
 #include <inttypes.h>
+#include <string.h>
 
+#include "kv/catalog/catalog_key.h"
 #include "kv/kv.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
@@ -17,6 +19,8 @@
 #include "server/json/service_json.h"
 #include "server/query/query.h"
 
+enum { NAME_BYTES_SHOWN = 100 }; /* Messages show only the start of a longer name. */
+
 /* The working state for translating one record of Consul's state.bin. */
 struct record {
     struct consul_import *import;
@@ -24,6 +28,7 @@ struct record {
     json_t *json; /* the record as JSON; NULL for KV entries */
     struct buffer *chunk;
     struct buffer bytes, lists[3];
+    bool out_of_memory;
     struct errmsg err;
 };
 
@@ -44,20 +49,43 @@ static void read_indexes(struct record *record, const char *path, uint64_t *crea
 }
 
 /* Appends the encoded value in record->bytes to the restore data, as an entry of `table`. For
- * catalog tables, `key` is the node's name, and `id` is the service or check ID, if any. */
+ * catalog tables, `key` is the node's name, and `id` is the service or check ID, if any. Appends
+ * nothing and returns false if a restore would reject the entry. */
 static bool put(struct record *record, enum store_table table, struct slice key, struct slice id)
 {
+    struct buffer *chunk = record->chunk;
+    const size_t before = chunk->size;
     bool ok = !record->bytes.failed;
 
     if (table == STORE_KV || table == STORE_SESSION || table == STORE_QUERY) {
-        restore_record_put(record->chunk, table, key, buffer_slice(&record->bytes));
+        restore_record_put(chunk, table, key, buffer_slice(&record->bytes));
     } else {
-        ok = ok &&
-             restore_record_put_named(record->chunk, table, key, id, buffer_slice(&record->bytes));
+        ok = ok && restore_record_put_named(chunk, table, key, id, buffer_slice(&record->bytes));
+    }
+    if (!ok || chunk->failed ||
+        !restore_records_valid(slice_from(chunk->data + before, chunk->size - before))) {
+        chunk->size = before;
+        ok = errmsg_set(&record->err, false, "a key or name in it is empty, invalid or too long");
     }
     record->import->taken[table] += ok;
+    record->out_of_memory |= record->bytes.failed;
     buffer_clear(&record->bytes);
     return ok;
+}
+
+/* Leaves out a record that Consul accepts but Proconsul cannot store, such as a service with a port
+ * above 65535. `kind` is static text. Returns false if the import must fail instead. */
+static bool skip(struct record *record, const char *kind, const char *name_path)
+{
+    struct consul_import *import = record->import;
+
+    if (record->out_of_memory || record->bytes.failed ||
+        import->skipped_count == CONSUL_SKIPPED_MAX) {
+        return false;
+    }
+    import->skipped[import->skipped_count++] = (struct consul_skipped){
+        .kind = kind, .name = pack_text(record->packed, name_path), .packed = record->packed};
+    return true;
 }
 
 static bool take_key(struct record *record)
@@ -73,7 +101,7 @@ static bool take_key(struct record *record)
     }
     read_indexes(record, "", &entry.create_index, &entry.modify_index);
     kv_entry_encode(&record->bytes, &entry);
-    return put(record, STORE_KV, entry.key, SLICE_EMPTY);
+    return put(record, STORE_KV, entry.key, SLICE_EMPTY) || skip(record, "key", "Key");
 }
 
 static bool take_session(struct record *record)
@@ -147,25 +175,12 @@ static bool take_check(struct record *record, const json_t *json, struct slice n
 static bool service_was_skipped(const struct consul_import *import, struct slice id)
 {
     for (size_t i = 0; id.size > 0 && i < import->skipped_count; i++) {
-        if (slice_equal_nocase(pack_text(import->skipped[i], "Service.ID"), id) &&
-            slice_equal_nocase(pack_text(import->skipped[i], "Node"), import->node)) {
+        if (slice_equal_nocase(pack_text(import->skipped[i].packed, "Service.ID"), id) &&
+            slice_equal_nocase(pack_text(import->skipped[i].packed, "Node"), import->node)) {
             return true;
         }
     }
     return false;
-}
-
-/* Leaves out a service or check that Consul accepts but Proconsul cannot store, such as one with a
- * port above 65535. Returns false if the import must fail instead. */
-static bool skip_registration(struct record *record)
-{
-    struct consul_import *import = record->import;
-
-    if (record->bytes.failed || import->skipped_count == CONSUL_SKIPPED_MAX) {
-        return false;
-    }
-    import->skipped[import->skipped_count++] = record->packed;
-    return true;
 }
 
 /* Imports a registration, which holds a node and possibly one of its services or checks. Consul
@@ -198,16 +213,20 @@ static bool take_registration(struct record *record)
         (void)service_json_read_locality(json_object_get(in, "Locality"), &node.locality, &ignored);
         read_indexes(record, "", &node.create_index, &node.modify_index);
         catalog_node_encode(&record->bytes, &node);
-        if (!put(record, STORE_NODE, node.name, SLICE_EMPTY)) {
-            return false;
+        record->import->node_skipped = !put(record, STORE_NODE, node.name, SLICE_EMPTY);
+        if (record->import->node_skipped) {
+            return skip(record, "node", "Node");
         }
     }
-    if (service_was_skipped(record->import, pack_text(record->packed, "Check.ServiceID"))) {
+    if (record->import->node_skipped ||
+        service_was_skipped(record->import, pack_text(record->packed, "Check.ServiceID"))) {
         return true;
     }
-    return ((service == NULL || take_service(record, service, node.name)) &&
-            (check == NULL || take_check(record, check, node.name))) ||
-           skip_registration(record);
+    if (service != NULL && !take_service(record, service, node.name)) {
+        return skip(record, "service", "Service.ID");
+    }
+    return check == NULL || take_check(record, check, node.name) ||
+           skip(record, "check", "Check.CheckID");
 }
 
 static bool take_coordinates(struct record *record)
@@ -226,7 +245,7 @@ static bool take_coordinates(struct record *record)
             coordinate.vec[axis] =
                 json_number_value(json_array_get(json_object_get(coord, "Vec"), axis));
         }
-        if (json_get_slice(in, "Segment").size == 0) {
+        if (json_get_slice(in, "Segment").size == 0 && catalog_name_valid(coordinate.node)) {
             coordinate_encode(&record->bytes, &coordinate);
             ok = put(record, STORE_COORDINATE, coordinate.node, SLICE_EMPTY);
         }
@@ -344,7 +363,7 @@ static bool take_acl(struct record *record, enum acl_kind kind)
         acl_put_entries(record->chunk, &form.record);
     }
     acl_form_deinit(&form);
-    return ok;
+    return ok && restore_records_valid(buffer_slice(record->chunk));
 }
 
 /* Returns whether the record is in a non-default namespace or partition of Consul Enterprise. The
@@ -425,6 +444,18 @@ static bool take(struct record *record, uint8_t type)
     }
 }
 
+/* Returns the member that best identifies a record of any type to an operator. */
+static struct slice record_name(struct slice packed)
+{
+    static const char *const paths[] = {"Key", "AccessorID", "Name", "Node", "ID"};
+    struct slice name = SLICE_EMPTY;
+
+    for (size_t i = 0; name.size == 0 && i < ARRAY_COUNT(paths); i++) {
+        name = pack_text(packed, paths[i]);
+    }
+    return name;
+}
+
 static bool import_next(struct archive_import *archive, struct reader *state, bool first,
                         struct buffer *chunk, struct errmsg *err)
 {
@@ -453,12 +484,11 @@ static bool import_next(struct archive_import *archive, struct reader *state, bo
     buffer_deinit(&record.bytes);
     json_decref(record.json);
     if (!ok) {
-        const struct slice name = pack_text(record.packed, type == CONSUL_KEY        ? "Key"
-                                                           : type == CONSUL_REGISTER ? "Node"
-                                                                                     : "Name");
+        const struct slice name = record_name(record.packed);
 
         (void)errmsg_set(err, 0, "cannot import the Consul record of type %u, \"%.*s\": %s", type,
-                         name.size < 100 ? (int)name.size : 100, name.data, record.err.text);
+                         name.size < NAME_BYTES_SHOWN ? (int)name.size : NAME_BYTES_SHOWN,
+                         name.data, record.err.text);
     }
     return ok;
 }
@@ -466,6 +496,31 @@ static bool import_next(struct archive_import *archive, struct reader *state, bo
 struct consul_import consul_import_begin(const char *datacenter)
 {
     return (struct consul_import){.archive.next = import_next, .datacenter = datacenter};
+}
+
+static void report_name(struct buffer *out, struct slice name)
+{
+    if (name.size <= NAME_BYTES_SHOWN) {
+        buffer_append_quoted(out, name);
+        return;
+    }
+    buffer_append_quoted(out, slice_from(name.data, NAME_BYTES_SHOWN));
+    buffer_printf(out, "... (%zu bytes)", name.size);
+}
+
+static void report_skipped(struct buffer *out, const struct consul_skipped *skipped)
+{
+    const bool service = strcmp(skipped->kind, "service") == 0;
+
+    buffer_printf(out, "Left out: the invalid %s ", skipped->kind);
+    report_name(out, skipped->name);
+    if (service || strcmp(skipped->kind, "check") == 0) {
+        buffer_append_text(out, " on node ");
+        report_name(out, pack_text(skipped->packed, "Node"));
+    } else if (strcmp(skipped->kind, "node") == 0) {
+        buffer_append_text(out, ", with its services and checks");
+    }
+    buffer_append_text(out, service ? ", with its checks\n" : "\n");
 }
 
 void consul_import_report(const struct consul_import *import, struct buffer *out)
@@ -497,14 +552,7 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
                   taken[STORE_KV], taken[STORE_SESSION], taken[STORE_NODE], taken[STORE_SERVICE],
                   taken[STORE_CHECK], taken[STORE_ACL]);
     for (size_t i = 0; i < import->skipped_count; i++) {
-        const struct slice service = pack_text(import->skipped[i], "Service.ID");
-
-        buffer_printf(out, "Left out: the invalid %s ", service.size > 0 ? "service" : "check");
-        buffer_append_quoted(
-            out, service.size > 0 ? service : pack_text(import->skipped[i], "Check.CheckID"));
-        buffer_append_text(out, " on node ");
-        buffer_append_quoted(out, pack_text(import->skipped[i], "Node"));
-        buffer_append_text(out, service.size > 0 ? ", with its checks\n" : "\n");
+        report_skipped(out, &import->skipped[i]);
     }
     if (taken[STORE_QUERY] > 0) {
         buffer_printf(out, "From Consul: %" PRIu64 " prepared queries\n", taken[STORE_QUERY]);

@@ -30,9 +30,16 @@ enum consul_type {
 
 enum { CONSUL_RECORD_BYTES_MAX = 4 * 1024 * 1024 }; /* maximum size of one imported record */
 
-/* Maximum number of services and checks that an import leaves out because it cannot read them. The
- * import fails if there are more. */
+/* Maximum number of keys, nodes, services and checks that an import leaves out because it cannot
+ * store them. The import fails if there are more. */
 enum { CONSUL_SKIPPED_MAX = 1024 };
+
+/* A record that an import has left out. The slices point into state.bin. */
+struct consul_skipped {
+    const char *kind; /* "key", "node", "service" or "check" */
+    struct slice name;
+    struct slice packed;
+};
 
 /* The state of an import of a Consul snapshot. It owns no memory and needs no cleanup. */
 struct consul_import {
@@ -43,13 +50,13 @@ struct consul_import {
     const char *datacenter;
     /* the node name in the previous registration record, to avoid storing a node twice */
     struct slice node;
+    bool node_skipped; /* That node has been left out. */
     /* LastIndex from the header of state.bin; the default for records without an index */
     uint64_t last_index;
     struct agent_cas agent_cas; /* the CAs so far, borrowed from the archive */
     uint64_t taken[STORE_TABLE_COUNT];
     uint64_t dropped[UINT8_MAX + 1]; /* number of skipped records of each type */
-    /* The registrations that were left out as invalid, which point into state.bin. */
-    struct slice skipped[CONSUL_SKIPPED_MAX];
+    struct consul_skipped skipped[CONSUL_SKIPPED_MAX];
     size_t skipped_count;
 };
 

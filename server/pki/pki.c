@@ -295,10 +295,9 @@ int pki_request_parse(struct slice text, struct pki_request *out, struct errmsg 
     const char *problem =
         key == NULL               ? "it is too large or not in PEM format"
         : !key_is_acceptable(key) ? "its key must be ECDSA, or RSA with 2048 to 4096 bits"
-        : X509_REQ_verify(out->parsed, key) != 1 ? "its signature is wrong"
-        : !request_identify(out) ? "it must have exactly one URI, which must name a client agent; "
-                                   "Proconsul has no service mesh"
-                                 : NULL;
+        : !request_identify(out)  ? "it must have exactly one URI, which must name a client agent; "
+                                    "Proconsul has no service mesh"
+                                  : NULL;
 
     ERR_clear_error();
     return problem == NULL
@@ -372,6 +371,10 @@ static int issue_names(const struct pki_issuer *issuer, const struct pki_request
 int pki_issue(const struct pki_issuer *issuer, const struct pki_request *request,
               struct buffer *certificate, struct buffer *uri, struct errmsg *err)
 {
+    if (X509_REQ_verify(request->parsed, X509_REQ_get0_pubkey(request->parsed)) != 1) {
+        ERR_clear_error();
+        return errmsg_set(err, -1, "invalid certificate signing request: its signature is wrong");
+    }
     X509 *ca = pem_read_certificate(issuer->certificate);
     EVP_PKEY *key = pem_read_key(issuer->key);
     char name[PKI_NAME_BYTES + 8];

@@ -56,8 +56,9 @@ struct pki_request {
     char datacenter[PKI_NAME_BYTES], node[PKI_NAME_BYTES];
     struct X509_req_st *parsed; /* private */
 };
-/* Parses and verifies an untrusted signing request. It must identify exactly one agent and have an
- * ECDSA key of at least 256 bits or an RSA key of 2048 to 4096 bits. Call pki_request_deinit
+/* Parses an untrusted signing request. It must identify exactly one agent and have an ECDSA key of
+ * at least 256 bits or an RSA key of 2048 to 4096 bits. The costly check of its signature is left
+ * to pki_issue, so that the caller can authorize the request first. Call pki_request_deinit
  * afterwards, even after a failure. */
 int pki_request_parse(struct slice text, struct pki_request *out, struct errmsg *err);
 /* Frees what the request owns. */
@@ -70,8 +71,9 @@ struct pki_issuer {
     uint64_t seconds;        /* how long the new certificate is valid */
 };
 /* Issues a certificate with the request's key, DNS names and IP addresses, and appends the agent's
- * URI to `uri`. Fails if the certificate would be valid for the name of a server of any datacenter,
- * because agents could not tell its holder from a server. */
+ * URI to `uri`. Fails if the request's signature is wrong. Also fails if the certificate would be
+ * valid for the name of a server of any datacenter, because agents could not tell its holder from a
+ * server. */
 int pki_issue(const struct pki_issuer *issuer, const struct pki_request *request,
               struct buffer *certificate, struct buffer *uri, struct errmsg *err);
 

@@ -152,6 +152,14 @@ def test_the_token_must_be_allowed_to_write_the_node(cluster):
             sign(cluster, request(uris=(uri,))[0], secret)
 
 
+def test_the_signature_is_verified_only_after_the_token(cluster):
+    der = x509.load_pem_x509_csr(request()[0].encode()).public_bytes(serialization.Encoding.DER)
+    forged = x509.load_der_x509_csr(der[:-1] + bytes([der[-1] ^ 1])).public_bytes(PEM).decode()
+    for secret, error in (("", "Permission denied"), (MASTER, "signature is wrong")):
+        with pytest.raises(Refused, match=error):
+            sign(cluster, forged, secret)
+
+
 def test_a_connection_without_a_certificate_is_good_for_one_signature(cluster):
     with connect(cluster) as connection, pytest.raises(Refused, match="can't find"):
         call(connection, "KVS.Get", Key="k", Token=MASTER)

@@ -6,7 +6,6 @@
 #include "server/base/log.h"
 #include "server/base/pack.h"
 #include "server/base/random.h"
-#include "server/pki/pki.h"
 
 #define LOG_MODULE "agent.tls"
 
@@ -54,43 +53,61 @@ static void put_certificates(struct buffer *out, struct slice body, const char *
     }
 }
 
-static void certificate_install(struct client_certificate *certificate, struct slice body)
+bool certificate_reply_parse(struct slice bytes, struct certificate_reply *out)
 {
-    struct buffer servers = {0}, agents = {0};
-    struct errmsg err = {"the reply holds no certificate"};
-    struct pki_facts facts;
+    struct reader it = reader_from(bytes);
+    const struct slice error = pack_text(pack_read_encoded(&it), "Error");
+    const struct slice body = pack_read_encoded(&it);
 
-    put_certificates(&servers, body, "ManualCARoots", "");
-    put_certificates(&agents, body, "ConnectCARoots.Roots", "RootCert");
-    const struct issued_certificate issued = {.certificate = pack_text(body, "IssuedCert.CertPEM"),
-                                              .key = buffer_slice(&certificate->key),
-                                              .server_cas = buffer_slice(&servers),
-                                              .agent_cas = buffer_slice(&agents),
+    *out = (struct certificate_reply){.error = error};
+    if (it.failed || error.size > 0) {
+        return !it.failed;
+    }
+    put_certificates(&out->server_cas, body, "ManualCARoots", "");
+    put_certificates(&out->agent_cas, body, "ConnectCARoots.Roots", "RootCert");
+    out->issued = (struct issued_certificate){.certificate = pack_text(body, "IssuedCert.CertPEM"),
+                                              .server_cas = buffer_slice(&out->server_cas),
+                                              .agent_cas = buffer_slice(&out->agent_cas),
                                               .verify_server_hostname =
                                                   pack_number(body, "VerifyServerHostname") != 0};
-
-    if (servers.failed || agents.failed || !pki_describe(issued.certificate, &facts) ||
-        certificate->options.install(certificate->options.context, &issued, &err) != 0) {
-        certificate_fail(certificate, slice_from_text(err.text));
-    } else {
-        /* The lifetime comes from the certificate alone, because this host's clock may be wrong.
-         * The first minute of it is the server's allowance for clock skew. The random part keeps
-         * agents that started together from renewing together. */
-        const uint64_t lifetime_ms =
-            duration_since_ms(facts.not_before_ms + 60 * 1000, facts.not_after_ms);
-
-        certificate->renew_ms = uv_now(certificate->options.loop) + lifetime_ms * 2 / 5 +
-                                lifetime_ms / 5 * certificate->spread / UINT8_MAX;
-        certificate->issued = true;
-        certificate->complained = false;
-        certificate->failures = 0;
-        log_write(LOG_INFO, LOG_MODULE, "received a certificate from the servers: serial=%s",
-                  facts.serial);
-        stream_close(&certificate->stream);
-        certificate->options.on_issued(certificate->options.context);
+    if (out->server_cas.failed || out->agent_cas.failed ||
+        !pki_describe(out->issued.certificate, &out->facts)) {
+        out->error = SLICE_LITERAL("the reply holds no certificate");
+        return true;
     }
-    buffer_deinit(&servers);
-    buffer_deinit(&agents);
+    /* The lifetime comes from the certificate alone, because this host's clock may be wrong. The
+     * first minute of it is the server's allowance for clock skew. */
+    out->lifetime_ms =
+        duration_since_ms(out->facts.not_before_ms + 60 * 1000, out->facts.not_after_ms);
+    return true;
+}
+
+void certificate_reply_deinit(struct certificate_reply *reply)
+{
+    buffer_deinit(&reply->server_cas);
+    buffer_deinit(&reply->agent_cas);
+}
+
+static void certificate_install(struct client_certificate *certificate,
+                                struct certificate_reply *reply)
+{
+    struct errmsg err;
+
+    reply->issued.key = buffer_slice(&certificate->key);
+    if (certificate->options.install(certificate->options.context, &reply->issued, &err) != 0) {
+        certificate_fail(certificate, slice_from_text(err.text));
+        return;
+    }
+    /* The random part keeps agents that started together from renewing together. */
+    certificate->renew_ms = uv_now(certificate->options.loop) + reply->lifetime_ms * 2 / 5 +
+                            reply->lifetime_ms / 5 * certificate->spread / UINT8_MAX;
+    certificate->issued = true;
+    certificate->complained = false;
+    certificate->failures = 0;
+    log_write(LOG_INFO, LOG_MODULE, "received a certificate from the servers: serial=%s",
+              reply->facts.serial);
+    stream_close(&certificate->stream);
+    certificate->options.on_issued(certificate->options.context);
 }
 
 static void certificate_on_connect(struct stream *stream, int status)
@@ -123,18 +140,17 @@ static void certificate_on_read(struct stream *stream, ssize_t count)
         return;
     }
     certificate->reply.size += (size_t)count;
-    struct reader it = reader_from(buffer_slice(&certificate->reply));
-    const struct slice error = pack_text(pack_read_encoded(&it), "Error");
-    const struct slice body = pack_read_encoded(&it);
+    struct certificate_reply reply;
 
-    if (it.failed) {
-        return; /* The reply is not complete yet. */
+    if (!certificate_reply_parse(buffer_slice(&certificate->reply), &reply)) {
+        return;
     }
-    if (error.size > 0) {
-        certificate_fail(certificate, error);
+    if (reply.error.size > 0) {
+        certificate_fail(certificate, reply.error);
     } else {
-        certificate_install(certificate, body);
+        certificate_install(certificate, &reply);
     }
+    certificate_reply_deinit(&reply);
 }
 
 static void certificate_forget(struct client_certificate *certificate)

@@ -12,12 +12,28 @@
 #include "server/gossip/membership.h"
 #include "server/net/port.h"
 #include "server/net/stream.h"
+#include "server/pki/pki.h"
 
 /* A server's reply to a client agent's request for a certificate. The slices are PEM text. */
 struct issued_certificate {
     struct slice certificate, key, server_cas, agent_cas;
     bool verify_server_hostname;
 };
+
+/* A parsed reply to AutoEncrypt.Sign. */
+struct certificate_reply {
+    struct slice
+        error; /* Why there is no certificate. The other members are valid if it is empty. */
+    struct issued_certificate issued; /* without the key */
+    struct pki_facts facts;
+    uint64_t lifetime_ms;
+    struct buffer server_cas, agent_cas; /* private */
+};
+/* Parses the untrusted bytes that a server has sent so far. Returns false if they are not a
+ * complete reply. Otherwise `out` borrows from `bytes`, and the caller frees it with
+ * certificate_reply_deinit. */
+bool certificate_reply_parse(struct slice bytes, struct certificate_reply *out);
+void certificate_reply_deinit(struct certificate_reply *reply);
 
 /* All pointers are borrowed until client_certificate_stop. */
 struct client_certificate_options {

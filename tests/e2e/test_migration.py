@@ -472,6 +472,16 @@ def test_the_acl_settings_are_reported_where_later_versions_have_them(site):
     assert (settings["ACLsEnabled"], settings["ACLDefaultPolicy"], settings["ACLDownPolicy"]) == (True, "deny", "extend-cache")
 
 
+def test_a_standby_server_does_not_trust_a_copied_token_with_the_copy(site):
+    """Consul may have revoked the token since the copy was made."""
+    server, fake, _ = site
+    copied = {"AccessorID": MASTER[:-1] + "3", "SecretID": MASTER[:-1] + "4", "Policies": fake.records[0][1]["Policies"]}
+    assert server.request("PUT", "/v1/snapshot", archive([*fake.records, (17, copied), (2, {"Key": "a"})]))[0] == 200
+    assert server.request("GET", "/v1/agent/self", token=copied["SecretID"])[0] == 200
+    for path in ("snapshot", "acl/tokens", "kv/a?takeover", "operator/takeover"):
+        assert [server.request("GET", "/v1/" + path, token=token)[0] for token in (copied["SecretID"], MASTER)] == [403, 200], path
+
+
 def test_an_agent_with_an_unknown_certificate_gets_a_retryable_error(site):
     """A Consul agent retries a write after "No cluster leader", but not after a closed connection."""
     server, _, files = site

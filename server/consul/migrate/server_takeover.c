@@ -3,6 +3,7 @@
 
 #include "server/consul/migrate/server_takeover.h"
 
+#include <openssl/crypto.h>
 #include <stddef.h>
 #include <stdlib.h>
 
@@ -88,14 +89,46 @@ static void takeover_refuse(struct http_request *request)
                      replica_strerror(REPLICA_ENOLEADER));
 }
 
+/* Returns whether the request would use a copied token to read the copy or to manage the cluster.
+ * Consul may have revoked that token since. The migration itself needs only the management token
+ * of the configuration. */
+static bool takeover_distrusts(const struct server_takeover *takeover,
+                               const struct http_request *request)
+{
+    static const char *const prefixes[] = {"/v1/snapshot", "/v1/operator/", "/v1/acl/",
+                                           "/v1/internal/acl/"};
+    const struct acl_settings *acl = &takeover->options.config->acl;
+    const struct slice management = slice_from_text(acl->tokens[ACL_USE_MANAGEMENT]);
+    const struct slice sent = http_token_sent(request);
+    bool guarded = http_has_param(request, "takeover");
+
+    for (size_t i = 0; i < ARRAY_COUNT(prefixes); i++) {
+        guarded = guarded || slice_starts_with(request->path, slice_from_text(prefixes[i]));
+    }
+    return guarded && takeover->record.phase == TAKEOVER_STANDBY && acl->enabled &&
+           management.size > 0 && sent.size > 0 &&
+           (sent.size != management.size ||
+            CRYPTO_memcmp(sent.data, management.data, sent.size) != 0);
+}
+
 /* During the handover, a request waits instead of being refused. Consul 1.15 and later double the
  * pause after each refusal, and would come back seconds after the switch. */
 bool server_takeover_gate(void *context, struct http_request *request)
 {
     struct server_takeover *takeover = context;
 
-    if (!server_takeover_standby(takeover) || !takeover_is_data(request)) {
+    if (!server_takeover_standby(takeover)) {
         return true;
+    }
+    if (!takeover_is_data(request)) {
+        const bool distrusted = takeover_distrusts(takeover, request);
+
+        if (distrusted) {
+            http_reply_error(request, 403,
+                             "Permission denied: this server is in standby, and accepts only "
+                             "acl.tokens.initial_management for this request");
+        }
+        return !distrusted;
     }
     struct takeover_waiter *waiter = takeover->handover ? malloc(sizeof(*waiter)) : NULL;
 

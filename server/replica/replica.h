@@ -96,6 +96,9 @@ const struct uuid *replica_cluster_id(const struct replica *replica);
 /* Returns the ACL restrictions that this server must enforce (enum acl_restriction): those of its
  * configuration and those of the cluster. The result is valid from replica_open on. */
 uint8_t replica_acl_restrictions(const struct replica *replica);
+/* Returns false while this server is empty and has not heard from a leader. The cluster may then
+ * have restrictions that replica_acl_restrictions lacks. */
+bool replica_acl_is_known(const struct replica *replica);
 /* Replaces the snapshot settings with a copy of `limits`. */
 void replica_set_limits(struct replica *replica, const struct replica_limits *limits);
 /* Prepares for a graceful stop. If this server is the leader, it transfers leadership, so that the

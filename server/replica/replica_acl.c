@@ -75,6 +75,11 @@ uint8_t replica_acl_restrictions(const struct replica *replica)
     return replica->options.acl_restrictions | replica->acl.cluster;
 }
 
+bool replica_acl_is_known(const struct replica *replica)
+{
+    return replica->acl.confirmed || replica->apply.index > 0;
+}
+
 static void acl_set(struct replica *replica, uint8_t cluster)
 {
     const uint8_t before = replica_acl_restrictions(replica);

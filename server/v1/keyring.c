@@ -576,7 +576,13 @@ static bool keyring_read_body(struct http_request *request, struct buffer *out)
 static bool keyring_check_caller(struct http_request *request)
 {
     const bool reads = request->method == HTTP_METHOD_GET;
+    const struct replica *replica = v1_of(request)->replica;
 
+    /* The keys are the one secret that a server has before it knows the cluster's ACL settings. */
+    if (replica != NULL && !replica_acl_is_known(replica)) {
+        http_reply_failure(request, 0, replica_strerror(REPLICA_ENOLEADER));
+        return false;
+    }
     if (caller_may(&request->caller, RESOURCE_KEYRING, SLICE_EMPTY,
                    reads ? ACCESS_READ : ACCESS_WRITE)) {
         return true;

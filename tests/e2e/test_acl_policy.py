@@ -104,6 +104,24 @@ def test_requests_that_wait_on_a_new_server_without_acls_are_not_served():
         assert leader.get_json("/v1/kv/planted") is None
 
 
+def test_an_empty_server_without_acls_does_not_reveal_the_gossip_key():
+    key = "A" * 22 + "=="
+    with Cluster(1, {**STRICT, "encrypt": key}, server_class=OwnSettings) as cluster:
+        weak = OwnSettings(cluster, 2)
+        weak.own = {"acl": None, "bootstrap_expect": 0, "retry_join": []}
+        cluster.servers.append(weak)
+        weak.start()
+        wait_for("its HTTP port", lambda: status(weak, "/v1/status/leader", "") == 200, 60)
+        for method, query in (("GET", ""), ("GET", "?local-only=true&stale"), ("POST", "")):
+            assert weak.request(method, "/v1/operator/keyring" + query, json.dumps({"Key": key}), token="")[::2] == (500, b"No cluster leader")
+        put(weak, "/v1/agent/service/register", {"Name": "early"}, "")
+        assert status(weak, "/v1/agent/join/" + cluster.servers[0].address, "", "PUT") == 200
+        wait_for("the key", lambda: key.encode() in weak.request("GET", "/v1/operator/keyring")[2], 60)
+        for token, revealed in (("", False), (grant(weak, 'keyring = "read"'), True)):
+            assert (key.encode() in weak.request("GET", "/v1/operator/keyring", token=token)[2]) == revealed
+        assert "early" in weak.get_json("/v1/agent/services")
+
+
 @pytest.fixture(scope="module")
 def one():
     with closed(1) as cluster:

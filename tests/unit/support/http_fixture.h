@@ -342,6 +342,12 @@ struct store *replica_store(const struct replica *replica)
     return replica->server->store;
 }
 
+bool replica_acl_is_known(const struct replica *replica)
+{
+    (void)replica;
+    return true;
+}
+
 enum feature_level replica_feature_level(struct replica *replica)
 {
     (void)replica;

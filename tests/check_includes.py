@@ -33,7 +33,7 @@ MODULES = (
     ("server/base", "*", "kv/util"),
     ("server/net", "*", BASE + " raft/crc32c.h"),
     ("server/pki", "*", "kv/util"),
-    ("server/state", "*", KV + " session server/base/duration.h server/base/rune.h"),
+    ("server/state", "*", KV + " session server/base/duration.h server/base/json.h server/base/rune.h"),
     ("server/regex", "regex.h", BASE),
     ("server/filter", "filter.h", BASE + " server/regex"),
     ("server/explain", "explain.h patroni_scan.h", BASE + " session server/state"),

@@ -57,7 +57,8 @@ struct agent_catalog {
     void (*fetch)(void *context, struct slice node, bool stale,
                   const struct agent_catalog_reader *reader);
     /* Registers a node, service or checks. This function and send_deregister never call `done`
-     * before they return. The result is COMMAND_DENIED if the token lacks a permission. */
+     * before they return. The result is COMMAND_DENIED if the token lacks a permission,
+     * and COMMAND_OUTDATED if the write must be sent again. */
     void (*send_register)(void *owner, struct slice token,
                           const struct catalog_registration *registration, agent_catalog_done done,
                           void *context);

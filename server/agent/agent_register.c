@@ -6,6 +6,7 @@
 
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
+#include "server/state/authorize.h"
 
 int agent_no_memory(struct errmsg *err)
 {
@@ -204,7 +205,8 @@ static int agent_service_authorize_check(void *context, const json_t *json)
 }
 
 /* Checks the client's permissions for a service registration. The client needs write permission for
- * the new service, and for every existing service and check that the registration would replace. */
+ * the new service, for the destination of a proxy, and for every existing service and check that
+ * the registration would replace. */
 static int agent_service_authorize(struct agent_service_input *input)
 {
     int rc = agent_authorize_name(input->agent, input->client, input->name, input->err);
@@ -215,6 +217,14 @@ static int agent_service_authorize(struct agent_service_input *input)
         rc = errmsg_set(input->err, AGENT_EDENIED,
                         "Permission denied: Missing service:write on %.*s", (int)input->name.size,
                         input->name.data);
+    }
+    if (rc == AGENT_OK && input->client != NULL) {
+        const struct slice denied =
+            caller_denied_destination(input->client->caller, input->spec.common.proxy);
+
+        if (denied.size > 0) {
+            rc = agent_authorize_name(input->agent, input->client, denied, input->err);
+        }
     }
     if (rc == AGENT_OK) {
         rc = agent_definition_visit_checks(&input->spec, agent_service_authorize_check, input);

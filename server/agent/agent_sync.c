@@ -492,6 +492,7 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
     struct agent_proposal *proposal = context;
     struct agent *agent = proposal->agent;
     enum agent_outcome outcome = error == 0 ? AGENT_OUTCOME_DONE : AGENT_OUTCOME_FAILED;
+    const bool outdated = error == 0 && result->status == COMMAND_OUTDATED;
     const char *failure;
 
     if (agent == NULL) {
@@ -522,7 +523,9 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
     }
     assert(agent->proposals_in_flight > 0);
     agent->proposals_in_flight--;
-    agent_proposal_complete(agent, proposal, outcome);
+    /* The records of an outdated write stay dirty. They are sent again at once, because the catalog
+     * is working. */
+    agent_proposal_complete(agent, proposal, outdated ? AGENT_OUTCOME_FAILED : outcome);
     agent_proposal_free(proposal);
     switch (outcome) {
     case AGENT_OUTCOME_DONE:

@@ -603,10 +603,15 @@ struct buffer *http_command(struct http_request *request);
  * the client connected to, and the token's accessor ID. The strings in the entry are borrowed. They
  * are valid until the next call or the end of the request. */
 struct journal_entry http_evidence(const struct http_request *request);
-/* Checks `command` with validate_command, and responds with 400 if it is invalid. Before that,
- * checks with command_authorize that the caller may run it. If not, responds with 403 (or
- * with 500 if the check itself fails) and returns false. */
-bool http_write_authorize(struct http_request *request, struct slice command);
+/* Authorizes `command` with command_authorize, validates it with validate_command, and proposes a
+ * copy of it to Raft. If a check fails, responds (with 403 for a denial and 400 for an invalid
+ * command) and returns false. Otherwise holds the request, and later calls `done` with the request
+ * as its context. `done` must release the request and respond.
+ *
+ * `done` never sees COMMAND_OUTDATED, because the command is then authorized and proposed again. If
+ * that fails, this module responds itself and does not call `done`. */
+bool http_write_propose(struct http_request *request, struct slice command,
+                        replica_propose_done done);
 /* Authorizes `command` and proposes a copy of it to Raft. On success, calls `done` on the event
  * loop, and `done` must respond. If `done` is NULL, the response is `true` or `false` according to
  * result->ok.

@@ -1,10 +1,15 @@
 /* Serves writes by proposing a command to Raft and responding with its result. */
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "server/http/http_internal.h"
 #include "server/state/authorize.h"
 #include "server/state/validate.h"
+
+/* Maximum number of times that a write is proposed while other writes keep changing the records on
+ * which its authorization relies. The client then gets status 500. */
+enum { WRITE_ATTEMPTS_MAX = 32 };
 
 static void write_respond(struct http_request *request, const struct command_result *result)
 {
@@ -77,7 +82,9 @@ struct journal_entry http_evidence(const struct http_request *request)
         }};
 }
 
-static bool write_is_permitted(struct http_request *request, struct slice command)
+/* Authorizes a command, as command_authorize does. Responds and returns false if that fails. */
+static bool write_is_permitted(struct http_request *request, struct slice command,
+                               struct buffer *guarded)
 {
     struct http_server *http = request->conn->http;
     struct errmsg err;
@@ -88,7 +95,7 @@ static bool write_is_permitted(struct http_request *request, struct slice comman
     int rc = http_read_txn(http);
 
     if (rc == STORE_OK) {
-        rc = command_authorize(&http->txn, &request->caller, command, &err);
+        rc = command_authorize(&http->txn, &request->caller, command, guarded, &err);
         store_read_reset(&http->txn);
     }
     /* CALLER_EMISSING means that the record which determines the required permission does not
@@ -102,13 +109,64 @@ static bool write_is_permitted(struct http_request *request, struct slice comman
     return rc == 0;
 }
 
-bool http_write_authorize(struct http_request *request, struct slice command)
+static void write_submit(struct http_request *request, struct slice command,
+                         replica_propose_done done, void *context)
+{
+    struct replica *replica = request->conn->http->options.replica;
+
+    http_request_hold(request);
+    if (command_importance(command) == COMMAND_IGNORED) {
+        replica_propose(replica, command, done, context);
+    } else {
+        const struct journal_entry evidence = http_evidence(request);
+
+        replica_attest(replica, command, &evidence, done, context);
+    }
+}
+
+/* A write whose authorization depends on the state. It is authorized and proposed again if that
+ * state changes before the write is applied. */
+struct guarded_write {
+    struct http_request *request;
+    replica_propose_done done;
+    unsigned attempts;
+    size_t size;
+    char command[]; /* The command as the endpoint encoded it. */
+};
+
+static void guarded_on_done(void *context, enum replica_error error,
+                            const struct command_result *result)
+{
+    struct guarded_write *write = context;
+    struct http_request *request = write->request;
+    struct http_conn *conn = request->conn;
+    const struct slice command = slice_from(write->command, write->size);
+    struct buffer guarded = {0};
+
+    if (error != REPLICA_OK || result->status != COMMAND_OUTDATED) {
+        write->done(request, error, result);
+        free(write);
+        return;
+    }
+    http_conn_enter(conn);
+    const bool waits = http_request_release(request);
+
+    if (waits && ++write->attempts == WRITE_ATTEMPTS_MAX) {
+        http_reply_failure(request, 0, result->error.text);
+    } else if (waits && write_is_permitted(request, command, &guarded)) {
+        write_submit(request, guarded.size > 0 ? buffer_slice(&guarded) : command, guarded_on_done,
+                     write);
+        write = NULL;
+    }
+    free(write);
+    buffer_deinit(&guarded);
+    http_conn_leave(conn);
+}
+
+static bool write_is_valid(struct http_request *request, struct slice command)
 {
     struct errmsg err;
 
-    if (!write_is_permitted(request, command)) {
-        return false;
-    }
     if (validate_command(command, &err) != 0) {
         /* A client agent takes 409 to mean that a retry would not help. */
         http_reply_error(request, request->private->route->agents_only ? 409 : 400, "%s", err.text);
@@ -117,23 +175,36 @@ bool http_write_authorize(struct http_request *request, struct slice command)
     return true;
 }
 
+bool http_write_propose(struct http_request *request, struct slice command,
+                        replica_propose_done done)
+{
+    struct buffer guarded = {0};
+    struct guarded_write *write;
+    bool ok = write_is_permitted(request, command, &guarded) && write_is_valid(request, command);
+
+    if (ok && guarded.size == 0) {
+        write_submit(request, command, done, request);
+    } else if (ok && (write = malloc(sizeof(*write) + command.size)) != NULL) {
+        *write = (struct guarded_write){.request = request, .done = done, .size = command.size};
+        memcpy(write->command, command.data, command.size);
+        write_submit(request, buffer_slice(&guarded), guarded_on_done, write);
+    } else if (ok) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+        ok = false;
+    }
+    buffer_deinit(&guarded);
+    return ok;
+}
+
 void http_write_start(struct http_request *request, struct slice command,
                       void (*done)(struct http_request *request,
                                    const struct command_result *result))
 {
-    if (!http_write_authorize(request, command)) {
-        return;
-    }
-    metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST, 1);
-    metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
-    request->private->write_done = done != NULL ? done : write_respond;
-    http_request_hold(request);
-    if (command_importance(command) == COMMAND_IGNORED) {
-        replica_propose(request->conn->http->options.replica, command, write_on_done, request);
-    } else {
-        const struct journal_entry evidence = http_evidence(request);
+    struct metrics *metrics = request->conn->http->options.metrics;
 
-        replica_attest(request->conn->http->options.replica, command, &evidence, write_on_done,
-                       request);
+    request->private->write_done = done != NULL ? done : write_respond;
+    if (http_write_propose(request, command, write_on_done)) {
+        metrics_count(metrics, METRIC_RPC_REQUEST, 1);
+        metrics_count(metrics, METRIC_CLIENT_RPC, 1);
     }
 }

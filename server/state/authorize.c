@@ -4,70 +4,85 @@
 
 #include "server/state/authorize.h"
 
+#include "kv/util/macros.h"
+#include "server/base/json.h"
 #include "server/state/check_schedule.h"
-
-/* Number of a service's instances whose spelling of its name is checked. Each of them was checked
- * against those before it, so a few stand for all. */
-enum { SPELLINGS_MAX = 16 };
+#include "server/state/validate.h"
 
 static bool may_write_service(const struct caller *caller, struct slice name)
 {
     return caller_may(caller, RESOURCE_SERVICE, name, ACCESS_WRITE);
 }
 
-static bool may_write_node(const struct caller *caller, struct store_txn *txn, struct slice name)
+static bool may_write_node(const struct caller *caller, struct facts *facts, struct slice name)
 {
-    struct catalog_node stored;
+    struct slice stored;
 
     return caller_may(caller, RESOURCE_NODE, name, ACCESS_WRITE) &&
-           (catalog_node_get(txn, name, &stored) != STORE_OK ||
-            caller_may(caller, RESOURCE_NODE, stored.name, ACCESS_WRITE));
+           (!facts_node_name(facts, name, &stored) ||
+            caller_may(caller, RESOURCE_NODE, stored, ACCESS_WRITE));
 }
 
 /* Registering a node with another node's ID replaces that other node, so the caller needs write
- * access to both nodes. */
-static bool may_set_node(const struct caller *caller, struct store_txn *txn,
-                         const struct catalog_node *node)
+ * access to it. */
+static bool may_use_node_id(const struct caller *caller, struct facts *facts,
+                            const struct catalog_node *node)
 {
-    struct catalog_node stored;
+    struct slice owner;
 
-    return may_write_node(caller, txn, node->name) &&
-           (catalog_node_get_by_id(txn, node->id, &stored) != STORE_OK ||
-            may_write_node(caller, txn, stored.name));
+    return node->id.size == 0 || !facts_node_with_id(facts, node->id, &owner) ||
+           slice_equal_nocase(owner, node->name) ||
+           caller_may(caller, RESOURCE_NODE, owner, ACCESS_WRITE);
 }
 
 /* Checks that the caller may add an instance to a service. Lookups return the instances of all
  * spellings together, so the caller needs write access to the existing spellings too. */
-static bool may_join_service(const struct caller *caller, struct store_txn *txn, struct slice name)
+static bool may_join_service(const struct caller *caller, struct facts *facts, struct slice name)
 {
-    struct catalog_scan scan;
-    struct catalog_service other;
+    struct slice others[FACTS_SPELLINGS_MAX];
+    const size_t count = facts_service_spellings(facts, name, others);
+    bool may = may_write_service(caller, name);
 
-    if (!may_write_service(caller, name) || catalog_instances_begin(&scan, txn, name) != STORE_OK) {
-        return false;
+    for (size_t i = 0; may && i < count; i++) {
+        may = may_write_service(caller, others[i]);
     }
-    bool may = true;
-
-    for (size_t i = 0;
-         may && i < SPELLINGS_MAX && catalog_instances_next(&scan, &other, NULL) == STORE_OK; i++) {
-        may = slice_equal(other.name, name) || may_write_service(caller, other.name);
-    }
-    catalog_scan_end(&scan);
     return may;
 }
 
-static bool may_set_service(const struct caller *caller, struct store_txn *txn, struct slice node,
+struct slice caller_denied_destination(const struct caller *caller, const json_t *proxy)
+{
+    /* The object is stored as it was sent, and Consul accepts both spellings, in any case. */
+    static const char *const members[] = {"DestinationServiceName", "destination_service_name"};
+
+    for (size_t i = 0; proxy != NULL && i < ARRAY_COUNT(members); i++) {
+        const struct slice name = json_slice(json_find(proxy, members[i]));
+
+        if (name.size > 0 && !may_write_service(caller, name)) {
+            return name;
+        }
+    }
+    return SLICE_EMPTY;
+}
+
+static bool may_set_service(const struct caller *caller, struct facts *facts, struct slice node,
                             const struct catalog_service *service)
 {
-    struct catalog_service stored;
     const struct slice id = service->id.size > 0 ? service->id : service->name;
+    json_t *extra = validate_parse_extra(service->extra);
+    const bool may_proxy =
+        caller_denied_destination(caller, json_object_get(extra, "Proxy")).size == 0;
+    struct slice stored;
 
-    if (catalog_service_get(txn, node, id, &stored) != STORE_OK) {
-        return may_join_service(caller, txn, service->name);
+    json_decref(extra);
+    if (!may_proxy) {
+        return false;
     }
-    return may_write_service(caller, stored.name) &&
-           (service->name.size == 0 || slice_equal(service->name, stored.name) ||
-            may_join_service(caller, txn, service->name));
+    if (!facts_service_name(facts, node, id, &stored)) {
+        return may_join_service(caller, facts, service->name);
+    }
+    return may_write_service(caller, stored) &&
+           (service->name.size == 0 || slice_equal(service->name, stored) ||
+            may_join_service(caller, facts, service->name));
 }
 
 /* Returns true if `check` only changes the status and output of a check that an agent runs. Such
@@ -81,61 +96,77 @@ static bool check_only_reports(const struct catalog_check *check,
            slice_equal(check->type, stored->type) && check_schedule_is_all(check->definition);
 }
 
-/* Checks that the caller may write `check`. `along` is the service that is registered together with
- * the check, or NULL. */
-static int authorize_check(const struct caller *caller, struct store_txn *txn, struct slice node,
-                           const struct catalog_check *check, const struct catalog_service *along,
-                           struct errmsg *err)
+/* Checks that the caller may write `check` for the service that it names, or else for its node.
+ * `along` is the service that is registered together with the check, or NULL. */
+static int authorize_check_target(const struct caller *caller, struct facts *facts,
+                                  struct slice node, const struct catalog_check *check,
+                                  const struct catalog_service *along)
 {
-    const struct slice id = check->id.size > 0 ? check->id : check->name;
-    struct catalog_service service;
-    struct catalog_check stored;
+    struct slice service;
 
-    const bool exists = catalog_check_get(txn, node, id, &stored) == STORE_OK;
-
-    /* Unlike in Consul, write access to the node is enough to report a result, as it is to remove
-     * the check or its service. An agent can then report one after the service's token has been
-     * deleted. */
-    if (exists && check_only_reports(check, &stored) && may_write_node(caller, txn, node)) {
-        return 0;
-    }
-    /* Unlike Consul 1.8, also require write access to the check that is being replaced, because
-     * sessions may depend on it. */
-    if (exists && !may_write_node(caller, txn, node) &&
-        (stored.service_id.size == 0 || !may_write_service(caller, stored.service_name))) {
-        return CALLER_EDENIED;
-    }
     if (check->service_id.size == 0) {
-        return may_write_node(caller, txn, node) ? 0 : CALLER_EDENIED;
+        return may_write_node(caller, facts, node) ? 0 : CALLER_EDENIED;
     }
     if (along != NULL && slice_equal_nocase(along->id, check->service_id)) {
         return 0;
     }
-    if (catalog_service_get(txn, node, check->service_id, &service) != STORE_OK) {
-        return errmsg_set(err, CALLER_EMISSING, "Unknown service '%.*s' for check '%.*s'",
+    if (!facts_service_name(facts, node, check->service_id, &service)) {
+        return CALLER_EMISSING;
+    }
+    return may_write_service(caller, service) ? 0 : CALLER_EDENIED;
+}
+
+/* Checks that the caller may write `check`. `along` is as for authorize_check_target. */
+static int authorize_check(const struct caller *caller, struct facts *facts, struct slice node,
+                           const struct catalog_check *check, const struct catalog_service *along,
+                           struct errmsg *err)
+{
+    const struct slice id = check->id.size > 0 ? check->id : check->name;
+    const bool owns_node = may_write_node(caller, facts, node);
+    struct slice owner;
+    struct catalog_check stored;
+
+    /* Unlike Consul 1.8, also require write access to the check that is being replaced, because
+     * sessions may depend on it. The serfHealth check belongs to its node even before it exists. */
+    if (!owns_node && (slice_equal_nocase(id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) ||
+                       (facts_check_service(facts, node, id, &owner) &&
+                        (owner.size == 0 || !may_write_service(caller, owner))))) {
+        return CALLER_EDENIED;
+    }
+    const int rc = authorize_check_target(caller, facts, node, check, along);
+
+    /* Unlike in Consul, write access to the node is enough to report a result, as it is to remove
+     * the check or its service. An agent can then report one after the service's token has been
+     * deleted. */
+    if (rc != 0 && owns_node && facts_check(facts, node, id, &stored) &&
+        check_only_reports(check, &stored)) {
+        return 0;
+    }
+    if (rc == CALLER_EMISSING) {
+        return errmsg_set(err, rc, "Unknown service '%.*s' for check '%.*s'",
                           (int)check->service_id.size, check->service_id.data, (int)id.size,
                           id.data);
     }
-    return may_write_service(caller, service.name) ? 0 : CALLER_EDENIED;
+    return rc;
 }
 
-static bool registration_changes_node(struct store_txn *txn,
-                                      const struct catalog_registration *registration)
+/* Returns true if the registration's node exists and the registration does not change it. */
+static bool registration_keeps_node(struct facts *facts,
+                                    const struct catalog_registration *registration)
 {
     const struct catalog_node *node = &registration->node;
     struct catalog_node stored;
+    struct slice name;
 
-    return catalog_node_get(txn, node->name, &stored) != STORE_OK ||
-           (!registration->skip_node_update &&
-            !(slice_equal(node->name, stored.name) && slice_equal(node->id, stored.id) &&
-              slice_equal(node->address, stored.address) &&
-              slice_equal(node->datacenter, stored.datacenter) &&
-              slice_equal(node->tagged_addresses.packed, stored.tagged_addresses.packed) &&
-              slice_equal(node->meta.packed, stored.meta.packed)));
+    /* The node's other fields need no fact, because the registration will skip the node. */
+    return facts_node_name(facts, node->name, &name) &&
+           (registration->skip_node_update ||
+            (catalog_node_get(facts->txn, node->name, &stored) == STORE_OK &&
+             catalog_record_equal(&catalog_node_schema, node, &stored)));
 }
 
-int caller_authorize_register(const struct caller *caller, struct store_txn *txn,
-                              const struct catalog_registration *registration, struct errmsg *err)
+int caller_authorize_register(const struct caller *caller, struct facts *facts,
+                              struct catalog_registration *registration, struct errmsg *err)
 {
     const struct catalog_service *service =
         registration->has_service ? &registration->service : NULL;
@@ -144,56 +175,54 @@ int caller_authorize_register(const struct caller *caller, struct store_txn *txn
     struct catalog_check check;
     int rc = 0;
 
-    if ((registration_changes_node(txn, registration) &&
-         !may_set_node(caller, txn, &registration->node)) ||
-        (service != NULL && !may_set_service(caller, txn, node, service))) {
+    if (!may_write_node(caller, facts, node)) {
+        /* A registration of an unchanged node alone would still add an entry to the Raft log. */
+        if ((service == NULL && registration->check_count == 0) ||
+            !registration_keeps_node(facts, registration)) {
+            return CALLER_EDENIED;
+        }
+        registration->skip_node_update = true;
+    }
+    if (!may_use_node_id(caller, facts, &registration->node) ||
+        (service != NULL && !may_set_service(caller, facts, node, service))) {
         return CALLER_EDENIED;
     }
     for (uint32_t i = 0; rc == 0 && i < registration->check_count; i++) {
         rc = catalog_check_decode(reader_string(&it), &check)
-                 ? authorize_check(caller, txn, node, &check, service, err)
+                 ? authorize_check(caller, facts, node, &check, service, err)
                  : CALLER_EDENIED;
-    }
-    /* A registration of an unchanged node has needed no permission so far. It would still add an
-     * entry to the Raft log. */
-    if (service == NULL && registration->check_count == 0 && !may_write_node(caller, txn, node)) {
-        return CALLER_EDENIED;
     }
     return rc;
 }
 
-int caller_authorize_deregister(const struct caller *caller, struct store_txn *txn,
-                                struct slice node, struct slice service_id, struct slice check_id,
-                                struct errmsg *err)
+int caller_authorize_deregister(const struct caller *caller, struct facts *facts, struct slice node,
+                                struct slice service_id, struct slice check_id, struct errmsg *err)
 {
-    struct catalog_service service;
-    struct catalog_check check;
+    struct slice service;
 
-    if (may_write_node(caller, txn, node)) {
+    if (may_write_node(caller, facts, node)) {
         return 0;
     }
     if (service_id.size > 0) {
-        if (catalog_service_get(txn, node, service_id, &service) != STORE_OK) {
+        if (!facts_service_name(facts, node, service_id, &service)) {
             return errmsg_set(err, CALLER_EMISSING, "Unknown service '%.*s'", (int)service_id.size,
                               service_id.data);
         }
-        return may_write_service(caller, service.name) ? 0 : CALLER_EDENIED;
+        return may_write_service(caller, service) ? 0 : CALLER_EDENIED;
     }
     if (check_id.size == 0) {
         return CALLER_EDENIED;
     }
-    if (catalog_check_get(txn, node, check_id, &check) != STORE_OK) {
+    if (!facts_check_service(facts, node, check_id, &service)) {
         return errmsg_set(err, CALLER_EMISSING, "Unknown check '%.*s'", (int)check_id.size,
                           check_id.data);
     }
-    return check.service_id.size > 0 && may_write_service(caller, check.service_name)
-               ? 0
-               : CALLER_EDENIED;
+    return service.size > 0 && may_write_service(caller, service) ? 0 : CALLER_EDENIED;
 }
 
 /* --- transactions --- */
 
-static bool may_run_op(const struct caller *caller, struct store_txn *txn, const struct txn_op *op)
+static bool may_run_op(const struct caller *caller, struct facts *facts, const struct txn_op *op)
 {
     struct errmsg ignored;
     int rc;
@@ -211,11 +240,12 @@ static bool may_run_op(const struct caller *caller, struct store_txn *txn, const
                           : txn_verb_writes(op->kind, op->verb) ? ACCESS_WRITE
                                                                 : ACCESS_READ);
     case TXN_NODE:
-        return may_set_node(caller, txn, &op->node);
+        return may_write_node(caller, facts, op->node.name) &&
+               may_use_node_id(caller, facts, &op->node);
     case TXN_SERVICE:
-        return may_set_service(caller, txn, op->service.node, &op->service);
+        return may_set_service(caller, facts, op->service.node, &op->service);
     case TXN_CHECK:
-        rc = authorize_check(caller, txn, op->check.node, &op->check, NULL, &ignored);
+        rc = authorize_check(caller, facts, op->check.node, &op->check, NULL, &ignored);
         /* CALLER_EMISSING means that the check's service does not exist yet. An earlier operation
          * of the transaction may create it, and that operation is authorized separately. Write
          * access to the service name given in the check is therefore enough. */
@@ -225,7 +255,7 @@ static bool may_run_op(const struct caller *caller, struct store_txn *txn, const
     return false;
 }
 
-bool caller_authorize_txn(const struct caller *caller, struct store_txn *txn, struct slice ops,
+bool caller_authorize_txn(const struct caller *caller, struct facts *facts, struct slice ops,
                           struct buffer *response)
 {
     struct reader it = reader_from(ops);
@@ -233,7 +263,7 @@ bool caller_authorize_txn(const struct caller *caller, struct store_txn *txn, st
     bool may = true;
 
     for (uint32_t i = 0; !caller->unrestricted && txn_op_next(&it, &op); i++) {
-        if (may_run_op(caller, txn, &op)) {
+        if (may_run_op(caller, facts, &op)) {
             continue;
         }
         if (may) {

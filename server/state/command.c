@@ -1,104 +1,15 @@
-/* Authorizes commands, applies them to the store, and estimates how long applying them takes. */
+/* Applies commands to the store, and estimates how long applying them takes. */
 
 #include "server/state/command_internal.h"
 
 #include <assert.h>
 
-#include "server/state/authorize.h"
 #include "server/state/catalog_write.h"
 #include "server/state/cluster_id.h"
 #include "server/state/coordinate.h"
+#include "server/state/facts.h"
 #include "server/state/feature_level.h"
 #include "server/state/session_check.h"
-
-/* --- authorization --- */
-
-static bool authorize_session_destroy(struct store_txn *txn, const struct caller *caller,
-                                      const struct uuid *id)
-{
-    struct session session;
-    const int rc = session_get(txn, id, &session);
-
-    return rc == STORE_ENOTFOUND ||
-           (rc == STORE_OK && caller_may(caller, RESOURCE_SESSION, session.node, ACCESS_WRITE));
-}
-
-static int authorize_command(struct store_txn *txn, const struct caller *caller,
-                             const struct command *command, struct errmsg *err)
-{
-    struct buffer refusals = {0};
-    bool may = false;
-
-    switch (command->type) {
-    case COMMAND_REGISTER:
-        return caller_authorize_register(caller, txn, &command->registration, err);
-    case COMMAND_DEREGISTER:
-        return caller_authorize_deregister(caller, txn, command->deregister.node,
-                                           command->deregister.service_id,
-                                           command->deregister.check_id, err);
-    case COMMAND_KV:
-        may = caller_may(caller, RESOURCE_KEY, command->kv.key,
-                         command->kv.verb == COMMAND_KV_DELETE_PREFIX ? ACCESS_WRITE_TREE
-                                                                      : ACCESS_WRITE);
-        break;
-    case COMMAND_SESSION_CREATE:
-        may = caller_may(caller, RESOURCE_SESSION, command->create.node, ACCESS_WRITE);
-        break;
-    case COMMAND_SESSION_DESTROY:
-        may = authorize_session_destroy(txn, caller, &command->destroy.id);
-        break;
-    case COMMAND_TXN:
-        may = caller_authorize_txn(caller, txn, command->txn_ops, &refusals);
-        buffer_deinit(&refusals);
-        break;
-    case COMMAND_QUERY:
-        may = query_authorize(txn, caller, &command->query.record);
-        break;
-    case COMMAND_DISMISS:
-        may = caller_may(caller, RESOURCE_KEY, command->dismissal.leader_key, ACCESS_WRITE);
-        break;
-    case COMMAND_AUTOPILOT:
-        may = caller_may(caller, RESOURCE_OPERATOR, SLICE_EMPTY, ACCESS_WRITE);
-        break;
-    case COMMAND_ACL:
-    case COMMAND_TAKEOVER:
-    case COMMAND_RESTORE:
-        may = caller_may(caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE);
-        break;
-    /* Only servers propose these commands, so no ACL permission allows a client to send them. */
-    case COMMAND_LEADER_START:
-    case COMMAND_ACL_COPY:
-    case COMMAND_ACL_STATUS:
-    case COMMAND_REAP:
-    case COMMAND_COORDINATES:
-    case COMMAND_FEATURE_LEVEL:
-    case COMMAND_CLUSTER_ID:
-    case COMMAND_AGENT_CAS:
-    case COMMAND_PRIMARY_SWITCH:
-    case COMMAND_PRIMARY_KEEP:
-    case COMMAND_MEMBER:
-    case COMMAND_ATTESTED:
-        break;
-    }
-    return may ? 0 : CALLER_EDENIED;
-}
-
-int command_authorize(struct store_txn *txn, const struct caller *caller, struct slice bytes,
-                      struct errmsg *err)
-{
-    struct command command;
-
-    /* Let a malformed command pass, because the leader rejects it later. Also let an ACL bootstrap
-     * pass: it needs no token, because it creates the first one. */
-    if (caller->unrestricted || !command_decode(bytes, &command) ||
-        (command.type == COMMAND_ACL && command.acl.verb == ACL_BOOTSTRAP)) {
-        return 0;
-    }
-    const int rc = caller->permissions == NULL ? CALLER_EDENIED
-                                               : authorize_command(txn, caller, &command, err);
-
-    return rc == CALLER_EDENIED ? errmsg_set(err, rc, "%s", caller_refusal(caller)) : rc;
-}
 
 /* --- applying --- */
 
@@ -503,11 +414,30 @@ static int apply_type(struct apply *apply, const struct command *command,
     case COMMAND_DISMISS:
         return claim_dismiss(primary, &command->dismissal, &apply->result->ok);
     case COMMAND_ATTESTED:
+    case COMMAND_GUARDED:
         apply->result->ok = true;
         return 0;
     }
     assert(false); /* Decoding rejects any other type. */
     return STORE_ECORRUPT;
+}
+
+/* Applies the command unless a fact on which its authorization relied no longer holds. */
+static int apply_guarded(struct apply *apply, const struct command *command,
+                         const struct primary_write *primary)
+{
+    bool hold = true;
+    const int rc = command->facts.size == 0 ? 0 : facts_verify(apply->txn, command->facts, &hold);
+
+    if (rc != 0) {
+        return rc;
+    }
+    if (hold) {
+        return apply_type(apply, command, primary);
+    }
+    apply->result->status = COMMAND_OUTDATED;
+    return errmsg_set(&apply->result->error, 0,
+                      "the records changed while the write was being authorized, try again");
 }
 
 static int apply_command(struct apply *apply, const struct command *command)
@@ -517,7 +447,7 @@ static int apply_command(struct apply *apply, const struct command *command)
         .index = apply->index,
         .report = apply->observer == NULL ? NULL : apply->observer->primary_changed};
     const size_t mark = store_changes_mark(apply->txn);
-    int rc = apply_type(apply, command, &primary);
+    int rc = apply_guarded(apply, command, &primary);
 
     if (rc != 0 || command->type == COMMAND_RESTORE) {
         return rc;

@@ -82,7 +82,10 @@ enum command_type {
     COMMAND_QUERY = 20,         /* Writes a prepared query (state/query_write.h). */
     COMMAND_TAKEOVER = 25,      /* Sets the phase of a migration from Consul (state/takeover.h). */
     COMMAND_FEATURE_LEVEL = 26, /* Raises the cluster's feature level (state/feature_level.h). */
-    COMMAND_DISMISS = 30,       /* Ends a warning about a Patroni cluster (state/claim.h). */
+    /* Wraps a command with the facts on which its authorization relied (state/facts.h). It can
+     * itself be wrapped in a COMMAND_ATTESTED. */
+    COMMAND_GUARDED = 27,
+    COMMAND_DISMISS = 30, /* Ends a warning about a Patroni cluster (state/claim.h). */
 };
 
 enum command_kv_verb {
@@ -182,8 +185,8 @@ void command_encode_coordinates(struct buffer *out, struct slice batch);
  * empty. */
 void command_encode_attested(struct buffer *out, const struct journal_entry *evidence,
                              struct slice command);
-/* A COMMAND_ATTESTED wraps another command to add details for the journal. Returns that inner
- * command, borrowed from `command`. Returns any other input unchanged. */
+/* Returns the command inside a COMMAND_ATTESTED, a COMMAND_GUARDED or both, borrowed from
+ * `command`. Returns any other input unchanged. */
 struct slice command_unwrap(struct slice command);
 /* Classifies commands by how important they are for the event journal (state/journal.h). */
 enum command_importance {
@@ -217,9 +220,12 @@ enum command_kv_verb command_kv_verb_of(struct slice command);
 bool command_grows(struct slice command);
 
 /* Checks whether the caller may propose the command, given the state in `txn`. Every client write
- * goes through this function. Returns 0, or a caller_error with Consul's message in `err`. */
+ * goes through this function. If the decision depends on the state, appends a form of the command
+ * to the empty buffer `guarded`, which the caller must then propose instead. From feature level 5,
+ * that form has the status COMMAND_OUTDATED if the relevant state changes before it is applied.
+ * Returns 0, a store error, or a caller_error with Consul's message in `err`. */
 int command_authorize(struct store_txn *txn, const struct caller *caller, struct slice bytes,
-                      struct errmsg *err);
+                      struct buffer *guarded, struct errmsg *err);
 
 /* Returns true if the command replaces the whole state, which takes time proportional to its size.
  * Such a command must be applied outside the event loop, in its own transaction. All blocking
@@ -240,6 +246,9 @@ enum command_status {
     COMMAND_DONE = 0,    /* The command was applied; `ok` has the outcome. */
     COMMAND_REFUSED = 1, /* Rejected with HTTP 500; `error` has the message. */
     COMMAND_DENIED = 2,  /* Rejected with HTTP 403; `error` has the message. */
+    /* The facts of a COMMAND_GUARDED no longer hold, and nothing has changed. The proposer should
+     * authorize the command again. */
+    COMMAND_OUTDATED = 3,
 };
 
 struct command_result {

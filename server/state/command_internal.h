@@ -15,6 +15,8 @@ struct command {
      * `evidence`. If it wraps another command, `type` is the wrapped command's type. */
     bool attested;
     struct journal_entry evidence;
+    /* The encoded facts of a COMMAND_GUARDED, or empty. `type` is the wrapped command's type. */
+    struct slice facts;
     /* The gossip member's status in a COMMAND_MEMBER. The member's node and checks are in
      * `registration`. */
     enum catalog_member_status member_status;
@@ -73,6 +75,8 @@ struct command {
     };
 };
 
+/* Wraps an encoded command together with the output of facts_encode. */
+void command_encode_guarded(struct buffer *out, struct slice command, struct slice facts);
 /* Decodes a command. Returns false if the bytes are not a valid command. */
 bool command_decode(struct slice bytes, struct command *out);
 

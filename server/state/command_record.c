@@ -6,6 +6,7 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command_internal.h"
 #include "server/state/coordinate.h"
+#include "server/state/facts.h"
 
 enum {
     COMMAND_STAMP_OFFSET = 2, /* The timestamp follows the version and type bytes. */
@@ -217,20 +218,35 @@ void command_encode_attested(struct buffer *out, const struct journal_entry *evi
     journal_encode(out, evidence);
 }
 
-struct slice command_unwrap(struct slice command)
+void command_encode_guarded(struct buffer *out, struct slice command, struct slice facts)
+{
+    encode_header_at(out, COMMAND_GUARDED,
+                     feature_level_higher(FEATURE_LEVEL_0_5, command_feature_level(command)));
+    buffer_put_string(out, command);
+    buffer_append_slice(out, facts);
+}
+
+/* If `command` has the type `wrapper`, returns the command that is stored `offset` bytes after its
+ * header. Otherwise returns `command`. */
+static struct slice unwrap(struct slice command, enum command_type wrapper, size_t offset)
 {
     struct reader reader = reader_from(command);
 
-    if (command_type_of(command) != COMMAND_ATTESTED) {
+    if (command_type_of(command) != wrapper) {
         return command;
     }
-    (void)reader_bytes(&reader, COMMAND_HEADER_BYTES + sizeof(uint64_t));
+    (void)reader_bytes(&reader, COMMAND_HEADER_BYTES + offset);
     return reader_string(&reader);
+}
+
+struct slice command_unwrap(struct slice command)
+{
+    return unwrap(unwrap(command, COMMAND_ATTESTED, sizeof(uint64_t)), COMMAND_GUARDED, 0);
 }
 
 enum feature_level command_feature_level(struct slice command)
 {
-    struct reader reader = reader_from(command_unwrap(command));
+    struct reader reader = reader_from(unwrap(command, COMMAND_ATTESTED, sizeof(uint64_t)));
     const uint8_t version = reader_u8(&reader);
 
     return version > FEATURE_LEVEL_0_4 ? (enum feature_level)version : FEATURE_LEVEL_0_4;
@@ -334,6 +350,7 @@ bool command_grows(struct slice command)
     case COMMAND_CLUSTER_ID:
     case COMMAND_AGENT_CAS:
     case COMMAND_ATTESTED:
+    case COMMAND_GUARDED:
         break;
     }
     return false;
@@ -554,21 +571,43 @@ static bool decode_plain(struct slice bytes, struct command *out)
     return false;
 }
 
+/* Decodes a command that may be wrapped in a COMMAND_GUARDED. */
+static bool decode_guarded(struct slice bytes, struct command *out)
+{
+    struct reader reader = reader_from(bytes);
+    const uint8_t version = reader_u8(&reader);
+
+    if (reader_u8(&reader) != COMMAND_GUARDED) {
+        return decode_plain(bytes, out);
+    }
+    const uint64_t now_ms = reader_u64(&reader);
+    const struct slice wrapped = reader_string(&reader);
+
+    if (reader.failed || version < FEATURE_LEVEL_0_5 || !version_is_supported(version) ||
+        !decode_plain(wrapped, out)) {
+        return false;
+    }
+    out->now_ms = now_ms;
+    out->facts = slice_from(reader.at, (size_t)(reader.end - reader.at));
+    return facts_valid(out->facts);
+}
+
 bool command_decode(struct slice bytes, struct command *out)
 {
     struct reader reader = reader_from(bytes);
     const uint8_t version = reader_u8(&reader);
 
+    out->facts = SLICE_EMPTY;
     out->attested = version == COMMAND_VERSION && reader_u8(&reader) == COMMAND_ATTESTED;
     if (!out->attested) {
-        return decode_plain(bytes, out);
+        return decode_guarded(bytes, out);
     }
     const uint64_t now_ms = reader_u64(&reader);
     const uint64_t wall_ms = reader_u64(&reader);
     const struct slice wrapped = reader_string(&reader);
 
     out->type = COMMAND_ATTESTED;
-    if (reader.failed || (wrapped.size > 0 && !decode_plain(wrapped, out)) ||
+    if (reader.failed || (wrapped.size > 0 && !decode_guarded(wrapped, out)) ||
         !journal_decode(slice_from(reader.at, (size_t)(reader.end - reader.at)), &out->evidence)) {
         return false;
     }

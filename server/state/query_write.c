@@ -2,20 +2,70 @@
 
 #include "server/state/query_write.h"
 
+#include "server/state/acl.h"
 #include "session/session.h"
 
-static bool may_write(const struct caller *caller, const struct query *query)
+static int refuse_session(const struct query *query, int code, struct errmsg *err)
 {
-    return !query_is_named(query) || caller_may(caller, RESOURCE_QUERY, query->name, ACCESS_WRITE);
+    char text[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&query->session, text);
+    return errmsg_set(err, code, "invalid session \"%s\"", text);
 }
 
-bool query_authorize(struct store_txn *txn, const struct caller *caller, const struct query *query)
+static int refuse_missing(const struct query *query, int code, struct errmsg *err)
+{
+    char text[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&query->id, text);
+    return errmsg_set(err, code, "Cannot modify non-existent prepared query: '%s'", text);
+}
+
+/* Consul lets any client write a query without a name (tests/conformance, query-acl-nameless). That
+ * is kept only for a token that was given access to all queries. The anonymous token is excluded,
+ * because it often has that access for DNS. */
+static bool may_use_any_session(const struct caller *caller)
+{
+    const struct slice accessor = caller->permissions->accessor;
+
+    return accessor.size > 0 && !slice_equal(accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID)) &&
+           caller_may(caller, RESOURCE_QUERY, SLICE_EMPTY, ACCESS_READ);
+}
+
+/* A query without a name belongs to its session. The session needs no fact: its node never changes,
+ * and its queries end with it. */
+static int authorize_definition(const struct caller *caller, struct store_txn *txn,
+                                const struct query *query, struct errmsg *err)
+{
+    struct session session;
+
+    if (query_is_named(query)) {
+        return caller_may(caller, RESOURCE_QUERY, query->name, ACCESS_WRITE) ? 0 : CALLER_EDENIED;
+    }
+    const int rc = session_get(txn, &query->session, &session);
+
+    if (rc != STORE_OK) {
+        return rc == STORE_ENOTFOUND ? refuse_session(query, CALLER_EMISSING, err) : rc;
+    }
+    return may_use_any_session(caller) ||
+                   caller_may(caller, RESOURCE_SESSION, session.node, ACCESS_WRITE)
+               ? 0
+               : CALLER_EDENIED;
+}
+
+int query_authorize(const struct caller *caller, struct facts *facts, enum query_verb verb,
+                    const struct query *query, struct errmsg *err)
 {
     struct query stored;
-    const int rc = query_get(txn, &query->id, &stored);
+    int rc = 0;
 
-    return may_write(caller, query) &&
-           (rc == STORE_ENOTFOUND || (rc == STORE_OK && may_write(caller, &stored)));
+    if (verb != QUERY_CREATE) {
+        rc = facts_query(facts, &query->id, &stored)
+                 ? authorize_definition(caller, facts->txn, &stored, err)
+                 : refuse_missing(query, CALLER_EMISSING, err);
+    }
+    return rc != 0 || verb == QUERY_DELETE ? rc
+                                           : authorize_definition(caller, facts->txn, query, err);
 }
 
 /* Rejects a name that would find another query. */
@@ -43,14 +93,11 @@ static int check_name(struct store_txn *txn, const struct query *query, struct e
 
 static int check_session(struct store_txn *txn, const struct query *query, struct errmsg *err)
 {
-    char text[UUID_TEXT_BYTES + 1];
     struct session session;
     const int rc =
         uuid_is_zero(&query->session) ? STORE_OK : session_get(txn, &query->session, &session);
 
-    uuid_format(&query->session, text);
-    return rc == STORE_ENOTFOUND ? errmsg_set(err, QUERY_EINVAL, "invalid session \"%s\"", text)
-                                 : rc;
+    return rc == STORE_ENOTFOUND ? refuse_session(query, QUERY_EINVAL, err) : rc;
 }
 
 static int query_put(struct store_txn *txn, const struct query *query)
@@ -82,8 +129,7 @@ int query_apply(struct store_txn *txn, uint64_t index, enum query_verb verb,
     uuid_format(&query->id, id);
     if (exists == (verb == QUERY_CREATE)) {
         return exists ? errmsg_set(err, QUERY_EINVAL, "prepared query '%s' already exists", id)
-                      : errmsg_set(err, QUERY_EINVAL,
-                                   "Cannot modify non-existent prepared query: '%s'", id);
+                      : refuse_missing(query, QUERY_EINVAL, err);
     }
     if (verb == QUERY_DELETE) {
         return query_remove(txn, index, &query->id);

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "server/state/catalog_internal.h"
+#include "server/state/feature_level.h"
 
 bool session_check_is(const struct catalog_check *check)
 {
@@ -70,10 +71,29 @@ static int collect_checks(struct store_txn *txn, struct slice node, struct slice
     return rc != STORE_ENOTFOUND ? rc : out->failed ? STORE_ENOMEM : 0;
 }
 
+/* Formats the output of the checks that follow a session. Consul includes the session's ID. With
+ * ACLs it is left out, because many clients that may read a check may not read the session. */
+static int format_output(struct store_txn *txn, const struct session *session, bool valid,
+                         char *output, size_t size)
+{
+    const char *state = valid ? "in force" : "is invalid";
+    char id[UUID_TEXT_BYTES + 1];
+    enum feature_level level;
+    uint64_t acl_records = 0;
+    int rc = feature_level_get(txn, &level);
+
+    if (rc == 0 && level >= FEATURE_LEVEL_0_5) {
+        rc = store_table_count(txn, STORE_ACL, &acl_records);
+    }
+    uuid_format(&session->id, id);
+    (void)snprintf(output, size, "Session '%s' %s", acl_records > 0 ? "<hidden>" : id, state);
+    return rc;
+}
+
 int session_check_update(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                          const struct session *session, bool valid, struct buffer *ended)
 {
-    char id[UUID_TEXT_BYTES + 1], output[sizeof(id) + sizeof("Session '' is invalid")];
+    char output[UUID_TEXT_BYTES + sizeof("Session '' is invalid")];
     struct catalog_change change;
     struct catalog_check check = {0};
     struct buffer checks = {0};
@@ -84,9 +104,7 @@ int session_check_update(struct store_txn *txn, uint64_t index, struct session_s
     if (rc == 0 && checks.size > 0) {
         struct reader it = reader_from(buffer_slice(&checks));
 
-        uuid_format(&session->id, id);
-        (void)snprintf(output, sizeof(output), "Session '%s' %s", id,
-                       valid ? "in force" : "is invalid");
+        rc = format_output(txn, session, valid, output, sizeof(output));
         catalog_change_init(&change, txn, index, stamp, ended);
         while (rc == 0 && !reader_done(&it)) {
             rc = catalog_check_decode(reader_string(&it), &check) ? 0 : STORE_ECORRUPT;

@@ -154,6 +154,7 @@ static void server_catalog_send(const struct server_catalog *catalog, struct sli
                                 struct slice command, agent_catalog_done done, void *context)
 {
     struct command_result result = {.status = COMMAND_DENIED};
+    struct buffer guarded = {0};
     struct store_txn txn;
     struct caller caller;
     int rc = store_read_begin(replica_store(catalog->replica), &txn);
@@ -162,7 +163,7 @@ static void server_catalog_send(const struct server_catalog *catalog, struct sli
         struct permissions *permissions =
             acl_lookups_resolve(catalog->lookups, &txn, token, &caller);
 
-        rc = command_authorize(&txn, &caller, command, &result.error);
+        rc = command_authorize(&txn, &caller, command, &guarded, &result.error);
         free(permissions);
         store_read_end(&txn);
     }
@@ -188,13 +189,16 @@ static void server_catalog_send(const struct server_catalog *catalog, struct sli
         const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
                                                    slice_from_text(catalog->config->node_name)};
 
+        command = guarded.size > 0 ? buffer_slice(&guarded) : command;
         replica_attest(catalog->replica, rc == 0 ? command : SLICE_EMPTY, &evidence, done, context);
-        return;
+    } else {
+        *denial =
+            (struct server_catalog_denial){.result = result, .done = done, .context = context};
+        (void)uv_idle_init(catalog->loop, &denial->handle); /* Cannot fail. */
+        denial->handle.data = denial;
+        uv_close((uv_handle_t *)&denial->handle, server_catalog_on_denied);
     }
-    *denial = (struct server_catalog_denial){.result = result, .done = done, .context = context};
-    (void)uv_idle_init(catalog->loop, &denial->handle); /* Cannot fail. */
-    denial->handle.data = denial;
-    uv_close((uv_handle_t *)&denial->handle, server_catalog_on_denied);
+    buffer_deinit(&guarded);
 }
 
 /* Encodes a registration and submits it. Running out of memory needs no check here: the encoded

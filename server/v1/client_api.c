@@ -547,12 +547,7 @@ static void internal_catalog(struct http_request *request)
         http_reply_error(request, 409, "%s", err.text);
         return;
     }
-    if (http_write_authorize(request, request->body)) {
-        const struct journal_entry evidence = http_evidence(request);
-
-        http_request_hold(request);
-        replica_attest(replica, request->body, &evidence, internal_on_proposed, request);
-    }
+    (void)http_write_propose(request, request->body, internal_on_proposed);
 }
 
 /* Handles a client agent's report that it has stalled or is stopping, which only that agent can

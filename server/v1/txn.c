@@ -505,7 +505,7 @@ static int txn_chunk_begin(struct http_request *request, struct store_txn *txn,
     const uint64_t start_ns = uv_hrtime();
     struct buffer response = {0};
     bool ok = false;
-    int rc = caller_authorize_txn(&request->caller, txn, ops, &response)
+    int rc = caller_authorize_txn(&request->caller, &(struct facts){.txn = txn}, ops, &response)
                  ? txn_run_dry(txn, ops, &response, &ok)
                  : STORE_OK;
 
@@ -623,7 +623,7 @@ static bool txn_check_caller(struct http_request *request, struct slice ops)
     bool may = true;
 
     if (store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
-        may = caller_authorize_txn(&request->caller, &txn, ops, &response);
+        may = caller_authorize_txn(&request->caller, &(struct facts){.txn = &txn}, ops, &response);
         if (may) {
             /* A store error leaves `may` set, and is reported when the transaction is applied. */
             (void)txn_trees_fit(&txn, ops, &response, &may);

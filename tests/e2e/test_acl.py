@@ -93,6 +93,17 @@ BODIES = {"/v1/catalog/register": {"Node": "new", "Address": "10.0.0.1"}, "/v1/c
           "/v1/txn": [{"KV": {"Verb": "delete", "Key": "hidden"}}], "/v1/operator/keyring": {"Key": "A" * 22 + "=="}}
 
 
+def routes():
+    """Returns the path of every endpoint."""
+    paths = set()
+    for source in glob.glob(os.path.join(ROOT, "server", "v1", "*.c")):
+        with open(source, encoding="utf-8") as file:
+            for table in re.findall(r"struct http_route v1_routes_\w+\[\] = \{(.*?)\n\};", file.read(), re.S):
+                paths.update(re.findall(r'"(/[^"]*)"', table))
+    assert len(paths) > 120
+    return sorted(paths)
+
+
 def test_only_the_listed_routes_are_open_without_a_token(one):
     put(one, "/v1/kv/hidden", "hidden")
     put(one, "/v1/catalog/register", {"Node": "hidden", "Address": "10.0.0.2", "Service": {"Service": "hidden"}, "Check": {"Name": "hidden"}})
@@ -100,13 +111,7 @@ def test_only_the_listed_routes_are_open_without_a_token(one):
     put(one, "/v1/event/fire/hidden")
     session = put(one, "/v1/session/create", {"Node": "hidden", "Checks": []})["ID"]
     query = json.loads(one.request("POST", "/v1/query", json.dumps(BODIES["/v1/query"]))[2])["ID"]
-    paths = set()
-    for source in glob.glob(os.path.join(ROOT, "server", "v1", "*.c")):
-        with open(source, encoding="utf-8") as file:
-            for table in re.findall(r"struct http_route v1_routes_\w+\[\] = \{(.*?)\n\};", file.read(), re.S):
-                paths.update(re.findall(r'"(/[^"]*)"', table))
-    assert len(paths) > 120
-    for path in sorted(path for path in paths if not re.fullmatch(OPEN, path)):
+    for path in (path for path in routes() if not re.fullmatch(OPEN, path)):
         name = session if re.search("session/(?!node)", path) else query if path == "/v1/query/" else "any" if "/state/" in path else "hidden"
         target = path + (name if path.endswith("/") else "") + "?enable=true"
         allowed = one.request("OPTIONS", target)[1]["Allow"]

@@ -67,7 +67,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
         rc = command_apply(&txn, 1, index, command, NULL, &result);
         assert(rc == (valid ? 0 : COMMAND_EUNKNOWN));
-        if (!valid || result.status == COMMAND_REFUSED) {
+        if (!valid || result.status != COMMAND_DONE) {
             assert(fuzz_checksum(&txn) == before);
             assert(result.error.text[0] != '\0');
         }

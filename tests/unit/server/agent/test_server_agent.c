@@ -362,6 +362,32 @@ static void refused_writes_do_not_block_other_changes(void **state)
     assert_string_equal(catalog_check_has(fixture, "node1", "service:s5"), "passing: ");
 }
 
+/* The service's ID is taken between the authorization of the agent's write and its application. */
+static void an_outdated_write_is_sent_again_without_a_delay(void **state)
+{
+    struct fixture *fixture = *state;
+    struct replica *replica = &fixture->http.replica;
+    struct buffer command = {0};
+
+    wait_idle(fixture);
+    command_encode_feature_level(&command, FEATURE_LEVEL_0_5);
+    apply(fixture, &command);
+    http_fixture_deny(&fixture->http, "root");
+    strcpy(fixture->http.config.acl.tokens[ACL_USE_DEFAULT], "root");
+    replica->hold = true;
+    must_register_service(fixture, "{\"Name\":\"web\"}");
+    while (replica->first == NULL) {
+        (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
+    }
+    catalog_write_service(fixture, "web", "db", "t", false);
+    replica->hold = false;
+    fake_step(&replica->step_timer);
+    assert_string_equal(catalog_has(fixture, "node1", "web"), "web db t 0");
+    assert_int_equal(fixture->agent->backoff_ms, 0);
+    wait_idle(fixture);
+    assert_string_equal(catalog_has(fixture, "node1", "web"), "web web  0");
+}
+
 static void a_definition_that_the_catalog_would_refuse_is_refused_at_once(void **state)
 {
     struct fixture *fixture = *state;
@@ -1187,6 +1213,7 @@ int main(int argc, char **argv)
         TEST(a_change_of_output_alone_is_deferred),
         TEST(a_write_that_failed_without_a_leader_is_retried),
         TEST(refused_writes_do_not_block_other_changes),
+        TEST(an_outdated_write_is_sent_again_without_a_delay),
         TEST(a_definition_that_the_catalog_would_refuse_is_refused_at_once),
         TEST(extra_catalog_records_are_removed),
         TEST(missing_catalog_records_are_registered_again),

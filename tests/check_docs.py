@@ -226,9 +226,16 @@ def check_docs_paths():
 
 
 def check_threat_model():
-    for file, test in re.findall(r"`(test_\w+\.py)::(\w+)`", read("docs/reference/threat-model.md")):
+    page = "docs/reference/threat-model.md"
+    for file, test in re.findall(r"`(test_\w+\.py)::(\w+)`", read(page)):
         if "def %s(" % test not in read("tests/e2e/" + file):
-            yield "docs/reference/threat-model.md: %s has no test %s" % (file, test)
+            yield "%s: %s has no test %s" % (page, file, test)
+    for test, file in re.findall(r"`(\w+)`\s+in\s+`(tests/unit/[\w/]+\.c)`", read(page)):
+        if (ROOT / file).exists() and "void %s(" % test not in read(file):
+            yield "%s: %s has no test %s" % (page, file, test)
+    for statement, tests in re.findall(r"^\| (.+?) \|(.*)\|$", read(page), re.M):
+        if tests != " Test " and "`" not in tests:
+            yield "%s: no test is named for: %s" % (page, statement)
 
 
 def main():

@@ -122,6 +122,9 @@ struct dns_mirror {
      * Once the entry is in the store, the agent must call dns_server_mirrored, from any thread.
      * `name` is borrowed. */
     void (*want)(void *context, enum dns_mirror_kind kind, struct slice name);
+    /* Reports that queries are being answered from the mirror. Each thread calls it at most ten
+     * times a second. May be NULL. */
+    void (*on_use)(void *context);
     uint64_t wait_ms; /* How long a query waits for an entry before it gets SERVFAIL. */
 };
 
@@ -140,13 +143,17 @@ struct dns_queries {
 /* --- other datacenters: a mirror of each, which the agent shares with the DNS threads --- */
 
 enum {
-    /* Maximum number of other datacenters that DNS learns of while the agent runs. */
-    DNS_REMOTES_MAX = 64,
+    /* Maximum number of datacenters that DNS learns of while the agent runs: 64 others, and a
+     * server's own. */
+    DNS_REMOTES_MAX = 65,
     /* Maximum length of a datacenter's name in DNS. */
     DNS_DATACENTER_BYTES_MAX = 63,
     /* Size of the table that records when each mirror entry was last queried; a power of two. */
     DNS_QUERIED_SLOTS = 4096,
 };
+
+/* The name of dns_remotes.own. No query can name it, because it is not a valid label. */
+#define DNS_OWN_DATACENTER SLICE_LITERAL(".")
 
 /* Values of dns_remote.fresh_ms: the mirror is being kept up to date, or its age is not known. */
 #define DNS_FRESH_NOW INT64_MAX
@@ -182,6 +189,10 @@ struct dns_remotes {
     _Atomic uint64_t listed_ms; /* When the agent last added all datacenters to `list`, or 0. */
     _Atomic size_t count;       /* The list only grows, and an item is stored before it counts. */
     struct dns_remote *list[DNS_REMOTES_MAX];
+    /* On a server, list[0], which mirrors the own datacenter. Otherwise NULL. While it is `known`,
+     * it takes precedence over the store, which is then out of date. The store still answers if the
+     * mirror is unreachable or has not supplied a name in time. */
+    struct dns_remote *own;
 };
 
 /* Returns true if `name` can be the label of a datacenter. Such a name is safe in a path or URL. */

@@ -79,6 +79,7 @@ endforeach()
 add_executable(site_sim)
 target_link_libraries(site_sim PRIVATE site)
 add_test(NAME sim_site COMMAND site_sim --seeds 24)
+add_test(NAME sim_site_acl COMMAND site_sim --acl --rule on --first 25 --seeds 6)
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 add_test(NAME sim_site_rebuilt COMMAND site_sim --seed 1097)
 # Faults that must not cause a failover. The mutation tests run further ones without a defect.

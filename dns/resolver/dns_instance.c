@@ -256,7 +256,7 @@ static uint32_t instance_weight(const struct catalog_service *service, enum dns_
 bool dns_token_ok(struct dns_resolver *r)
 {
     const bool known =
-        r->zone->caller.unrestricted || r->zone->permissions != NULL || r->sites.current != NULL;
+        r->zone->caller.unrestricted || r->zone->permissions != NULL || dns_site_is_abroad(r);
 
     r->failed = r->failed || !known;
     r->denied = r->denied || !known;
@@ -265,7 +265,7 @@ bool dns_token_ok(struct dns_resolver *r)
 
 bool dns_token_sees(struct dns_resolver *r, struct slice node, struct slice service)
 {
-    /* Another datacenter has applied the token's permissions itself. */
+    /* The server that fills a mirror has applied the token's permissions itself. */
     const bool sees = r->sites.current != NULL || caller_sees(&r->zone->caller, node, service);
 
     r->denied = r->denied || !sees;

@@ -233,7 +233,7 @@ void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target
     const bool abroad =
         !slice_equal_nocase(result.datacenter, slice_from_text(r->zone->datacenter));
 
-    if (abroad || r->sites.current != NULL) {
+    if (abroad || dns_site_is_abroad(r)) {
         suffixes_set(r, result.datacenter);
     }
     /* The order may depend on the client's subnet, so caches must not share the response. */

@@ -16,6 +16,8 @@ enum {
     /* For this long after a datacenter was found unreachable, names that DNS has not mirrored get
      * SERVFAIL without waiting. */
     DNS_UNREACHABLE_MS = 2000,
+    /* A server that is behind answers from its store if a name has not arrived in this time. */
+    DNS_OWN_WAIT_MS = 2000,
 };
 
 struct dns_site {
@@ -158,12 +160,24 @@ void dns_site_use(struct dns_resolver *r, struct dns_site *site)
     r->view.queried = state.queried;
 }
 
+bool dns_site_is_abroad(const struct dns_resolver *r)
+{
+    return r->sites.current != NULL && r->sites.current->remote != r->sites.remotes->own;
+}
+
+bool dns_own_is_mirrored(const struct dns_resolver *r)
+{
+    const struct dns_remotes *remotes = r->sites.remotes;
+
+    return remotes != NULL && remotes->own != NULL && atomic_load(&remotes->own->known);
+}
+
 struct dns_name *dns_node_suffix(const struct dns_resolver *r)
 {
     if (r->prepared.node_suffix != NULL) {
         return r->prepared.node_suffix;
     }
-    return r->sites.current == NULL ? &r->zone->node_name : &r->sites.current->node_name;
+    return dns_site_is_abroad(r) ? &r->sites.current->node_name : &r->zone->node_name;
 }
 
 struct dns_name *dns_addr_suffix(const struct dns_resolver *r)
@@ -171,12 +185,12 @@ struct dns_name *dns_addr_suffix(const struct dns_resolver *r)
     if (r->prepared.addr_suffix != NULL) {
         return r->prepared.addr_suffix;
     }
-    return r->sites.current == NULL ? &r->zone->addr_name : &r->sites.current->addr_name;
+    return dns_site_is_abroad(r) ? &r->sites.current->addr_name : &r->zone->addr_name;
 }
 
 bool dns_site_translates(const struct dns_resolver *r)
 {
-    return r->sites.current != NULL && r->sites.remotes->translates;
+    return dns_site_is_abroad(r) && r->sites.remotes->translates;
 }
 
 /* --- lookups --- */
@@ -205,7 +219,9 @@ static enum dns_remote_state remote_look(struct dns_resolver *r, struct slice da
 {
     const struct dns_remotes *remotes = r->sites.remotes;
 
-    if (remotes == NULL || !dns_datacenter_valid(datacenter)) {
+    if (slice_equal(datacenter, DNS_OWN_DATACENTER)
+            ? !dns_own_is_mirrored(r)
+            : remotes == NULL || !dns_datacenter_valid(datacenter)) {
         return DNS_REMOTE_UNKNOWN;
     }
     /* Read the time of the list first. The agent stores it after the list itself. */
@@ -241,6 +257,28 @@ enum dns_remote_state dns_remote_find(struct dns_resolver *r, struct slice datac
     return remote_look(r, datacenter, kind, name, out, &site);
 }
 
+/* Implements dns_site_enter for the agent's own datacenter. */
+static bool site_enter_own(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name)
+{
+    struct dns_site *site = NULL;
+    struct dns_mirrored ignored;
+    const enum dns_remote_state state =
+        dns_own_is_mirrored(r) ? remote_look(r, DNS_OWN_DATACENTER, kind, name, &ignored, &site)
+                               : DNS_REMOTE_UNKNOWN;
+
+    if (state == DNS_REMOTE_WAITING && r->sites.now_ms < r->sites.since_ms + DNS_OWN_WAIT_MS) {
+        dns_mirror_miss(r, DNS_OWN_DATACENTER, kind, name);
+        r->failed = true;
+        return false;
+    }
+    dns_site_use(r, site);
+    /* The age of the store does not matter for a response from the mirror. */
+    r->from_remote |= site != NULL;
+    r->sites.remembered |= state == DNS_REMOTE_REMEMBERED;
+    r->failed |= r->txn == NULL;
+    return r->txn != NULL;
+}
+
 bool dns_site_enter(struct dns_resolver *r, struct slice datacenter, enum dns_mirror_kind kind,
                     struct slice name)
 {
@@ -248,9 +286,10 @@ bool dns_site_enter(struct dns_resolver *r, struct slice datacenter, enum dns_mi
     struct dns_mirrored ignored;
 
     if (datacenter.size == 0) {
-        dns_site_use(r, NULL);
-        r->failed = r->failed || r->txn == NULL;
-        return r->txn != NULL;
+        return site_enter_own(r, kind, name);
+    }
+    if (!dns_datacenter_valid(datacenter)) {
+        return false;
     }
     switch (remote_look(r, datacenter, kind, name, &ignored, &site)) {
     case DNS_REMOTE_UNKNOWN:

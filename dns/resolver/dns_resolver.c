@@ -201,7 +201,8 @@ static void respond_to_question(struct dns_resolver *r)
         r->from_remote = r->target.datacenter.size > 0 && type != DNS_SOA && type != DNS_NS;
         if (type == DNS_AXFR) {
             r->rcode = DNS_NOTIMP;
-        } else if (r->txn == NULL && !r->from_remote) {
+        } else if (r->txn == NULL && !r->from_remote &&
+                   (type == DNS_SOA || type == DNS_NS || !dns_own_is_mirrored(r))) {
             r->failed = true;
         } else if (type == DNS_SOA) {
             respond_soa(r);

@@ -349,7 +349,7 @@ struct dns_sites {
     uint64_t since_ms;                 /* When the query arrived. */
     /* The response uses data of a datacenter that the agent cannot follow at the moment. */
     bool remembered;
-    struct dns_site *current;     /* NULL while the resolver reads the agent's own datacenter. */
+    struct dns_site *current;     /* NULL while the resolver reads the agent's main store. */
     struct dns_source_state home; /* Valid while `current` is set. */
     struct dns_mirror mirror;
     size_t count; /* The rest of `list` is NULL. */
@@ -549,6 +549,10 @@ enum dns_remote_state dns_remote_find(struct dns_resolver *r, struct slice datac
  * sets r->failed, and r->view.missing if the query should wait. */
 bool dns_site_enter(struct dns_resolver *r, struct slice datacenter, enum dns_mirror_kind kind,
                     struct slice name);
+/* Returns true while the resolver reads the mirror of another datacenter. */
+bool dns_site_is_abroad(const struct dns_resolver *r);
+/* Returns true while a server prefers the mirror dns_remotes.own to its store. */
+bool dns_own_is_mirrored(const struct dns_resolver *r);
 /* Returns to `site`, which is an earlier value of r->sites.current. */
 void dns_site_use(struct dns_resolver *r, struct dns_site *site);
 /* Return node.<dc>.<domain> and addr.<dc>.<domain> for the datacenter that is being read. */

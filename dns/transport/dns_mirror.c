@@ -17,6 +17,8 @@ enum { ADDRESS_WAIT_MS = 1000 };
  * also evict an entry before a query has used it. */
 enum { WANT_AGAIN_MS = 50 };
 
+enum { USE_REPORT_MS = 100 }; /* Minimum interval between a thread's calls of dns_mirror.on_use. */
+
 /* --- waiting queries --- */
 
 struct waiter {
@@ -37,6 +39,7 @@ struct dns_mirror_waiters {
     size_t count;
     /* When dns_mirror_expire next checks deadlines and repeats the requests for entries. */
     uint64_t due_ms;
+    uint64_t use_due_ms; /* When dns_mirror.on_use may be called again. */
     /* A hash of each waiting query's client address, for the per-client limit. The hashes are
      * stored apart from the large `list` entries, so that scanning them is fast. */
     uint32_t client_hashes[DNS_WAITERS_MAX];
@@ -56,9 +59,10 @@ void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters)
 
 /* Queries for other datacenters get only half of the slots, so that a failed link leaves room for
  * local names. */
-static bool client_is_welcome(const struct dns_mirror_waiters *waiters, uint32_t hash, bool remote)
+static bool client_is_welcome(const struct dns_mirror_waiters *waiters, uint32_t hash,
+                              const char *datacenter)
 {
-    const size_t divisor = remote ? 2 : 1;
+    const size_t divisor = dns_datacenter_valid(slice_from_text(datacenter)) ? 2 : 1;
     size_t of_client = 0;
 
     for (size_t i = 0; i < waiters->count; i++) {
@@ -133,7 +137,7 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_sender *sender,
         deadline_ms = worker->now_ms + wait_ms_for(worker->resolver);
     }
     if (deadline_ms <= worker->now_ms || size > DNS_UDP_QUERY_BYTES_MAX ||
-        !client_is_welcome(waiters, client_hash, view->datacenter[0] != '\0')) {
+        !client_is_welcome(waiters, client_hash, view->datacenter)) {
         return false;
     }
     if (waiters->count == 0) {
@@ -149,9 +153,12 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_sender *sender,
     waiter->since_ms = worker->resolver->sites.since_ms;
     waiter->confirmed = worker->confirming;
     waiter->deadline_ms = deadline_ms;
-    /* A failover has other datacenters to turn to if this one stays silent. */
-    waiter->again_ms =
-        view->kind == DNS_MIRROR_FAILOVER ? worker->now_ms + WANT_AGAIN_MS : deadline_ms;
+    /* A failover has other datacenters to turn to if this one stays silent, and a server has its
+     * own store. */
+    waiter->again_ms = view->kind == DNS_MIRROR_FAILOVER ||
+                               slice_equal(slice_from_text(view->datacenter), DNS_OWN_DATACENTER)
+                           ? worker->now_ms + WANT_AGAIN_MS
+                           : deadline_ms;
     dns_client_keep(&waiter->client, sender);
     waiter->size = size;
     memcpy(waiter->query, query, size);
@@ -224,6 +231,16 @@ void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn)
         }
         dns_client_drop(&waiters->list[i].client);
         waiter_remove(waiters, i);
+    }
+}
+
+void dns_mirror_report_use(struct dns_worker *worker)
+{
+    const struct dns_mirror *mirror = &worker->server->mirror;
+
+    if (mirror->on_use != NULL && worker->now_ms >= worker->waiters->use_due_ms) {
+        worker->waiters->use_due_ms = worker->now_ms + USE_REPORT_MS;
+        mirror->on_use(mirror->context);
     }
 }
 

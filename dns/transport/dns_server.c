@@ -87,6 +87,7 @@ size_t dns_worker_respond(struct dns_worker *worker, const struct dns_sender *se
     } else if (resolver->from_store) {
         bool refused = sender->unconfirmed;
 
+        dns_mirror_report_use(worker);
         if (dns_confirm_is_needed(worker)) {
             if (dns_confirm_begin(worker, sender, query, size)) {
                 dns_worker_count(worker, DNS_COUNT_CONFIRMED);

@@ -318,6 +318,8 @@ void dns_mirror_serve(struct dns_worker *worker);
 int dns_mirror_expire(struct dns_worker *worker);
 /* Discards a TCP connection's queries that wait for a mirror entry. */
 void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn);
+/* Calls dns_mirror.on_use, unless this thread has just done so. */
+void dns_mirror_report_use(struct dns_worker *worker);
 
 void dns_udp_prepare(struct dns_udp_batch *batch);
 void dns_udp_serve(struct dns_worker *worker, int fd);

@@ -46,6 +46,12 @@ static const char *upstream_log_module(const struct upstream *upstream)
     return upstream_is_remote(upstream) ? "agent.router" : "agent.client.manager";
 }
 
+/* A server connects to the others at each start and election, which is no news to an operator. */
+static enum log_level upstream_log_level(const struct upstream *upstream, enum log_level level)
+{
+    return upstream->options.for_server ? LOG_DEBUG : level;
+}
+
 /* --- servers --- */
 
 static struct upstream_peer *upstream_find(struct upstream *upstream, const struct uuid *id)
@@ -178,7 +184,7 @@ void upstream_avoid(struct upstream *upstream, const struct uuid *id)
     }
 }
 
-static bool upstream_has_fit_server(const struct upstream *upstream)
+bool upstream_has_fit_server(const struct upstream *upstream)
 {
     return upstream->line != NULL && !upstream->line->unfit && !upstream->line->silent;
 }
@@ -292,8 +298,8 @@ static void upstream_select(struct upstream *upstream)
     /* The server must still be in the list, because upstream_set_servers closes the connection to
      * any server that it removes. */
     assert(server != NULL);
-    log_write(LOG_INFO, upstream_log_module(upstream), "using server: name=%s address=%s:%u",
-              server->name, server->address, server->port);
+    log_write(upstream_log_level(upstream, LOG_INFO), upstream_log_module(upstream),
+              "using server: name=%s address=%s:%u", server->name, server->address, server->port);
     upstream_retire(upstream);
     upstream->line = line;
     upstream->displaced = false;
@@ -379,7 +385,8 @@ static void line_on_status(struct mux_conn *mux_conn, uint32_t status)
     }
     line->unfit = unfit;
     if (line == upstream->line) {
-        log_write(unfit ? LOG_WARN : LOG_INFO, upstream_log_module(upstream), "%s: name=%s",
+        log_write(upstream_log_level(upstream, unfit ? LOG_WARN : LOG_INFO),
+                  upstream_log_module(upstream), "%s: name=%s",
                   unfit ? "the server cannot serve requests, looking for another one"
                         : "the server can serve requests again",
                   upstream_name(upstream, &line->server));
@@ -438,8 +445,8 @@ static void line_on_down(struct mux_conn *mux_conn, const char *reason)
         server_failed(server, uv_now(upstream->options.loop));
         (void)snprintf(upstream->problem, sizeof(upstream->problem), "dial tcp %s:%u: connect: %s",
                        server->address, server->port, reason);
-        log_write(warns ? LOG_WARN : LOG_DEBUG, upstream_log_module(upstream),
-                  "%s: name=%s address=%s:%u error=\"%s\"",
+        log_write(upstream_log_level(upstream, warns ? LOG_WARN : LOG_DEBUG),
+                  upstream_log_module(upstream), "%s: name=%s address=%s:%u error=\"%s\"",
                   line->up ? "lost the connection to a server" : "cannot reach a server",
                   server->name, server->address, server->port, reason);
     }
@@ -467,7 +474,7 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
     struct line *line = calloc(1, sizeof(*line));
 
     /* A doubtful server is probably dead, so the next attempt does not wait for this one. */
-    if (!server->doubtful) {
+    if (!server->doubtful && !upstream->options.for_server) {
         upstream->dialled_ms = uv_now(upstream->options.loop);
     }
     if (line == NULL) {

@@ -73,6 +73,9 @@ struct upstream_options {
      * counts from the start of the outage. */
     uint64_t hold_ms;
     size_t exchanges_max; /* Requests beyond this number fail. 0 means no limit. */
+    /* A server uses the upstream to reach the others of its datacenter. It dials them without
+     * waiting for earlier attempts, and logs its choices only at the debug level. */
+    bool for_server;
 };
 
 /* Describes a server for upstream_set_servers, which copies the strings. */
@@ -119,13 +122,15 @@ void upstream_watch(struct upstream *upstream, void (*on_connected)(void *contex
 /* Calls mux_conns_tick for the connections to the servers, and probes a server that has missed a
  * ping. It is only for the servers of this datacenter. */
 void upstream_tick(struct upstream *upstream);
-/* Pings the servers in use that have been quiet, and replaces one that does not reply in half a
- * second. Call it when the result of a blocking query is used, because such a query cannot tell a
- * frozen server from unchanged data. It is only for the servers of this datacenter. */
+/* Makes the agent ping the servers in use unless they send something soon, and replace one that
+ * does not reply. Call it when the result of a blocking query is used, because such a query cannot
+ * tell a frozen server from unchanged data. It is only for the servers of this datacenter. */
 void upstream_probe(struct upstream *upstream);
 /* Returns the name of the current server, or NULL if none is connected. The string is valid until
  * the next event loop iteration. */
 const char *upstream_server_name(const struct upstream *upstream);
+/* Returns true if the current server is fit and is not silent. */
+bool upstream_has_fit_server(const struct upstream *upstream);
 /* Returns for how many milliseconds no server has responded, or 0 while one does. */
 uint64_t upstream_lost_ms(const struct upstream *upstream);
 /* Returns true if servers are listed, and one has responded within upstream_options.hold_ms. */

@@ -45,6 +45,7 @@ struct line {
     bool silent;        /* The server's reply to a ping is overdue. */
     bool retired;       /* The connection only finishes its requests, and gets no new ones. */
     uint64_t usable_ms; /* The connection does not become the current one before this time. */
+    uint64_t needed_ms; /* When upstream_probe last asked for a sign of life. */
     uint64_t probed_ms; /* When the unanswered probe began, or 0 if there is none. */
     uint64_t pinged_ms; /* When that probe last sent a ping. */
 };

@@ -50,11 +50,22 @@ static void line_follow_probe(struct line *line, uint64_t now_ms)
     upstream_look(line->upstream, UPSTREAM_PING_MS);
 }
 
-/* Probes the server once a request that is not a blocking query has waited for
- * UPSTREAM_QUIET_MS. */
+/* Begins a probe if UPSTREAM_QUIET_MS has passed since `since_ms`. Otherwise sets the timer. */
+static void line_probe_after(struct line *line, uint64_t since_ms, uint64_t now_ms)
+{
+    if (since_ms + UPSTREAM_QUIET_MS <= now_ms) {
+        line_probe(line, now_ms);
+    } else {
+        upstream_look(line->upstream, since_ms + UPSTREAM_QUIET_MS - now_ms);
+    }
+}
+
+/* Probes a quiet server if upstream_probe has asked for that, or if a request other than a blocking
+ * query is waiting. */
 static void line_watch_requests(struct line *line, uint64_t now_ms)
 {
     const struct upstream_exchange *exchange;
+    const uint64_t heard_ms = mux_conn_heard_ms(line->mux_conn);
     uint64_t sent_ms = UINT64_MAX;
 
     LIST_FOREACH(exchange, &line->upstream->exchanges, member)
@@ -64,16 +75,10 @@ static void line_watch_requests(struct line *line, uint64_t now_ms)
             sent_ms = exchange->try_ms;
         }
     }
-    if (sent_ms == UINT64_MAX) {
-        return;
-    }
-    const uint64_t heard_ms = mux_conn_heard_ms(line->mux_conn);
-    const uint64_t due_ms = (heard_ms > sent_ms ? heard_ms : sent_ms) + UPSTREAM_QUIET_MS;
-
-    if (due_ms <= now_ms) {
-        line_probe(line, now_ms);
-    } else {
-        upstream_look(line->upstream, due_ms - now_ms);
+    if (line->needed_ms > heard_ms) {
+        line_probe_after(line, heard_ms, now_ms);
+    } else if (sent_ms != UINT64_MAX) {
+        line_probe_after(line, heard_ms > sent_ms ? heard_ms : sent_ms, now_ms);
     }
 }
 
@@ -109,7 +114,8 @@ void upstream_probe(struct upstream *upstream)
     LIST_FOREACH(line, &upstream->lines, entry)
     {
         if (line == upstream->line || mux_conn_channel_count(line->mux_conn) > 0) {
-            line_probe(line, uv_now(upstream->options.loop));
+            line->needed_ms = uv_now(upstream->options.loop);
+            line_probe_after(line, mux_conn_heard_ms(line->mux_conn), line->needed_ms);
         }
     }
 }

@@ -224,6 +224,10 @@ void http_server_serve_agents(struct http_server *http, struct port *port);
 /* Makes the server report a change of its fitness to the agents in the next event loop iteration.
  */
 void http_server_check_fitness(struct http_server *http);
+/* Makes the blocking queries for which `selects` is true return their current result soon, whether
+ * they wait on this server or were relayed. */
+void http_server_hurry(struct http_server *http,
+                       bool (*selects)(const struct http_request *request));
 /* A protocol adapter translates another protocol on the server port, such as Consul's RPC, to HTTP
  * and back. Calls in that protocol therefore get the same validation, ACL checks, limits and
  * timeouts as HTTP requests. Each connection or channel has its own `state`, which starts zeroed.
@@ -409,6 +413,11 @@ bool http_is_remote(const struct http_request *request);
  * from another datacenter, and with 429 (500 for keys and sessions) if too many requests are
  * waiting for it. */
 void http_forward(struct http_request *request, struct slice datacenter);
+/* Returns the value of ?dc or ?datacenter, or an empty slice if it is absent or this datacenter. */
+struct slice http_other_datacenter(const struct http_request *request);
+/* Relays a request to another server of this datacenter, as a client agent does. That server
+ * authorizes the request. `upstream` is borrowed until the request ends. */
+void http_relay_to(struct http_request *request, struct upstream *upstream);
 /* Returns the token secret to send to another datacenter for this request. It is empty for a local
  * token, which does not travel. The slice has the same lifetime as a result of http_header. */
 struct slice http_token_abroad(const struct http_request *request);

@@ -764,8 +764,6 @@ void http_relay_sent(struct http_conn *conn);
 void http_relay_hurry(struct http_conn *conn, bool overdue);
 
 /* --- http_remote.c --- */
-/* Returns the value of ?dc or ?datacenter, or an empty slice if it is absent or this datacenter. */
-struct slice http_other_datacenter(const struct http_request *request);
 /* Reads what a forwarding agent has reported about the request. Returns false if it has responded
  * because memory ran out. */
 bool http_remote_identify(struct http_request *request);

@@ -230,16 +230,12 @@ static void relay_put_head(const struct http_request *request, struct buffer *ou
     buffer_append_slice(out, lines);
 }
 
-/* Returns the upstream that takes the request. If there is none, responds and returns NULL. */
+/* Returns the upstream of another datacenter. If there is none, responds and returns NULL. */
 static struct upstream *relay_choose(struct http_request *request, struct slice datacenter,
                                      size_t body_bytes)
 {
-    struct upstream *upstream = request->conn->http->options.upstream;
+    struct upstream *upstream = http_remote_upstream(request, datacenter);
 
-    if (upstream != NULL) {
-        return upstream;
-    }
-    upstream = http_remote_upstream(request, datacenter);
     if (upstream == NULL) {
         http_reply_text(request, 500, SLICE_LITERAL(UPSTREAM_NO_PATH));
         return NULL;
@@ -247,15 +243,17 @@ static struct upstream *relay_choose(struct http_request *request, struct slice 
     return http_remote_admit(request, upstream, datacenter, body_bytes) ? upstream : NULL;
 }
 
-/* Sends the request with as much of its body as has arrived. A server sends it to `datacenter`.
- * Returns false if it has responded with an error instead. */
-static bool relay_open(struct http_request *request, struct slice datacenter, bool open_ended)
+/* Sends the request with as much of its body as has arrived. It goes to a server of this datacenter
+ * through `local`, or to `datacenter` if `local` is NULL. Returns false if the function has
+ * responded with an error instead. */
+static bool relay_open(struct http_request *request, struct upstream *local,
+                       struct slice datacenter, bool open_ended)
 {
     static const unsigned char nobody[16];
     struct http_conn *conn = request->conn;
-    const bool remote = conn->http->options.upstream == NULL;
+    const bool remote = local == NULL;
     const size_t body_bytes = open_ended ? RELAY_STREAMED_BYTES : request->body.size;
-    struct upstream *upstream = relay_choose(request, datacenter, body_bytes);
+    struct upstream *upstream = remote ? relay_choose(request, datacenter, body_bytes) : local;
 
     if (upstream == NULL) {
         return false;
@@ -299,13 +297,24 @@ static bool relay_open(struct http_request *request, struct slice datacenter, bo
     return true;
 }
 
-void http_forward(struct http_request *request, struct slice datacenter)
+static void relay_whole(struct http_request *request, struct upstream *local,
+                        struct slice datacenter)
 {
     assert(request->on_free == NULL);
-    if (relay_open(request, datacenter, false)) {
+    if (relay_open(request, local, datacenter, false)) {
         /* Free the input buffer, because a forwarded blocking query may wait for a long time. */
         http_conn_shrink(request->conn);
     }
+}
+
+void http_forward(struct http_request *request, struct slice datacenter)
+{
+    relay_whole(request, request->conn->http->options.upstream, datacenter);
+}
+
+void http_relay_to(struct http_request *request, struct upstream *upstream)
+{
+    relay_whole(request, upstream, SLICE_EMPTY);
 }
 
 static void relay_handle(struct http_request *request)
@@ -316,7 +325,8 @@ static void relay_handle(struct http_request *request)
 bool http_relay_begin(struct http_request *request)
 {
     http_timing_begin(request);
-    return relay_open(request, http_other_datacenter(request), true);
+    return relay_open(request, request->conn->http->options.upstream,
+                      http_other_datacenter(request), true);
 }
 
 void http_relay_add(struct http_conn *conn, const char *data, size_t size)

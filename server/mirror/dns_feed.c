@@ -116,6 +116,13 @@ void dns_feed_want(struct dns_feed *feed, enum dns_mirror_kind kind, struct slic
     }
 }
 
+void dns_feed_clear(struct dns_feed *feed)
+{
+    if (feed->mirror != NULL) {
+        mirror_clear(feed->mirror);
+    }
+}
+
 void dns_feed_confirm(struct dns_feed *feed)
 {
     if (feed->mirror != NULL) {
@@ -247,11 +254,13 @@ static bool feed_send(void *context, unsigned slot, const struct mirror_fetch *w
     if (what->kind != DNS_MIRROR_ADDRESS) {
         fetch_put_name(&target, what->name);
     }
-    if (what->stale) {
+    const bool stale = what->stale && !feed->options.temporary;
+
+    if (stale) {
         buffer_append_text(&target, "?stale");
     }
     if (what->kind == DNS_MIRROR_QUERY && at_home) {
-        buffer_append_text(&target, what->stale ? "&agent=" : "?agent=");
+        buffer_append_text(&target, stale ? "&agent=" : "?agent=");
         fetch_put_name(&target, slice_from_text(feed->options.agent.config->node_name));
     }
     fetch->call = fetch_send(fetch, &request, &target, at_home);
@@ -396,15 +405,19 @@ static void feed_load(struct dns_feed *feed, const char *path)
 
 /* --- life cycle --- */
 
+uint64_t dns_feed_withhold_ms(const struct config *config)
+{
+    /* Keep the time well below rpc_hold_timeout, after which the waiting queries would fail. */
+    const uint64_t most_ms = config->rpc_hold_timeout_ms / 2;
+
+    return most_ms < MIRROR_WITHHOLD_MS ? most_ms : MIRROR_WITHHOLD_MS;
+}
+
 static int feed_start_mirror(struct dns_feed *feed, struct errmsg *err)
 {
-    /* Catalog entries loaded from disk may be out of date. After a start, DNS queries for them wait
-     * until a server confirms the entries, but only for a limited time. Keep that time well below
-     * rpc_hold_timeout, after which the waiting queries would fail. */
-    const uint64_t most_ms = feed->options.agent.config->rpc_hold_timeout_ms / 2;
     const struct mirror_options options = {
         .store = feed->store,
-        .withhold_ms = most_ms < MIRROR_WITHHOLD_MS ? most_ms : MIRROR_WITHHOLD_MS,
+        .withhold_ms = dns_feed_withhold_ms(feed->options.agent.config),
         .silence_ms = feed->options.datacenter != NULL ? REMOTE_SILENCE_MS : 0,
         .context = feed,
         .fetch = feed_send,
@@ -430,7 +443,8 @@ static int feed_open(struct dns_feed *feed, struct errmsg *err)
     if (store_open(&options, &feed->store, &wiped, err) != 0) {
         return -1;
     }
-    if (feed_path(feed->options.agent.config, feed->options.datacenter, path)) {
+    if (!feed->options.temporary &&
+        feed_path(feed->options.agent.config, feed->options.datacenter, path)) {
         feed_load(feed, path);
     }
     const uint64_t stamp_ms = mirror_stamp_get(feed->store);

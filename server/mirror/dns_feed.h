@@ -18,8 +18,8 @@ struct dns_feed_agent {
     uv_loop_t *loop;
     const struct config *config;
     struct metrics *metrics;
-    struct upstream *upstream; /* Only a client agent sets this. */
-    /* Only a server sets these three. It mirrors only other datacenters. */
+    struct upstream *upstream; /* The servers of the own datacenter. */
+    /* A server sets these three instead, for the mirrors of other datacenters. */
     struct router *router;
     struct replica *replica;
     struct store *store;
@@ -35,8 +35,11 @@ struct dns_feed_agent {
 struct dns_feed_options {
     struct dns_feed_agent agent;
     const char *datacenter; /* NULL for this agent's own. It must pass dns_datacenter_valid. */
-    bool
-        discards_saved; /* Delete what an earlier run saved, because it may be another cluster's. */
+    /* Delete what an earlier run saved, because it may be another cluster's. */
+    bool discards_saved;
+    /* The mirror stands in for the store of a server that is behind. It is not saved, and accepts
+     * no stale reads, because both could be even older than that store. */
+    bool temporary;
     void *context;
     /* These two are the callbacks of struct mirror_options. */
     uint32_t (*queried_s)(void *context, enum dns_mirror_kind kind, struct slice name);
@@ -54,6 +57,9 @@ static inline uint64_t dns_feed_now_ms(void)
     return uv_hrtime() / NS_PER_MS;
 }
 
+/* Returns for how many milliseconds after a start lookups wait for current data, before they use
+ * saved data. */
+uint64_t dns_feed_withhold_ms(const struct config *config);
 /* Returns true if an earlier run has mirrored `datacenter`, which must pass dns_datacenter_valid.
  */
 bool dns_feed_is_saved(const struct config *config, const char *datacenter);
@@ -72,6 +78,8 @@ int64_t dns_feed_fresh_ms(const struct dns_feed *feed);
 bool dns_feed_withholds(const struct dns_feed *feed);
 /* Like mirror_want. Call dns_feed_tick afterwards. */
 void dns_feed_want(struct dns_feed *feed, enum dns_mirror_kind kind, struct slice name);
+/* Like mirror_clear. */
+void dns_feed_clear(struct dns_feed *feed);
 /* Sends the requests that are due. */
 void dns_feed_tick(struct dns_feed *feed);
 /* Like mirror_confirm and mirror_refresh, but they also send the requests. */

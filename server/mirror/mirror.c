@@ -559,6 +559,15 @@ void mirror_refresh(struct mirror *mirror, uint64_t now_ms)
     (void)mirror_tick(mirror, now_ms);
 }
 
+void mirror_clear(struct mirror *mirror)
+{
+    for (size_t i = 0; i < mirror->count; i++) {
+        if (mirror->entries[i].used) {
+            (void)entry_drop(mirror, &mirror->entries[i]); /* The entry then stays up to date. */
+        }
+    }
+}
+
 bool mirror_withholds(const struct mirror *mirror)
 {
     return mirror->release_ms != 0;

@@ -11,7 +11,8 @@
  * may supply a name that has not been fetched since the start, provided that the name exists and
  * the response is not older than the saved entry.
  *
- * Every agent, also a server, answers for each other datacenter from a further mirror.
+ * Every agent, also a server, answers for each other datacenter from a further mirror. A server
+ * that is behind also has one for its own datacenter.
  *
  * Saved entries may name a former primary. After a start, mirror_find therefore withholds each one
  * until a server has confirmed it or `withhold_ms` has passed.
@@ -126,6 +127,8 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms);
  * when the ACL token has changed. Also call it when the agent connects to a server after having had
  * no connection. That server may belong to a rebuilt cluster, whose indexes are unrelated. */
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms);
+/* Drops all entries and cancels their fetches. An entry stays only if the store fails. */
+void mirror_clear(struct mirror *mirror);
 /* Returns true while mirror_find withholds saved entries (mirror_options.withhold_ms). */
 bool mirror_withholds(const struct mirror *mirror);
 /* Returns a number that changes whenever the mirror's contents change. */

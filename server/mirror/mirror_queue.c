@@ -73,6 +73,11 @@ void mirror_queue_add(struct mirror_queue *queue, const struct mirror_request *r
     (void)pthread_mutex_lock(&queue->lock);
     mirror_requests_put(&queue->list, request);
     (void)pthread_mutex_unlock(&queue->lock);
+    mirror_queue_wake(queue);
+}
+
+void mirror_queue_wake(struct mirror_queue *queue)
+{
     (void)uv_async_send(&queue->async); /* fails only on a closed handle */
 }
 

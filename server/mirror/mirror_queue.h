@@ -30,6 +30,8 @@ struct mirror_queue *mirror_queue_new(uv_loop_t *loop,
                                       void *context);
 /* Queues a copy of `request`. May be called from any thread. */
 void mirror_queue_add(struct mirror_queue *queue, const struct mirror_request *request);
+/* Makes the event loop call on_requests, even if the list is empty. Any thread may call it. */
+void mirror_queue_wake(struct mirror_queue *queue);
 /* Frees the queue in a later loop iteration. The DNS threads must have stopped. Accepts NULL. */
 void mirror_queue_free(struct mirror_queue *queue);
 

@@ -20,7 +20,7 @@ enum {
 };
 
 static_assert((int)MIRROR_WITHHOLD_MS < (int)REMOTE_WAIT_MS, "a query must outlast the wait");
-static_assert((int)DNS_REMOTES_MAX >= (int)ROUTER_DATACENTERS_MAX, "each one can be mirrored");
+static_assert((int)DNS_REMOTES_MAX > (int)ROUTER_DATACENTERS_MAX, "each one can be mirrored");
 
 struct remote {
     struct dns_remote shared; /* Must be first. */
@@ -35,6 +35,7 @@ struct remote {
 struct remote_dns {
     struct dns_remotes shared;
     struct dns_feed_agent agent;
+    struct upstream *upstream; /* a server's way to the others, for the mirror shared.own */
     struct mirror_queue *queue;
     struct upstream_call *listing; /* a client agent's request for the datacenters, or NULL */
     struct buffer unlisted;        /* the wanted names that wait for that list */
@@ -80,21 +81,34 @@ static void remote_forget(struct remote *remote)
     }
 }
 
-/* Makes the datacenter known. Does nothing if there are too many or memory runs out. */
-static void remote_learn(struct remote_dns *remotes, struct slice datacenter)
+/* Appends a datacenter to the list. Returns NULL if there are too many or memory runs out. */
+static struct remote *remote_add(struct remote_dns *remotes, struct slice datacenter)
 {
     const size_t count = atomic_load(&remotes->shared.count);
-    struct remote *remote = remote_find(remotes, datacenter);
+    struct remote *remote = count == DNS_REMOTES_MAX ? NULL : calloc(1, sizeof(*remote));
 
-    if (remote == NULL) {
-        if (count == DNS_REMOTES_MAX || !dns_datacenter_valid(datacenter) ||
-            (remote = calloc(1, sizeof(*remote))) == NULL) {
-            return;
-        }
+    if (remote != NULL) {
         memcpy(remote->shared.datacenter, datacenter.data, datacenter.size);
         remote->owner = remotes;
         remotes->shared.list[count] = &remote->shared;
         atomic_store(&remotes->shared.count, count + 1);
+    }
+    return remote;
+}
+
+static bool remote_is_own(const struct remote *remote)
+{
+    return &remote->shared == remote->owner->shared.own;
+}
+
+/* Makes the datacenter known. Does nothing if there are too many or memory runs out. */
+static void remote_learn(struct remote_dns *remotes, struct slice datacenter)
+{
+    struct remote *remote = remote_find(remotes, datacenter);
+
+    if (!dns_datacenter_valid(datacenter) ||
+        (remote == NULL && (remote = remote_add(remotes, datacenter)) == NULL)) {
+        return;
     }
     if (remote->feed == NULL || dns_feed_resume(remote->feed)) {
         atomic_store(&remote->shared.known, true);
@@ -161,29 +175,37 @@ static uint32_t remote_queried_s(void *context, enum dns_mirror_kind kind, struc
 static bool remote_open(struct remote *remote)
 {
     const struct remote_dns *remotes = remote->owner;
-    const struct dns_feed_options options = {.agent = remotes->agent,
-                                             .datacenter = remote->shared.datacenter,
-                                             .context = remote,
-                                             .queried_s = remote_queried_s,
-                                             .on_confirmed = remote_on_confirmed,
-                                             .on_response = remote_on_response};
+    struct dns_feed_options options = {.agent = remotes->agent,
+                                       .datacenter = remote->shared.datacenter,
+                                       .context = remote,
+                                       .queried_s = remote_queried_s,
+                                       .on_confirmed = remote_on_confirmed,
+                                       .on_response = remote_on_response};
     char label[sizeof("datacenter=") + sizeof(remote->shared.datacenter)];
     struct errmsg err;
 
+    if (remote_is_own(remote)) {
+        options.agent.upstream = remotes->upstream;
+        options.agent.router = NULL;
+        options.datacenter = NULL;
+        options.temporary = true;
+    }
     remote->feed = dns_feed_new(&options, &err);
     if (remote->feed == NULL) {
         log_write(LOG_ERROR, "agent.dns",
-                  "cannot create the DNS mirror of another datacenter: datacenter=%s error=\"%s\"",
+                  "cannot create the DNS mirror of a datacenter: datacenter=%s error=\"%s\"",
                   remote->shared.datacenter, err.text);
         /* Queries then fail at once for a while, which also limits the attempts. */
         atomic_store(&remote->shared.unreachable_ms, dns_feed_now_ms());
         remotes_wake(remotes);
         return false;
     }
-    (void)snprintf(label, sizeof(label), "datacenter=%s", remote->shared.datacenter);
-    remote->metric = metrics_add(
-        remotes->agent.metrics, METRIC_GAUGE, "dns.remote.staleness", label,
-        "Milliseconds by which this agent's DNS data may lag behind another datacenter");
+    if (!remote_is_own(remote)) {
+        (void)snprintf(label, sizeof(label), "datacenter=%s", remote->shared.datacenter);
+        remote->metric = metrics_add(
+            remotes->agent.metrics, METRIC_GAUGE, "dns.remote.staleness", label,
+            "Milliseconds by which this agent's DNS data may lag behind another datacenter");
+    }
     remote->opened_ms = dns_feed_now_ms();
     (void)remote_publish(remote);
     atomic_store(&remote->shared.store, dns_feed_store(remote->feed));
@@ -310,6 +332,47 @@ static void remotes_want(void *context, struct slice datacenter, enum dns_mirror
     mirror_queue_add(remotes->queue, &(struct mirror_request){datacenter, kind, name, confirms});
 }
 
+/* --- a server's own datacenter --- */
+
+bool remote_dns_add_own(struct remote_dns *remotes, struct upstream *upstream)
+{
+    struct remote *remote = remote_add(remotes, DNS_OWN_DATACENTER);
+
+    if (remote != NULL) {
+        atomic_store(&remote->shared.known, true);
+        remotes->shared.own = &remote->shared;
+        remotes->upstream = upstream;
+    }
+    return remote != NULL;
+}
+
+void remote_dns_set_own(struct remote_dns *remotes, enum remote_dns_own own)
+{
+    if (remotes == NULL) {
+        return;
+    }
+    struct remote *remote = remote_at(remotes, 0);
+    const bool known = own != REMOTE_DNS_OWN_STORE;
+    const bool unreachable = own == REMOTE_DNS_OWN_MIRROR_OR_STORE;
+    const bool was_unreachable =
+        atomic_exchange(&remote->shared.unreachable_ms, unreachable ? dns_feed_now_ms() : 0) != 0;
+    const bool was_known = atomic_exchange(&remote->shared.known, known);
+
+    if (was_known && !known && remote->feed != NULL) {
+        dns_feed_clear(remote->feed);
+    }
+    if (known != was_known || unreachable != was_unreachable) {
+        remotes_wake(remotes);
+    }
+}
+
+void remote_dns_refresh_own(struct remote_dns *remotes)
+{
+    if (remotes != NULL && remote_at(remotes, 0)->feed != NULL) {
+        dns_feed_refresh(remote_at(remotes, 0)->feed);
+    }
+}
+
 /* --- life cycle --- */
 
 struct remote_dns *remote_dns_new(const struct dns_feed_agent *agent)
@@ -353,7 +416,7 @@ void remote_dns_metrics(struct remote_dns *remotes)
     const struct remote *remote;
 
     for (size_t i = 0; remotes != NULL && (remote = remote_at(remotes, i)) != NULL; i++) {
-        if (remote->feed == NULL) {
+        if (remote->feed == NULL || remote_is_own(remote)) {
             continue;
         }
         const int64_t fresh_ms = atomic_load(&remote->shared.fresh_ms);

@@ -248,6 +248,13 @@ enum replica_fitness {
 /* Evaluates and returns this server's fitness, and logs a change. The result rests on earlier
  * evaluations, so call this function several times a second. */
 enum replica_fitness replica_fitness(struct replica *replica);
+/* Returns the milliseconds since the store was last known to hold everything that the leader had
+ * committed. Returns UINT64_MAX if that has not been the case since the start, or if the store
+ * cannot be written. Like replica_fitness, it must be called several times a second. */
+uint64_t replica_lag_ms(struct replica *replica);
+/* Sets whether another server has proved to be current while this one is behind. This server is
+ * then unfit, even if its lag is still below the usual limit. */
+void replica_set_outpaced(struct replica *replica, bool outpaced);
 
 /* --- sessions --- */
 

@@ -71,6 +71,16 @@ static bool fitness_reaches_leader(const struct replica *replica)
            (replica->role == RAFT_LEADER || peers_reaches(replica->peers, replica->leader));
 }
 
+/* Returns the time since the last contact with a leader or a majority, or UINT64_MAX. */
+static uint64_t fitness_silent_ms(const struct replica *replica, uint64_t now_ms)
+{
+    if (!fitness_reaches_leader(replica)) {
+        return UINT64_MAX;
+    }
+    return replica->role == RAFT_LEADER ? fitness_majority_silent_ms(replica, now_ms)
+                                        : raft_last_contact_ms(replica->raft, now_ms);
+}
+
 /* Advances current_ms. A busy server never reaches the latest commit index, so it is measured
  * against a goal that stays fixed until it is reached. */
 static void fitness_advance(struct replica *replica, uint64_t now_ms, uint64_t silent_ms)
@@ -97,10 +107,7 @@ static void fitness_advance(struct replica *replica, uint64_t now_ms, uint64_t s
 static const char *fitness_problem(struct replica *replica, uint64_t now_ms)
 {
     const struct replica_fitness_state *state = &replica->fitness;
-    const uint64_t silent_ms = !fitness_reaches_leader(replica) ? UINT64_MAX
-                               : replica->role == RAFT_LEADER
-                                   ? fitness_majority_silent_ms(replica, now_ms)
-                                   : raft_last_contact_ms(replica->raft, now_ms);
+    const uint64_t silent_ms = fitness_silent_ms(replica, now_ms);
     uint64_t limit_ms = FITNESS_BEHIND_MS +
                         2 * (uint64_t)REPLICA_HEARTBEAT_MS * (replica->options.raft_multiplier - 1);
 
@@ -110,7 +117,8 @@ static const char *fitness_problem(struct replica *replica, uint64_t now_ms)
     if (atomic_load(&replica->log.full) || replica->apply.failed) {
         return "it cannot write its Raft log or its state";
     }
-    if (state->current_ms != 0 && duration_since_ms(state->current_ms, now_ms) < limit_ms) {
+    if (!state->outpaced && state->current_ms != 0 &&
+        duration_since_ms(state->current_ms, now_ms) < limit_ms) {
         return NULL;
     }
     return silent_ms >= limit_ms ? "it has no contact with a leader and a majority"
@@ -150,6 +158,21 @@ enum replica_fitness replica_fitness(struct replica *replica)
         return REPLICA_UNFIT_OTHERS_FIT;
     }
     return fitness_reaches_leader(replica) ? REPLICA_UNFIT : REPLICA_UNFIT_LEADERLESS;
+}
+
+uint64_t replica_lag_ms(struct replica *replica)
+{
+    const uint64_t now_ms = replica_now_ms(replica);
+
+    fitness_advance(replica, now_ms, fitness_silent_ms(replica, now_ms));
+    return replica->fitness.current_ms == 0 || replica->apply.failed
+               ? UINT64_MAX
+               : duration_since_ms(replica->fitness.current_ms, now_ms);
+}
+
+void replica_set_outpaced(struct replica *replica, bool outpaced)
+{
+    replica->fitness.outpaced = outpaced;
 }
 
 void replica_on_fitness(struct replica *replica, raft_id from, struct slice payload)

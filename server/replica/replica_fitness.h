@@ -15,7 +15,8 @@ struct replica_fitness_state {
     uint64_t requested_ms; /* when the other servers were last asked whether they are fit */
     uint64_t replied_ms;   /* when one of them last replied that it is, or 0 */
     bool fit;
-    bool warned; /* a loss of fitness has been logged */
+    bool outpaced; /* see replica_set_outpaced */
+    bool warned;   /* a loss of fitness has been logged */
 };
 
 /* Notes the leader's commit index from a message that the Raft core has accepted. */

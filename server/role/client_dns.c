@@ -15,6 +15,7 @@ enum { TICK_MS = 2000 };
 
 struct client_dns {
     struct daemon_dns *dns;
+    struct upstream *upstream;
     struct dns_feed *feed; /* the mirror of this agent's own datacenter */
     struct mirror_queue *queue;
     struct remote_dns *remotes;
@@ -49,6 +50,14 @@ static void dns_queue_request(void *context, enum dns_mirror_kind kind, struct s
                                      .datacenter = SLICE_EMPTY, .kind = kind, .name = name});
 }
 
+/* Runs on a DNS thread. */
+static void dns_on_use(void *context)
+{
+    const struct client_dns *dns = context;
+
+    mirror_queue_wake(dns->queue);
+}
+
 static void dns_on_requests(void *context, struct slice list)
 {
     const struct client_dns *dns = context;
@@ -58,7 +67,11 @@ static void dns_on_requests(void *context, struct slice list)
     while (mirror_requests_next(&it, &request)) {
         dns_feed_want(dns->feed, request.kind, request.name);
     }
-    dns_feed_tick(dns->feed);
+    if (list.size > 0) {
+        dns_feed_tick(dns->feed);
+    }
+    /* The mirror is current only if its server is alive, so check that while DNS is in use. */
+    upstream_probe(dns->upstream);
 }
 
 static void dns_tick(void *context, struct dns_server *responder)
@@ -95,7 +108,7 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     }
     struct dns_feed_agent agent = daemon_dns_feed_agent(daemon, &dns->dns);
 
-    agent.upstream = upstream;
+    agent.upstream = dns->upstream = upstream;
     const struct dns_feed_options options = {.agent = agent,
                                              .discards_saved =
                                                  membership_is_reconfigured(daemon->membership),
@@ -115,6 +128,7 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     dns->source = (struct dns_mirror){.context = dns,
                                       .find = mirror_find,
                                       .want = dns_queue_request,
+                                      .on_use = dns_on_use,
                                       .wait_ms = daemon->config->rpc_hold_timeout_ms};
     const struct daemon_dns_source source = {.store = dns_feed_store(dns->feed),
                                              .mirror = &dns->source,

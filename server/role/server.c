@@ -19,6 +19,7 @@ static void server_on_member(void *context, const struct member *member)
     reconcile_soon(&server->reconcile);
     replica_member_changed(server->replica, member);
     replica_members_changed(server->replica);
+    server_delegate_members_changed(&server->delegate);
     if (server->wan != NULL) {
         wan_lan_changed(server->wan);
     }
@@ -50,6 +51,7 @@ static void server_on_sweep(void *context)
     server_compare_nodes(server);
     daemon_tick(&server->daemon);
     daemon_dns_tick(server->dns.dns);
+    server_delegate_tick(&server->delegate);
     if (server->daemon.http != NULL) {
         http_server_check_fitness(server->daemon.http);
     }
@@ -172,14 +174,22 @@ static int server_open_replica(struct server *server, struct errmsg *err)
 
 /* --- daemon_role callbacks --- */
 
+static bool server_gate(void *context, struct http_request *request)
+{
+    struct server *server = context;
+
+    return server_takeover_gate(&server->takeover, request) &&
+           server_delegate_gate(&server->delegate, request);
+}
+
 static int server_start_http(struct server *server, struct errmsg *err)
 {
     struct http_options options = {.store = server->store,
                                    .replica = server->replica,
                                    .router = server->router,
                                    .watches = server->watches,
-                                   .gate = server_takeover_gate,
-                                   .gate_context = &server->takeover,
+                                   .gate = server_gate,
+                                   .gate_context = server,
                                    .find_token = acl_secondary_find_token};
 
     server->daemon.v1.router = server->router;
@@ -258,6 +268,26 @@ static void server_start_acl(struct server *server)
     server_acl_start(&server->acl, &options);
 }
 
+/* Starts DNS, and the delegation of lookups while this server is behind. */
+static int server_start_lookups(struct server *server, struct errmsg *err)
+{
+    struct daemon *daemon = &server->daemon;
+    const struct upstream_options options = {.loop = daemon->loop,
+                                             .datacenter = daemon->config->datacenter,
+                                             .node_name = daemon->config->node_name,
+                                             .trust = &daemon->trust,
+                                             .hold_ms = UPSTREAM_HOLD_MS_MIN,
+                                             .for_server = true};
+
+    if (upstream_new(&options, &server->upstream, err) != 0 ||
+        server_dns_start(daemon, server->replica, server->upstream, &server->dns, err) != 0) {
+        return -1;
+    }
+    server_delegate_start(&server->delegate, daemon, server->replica, server->upstream,
+                          server->dns.remotes);
+    return 0;
+}
+
 static int server_start(void *context, struct errmsg *err)
 {
     struct server *server = context;
@@ -309,7 +339,7 @@ static int server_start(void *context, struct errmsg *err)
     server->nodes_watch.on_wake = server_on_nodes_changed;
     server_watch_nodes(server);
     server_start_takeover(server);
-    if (server_dns_start(daemon, server->replica, &server->dns, err) != 0) {
+    if (server_start_lookups(server, err) != 0) {
         return -1;
     }
     server_start_acl(server);
@@ -328,6 +358,7 @@ static void server_stop(void *context)
     if (server->watches != NULL) {
         watch_remove(server->watches, &server->nodes_watch);
     }
+    server_delegate_stop(&server->delegate);
     server_subscribe_stop(server);
     server_takeover_stop(&server->takeover);
     server_acl_stop(&server->acl);
@@ -345,6 +376,8 @@ static void server_stop(void *context)
     daemon_stop_membership(daemon);
     rpc_port_stop(&server->rpc);
     daemon_stop_http(daemon);
+    upstream_free(server->upstream);
+    server->upstream = NULL;
     router_free(server->router);
     server->router = daemon->v1.router = NULL;
     coordinate_batch_free(daemon->v1.coordinates);

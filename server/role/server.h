@@ -20,6 +20,7 @@
 #include "server/reconcile/reconcile.h"
 #include "server/replica/replica.h"
 #include "server/report/server_report.h"
+#include "server/role/server_delegate.h"
 #include "server/role/server_dns.h"
 #include "server/sync/server_catalog.h"
 #include "server/sync/server_ties.h"
@@ -29,7 +30,9 @@ struct server {
     struct store *store; /* owned by the replica */
     struct watch_table *watches;
     struct replica *replica;
-    struct router *router; /* the connections to other datacenters */
+    struct router *router;     /* the connections to other datacenters */
+    struct upstream *upstream; /* the connections to the other servers while this one is behind */
+    struct server_delegate delegate;
     struct reconcile reconcile;
     struct watch nodes_watch; /* watches the nodes in the catalog */
     bool nodes_changed;       /* A node has changed since the last comparison with the catalog. */

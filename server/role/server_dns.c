@@ -48,8 +48,8 @@ static void dns_confirm(void *context)
     replica_read(dns->replica, &dns->read, REPLICA_DEFAULT, dns_on_read, dns);
 }
 
-int server_dns_start(struct daemon *daemon, struct replica *replica, struct server_dns *out,
-                     struct errmsg *err)
+int server_dns_start(struct daemon *daemon, struct replica *replica, struct upstream *upstream,
+                     struct server_dns *out, struct errmsg *err)
 {
     if (daemon->config->dns_port < 0) {
         return 0;
@@ -64,6 +64,9 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct serv
     out->remotes = remote_dns_new(&agent);
     if (out->remotes == NULL) {
         return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
+    }
+    if (!remote_dns_add_own(out->remotes, upstream)) {
+        return errmsg_set(err, -1, "out of memory");
     }
     const struct daemon_dns_source source = {.store = replica_store(replica),
                                              .absent = out->standby || !replica_has_state(replica),

@@ -22,11 +22,11 @@ struct server_dns {
     struct query_dns queries;
 };
 
-/* Starts DNS unless ports.dns is off. `daemon` and `replica` are borrowed. Returns 0, or -1 with
- * `err` set. `out` must be zeroed and must not move until server_dns_stop, which must be called
- * even after a failure. */
-int server_dns_start(struct daemon *daemon, struct replica *replica, struct server_dns *out,
-                     struct errmsg *err);
+/* Starts DNS unless ports.dns is off. `upstream` leads to the other servers. The arguments are
+ * borrowed. Returns 0, or -1 with `err` set. `out` must be zeroed and must not move until
+ * server_dns_stop, which must be called even after a failure. */
+int server_dns_start(struct daemon *daemon, struct replica *replica, struct upstream *upstream,
+                     struct server_dns *out, struct errmsg *err);
 /* Cancels any pending read and stops DNS. Does nothing if DNS was not started. */
 void server_dns_stop(struct server_dns *dns);
 

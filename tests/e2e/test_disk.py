@@ -729,10 +729,9 @@ def test_a_server_restarts_without_space_for_its_snapshot(state):
             if state == "old":
                 assert status == 200
                 assert int(headers["X-Consul-LastContact"]) > 1000  # shows how stale the state is
-                assert rcode_of(follower, "server-2.node.consul") == dns.rcode.NOERROR
             else:
                 assert status == 500 and b"no space left for the state of this server" in body, body
-                assert rcode_of(follower, "server-2.node.consul") == dns.rcode.SERVFAIL
+            wait_for("DNS from another server", lambda: rcode_of(follower, "server-2.node.consul") == dns.rcode.NOERROR, 60)
             leader = cluster.wait_leader()
             assert leader.put("new", "1")  # The other servers keep working.
             disk.clear()

@@ -17,6 +17,12 @@
 
 #define SYNC_TIME_MAX (5 * SECOND) /* the slowest sync with which elections must succeed */
 
+/* The secrets of the ACL tokens. The scenario and the probes use the first. */
+#define TOKEN_MANAGEMENT "5173a000-0000-4000-8000-0000000000a1"
+#define TOKEN_AGENT "5173a000-0000-4000-8000-0000000000a2"
+#define TOKEN_DNS "5173a000-0000-4000-8000-0000000000a3"
+#define TOKEN_PATRONI "5173a000-0000-4000-8000-0000000000a4"
+
 enum {
     DATABASES = 3,
     APPLICATIONS = 2,
@@ -71,6 +77,7 @@ struct site {
     unsigned skipped_checks; /* bit mask of the checks that report nothing */
     bool probes;             /* The probes and the checks of site_promise.c run. */
     bool random_settings;    /* The servers do not use the default settings. */
+    bool acl;                /* ACLs are enabled, and deny by default. */
     bool verbose, summary;
     /* Parameters that the seed determines. */
     /* State of the scenario's random generator. It is separate from the simulated kernel's, so that

@@ -80,8 +80,8 @@ struct view {
     uint64_t cut_off_since;
     /* Since when each server has been running within reach of the node's host. */
     uint64_t server_since[HOSTS_MAX];
-    /* Since when the node has been a client agent whose connections work and that knows a healthy
-     * server. Such an agent has no reason to depend on a server that cannot serve. */
+    /* Since when the node has known a healthy server. It then has no reason to depend on a server
+     * that cannot serve, or on its own store. */
     uint64_t free_since;
     uint64_t stuck_since[NAMES];
     unsigned responses[NAMES];
@@ -226,7 +226,8 @@ static unsigned servers_in_reach(const struct node *node, enum traffic traffic)
 }
 
 /* Updates whether the node is in contact with a healthy majority of the servers. A client agent is
- * in contact as soon as all its server connections work and lead to healthy servers. */
+ * in contact as soon as all its server connections work and lead to healthy servers. A server needs
+ * only to know a healthy server, however far it is behind. */
 static void find_contact(const struct node *node)
 {
     struct view *view = view_of(node);
@@ -234,7 +235,8 @@ static void find_contact(const struct node *node)
     const unsigned reachable = runs ? servers_in_reach(node, TRAFFIC_ALL) : 0;
     const unsigned repaired = runs && !node->server ? net_repaired_servers_of(node->agent) : 0;
     const bool was = view->contact_since != 0;
-    bool contact = (healthy & node_bit(node)) != 0, stalled = false;
+    bool contact = (healthy & node_bit(node)) != 0 || (node->server && view->free_since != 0);
+    bool stalled = false;
 
     if (!node->server && runs) {
         const unsigned used = net_servers_of(node->agent, &stalled);
@@ -261,17 +263,15 @@ static void find_contact(const struct node *node)
         cut_off &= !net_passes(node->host, server->host, TRAFFIC_SERVER);
     }
     (void)check_lasting(cut_off, &view->cut_off_since);
-    view->started_in_reach &= reachable == (1U << site.server_count) - 1;
+    const unsigned self = node->server ? node_bit(node) : 0;
+
+    view->started_in_reach &= (reachable | self) == (1U << site.server_count) - 1;
 }
 
 static void find_freedom(const struct node *node)
 {
     struct view *view = view_of(node);
-    bool stalled = false;
-    const unsigned used = !node->server && node_runs(node) && node->wanted
-                              ? net_servers_of(node->agent, &stalled)
-                              : 0;
-    unsigned known = 0;
+    unsigned known = view->started_in_reach ? healthy : 0;
 
     for (const struct node *server = site.nodes; server < site.databases; server++) {
         const bool in_reach =
@@ -280,9 +280,12 @@ static void find_freedom(const struct node *node)
         if (check_lasting(in_reach, &view->server_since[server->host->index]) > CONTACT_TIME_MAX) {
             known |= node_bit(server);
         }
-        stalled |= (used & node_bit(server)) != 0 && !in_reach;
     }
-    (void)check_lasting(used != 0 && !stalled && (known & healthy) != 0, &view->free_since);
+    /* A server whose disk hangs cannot finish its start, and answers no queries. */
+    const bool serves =
+        node_responds(node) && node->wanted && (!node->server || node->replica != NULL);
+
+    (void)check_lasting(serves && (known & healthy) != 0, &view->free_since);
 }
 
 /* --- the catalog --- */
@@ -372,8 +375,8 @@ static void find_contacts(void)
     find_leader();
     read_catalog();
     for (size_t i = 0; i < site.node_count; i++) {
-        find_contact(&site.nodes[i]);
         find_freedom(&site.nodes[i]);
+        find_contact(&site.nodes[i]);
     }
 }
 
@@ -501,7 +504,7 @@ static void check_response(const struct node *node, enum name name)
         fail("dns: %s answers %s with %s, and the leader with %s", node->host->name, names[name],
              response_text(response, text), response_text(catalog_responses[name], other));
     }
-    if (wrong && response != RESPONSE_FAILURE && !node->server && view->started_in_reach &&
+    if (wrong && response != RESPONSE_FAILURE && view->started_in_reach &&
         catalog_changed_at[name] + CONVERGENCE < node->started_at &&
         check_exceeds(CHECK_START, 1)) {
         fail("start: %s answers %s with %s from its saved data, although the servers are reachable",
@@ -700,7 +703,7 @@ void check_started(const struct node *node)
     struct view *view = view_of(node);
 
     view->responses[NAME_MASTER] = view->responses[NAME_REPLICA] = RESPONSE_FAILURE;
-    view->contact_since = view->reachable_since = 0;
+    view->contact_since = view->reachable_since = view->free_since = 0;
     view->started_in_reach = true;
     view->start_queries = 0;
     find_contacts();

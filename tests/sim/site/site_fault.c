@@ -109,6 +109,35 @@ static void operate(const char *method, const char *target, struct slice body,
     fail("settle: %s %s keeps failing", method, target);
 }
 
+/* Gives the agents, DNS and Patroni tokens with only the permissions that they need. */
+static void create_tokens(void)
+{
+    static const struct {
+        const char *secret, *rules;
+    } tokens[] = {
+        {TOKEN_DNS, "node_prefix '' { policy = 'read' } service_prefix '' { policy = 'read' }"},
+        {TOKEN_AGENT, "node_prefix '' { policy = 'write' } service_prefix '' { policy = 'read' }"},
+        {TOKEN_PATRONI, "key_prefix 'service/" SCOPE "/' { policy = 'write' } service '" SCOPE
+                        "' { policy = 'write' } session_prefix '' { policy = 'write' }"},
+    };
+    struct buffer body = {0};
+
+    for (size_t i = 0; site.acl && i < sizeof(tokens) / sizeof(tokens[0]); i++) {
+        buffer_clear(&body);
+        buffer_printf(&body, "{\"Name\":\"p%zu\",\"Rules\":\"", i);
+        for (const char *at = tokens[i].rules; *at != '\0'; at++) {
+            buffer_append_slice(&body, *at == '\'' ? SLICE_LITERAL("\\\"") : slice_from(at, 1));
+        }
+        buffer_append_text(&body, "\"}");
+        operate("PUT", "/v1/acl/policy", buffer_slice(&body), NULL);
+        buffer_clear(&body);
+        buffer_printf(&body, "{\"SecretID\":\"%s\",\"Policies\":[{\"Name\":\"p%zu\"}]}",
+                      tokens[i].secret, i);
+        operate("PUT", "/v1/acl/token", buffer_slice(&body), NULL);
+    }
+    buffer_deinit(&body);
+}
+
 /* --- faults --- */
 
 static void block(unsigned side, unsigned traffic)
@@ -270,6 +299,8 @@ static void fault_rebuild(void)
     }
     if (!one_in(3)) {
         restore(&snapshot);
+    } else {
+        create_tokens();
     }
     buffer_deinit(&snapshot);
 }
@@ -402,21 +433,26 @@ static void fault_freeze(void)
     thread_sleep(duration);
 }
 
-/* Suspends the server of the first application's agent, as SIGSTOP or a paused virtual machine
- * does. Its connections stay open. The primary changes just then. */
+/* Suspends the server of the last application's agent, which gets only DNS queries, as SIGSTOP or a
+ * paused virtual machine does. Its connections stay open. The primary changes just then. Sometimes
+ * the server is then reset, and starts again with its old store. */
 static void fault_suspend(void)
 {
     thread_sleep(CONTACT_TIME_MAX);
     bool stalled = false;
-    const unsigned used = net_servers_of(site.applications->agent, &stalled);
-    const struct node *server = &site.nodes[used == 0 ? 0 : __builtin_ctz(used)];
+    const unsigned used = net_servers_of(site.applications[APPLICATIONS - 1].agent, &stalled);
+    struct node *server = &site.nodes[used == 0 ? 0 : __builtin_ctz(used)];
     const uint64_t duration = pick(3 * SECOND, 15 * SECOND);
 
     switch_over(NULL);
-    thread_sleep(pick(0, site.patroni.loop_wait));
     trace("%s is suspended", server->host->name);
     server->agent->stopped_until = now + duration;
-    thread_sleep(duration);
+    thread_sleep(duration - MS);
+    if (one_in(2)) {
+        node_kill(server, false);
+        node_start(server);
+    }
+    thread_sleep(MS);
 }
 
 /* Runs `count` bursts. Each burst registers BURST_NAMES new services, each with a tag of
@@ -939,6 +975,7 @@ void scenario_main(void *context)
         node_start(&site.nodes[i]);
         thread_sleep(pick(0, 100 * MS));
     }
+    create_tokens();
     if (site.busy) {
         (void)thread_start(writer_main, NULL);
     }

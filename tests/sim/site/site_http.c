@@ -62,6 +62,14 @@ static int reply_read(int fd, uint64_t deadline, struct buffer *body)
     return reply.complete ? parser.status_code : 0;
 }
 
+static const char *caller_token(void)
+{
+    const struct patroni *patroni = site.nodes[process_current()->host->index].patroni;
+
+    return patroni != NULL && patroni->process == process_current() ? TOKEN_PATRONI
+                                                                    : TOKEN_MANAGEMENT;
+}
+
 int http_call(const struct host *host, const char *method, const char *target, struct slice body,
               uint64_t timeout, struct buffer *response)
 {
@@ -74,8 +82,12 @@ int http_call(const struct host *host, const char *method, const char *target, s
     if (response != NULL) {
         buffer_clear(response);
     }
-    buffer_printf(&request, "%s %s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %zu\r\n\r\n",
-                  method, target, body.size);
+    buffer_printf(&request, "%s %s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %zu\r\n", method,
+                  target, body.size);
+    if (site.acl) {
+        buffer_printf(&request, "X-Consul-Token: %s\r\n", caller_token());
+    }
+    buffer_append_text(&request, "\r\n");
     buffer_append_slice(&request, body);
     net_connect(fd, &address);
     while (net_connected(fd) == -EAGAIN && now < deadline) {

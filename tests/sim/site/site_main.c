@@ -20,7 +20,7 @@ enum { RUN_CPU_S_MAX = 60, EXIT_USAGE = 2, LINE_BYTES = 1024, OPEN_DIRECTORIES_M
 static const char USAGE[] =
     "usage: site_sim [--seeds COUNT] [--first SEED] [--seed SEED] [-v] [--keep-going] [--summary]\n"
     "                [--fault NAME] [--check NAMES] [--skip NAMES] [--rule on|off]\n"
-    "                [--probes] [--random-settings]\n"
+    "                [--probes] [--random-settings] [--acl]\n"
     "See docs/internals/site-simulator.md.\n";
 
 struct site site;
@@ -147,13 +147,19 @@ static bool parse_number(const char *text, uint64_t *out)
 
 int main(int argc, char **argv)
 {
-    static const struct option options[] = {
-        {"seeds", required_argument, NULL, 'n'}, {"first", required_argument, NULL, 's'},
-        {"seed", required_argument, NULL, 's'},  {"fault", required_argument, NULL, 'f'},
-        {"check", required_argument, NULL, 'c'}, {"skip", required_argument, NULL, 'x'},
-        {"probes", no_argument, NULL, 'p'},      {"random-settings", no_argument, NULL, 'm'},
-        {"rule", required_argument, NULL, 'r'},  {"keep-going", no_argument, NULL, 'k'},
-        {"summary", no_argument, NULL, 'a'},     {NULL, 0, NULL, 0}};
+    static const struct option options[] = {{"seeds", required_argument, NULL, 'n'},
+                                            {"first", required_argument, NULL, 's'},
+                                            {"seed", required_argument, NULL, 's'},
+                                            {"fault", required_argument, NULL, 'f'},
+                                            {"check", required_argument, NULL, 'c'},
+                                            {"skip", required_argument, NULL, 'x'},
+                                            {"probes", no_argument, NULL, 'p'},
+                                            {"random-settings", no_argument, NULL, 'm'},
+                                            {"rule", required_argument, NULL, 'r'},
+                                            {"keep-going", no_argument, NULL, 'k'},
+                                            {"summary", no_argument, NULL, 'a'},
+                                            {"acl", no_argument, NULL, 't'},
+                                            {NULL, 0, NULL, 0}};
     uint64_t first = 1, count = 1, failures = 0;
     const char *rule = NULL;
     unsigned selected = 0;
@@ -176,6 +182,7 @@ int main(int argc, char **argv)
             site.summary |= option == 'a';
             site.verbose |= option == 'v';
             site.probes |= option == 'p';
+            site.acl |= option == 't';
             site.random_settings |= option == 'm';
             valid = option != '?';
         }

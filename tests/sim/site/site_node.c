@@ -126,6 +126,12 @@ static void node_put_config(struct buffer *out, struct node *node)
         buffer_append_text(out, "ports { serf_wan = -1 }\n");
         buffer_printf(out, "primary_follows_lock = %s\n", site.rule ? "true" : "false");
     }
+    if (site.acl) {
+        buffer_append_text(out, "acl { enabled = true\ndefault_policy = \"deny\"\ntokens {\n"
+                                "agent = \"" TOKEN_AGENT "\"\ndns = \"" TOKEN_DNS "\"\n");
+        buffer_printf(out, "initial_management = \"%s\" } }\n",
+                      node->server ? TOKEN_MANAGEMENT : "");
+    }
     if (node->server && site.snapshots) {
         buffer_append_text(out, "raft_snapshot_threshold = 32\nraft_snapshot_interval = \"1s\"\n"
                                 "raft_trailing_logs = 1\n");

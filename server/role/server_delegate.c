@@ -1,0 +1,281 @@
+/* Decides when a server delegates its lookups to another one.
+ *
+ * Being behind is not enough, because all servers are behind during an election or while they apply
+ * a large command. The server first tests another one with a read in the default consistency mode.
+ * Only a current server can complete that read quickly. */
+
+#include "server/role/server_delegate.h"
+
+#include <stdlib.h>
+
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/mirror/remote_dns.h"
+
+enum {
+    /* A server whose store may be this old looks for a current one. The time is twice the idle
+     * heartbeat interval, and leaves half of the guarantee's second for the switch. */
+    DELEGATE_BEHIND_MS = 500,
+    DELEGATE_CURRENT_MS = 300, /* Below this age, the server returns to its own store. */
+    DELEGATE_TEST_MS = 250,    /* Timeout of the read that tests another server. */
+    /* After the loss of its source, the server waits this long for another one before it falls
+     * back on its own store. That covers an election. */
+    DELEGATE_PATIENCE_MS = 2000,
+    DELEGATE_STEP_MS = 50, /* Interval of the timer while the server is not current. */
+    DELEGATE_START_STEP_MS = 10,
+};
+
+struct delegate_waiter {
+    LIST_ENTRY(delegate_waiter) entry;
+    struct http_request *request;
+};
+
+/* Returns true if the server delegates, and has a fit server or can expect one soon. */
+static bool delegate_has_source(const struct server_delegate *delegate)
+{
+    return delegate->state == DELEGATE_ON &&
+           duration_since_ms(delegate->fit_ms, uv_now(delegate->daemon->loop)) <
+               DELEGATE_PATIENCE_MS;
+}
+
+/* --- HTTP --- */
+
+/* Returns true if the response to `request` can name the primary. Agents are not relayed, because
+ * they change servers themselves. Requests therefore cannot circle between servers. */
+static bool delegate_covers(const struct http_request *request)
+{
+    const struct slice path = request->path;
+
+    return request->method == HTTP_METHOD_GET && http_agent_node(request) == NULL &&
+           http_other_datacenter(request).size == 0 &&
+           (slice_starts_with(path, SLICE_LITERAL("/v1/health/service/")) ||
+            slice_starts_with(path, SLICE_LITERAL("/v1/catalog/service/")) ||
+            slice_starts_with(path, SLICE_LITERAL("/v1/query/")));
+}
+
+bool server_delegate_gate(struct server_delegate *delegate, struct http_request *request)
+{
+    if (delegate->state == DELEGATE_OFF || !delegate_covers(request)) {
+        return true;
+    }
+    if (delegate_has_source(delegate)) {
+        http_relay_to(request, delegate->upstream);
+        return false;
+    }
+    if (delegate->state != DELEGATE_STARTING) {
+        return true;
+    }
+    struct delegate_waiter *waiter = malloc(sizeof(*waiter));
+
+    if (waiter == NULL) {
+        http_reply_error(request, 500, "out of memory");
+        return false;
+    }
+    waiter->request = request;
+    LIST_INSERT_HEAD(&delegate->waiters, waiter, entry);
+    http_request_hold(request);
+    return false;
+}
+
+static void delegate_release_waiters(struct server_delegate *delegate)
+{
+    struct delegate_waiter *waiter = LIST_FIRST(&delegate->waiters);
+
+    LIST_INIT(&delegate->waiters);
+    while (waiter != NULL) {
+        struct delegate_waiter *next = LIST_NEXT(waiter, entry);
+        struct http_conn *conn = waiter->request->conn;
+
+        http_conn_enter(conn);
+        if (http_request_release(waiter->request)) {
+            http_route_dispatch(waiter->request);
+        }
+        http_conn_leave(conn);
+        free(waiter);
+        waiter = next;
+    }
+}
+
+/* --- the other servers --- */
+
+static void delegate_list_servers(struct server_delegate *delegate)
+{
+    const struct membership *membership = delegate->daemon->membership;
+    struct upstream_server servers[UPSTREAM_SERVERS_MAX];
+    size_t count = 0;
+
+    for (size_t i = 0; i < membership_server_count(membership) && count < UPSTREAM_SERVERS_MAX;
+         i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (delegate->listed && !member->self && member->server_port != 0 &&
+            member->status != MEMBER_LEFT) {
+            servers[count++] =
+                (struct upstream_server){.id = member->id,
+                                         .name = member->name,
+                                         .address = member->address,
+                                         .port = member->server_port,
+                                         .doubtful = member->status == MEMBER_FAILED};
+        }
+    }
+    upstream_set_cluster(delegate->upstream, replica_cluster_id(delegate->replica));
+    upstream_set_servers(delegate->upstream, servers, count);
+}
+
+void server_delegate_members_changed(struct server_delegate *delegate)
+{
+    if (delegate->daemon != NULL && delegate->listed) {
+        delegate_list_servers(delegate);
+    }
+}
+
+/* --- the state --- */
+
+/* Reports the state to DNS and to the replica. */
+static void delegate_publish(struct server_delegate *delegate)
+{
+    const bool fit = upstream_has_fit_server(delegate->upstream);
+    enum remote_dns_own own = REMOTE_DNS_OWN_STORE;
+
+    if (fit) {
+        delegate->fit_ms = uv_now(delegate->daemon->loop);
+    }
+    if (delegate_has_source(delegate) || delegate->state == DELEGATE_STARTING) {
+        own = REMOTE_DNS_OWN_MIRROR;
+    } else if (delegate->state == DELEGATE_ON) {
+        own = REMOTE_DNS_OWN_MIRROR_OR_STORE;
+    }
+    remote_dns_set_own(delegate->dns, own);
+    replica_set_outpaced(delegate->replica, fit && delegate->state == DELEGATE_ON);
+}
+
+static void delegate_set_state(struct server_delegate *delegate, enum delegate_state state)
+{
+    const bool switches = (state == DELEGATE_ON) != (delegate->state == DELEGATE_ON);
+
+    delegate->state = state;
+    delegate_publish(delegate);
+    if (delegate->test != NULL && (state == DELEGATE_OFF || state == DELEGATE_ON)) {
+        upstream_cancel(delegate->test);
+        delegate->test = NULL;
+    }
+    if (switches) {
+        log_write(LOG_INFO, "agent.server", "%s",
+                  state == DELEGATE_ON
+                      ? "this server is behind, so it answers lookups from another server"
+                      : "this server answers lookups from its own data again");
+        /* Their clients repeat them, and so reach the new source. */
+        http_server_hurry(delegate->daemon->http, delegate_covers);
+        http_server_check_fitness(delegate->daemon->http);
+    }
+    if (state != DELEGATE_STARTING) {
+        delegate_release_waiters(delegate);
+    }
+}
+
+static void delegate_on_tested(void *context, const struct upstream_response *response)
+{
+    struct server_delegate *delegate = context;
+
+    delegate->test = NULL;
+    if (response->status == 200 && replica_lag_ms(delegate->replica) >= DELEGATE_BEHIND_MS) {
+        delegate_set_state(delegate, DELEGATE_ON);
+    }
+}
+
+static enum delegate_state delegate_next_state(const struct server_delegate *delegate,
+                                               uint64_t lag_ms)
+{
+    /* During a migration, the store is only a copy of Consul's and serves no lookups. */
+    if (lag_ms < DELEGATE_CURRENT_MS || delegate->daemon->v1.standby) {
+        return DELEGATE_OFF;
+    }
+    if ((delegate->state == DELEGATE_OFF && lag_ms >= DELEGATE_BEHIND_MS) ||
+        (delegate->state == DELEGATE_STARTING &&
+         uv_now(delegate->daemon->loop) >= delegate->starting_until_ms)) {
+        return DELEGATE_SEARCHING;
+    }
+    return delegate->state;
+}
+
+static void delegate_on_timer(uv_timer_t *timer)
+{
+    server_delegate_tick(timer->data);
+}
+
+void server_delegate_tick(struct server_delegate *delegate)
+{
+    const struct upstream_request test = {.method = "GET",
+                                          .target = SLICE_LITERAL("/v1/internal/nothing"),
+                                          .timeout_ms = DELEGATE_TEST_MS};
+
+    if (delegate->daemon == NULL) {
+        return;
+    }
+    const uint64_t lag_ms = replica_lag_ms(delegate->replica);
+
+    delegate_set_state(delegate, delegate_next_state(delegate, lag_ms));
+    /* The connections stay until the last relayed request has ended. */
+    const bool listed =
+        delegate->state != DELEGATE_OFF || upstream_exchange_count(delegate->upstream) > 0;
+
+    if (listed != delegate->listed) {
+        delegate->listed = listed;
+        delegate_list_servers(delegate);
+    }
+    if (delegate->state != DELEGATE_OFF) {
+        upstream_probe(delegate->upstream);
+    }
+    if (delegate->state != DELEGATE_OFF && delegate->state != DELEGATE_ON &&
+        delegate->test == NULL && upstream_has_fit_server(delegate->upstream)) {
+        delegate->test = upstream_call(delegate->upstream, &test, delegate_on_tested, delegate);
+    }
+    if (lag_ms >= DELEGATE_CURRENT_MS) {
+        (void)uv_timer_start(
+            &delegate->timer, delegate_on_timer,
+            delegate->state == DELEGATE_STARTING ? DELEGATE_START_STEP_MS : DELEGATE_STEP_MS, 0);
+    }
+}
+
+/* --- life cycle --- */
+
+static void delegate_on_connected(void *context)
+{
+    struct server_delegate *delegate = context;
+
+    remote_dns_refresh_own(delegate->dns);
+    (void)uv_timer_start(&delegate->timer, delegate_on_timer, 0, 0);
+}
+
+void server_delegate_start(struct server_delegate *out, struct daemon *daemon,
+                           struct replica *replica, struct upstream *upstream,
+                           struct remote_dns *dns)
+{
+    (void)uv_timer_init(daemon->loop, &out->timer); /* Cannot fail. */
+    uv_unref((uv_handle_t *)&out->timer);
+    out->timer.data = out;
+    out->upstream = upstream;
+    out->daemon = daemon;
+    out->replica = replica;
+    out->dns = dns;
+    out->state = DELEGATE_STARTING;
+    out->starting_until_ms = uv_now(daemon->loop) + dns_feed_withhold_ms(daemon->config);
+    upstream_watch(out->upstream, delegate_on_connected, out);
+    server_delegate_tick(out);
+}
+
+void server_delegate_stop(struct server_delegate *delegate)
+{
+    if (delegate->daemon == NULL) {
+        return;
+    }
+    upstream_watch(delegate->upstream, NULL, NULL);
+    delegate->state = DELEGATE_OFF;
+    delegate->daemon = NULL;
+    if (delegate->test != NULL) {
+        upstream_cancel(delegate->test);
+        delegate->test = NULL;
+    }
+    delegate_release_waiters(delegate);
+    uv_close((uv_handle_t *)&delegate->timer, NULL);
+}

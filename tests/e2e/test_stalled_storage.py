@@ -3,10 +3,7 @@
 The file system is a real ext4 on a loop device. It is either frozen, or its device stalls because
 the device's image is on a frozen file system."""
 import contextlib
-import fcntl
 import json
-import os
-import shutil
 import subprocess
 import threading
 import time
@@ -16,41 +13,12 @@ import dns.query
 import pytest
 
 from cluster import DNS_PORT, Cluster, wait_for
+from storage import frozen, mounted
 from test_disk import leader_besides
 
-FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
 STALL_S = 3
 # Logs a line for almost every read, without refusing it.
 VERBOSE = {"log_level": "debug", "limits": {"request_limits": {"mode": "permissive", "read_rate": 0.001}}}
-
-
-@contextlib.contextmanager
-def mounted(parent):
-    """Mounts a new file system below `parent`, and yields its path."""
-    image, path = os.path.join(parent, "image"), os.path.join(parent, "volume")
-    if shutil.which("mkfs.ext4") is None:
-        pytest.skip("because e2fsprogs is not installed")
-    os.mkdir(path)
-    subprocess.run(["mkfs.ext4", "-q", "-E", "lazy_journal_init=1", image, "2g"], check=True, capture_output=True)
-    if subprocess.run(["mount", "-o", "loop,noinit_itable", image, path], check=False).returncode != 0:
-        pytest.skip("because there is no loop device")
-    try:
-        yield path
-    finally:
-        subprocess.run(["umount", "--lazy", path], check=True)
-        os.unlink(image)
-
-
-@contextlib.contextmanager
-def frozen(path):
-    assert os.path.ismount(path) and path != "/"
-    descriptor = os.open(path, os.O_RDONLY)
-    fcntl.ioctl(descriptor, FIFREEZE)
-    try:
-        yield
-    finally:
-        fcntl.ioctl(descriptor, FITHAW)
-        os.close(descriptor)
 
 
 class Counter(threading.Thread):

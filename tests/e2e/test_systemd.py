@@ -129,6 +129,7 @@ def test_the_commands_in_the_guide_work(machine):
     for name in ("validate", "start", "check", "reload"):
         machine.run(BLOCKS[name])
     assert "Serving http on the service manager's socket" in machine.log()
+    assert "cannot keep the store's lock file in memory" not in machine.log()
     machine.run(BLOCKS["stop"])
     assert machine.show("Result") == "success"
 

@@ -239,18 +239,19 @@ static int member_update(const struct cluster *cluster, struct slice member, boo
     } else {
         claim.state = member_judge_silent(&old, holder);
     }
-    if (claim.state == old.state &&
-        (claim.state == CLAIM_NONE ||
+    if (slice_equal(holder, member)) {
+        claim.since_ms = 0;
+    }
+    if (claim.state == old.state && claim.since_ms == old.since_ms && (claim.state == CLAIM_NONE ||
          (slice_equal(claim.node, old.node) && slice_equal(claim.address, old.address)))) {
         return STORE_OK;
     }
-    claim.since_ms = 0;
     if (claim.state == CLAIM_FORMER) {
         claim.since_ms = member_announce(cluster, JOURNAL_FORMER_SILENT, &claim, holder);
+    } else if (claim.state == CLAIM_NONE && (old.state == CLAIM_FORMER || old.since_ms != 0)) {
+        (void)member_announce(cluster, JOURNAL_FORMER_DEMOTED, &claim, holder);
     } else if (old.state == CLAIM_FORMER) {
-        (void)member_announce(
-            cluster, claim.state == CLAIM_NONE ? JOURNAL_FORMER_DEMOTED : JOURNAL_FORMER_RETURNED,
-            &claim, holder);
+        (void)member_announce(cluster, JOURNAL_FORMER_RETURNED, &claim, holder);
     }
     return claim_replace(cluster->write->txn, old.state, &claim);
 }

@@ -34,7 +34,9 @@ struct claim {
     struct slice member;
     struct slice node;    /* The node of the member's last session. */
     struct slice address; /* The host and port in the member's last conn_url. */
-    uint64_t since_ms;    /* When it became CLAIM_FORMER, in Unix milliseconds. 0 if unknown. */
+    /* When it became CLAIM_FORMER, in Unix milliseconds, or 0 if that is unknown. A former primary
+     * that returns without a demotion keeps this time until it takes the lock. */
+    uint64_t since_ms;
 };
 
 /* --- reading --- */

@@ -242,7 +242,8 @@ static int member_update(const struct cluster *cluster, struct slice member, boo
     if (slice_equal(holder, member)) {
         claim.since_ms = 0;
     }
-    if (claim.state == old.state && claim.since_ms == old.since_ms && (claim.state == CLAIM_NONE ||
+    if (claim.state == old.state && claim.since_ms == old.since_ms &&
+        (claim.state == CLAIM_NONE ||
          (slice_equal(claim.node, old.node) && slice_equal(claim.address, old.address)))) {
         return STORE_OK;
     }

@@ -3,7 +3,7 @@
 import { checkTable, node, nodes, service, services } from './catalog.js';
 import { key, keys, session, sessions } from './keys.js';
 import { lock, locks } from './locks.js';
-import { CLUSTERS, clusterCards, problemsOf } from './patroni.js';
+import { CLUSTERS, clusterCards, problemsOf, unexpected } from './patroni.js';
 import { View, callApi, card, clock, count, datacenter, h, href, link, settings, size, state, table } from './parts.js';
 
 const CLUSTER_PROBLEMS = 10; // Patroni clusters that the summary names
@@ -32,8 +32,9 @@ function* problems(servers, failing, clusters) {
 }
 
 function overview(view) {
-  view.live(['operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h', CLUSTERS], (servers, failing, lost, clusters) => {
-    const wrong = [...problems(servers ?? [], failing ?? [], clusters ?? [])];
+  view.live(['operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h', CLUSTERS], (servers, critical, lost, clusters) => {
+    const failing = unexpected(critical ?? [], clusters ?? []);
+    const wrong = [...problems(servers ?? [], failing, clusters ?? [])];
     const voters = (servers ?? []).filter(server => server.Voter);
     const spare = voters.filter(server => server.Heard).length - Math.floor(voters.length / 2) - 1;
     return [
@@ -51,7 +52,7 @@ function overview(view) {
             size(server.StateBytes), size(server.DiskFreeBytes)] : []]))),
       card('Locks lost in the last 24 hours', table(['Time', 'Lock', 'Lost by'], (lost ?? []).filter(entry => !entry.Key.includes('/members/')).slice(-10).reverse().map(entry => [
         clock(entry.Time), h('a', { href: href('locks', entry.Key, { at: entry.ID }) }, entry.Key), entry.SessionName ?? entry.Node]))),
-      failing?.length > 0 && card('Critical checks', view.found(failing, check => check.Node, checkTable)),
+      failing.length > 0 && card('Critical checks', view.found(failing, check => check.Node, checkTable)),
     ];
   });
 }

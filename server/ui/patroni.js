@@ -25,6 +25,16 @@ export const ruling = (cluster, instance) => instance.StaleClaim
 /** Returns [severity, description, advice] for each problem of the clusters, the most severe first. */
 export const problemsOf = clusters => clusters.map(complete).flatMap(troubles).sort((a, b) => rank(a) - rank(b)).map(one => [one.Severity, one.Summary, one.Advice]);
 
+/** Returns the critical checks that mean trouble. A service for replicas fails its check on the primary, and the reverse, by design:
+ * Patroni answers 503 on the path of a role that the member does not have. */
+export function unexpected(failing, clusters) {
+  const expected = new Set(clusters.flatMap(({ Holder, Members }) => Members.map(member => `${member.Name === Holder ? 'replica' : 'primary'} ${member.Node}`)));
+  return failing.filter(check => {
+    const [, replica, primary] = check.Output.match(/^HTTP GET \S+\/(?:(replica|a?sync(?:hronous)?)|(primary|master|leader|read-write|standby.leader))(?:\?\S*)?: 503 /) ?? [];
+    return !(check.ServiceID && (replica || primary) && expected.has(`${replica ? 'replica' : 'primary'} ${check.Node}`));
+  });
+}
+
 function dismissal(cluster, question, which) {
   const path = `${CLUSTERS}/dismiss?${new URLSearchParams({ key: cluster.LeaderKey, ...which })}`;
   // The attribute makes two buttons differ, so that redrawing replaces the handler of a reused element.

@@ -119,10 +119,11 @@ def test_the_patroni_guide_survives_a_switchover_and_a_pulled_plug(site):
     assert first.output_of("primary").strip() == "127.0.0.1"  # through the readers' PgBouncer
     wait_for("a switchover", lambda: "Successfully switched over" in first.output_of("switchover"), 120)
     all_follow(second, [first])
-    wait_for("no warning", lambda: site.servers[0].cli("operator", "patroni", "status").stdout.startswith("service/patroni/leader: ok"), 60)
+    wait_for("no warning", lambda: pool.output_of("status").startswith("service/patroni/leader: ok"), 60)
     site.cut(second)
     second.kill()
     all_follow(first, [])
+    assert pool.output_of("status").startswith("service/patroni/leader: former-primary")
     for server in site.servers:
         assert "EventMemberFailed: " + second.name in server.log()
         assert re.search(r'session ended: .*cause="ttl expired" node=%s keys="service/patroni/leader ' % second.name, server.log())

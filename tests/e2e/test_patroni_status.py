@@ -178,7 +178,7 @@ def test_a_former_primary_survives_a_new_leader_a_restart_and_a_restore(tmp_path
         leader.start()
         wait_for("the gauge", lambda: any(gauge["Name"].endswith("patroni.former_primary") and gauge["Value"] == 1
                                           for gauge in heir.get_json("/v1/agent/metrics")["Gauges"]), 60)
-        assert clusters(leader)["service/pg/leader"]["FormerPrimaries"] == formers
+        assert wait_for("the restarted server", lambda: clusters(leader), 60)["service/pg/leader"]["FormerPrimaries"] == formers
         old.start("replica")
         assert problems_of(old) == "wrong-name rule-off"
         assert heir.cli("snapshot", "restore", str(tmp_path / "backup")).returncode == 0
@@ -250,6 +250,9 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
         old, new, third = Member(server, "billing", 1, "primary"), Member(server, "billing", 2, "primary"), Member(server, "billing", 3)
         with Browser(server) as page:
             page.sees("Patroni cluster billing has no primary.")
+            # As in the tutorial, the service for replicas fails its check on the primary.
+            new.register("", "HTTP GET http://127.0.0.1:8008/replica: 503 Service Unavailable Output: {}", Service="readers", ID="readers", Tags=[])
+            page.sees("1 critical check")
             assert "The cluster is healthy" not in page.texts("main")[0]
             old.expire()
             new.lead()
@@ -266,6 +269,7 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.sees("pg2 at 10.0.0.2 port 5432, as primary.billing.service.consul", "dd")
             page.sees("Omitted from the primary's name, because pg2 holds service/billing/leader.", "td")
             page.sees("1 critical check")
+            assert "readers" not in page.texts("main")[0]
             page.picture("omitted")
             page.screen(390, 844)
             assert page.execute_script("return document.documentElement.scrollWidth <= innerWidth")

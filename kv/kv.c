@@ -16,6 +16,8 @@ enum { KV_RECORD_HEAD_BYTES = 4 * sizeof(uint64_t) + UUID_BYTES };
 enum { KV_BATCH_COUNT = 256 };
 
 #define KV_INDEX_NAME SLICE_LITERAL("kvs")
+/* The key in STORE_SETTING of the tombstone at which the next step of the reaping begins. */
+#define KV_REAP_FROM_KEY SLICE_LITERAL("reap-from")
 #define KV_TOMBSTONE_INDEX_NAME SLICE_LITERAL("tombstones")
 
 static const struct uuid kv_no_session;
@@ -455,10 +457,22 @@ int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint6
     return rc;
 }
 
+/* Adds a key to the step, which may be NULL. Returns false if the step has ended before it. */
+static bool kv_step_add(struct kv_step *step, size_t bytes)
+{
+    if (step == NULL) {
+        return true;
+    }
+    step->unfinished = step->keys >= KV_STEP_KEYS_MAX || step->bytes >= KV_STEP_BYTES_MAX;
+    step->keys++;
+    step->bytes += bytes;
+    return !step->unfinished;
+}
+
 /* Collects up to KV_BATCH_COUNT entries under the prefix into `batch`. Each is stored as its
  * 16-byte session ID followed by its key as an encoded string. */
 static int kv_delete_prefix_collect(struct store_txn *txn, struct slice prefix,
-                                    struct buffer *batch, size_t *count)
+                                    struct kv_step *step, struct buffer *batch, size_t *count)
 {
     struct kv_scan scan;
     struct kv_entry entry;
@@ -469,7 +483,8 @@ static int kv_delete_prefix_collect(struct store_txn *txn, struct slice prefix,
     if (rc != 0) {
         return rc;
     }
-    while (*count < KV_BATCH_COUNT && (rc = kv_scan_next(&scan, &entry)) == 0) {
+    while (*count < KV_BATCH_COUNT && (rc = kv_scan_next(&scan, &entry)) == 0 &&
+           kv_step_add(step, entry.key.size + entry.value.size)) {
         buffer_append(batch, entry.session.bytes, UUID_BYTES);
         buffer_put_string(batch, entry.key);
         (*count)++;
@@ -483,13 +498,19 @@ static int kv_delete_prefix_collect(struct store_txn *txn, struct slice prefix,
 
 int kv_delete_prefix(struct store_txn *txn, uint64_t index, struct slice prefix)
 {
+    return kv_delete_prefix_step(txn, index, prefix, NULL);
+}
+
+int kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice prefix,
+                          struct kv_step *step)
+{
     struct buffer batch = {0};
     bool removed = false;
     size_t count;
     int rc;
 
     do {
-        rc = kv_delete_prefix_collect(txn, prefix, &batch, &count);
+        rc = kv_delete_prefix_collect(txn, prefix, step, &batch, &count);
         struct reader it = reader_from(buffer_slice(&batch));
         for (size_t i = 0; rc == 0 && i < count; i++) {
             const struct slice bytes = reader_bytes(&it, UUID_BYTES);
@@ -525,4 +546,44 @@ int kv_tombstones_reap(struct store_txn *txn, uint64_t index)
         return STORE_OK; /* Raft indexes start at 1, so no tombstone is that old. */
     }
     return store_visit(txn, STORE_TOMBSTONE, SLICE_EMPTY, kv_tombstone_reap, &index);
+}
+
+struct kv_reaping {
+    uint64_t index;
+    struct kv_step *step;
+};
+
+enum { KV_STEP_ENDED = 1 }; /* Stops store_visit. It differs from all store errors. */
+
+static int kv_tombstone_reap_in_step(struct store_txn *txn, struct slice key, struct slice record,
+                                     void *context)
+{
+    struct kv_reaping *reaping = context;
+
+    if (kv_step_add(reaping->step, key.size + record.size)) {
+        return kv_tombstone_reap(txn, key, record, &reaping->index);
+    }
+    const int rc = store_put(txn, STORE_SETTING, KV_REAP_FROM_KEY, key);
+
+    return rc != STORE_OK ? rc : KV_STEP_ENDED;
+}
+
+int kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_step *step)
+{
+    struct kv_reaping reaping = {.index = index, .step = step};
+    struct slice from = SLICE_EMPTY;
+
+    if (index == 0 || step == NULL) {
+        return kv_tombstones_reap(txn, index);
+    }
+    int rc = store_get(txn, STORE_SETTING, KV_REAP_FROM_KEY, &from);
+
+    if (rc == STORE_OK || rc == STORE_ENOTFOUND) {
+        rc = store_visit_from(txn, STORE_TOMBSTONE, SLICE_EMPTY, from, kv_tombstone_reap_in_step,
+                              &reaping);
+    }
+    if (rc == STORE_OK) {
+        rc = store_delete(txn, STORE_SETTING, KV_REAP_FROM_KEY);
+    }
+    return rc == KV_STEP_ENDED || rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }

@@ -114,4 +114,26 @@ int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key);
 /* Removes the tombstones of deletions at or before `index`. Returns 0 or a store error. */
 int kv_tombstones_reap(struct store_txn *txn, uint64_t index);
 
+/* --- removing many records in steps --- */
+
+enum {
+    /* One step handles at most this many keys. It also ends once their keys and values have reached
+     * this size. The state machine depends on both, so they need a new feature level to change. */
+    KV_STEP_KEYS_MAX = 65536,
+    KV_STEP_BYTES_MAX = 256 * 1024 * 1024,
+};
+
+/* What one step has handled. Initialize it to zero. Several calls may share a step. */
+struct kv_step {
+    size_t keys;
+    size_t bytes;
+    bool unfinished; /* The step has ended before all keys were handled. */
+};
+/* Like kv_delete_prefix, but stops at the end of the step. A NULL `step` has no end. */
+int kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice prefix,
+                          struct kv_step *step);
+/* Like kv_tombstones_reap, but stops at the end of the step. It stores its position, and the next
+ * call continues there. */
+int kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_step *step);
+
 #endif

@@ -25,8 +25,6 @@ enum {
     STORE_ID_COPY_SHIFT = 48, /* The position of a copy's number in a store_read_id. */
 };
 
-/* Default limit on the size of the data in the state store. */
-#define STORE_BYTES_MAX_DEFAULT ((size_t)16 << 30)
 /* Minimum size of the reserve, which is extra space above bytes_max that allows deletions in a full
  * store. The reserve is normally an eighth of bytes_max. */
 #define STORE_RESERVE_BYTES_MIN ((size_t)4 << 20)
@@ -93,6 +91,8 @@ const char *store_strerror(int code)
         return "not found";
     case STORE_ECORRUPT:
         return "a record in the state store is corrupt";
+    case STORE_EWORK:
+        return "the transaction has exceeded its work limit";
     }
     return "unknown state store error";
 }
@@ -507,6 +507,7 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
     store->page_bytes = (size_t)sysconf(_SC_PAGESIZE);
     store->limit_bytes = options->bytes_max == 0 ? STORE_BYTES_MAX_DEFAULT : options->bytes_max;
 
+    store->unlimited = options->unlimited;
     store->in_memory = in_memory;
     if (in_memory && (errno = store_temporary_dir(memory_dir)) != 0) {
         rc = errmsg_set_errno(err, STORE_EIO, "failed to create a directory in /dev/shm or /tmp");
@@ -806,6 +807,7 @@ void store_write_submit(struct store_txn *txn)
     if (txn->submitted) {
         return;
     }
+    store_size_save(txn);
     txn->submitted = true;
     if (txn->failure == 0 && txn->changes.failed) {
         txn->failure = STORE_ENOMEM;
@@ -873,6 +875,7 @@ int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoi
     }
     *savepoint = (struct store_savepoint){
         .mdb_parent = txn->mdb_txn,
+        .growth_bytes = txn->growth_bytes,
         .used_bytes = txn->used_bytes,
         .topics_noted = txn->topics_noted,
         .changes_bytes = txn->changes.size,
@@ -906,6 +909,7 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
     txn->store->redo.size = txn->store->redo_savepoint_bytes;
     txn->used_bytes = savepoint->used_bytes;
     txn->topics_noted = savepoint->topics_noted;
+    txn->growth_bytes = savepoint->growth_bytes;
     txn->changes.size = savepoint->changes_bytes;
     txn->note_last_offset = savepoint->note_last_offset;
 }

@@ -17,7 +17,8 @@
  *
  * Once `bytes_max` bytes are in use, puts that would grow the store fail with STORE_EFULL. A
  * reserve above that limit allows deletions, lock releases and bookkeeping, so that a full store
- * can be emptied.
+ * can be emptied. That limit counts LMDB's pages, which differ between servers. A replicated store
+ * is therefore opened without it, and the state machine limits store_size_get instead.
  *
  * Unless stated otherwise, functions that return int return an enum store_error. */
 
@@ -36,6 +37,7 @@ enum store_error {
     STORE_EFULL = -3, /* The store or the disk is full. The caller must abort the transaction. */
     STORE_ENOTFOUND = -4,
     STORE_ECORRUPT = -5, /* A record cannot be decoded. */
+    STORE_EWORK = -6, /* store_txn.work_max is exceeded. The caller must abort the transaction. */
 };
 /* Returns a static message for an enum store_error. Unknown codes get a generic message. */
 const char *store_strerror(int code);
@@ -121,12 +123,17 @@ enum store_topic {
 
 struct store;
 
+/* Default limit on the size of the data in the state store. */
+#define STORE_BYTES_MAX_DEFAULT ((size_t)16 << 30)
+
 struct store_options {
     /* The directory, which is created if missing. NULL selects a temporary in-memory store. */
     const char *dir;
     /* Limit on the size of the data; 0 means 16 GiB. The file grows on demand, up to this limit
      * plus a reserve. */
     size_t bytes_max;
+    /* If true, no put is refused, and `bytes_max` only determines the size of the memory map. */
+    bool unlimited;
     /* Identifies the current boot of the machine. A store that was not closed cleanly is wiped if
      * it was last used under another boot ID. The state is then rebuilt from the Raft log. If this
      * field is NULL, a store that was not closed cleanly is always wiped. */
@@ -168,6 +175,13 @@ struct store_usage {
  * determined is 0. */
 void store_usage(struct store *store, struct store_usage *out);
 
+/* A measure of work. An operation is a lookup, a put, a delete or one step of a scan. The bytes are
+ * those of the keys and values that the operations have read or written. */
+struct store_work {
+    uint64_t operations;
+    uint64_t bytes;
+};
+
 struct store_txn {
     struct store *store;
     void *mdb_txn;
@@ -183,6 +197,10 @@ struct store_txn {
     uint64_t tables_written; /* One bit for each enum store_table that has been written. */
     /* Approximate number of LMDB pages that this transaction's puts have changed in STORE_KV. */
     size_t kv_pages;
+    struct store_work work; /* What this write transaction has done, even if it was rolled back. */
+    /* If the caller sets this field, operations fail once `work` exceeds either of its members. */
+    struct store_work work_max;
+    int64_t growth_bytes; /* The change of store_size_get since the transaction began. */
     /* The remaining fields are private to the store. */
     int failure;         /* The first error that broke the transaction, or 0. */
     uint64_t used_bytes; /* Upper estimate of the store's size, for checking the limit. */
@@ -261,6 +279,7 @@ void store_write_abort(struct store_txn *txn);
  * committing or rolling back a savepoint invalidates all scans and all slices read earlier. */
 struct store_savepoint {
     void *mdb_parent;
+    int64_t growth_bytes;
     uint64_t used_bytes;
     uint64_t topics_noted;
     size_t changes_bytes;
@@ -294,6 +313,16 @@ int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *c
 /* Removes all records from a table other than STORE_META. No blocking query is woken. This is fast,
  * except that records with long keys are deleted one by one. Returns 0 or a store error. */
 int store_table_clear(struct store_txn *txn, enum store_table table);
+
+/* What each record adds to the logical size, besides its key and value. */
+enum { STORE_RECORD_OVERHEAD_BYTES = 32 };
+/* Gets the logical size of the state in bytes, without scanning it. It is the sum of all records
+ * outside STORE_META and STORE_JOURNAL, which has a limit of its own. Equal states have equal sizes
+ * on every server. Returns 0 or a store error. */
+int store_size_get(struct store_txn *txn, uint64_t *bytes);
+/* Computes the logical size from the records and stores it. The size is wrong before this call if
+ * version 0.4.0 has written to the store. Returns 0 or a store error. */
+int store_size_recount(struct store_txn *txn);
 
 /* An iterator over the records whose key starts with `prefix`, in byte order. Any write to the
  * table invalidates the scan. To modify records, collect them first, or restart with
@@ -343,6 +372,9 @@ typedef int (*store_visit_each)(struct store_txn *txn, struct slice key, struct 
  * visited. */
 int store_visit(struct store_txn *txn, enum store_table table, struct slice prefix,
                 store_visit_each visit, void *context);
+/* Like store_visit, but starts at the first key >= `first`, which must start with `prefix`. */
+int store_visit_from(struct store_txn *txn, enum store_table table, struct slice prefix,
+                     struct slice first, store_visit_each visit, void *context);
 
 /* Gets the term and index of the last Raft entry that was applied, or zeros if there is none.
  * Returns 0 or a store error. */

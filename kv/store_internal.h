@@ -49,6 +49,7 @@ struct store {
     bool in_memory;    /* The files have been unlinked, so the store cannot be reopened. */
     bool lock_on_disk; /* LMDB's lock file could not be created in memory. */
     size_t limit_bytes;
+    bool unlimited; /* limit_bytes is not enforced. */
     size_t page_bytes;
     /* Disk space that store_allocate_ahead has preallocated for data.mdb, counted from the start of
      * the file. */
@@ -156,6 +157,26 @@ uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn);
 
 /* Closes the LMDB cursor that the write transaction has cached for `table`, if there is one. */
 void store_cached_cursor_close(struct store_txn *txn, size_t table);
+
+/* Counts one operation on `bytes` bytes in a write transaction. Returns 0 or STORE_EWORK. */
+static inline int store_work_add(struct store_txn *txn, size_t bytes)
+{
+    if (!txn->write) {
+        return STORE_OK;
+    }
+    txn->work.operations++;
+    txn->work.bytes += bytes;
+    if (txn->work_max.operations == 0 || (txn->work.operations <= txn->work_max.operations &&
+                                          txn->work.bytes <= txn->work_max.bytes)) {
+        return STORE_OK;
+    }
+    if (txn->failure == 0) {
+        txn->failure = STORE_EWORK;
+    }
+    return STORE_EWORK;
+}
+/* Adds txn->growth_bytes to the stored logical size, before a commit. An error breaks `txn`. */
+void store_size_save(struct store_txn *txn);
 
 /* Writes the format version to STORE_META. Returns an LMDB error code. */
 int store_format_put(const struct store *store, MDB_txn *mdb_txn);

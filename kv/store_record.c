@@ -203,7 +203,8 @@ int store_level_enter(struct store_txn *txn, const struct store_level *level, st
     return rc;
 }
 
-int store_get(struct store_txn *txn, enum store_table table, struct slice key, struct slice *value)
+static int store_find(struct store_txn *txn, enum store_table table, struct slice key,
+                      struct slice *value)
 {
     struct store_level level = store_level_table(txn->store, table);
     struct slice rest = key;
@@ -216,6 +217,14 @@ int store_get(struct store_txn *txn, enum store_table table, struct slice key, s
         rest = store_rest(rest);
     }
     return store_level_get(txn, &level, rest, value);
+}
+
+int store_get(struct store_txn *txn, enum store_table table, struct slice key, struct slice *value)
+{
+    const int rc = store_find(txn, table, key, value);
+    const int counted = store_work_add(txn, key.size + (rc == STORE_OK ? value->size : 0));
+
+    return counted != STORE_OK ? counted : rc;
 }
 
 /* --- writing long keys --- */
@@ -401,6 +410,79 @@ static int store_delete_long(struct store_txn *txn, enum store_table table, stru
     return rc != 0 ? rc : store_surplus_add(txn, table, surplus);
 }
 
+/* --- the logical size --- */
+
+#define STORE_SIZE_NAME SLICE_LITERAL("size")
+
+/* Returns what a record adds to the logical size. The state machine depends on this formula, so it
+ * must not change without a new feature level. */
+static int64_t store_record_size(enum store_table table, struct slice key, size_t value_bytes)
+{
+    if (table == STORE_META || table == STORE_JOURNAL) {
+        return 0;
+    }
+    return (int64_t)(key.size + value_bytes + STORE_RECORD_OVERHEAD_BYTES);
+}
+
+int store_size_get(struct store_txn *txn, uint64_t *bytes)
+{
+    const int rc = store_meta_number_get(txn, STORE_SIZE_NAME, bytes);
+
+    if (rc == STORE_OK) {
+        *bytes += (uint64_t)txn->growth_bytes;
+    }
+    return rc;
+}
+
+void store_size_save(struct store_txn *txn)
+{
+    uint64_t bytes;
+
+    if (txn->growth_bytes == 0 || txn->failure != 0) {
+        return;
+    }
+    const int rc = store_size_get(txn, &bytes);
+
+    txn->failure = rc != STORE_OK ? rc : store_meta_number_set(txn, STORE_SIZE_NAME, bytes);
+}
+
+int store_size_recount(struct store_txn *txn)
+{
+    int64_t bytes = 0;
+
+    for (enum store_table table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
+        struct store_scan scan;
+        struct slice key, value;
+        int rc = store_scan_begin(&scan, txn, table, SLICE_EMPTY);
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
+        while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+            bytes += store_record_size(table, key, value.size);
+        }
+        store_scan_end(&scan);
+        if (rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+    }
+    txn->growth_bytes = 0;
+    return store_meta_number_set(txn, STORE_SIZE_NAME, (uint64_t)bytes);
+}
+
+/* Subtracts the record that is about to be replaced or deleted from the logical size. Returns
+ * STORE_ENOTFOUND if there is none. */
+static int store_size_release(struct store_txn *txn, enum store_table table, struct slice key)
+{
+    struct slice previous = SLICE_EMPTY;
+    const int rc = store_find(txn, table, key, &previous);
+
+    if (rc == STORE_OK) {
+        txn->growth_bytes -= store_record_size(table, key, previous.size);
+    }
+    return rc;
+}
+
 /* --- writing --- */
 
 /* Returns true for tables that accept writes even when the store is full, because deleting data
@@ -460,13 +542,22 @@ int store_put_parts(struct store_txn *txn, enum store_table table, struct slice 
     assert(txn->mdb_txn != NULL);
     txn->tables_written |= UINT64_C(1) << table;
 
-    const int rc = store_put_fits(txn, table, key, head.size + tail.size);
-    if (rc != 0) {
+    const size_t value_bytes = head.size + tail.size;
+    int rc = store_work_add(txn, key.size + value_bytes);
+
+    if (rc == STORE_OK && !txn->store->unlimited) {
+        rc = store_put_fits(txn, table, key, value_bytes);
+    }
+    if (rc == STORE_OK) {
+        rc = store_size_release(txn, table, key);
+    }
+    if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
         if (txn->failure == 0) {
             txn->failure = rc;
         }
         return rc;
     }
+    txn->growth_bytes += store_record_size(table, key, value_bytes);
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_put_long(txn, table, key, head, tail);
     }
@@ -479,6 +570,7 @@ int store_append(struct store_txn *txn, enum store_table table, struct slice key
 {
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
+    txn->growth_bytes += store_record_size(table, key, value.size);
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_put_long(txn, table, key, value, SLICE_EMPTY);
     }
@@ -494,6 +586,11 @@ int store_delete(struct store_txn *txn, enum store_table table, struct slice key
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
     txn->tables_written |= UINT64_C(1) << table;
+    int rc = store_work_add(txn, key.size);
+
+    if (rc != STORE_OK || (rc = store_size_release(txn, table, key)) != STORE_OK) {
+        return rc;
+    }
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_delete_long(txn, table, key);
     }
@@ -520,7 +617,7 @@ int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *c
 
 /* Deletes a table's long keys one by one. Dropping the table would not remove them, because their
  * later chunks are in a separate LMDB database that all tables share. Long keys are rare, so this
- * is cheap enough. */
+ * is cheap enough. Also subtracts the other records from the logical size. */
 static int store_table_clear_long(struct store_txn *txn, enum store_table table)
 {
     struct buffer key = {0};
@@ -538,6 +635,7 @@ static int store_table_clear_long(struct store_txn *txn, enum store_table table)
         }
         while (!found && (rc = store_scan_next(&scan, &found_key, &value)) == STORE_OK) {
             found = found_key.size >= STORE_KEY_INLINE_BYTES;
+            txn->growth_bytes -= found ? 0 : store_record_size(table, found_key, value.size);
         }
         buffer_clear(&key);
         buffer_append_slice(&key, found ? found_key : SLICE_EMPTY);

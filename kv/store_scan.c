@@ -295,7 +295,7 @@ int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *va
             }
             *key = chunk;
             *value = found;
-            return STORE_OK;
+            return store_work_add(scan->txn, chunk.size + found.size);
         }
         if (rc != 0) {
             return rc;
@@ -354,12 +354,19 @@ static int store_visit_copy(struct store_txn *txn, enum store_table table, struc
 int store_visit(struct store_txn *txn, enum store_table table, struct slice prefix,
                 store_visit_each visit, void *context)
 {
+    return store_visit_from(txn, table, prefix, prefix, visit, context);
+}
+
+int store_visit_from(struct store_txn *txn, enum store_table table, struct slice prefix,
+                     struct slice first, store_visit_each visit, void *context)
+{
     struct buffer from = {0};
     struct buffer batch = {0};
     bool more = true;
-    int rc = STORE_OK;
 
-    buffer_append_slice(&from, prefix);
+    buffer_append_slice(&from, first);
+    int rc = from.failed ? STORE_ENOMEM : STORE_OK;
+
     while (rc == 0 && more) {
         rc = store_visit_copy(txn, table, prefix, &from, &batch, &more);
         struct reader it = reader_from(buffer_slice(&batch));

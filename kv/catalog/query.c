@@ -321,6 +321,24 @@ static int remove_linked(struct store_txn *txn, struct slice key, struct slice v
     return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
+int query_session_is_full(struct store_txn *txn, const struct uuid *session, bool *full)
+{
+    struct link_key prefix;
+    struct store_scan scan;
+    struct slice key, value;
+    int rc = store_scan_begin(&scan, txn, STORE_QUERY_NAME, key_of_session(&prefix, session, NULL));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    for (size_t count = 0; rc == STORE_OK && count < QUERY_PER_SESSION_MAX; count++) {
+        rc = store_scan_next(&scan, &key, &value);
+    }
+    store_scan_end(&scan);
+    *full = rc == STORE_OK;
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
 int query_remove_of_session(struct store_txn *txn, uint64_t index, const struct uuid *session)
 {
     struct link_key key;

@@ -19,6 +19,9 @@ enum {
     QUERY_BYTES_MAX = 64 * 1024,
     /* Maximum number of tags, of ignored checks and of failover datacenters in a prepared query. */
     QUERY_LIST_MAX = 256,
+    /* Maximum number of prepared queries that are bound to one session, from feature level 5. They
+     * are all deleted by the command that ends the session. */
+    QUERY_PER_SESSION_MAX = 256,
 };
 
 /* Key of the record in STORE_INDEX that holds the Raft index of the last change to any query. */
@@ -102,6 +105,8 @@ int query_link(struct store_txn *txn, const struct query *query);
 int query_changed(struct store_txn *txn, uint64_t index);
 /* Deletes a query. Returns STORE_ENOTFOUND if it does not exist. */
 int query_remove(struct store_txn *txn, uint64_t index, const struct uuid *id);
+/* Sets `*full` if QUERY_PER_SESSION_MAX queries are bound to the session. */
+int query_session_is_full(struct store_txn *txn, const struct uuid *session, bool *full);
 /* Deletes all queries that are bound to a session. */
 int query_remove_of_session(struct store_txn *txn, uint64_t index, const struct uuid *session);
 

@@ -215,7 +215,9 @@ METRIC(STATE_DISK_FREE, GAUGE, "state.disk_free_bytes", "",
        "Free bytes on the disk that holds the state")
 METRIC(STATE_DISK_RESERVE, GAUGE, "state.disk_reserve_bytes", "",
        "Free bytes below which a leader refuses writes that add data")
-METRIC(STATE_BYTES_MAX, GAUGE, "state.bytes_max", "", "Maximum size of the state on disk, in bytes")
+METRIC(STATE_BYTES_MAX, GAUGE, "state.bytes_max", "", "Size limit of the state, in bytes")
+METRIC(STATE_LOGICAL_BYTES, GAUGE, "state.logical_bytes", "",
+       "Bytes that count against the size limit of the state, or 0 below feature level 5")
 METRIC(SERVER_FEATURE_LEVEL, GAUGE, "server.feature_level", "",
        "The cluster's feature level; servers can be downgraded in place until it rises")
 METRIC(SERVER_FIT, GAUGE, "server.fit", "",

@@ -182,7 +182,7 @@ struct config {
      * those apply instead. */
     struct autopilot_config autopilot;
     uint64_t session_ttl_min_ns; /* the shortest TTL that a session may have; default 10 s */
-    /* limits.state_max_size, a Proconsul extension: the maximum size of the state on disk; default
+    /* limits.state_max_size, a Proconsul extension: the maximum logical size of the state; default
      * 16 GiB */
     uint64_t state_bytes_max;
     char *pid_file;             /* NULL if not set */

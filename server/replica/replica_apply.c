@@ -24,6 +24,7 @@
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_snapshot.h"
+#include "server/replica/replica_space.h"
 #include "server/replica/replica_volume.h"
 #include "server/replica/replica_worker.h"
 #include "server/replica/replica_write.h"
@@ -47,6 +48,9 @@ enum {
      * pages that a commit changes outside the KV table. */
     APPLY_PAGE_BYTES = 4096,
     APPLY_COMMIT_PAGES = 8,
+    /* A batch ends once its transaction has done this multiple of the work that one command may
+     * do. */
+    APPLY_BATCH_WORK_FACTOR = 4,
     /* The tables whose changes may stay in the store's open transaction for a while. Uncommitted
      * changes are invisible to other threads. That is safe for these tables, because other threads
      * read them only after a replica_read, which commits the transaction. */
@@ -87,7 +91,58 @@ void replica_apply_unknown(raft_index index, const struct command_result *result
                   (unsigned long long)index, PROCONSUL_VERSION, result->error.text);
 }
 
-/* Applies entries up to `last` in `txn`, stopping early at an entry that would take too long. Sets
+static bool replica_apply_has_worked_enough(const struct store_txn *txn)
+{
+    return txn->work.operations >
+               (uint64_t)APPLY_BATCH_WORK_FACTOR * REPLICA_COMMAND_OPERATIONS_MAX ||
+           txn->work.bytes > (uint64_t)APPLY_BATCH_WORK_FACTOR * REPLICA_COMMAND_WORK_BYTES_MAX;
+}
+
+/* Applies a command, or returns STORE_EWORK if it needs too much work for the event loop. The limit
+ * only decides which thread applies the command, so it cannot make servers diverge. */
+static int replica_apply_command(struct store_txn *txn, const struct raft_entry *entry,
+                                 const struct command_observer *observer,
+                                 struct command_result *result)
+{
+    const struct slice command = slice_from(entry->data, entry->size);
+
+    txn->work_max =
+        (struct store_work){.operations = txn->work.operations + REPLICA_COMMAND_OPERATIONS_MAX,
+                            .bytes = txn->work.bytes + REPLICA_COMMAND_WORK_BYTES_MAX};
+    const int rc = command_apply(txn, entry->term, entry->index, command, observer, result);
+
+    txn->work_max = (struct store_work){0};
+    if (rc == COMMAND_EUNKNOWN) {
+        replica_apply_unknown(entry->index, result);
+    }
+    return rc;
+}
+
+/* Undoes a command that was interrupted. It restarts the transaction and applies the entries up to
+ * `last` again, which gives the same results. A savepoint around each command would cost more,
+ * because few commands are interrupted. Returns a store error code. */
+static int replica_apply_undo(struct replica *replica, struct store_txn *txn, raft_index last)
+{
+    store_write_abort(txn);
+    int rc = store_write_begin(replica->store, txn);
+
+    for (raft_index index = replica->apply.batch.index + 1; rc == STORE_OK && index <= last;
+         index++) {
+        struct command_result ignored;
+        struct raft_entry entry;
+
+        if (!replica_log_entry(replica, index, &entry)) {
+            return STORE_ENOMEM; /* The entries are retried, as after a lack of memory. */
+        }
+        if (entry.type == RAFT_ENTRY_COMMAND) {
+            rc = command_apply(txn, entry.term, index, slice_from(entry.data, entry.size), NULL,
+                               &ignored);
+        }
+    }
+    return rc;
+}
+
+/* Applies entries up to `last` in `txn`, stopping early at an entry that is for a worker. Sets
  * `*reached` to the last entry applied. The results of local clients' transactions are appended to
  * `responses`. Returns a store error code. */
 static int replica_apply_batch(struct replica *replica, struct store_txn *txn, raft_index last,
@@ -97,7 +152,6 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
     struct replica_run run = {0};
     /* The store needs new pages for everything that one transaction writes. */
     const uint64_t unit_bytes = replica_volume_unit_bytes(replica);
-    size_t records = 0;
     size_t bytes = 0;
 
     assert(!replica->apply.batch.open); /* Nothing may commit a partly applied command. */
@@ -109,7 +163,6 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         struct replica_proposal *proposal = replica_write_at(replica, index);
         struct command_result ignored;
         struct raft_entry entry;
-        int rc;
 
         if (!replica_log_entry(replica, index, &entry)) {
             replica_apply_postpone(replica);
@@ -121,18 +174,19 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
             struct command_result *result =
                 proposal != NULL && proposal->term == entry.term ? &proposal->result : &ignored;
 
-            records += command_records(txn, command, REPLICA_ITERATION_RECORDS_MAX - records);
-            if (records == REPLICA_ITERATION_RECORDS_MAX) {
-                /* This command would make the batch change too many records. If it is the first
-                 * command of the batch, a worker thread applies it. */
+            if (index == replica->apply.slow_index || command_replaces_state(command)) {
+                replica->apply.slow_index = index;
                 break;
             }
             observer.responses = result == &ignored ? NULL : responses;
             replica_metrics_applying(replica, &run, command);
             assert(index == *reached + 1);
-            rc = command_apply(txn, entry.term, index, command, &observer, result);
-            if (rc == COMMAND_EUNKNOWN) {
-                replica_apply_unknown(index, result);
+            int rc = replica_apply_command(txn, &entry, &observer, result);
+
+            if (rc == STORE_EWORK &&
+                (rc = replica_apply_undo(replica, txn, *reached)) == STORE_OK) {
+                replica->apply.slow_index = index;
+                break;
             }
             if (rc != STORE_OK) {
                 return rc;
@@ -141,7 +195,8 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         replica->apply.term = entry.term;
         *reached = index;
         bytes += entry.size;
-        if (bytes + responses->size > REPLICA_ITERATION_APPLY_BYTES_MAX || bytes > unit_bytes) {
+        if (bytes + responses->size > REPLICA_ITERATION_APPLY_BYTES_MAX || bytes > unit_bytes ||
+            txn->growth_bytes > (int64_t)unit_bytes || replica_apply_has_worked_enough(txn)) {
             break;
         }
     }
@@ -158,8 +213,7 @@ void replica_apply_failed(struct replica *replica, int rc, uint64_t now_ms)
     if (!replica->apply.failed) {
         replica->apply.failed_ms = now_ms;
         log_write(LOG_ERROR, REPLICA_LOG,
-                  "the state cannot be written until there is space: %s. Free disk space or raise "
-                  "limits.state_max_size",
+                  "the state cannot be written until there is space: %s. Free disk space",
                   store_strerror(rc));
     }
     replica->apply.failed = true;
@@ -209,6 +263,7 @@ static void replica_apply_submit(struct replica *replica)
     }
     replica->apply.written_bytes +=
         applying->bytes + (applying->txn.kv_pages + APPLY_COMMIT_PAGES) * APPLY_PAGE_BYTES;
+    replica_space_grown(replica, applying->txn.growth_bytes - (int64_t)applying->bytes);
     int rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
 
     if (rc == STORE_OK && replica->apply.index > raft_durable_index(replica->raft)) {
@@ -278,6 +333,7 @@ static bool replica_apply_may_stay_open(const struct replica *replica)
 {
     return !replica->space.low && !replica->apply.failed && replica->options.data_dir != NULL &&
            replica->apply.batch.bytes < APPLY_UNCOMMITTED_BYTES_MAX &&
+           !replica_apply_has_worked_enough(&replica->apply.batch.txn) &&
            (replica->apply.batch.txn.tables_written & ~(uint64_t)APPLY_LOOP_TABLES) == 0;
 }
 
@@ -323,9 +379,9 @@ void replica_apply(struct replica *replica)
         return;
     }
     if (reached == before) {
-        /* An entry that could not be read is not known to be slow. The worker must not get it,
-         * because the worker does not start the timer of a new session. */
-        if (!replica->apply.stalled) {
+        buffer_deinit(&responses);
+        store_changes_free(&noted);
+        if (replica->apply.slow_index == before + 1 && !replica->apply.stalled) {
             replica_worker_start(replica);
         }
         replica_session_applied(replica);

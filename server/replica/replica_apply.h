@@ -11,8 +11,10 @@ enum {
     /* One event loop iteration stops applying entries after this many bytes of entries and
      * results. */
     REPLICA_ITERATION_APPLY_BYTES_MAX = 8 * 1024 * 1024,
-    /* Most records changed in one event loop iteration. A worker thread applies larger commands. */
-    REPLICA_ITERATION_RECORDS_MAX = 4096,
+    /* The most store operations, and the most bytes read and written, that one command may use on
+     * the event loop. A worker thread applies a command that needs more. */
+    REPLICA_COMMAND_OPERATIONS_MAX = 8192,
+    REPLICA_COMMAND_WORK_BYTES_MAX = 16 * 1024 * 1024,
 };
 
 /* The store transaction in which committed log entries are applied. Committing it is expensive, so
@@ -38,6 +40,7 @@ struct replica_apply {
     bool diverted;      /* the last value of store_is_diverted that was logged */
     uint64_t failed_ms; /* when the current series of failures began */
     uint64_t retry_ms;
+    raft_index slow_index;  /* the last entry that needed too much work for the event loop */
     uint64_t written_bytes; /* estimated size of all pages that commits have written to the store */
     struct replica_applying batch;
 };

@@ -6,7 +6,8 @@
  * accepting no higher level. The same applies to a server that was removed recently
  * (removed_servers.h), because a higher level would prevent it from returning.
  *
- * Once the cluster has reached FEATURE_LEVEL_MAX, this file does no further work. */
+ * Once the cluster has reached FEATURE_LEVEL_MAX, this file only keeps the size limit of the state
+ * current, which travels in the same command. */
 
 #include "server/replica/replica_feature_level.h"
 
@@ -24,6 +25,7 @@
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
+#include "server/replica/replica_space.h"
 #include "server/state/feature_level.h"
 
 #define LEVEL_LOG "agent.server.upgrade"
@@ -436,7 +438,7 @@ void replica_feature_level_start(struct replica *replica, struct buffer *out)
     const enum feature_level level = level_limit(replica).level;
 
     if (level > replica->feature_level.cluster) {
-        command_encode_feature_level(out, level);
+        command_encode_state_limit(out, level, replica_space_own_limit(replica));
     }
 }
 
@@ -452,23 +454,51 @@ static void level_on_proposed(void *context, enum replica_error error,
     replica->feature_level.proposing = false;
 }
 
-void replica_feature_level_sweep(struct replica *replica)
+/* Proposes `level` together with this server's size limit for the state. */
+static void level_propose(struct replica *replica, enum feature_level level)
+{
+    buffer_clear(&replica->command);
+    command_encode_state_limit(&replica->command, level, replica_space_own_limit(replica));
+    if (!replica->command.failed) {
+        replica->feature_level.proposing = true;
+        replica_propose(replica, buffer_slice(&replica->command), level_on_proposed, replica);
+    }
+}
+
+/* Makes this leader's limits.state_max_size the limit of the cluster. */
+static void level_sweep_state_limit(struct replica *replica)
 {
     struct replica_feature_levels *levels = &replica->feature_level;
 
-    if (replica_feature_level(replica) >= FEATURE_LEVEL_MAX || replica->role != RAFT_LEADER ||
-        replica->sessions.timers_term != replica->term || levels->proposing) {
+    if (levels->limit_term == replica->term || !replica_space_read_state(replica)) {
+        return;
+    }
+    if (replica->space.state.limit_bytes == replica_space_own_limit(replica)) {
+        levels->limit_term = replica->term;
+    } else {
+        level_propose(replica, levels->cluster);
+    }
+}
+
+void replica_feature_level_sweep(struct replica *replica)
+{
+    struct replica_feature_levels *levels = &replica->feature_level;
+    const enum feature_level level = replica_feature_level(replica);
+
+    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term ||
+        levels->proposing) {
+        return;
+    }
+    if (level >= FEATURE_LEVEL_0_5) {
+        level_sweep_state_limit(replica);
+    }
+    if (level >= FEATURE_LEVEL_MAX || levels->proposing) {
         return;
     }
     const struct level_limit limit = level_limit(replica);
 
     if (limit.level > levels->cluster) {
-        buffer_clear(&replica->command);
-        command_encode_feature_level(&replica->command, limit.level);
-        if (!replica->command.failed) {
-            levels->proposing = true;
-            replica_propose(replica, buffer_slice(&replica->command), level_on_proposed, replica);
-        }
+        level_propose(replica, limit.level);
     } else if (strcmp(limit.obstacle, levels->logged) != 0) {
         memcpy(levels->logged, limit.obstacle, sizeof(levels->logged));
         log_write(LOG_INFO, LEVEL_LOG, "the cluster stays at feature level %d: %s",

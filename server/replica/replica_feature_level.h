@@ -12,10 +12,11 @@ enum { REPLICA_OBSTACLE_BYTES = 512 };
 
 struct replica_feature_levels {
     enum feature_level cluster; /* the level in the store, when it was last read */
+    raft_term limit_term; /* the last term in which this leader found its size limit in the state */
+    bool proposing;
     /* The remaining fields are used only while `cluster` is below FEATURE_LEVEL_MAX. */
     struct raft_configuration configuration; /* the last one that was searched for removals */
     struct removed_servers removed;
-    bool proposing;
     char logged[REPLICA_OBSTACLE_BYTES]; /* the last logged reason why the level does not rise */
 };
 

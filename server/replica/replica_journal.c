@@ -56,10 +56,10 @@ static bool journal_takes_locks(struct replica *replica, struct slice command)
         store_read_begin(replica->store, &txn) != STORE_OK) {
         return false;
     }
-    const size_t locks = command_records(&txn, command, 1);
+    const bool locks = command_ends_locks(&txn, command);
 
     store_read_end(&txn);
-    return locks > 0;
+    return locks;
 }
 
 /* --- evidence: the circumstances that are attached to a command --- */

@@ -11,6 +11,7 @@
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_primary.h"
+#include "server/replica/replica_space.h"
 #include "server/replica/replica_write.h"
 
 static void replica_metrics_wal(struct replica *replica, struct metrics *metrics)
@@ -76,7 +77,12 @@ void replica_metrics(struct replica *replica)
         replica->role == RAFT_LEADER ? (double)session_timers_count(replica->sessions.timers) : 0);
     store_usage(replica->store, &usage);
     metrics_gauge(metrics, METRIC_STATE_BYTES, (double)usage.used_bytes);
-    metrics_gauge(metrics, METRIC_STATE_BYTES_MAX, (double)usage.limit_bytes);
+    const struct state_size *state = &replica->space.state;
+
+    metrics_gauge(metrics, METRIC_STATE_LOGICAL_BYTES, (double)state->bytes);
+    metrics_gauge(
+        metrics, METRIC_STATE_BYTES_MAX,
+        (double)(state->limit_bytes != 0 ? state->limit_bytes : replica_space_own_limit(replica)));
     metrics_gauge(metrics, METRIC_STATE_DISK_FREE, (double)usage.disk_free_bytes);
     metrics_gauge(metrics, METRIC_STATE_DISK_RESERVE, (double)usage.disk_reserve_bytes);
     metrics_gauge(metrics, METRIC_STATE_FULL, replica->apply.failed ? 1 : 0);

@@ -23,6 +23,7 @@
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_recover.h"
 #include "server/replica/replica_snapshot.h"
+#include "server/replica/replica_space.h"
 #include "server/replica/replica_volume.h"
 
 enum {
@@ -40,13 +41,28 @@ static int open_make_dir(const char *path, struct errmsg *err)
     return 0;
 }
 
+/* Returns the size for which the store reserves address space. The limit in the log is logical, and
+ * may be another server's. LMDB's pages can take several times as much. */
+static size_t open_store_bytes(const struct replica *replica)
+{
+    enum { PAGES_FACTOR = 4 };
+    const uint64_t least = STORE_BYTES_MAX_DEFAULT / PAGES_FACTOR, most = UINT64_C(1) << 42;
+    const uint64_t limit = replica_space_own_limit(replica);
+
+    if (limit > most) {
+        return limit; /* The address space has no room for a multiple. */
+    }
+    return PAGES_FACTOR * (limit > least ? limit : least);
+}
+
 static int open_store(struct replica *replica, bool *wiped, struct errmsg *err)
 {
     const char *data_dir = replica->options.data_dir;
     char path[4096];
     char boot_id[STORE_BOOT_ID_BYTES];
     const struct store_options options = {.dir = data_dir == NULL ? NULL : path,
-                                          .bytes_max = replica->options.state_bytes_max,
+                                          .bytes_max = open_store_bytes(replica),
+                                          .unlimited = true,
                                           .boot_id = store_boot_id(boot_id)};
 
     (void)snprintf(path, sizeof(path), "%s/state", data_dir == NULL ? "" : data_dir);

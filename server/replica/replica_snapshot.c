@@ -671,7 +671,7 @@ void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *
     if (!replica->apply.failed) {
         log_write(LOG_ERROR, SNAPSHOT_LOG,
                   "not enough space to load the snapshot beside the current state: this server %s "
-                  "until you free disk space or raise limits.state_max_size, and then catches up: "
+                  "until you free disk space, and then catches up: "
                   "index=%llu applied_index=%llu: %s",
                   replica->apply.index > 0 ? "serves the old state"
                                            : "has no state and refuses reads",

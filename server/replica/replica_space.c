@@ -24,7 +24,74 @@ enum { SPACE_TRIES_MAX = 6 };
  * almost the same moment, and the other servers need the time to report that. */
 enum { SPACE_REPORT_WAIT_MS = 3 * REPLICA_SWEEP_MS };
 
+/* The state counts as large once ordinary writes have used all but this fraction of their space. */
+enum { SPACE_LARGE_DIVISOR = 10 };
+
+/* --- the replicated limit --- */
+
+uint64_t replica_space_own_limit(const struct replica *replica)
+{
+    const uint64_t configured = replica->options.state_bytes_max;
+
+    return configured != 0 ? configured : STORE_BYTES_MAX_DEFAULT;
+}
+
+bool replica_space_read_state(struct replica *replica)
+{
+    struct replica_space *space = &replica->space;
+    struct state_size state;
+    struct store_txn txn;
+
+    if (store_read_begin(replica->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const int rc = state_size_get(&txn, &state);
+
+    store_read_end(&txn);
+    if (rc != STORE_OK) {
+        return false;
+    }
+    const uint64_t usable = state_reserve_start(state.limit_bytes);
+    const bool large = state.bytes > usable - usable / SPACE_LARGE_DIVISOR;
+
+    if (large != space->state_large) {
+        log_write(large ? LOG_WARN : LOG_INFO, REPLICA_LOG,
+                  large
+                      ? "the state is close to its size limit, at which writes that add data are "
+                        "refused; delete data or raise limits.state_max_size: size=%llu limit=%llu"
+                      : "the state is well below its size limit again: size=%llu limit=%llu",
+                  (unsigned long long)state.bytes, (unsigned long long)state.limit_bytes);
+    }
+    space->state = state;
+    space->state_index = replica->apply.index;
+    space->state_large = large;
+    return true;
+}
+
 /* --- this server --- */
+
+void replica_space_grown(struct replica *replica, int64_t bytes)
+{
+    replica->space.unchecked_bytes += bytes > 0 ? (size_t)bytes : 0;
+}
+
+bool replica_space_spares(struct replica *replica, struct slice command)
+{
+    const struct store_usage *usage = &replica->space.usage;
+    struct store_txn txn;
+
+    /* Patroni may use the first half of the disk's reserve. Below feature level 5, a follower might
+     * be unable to apply the command. */
+    if (replica->feature_level.cluster < FEATURE_LEVEL_0_5 ||
+        usage->disk_free_bytes < usage->disk_reserve_bytes / 2 ||
+        store_read_begin(replica->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const bool serves = command_serves_patroni(&txn, command);
+
+    store_read_end(&txn);
+    return serves;
+}
 
 void replica_space_check(struct replica *replica, size_t bytes)
 {
@@ -47,11 +114,16 @@ void replica_space_check(struct replica *replica, size_t bytes)
     store_usage(replica->store, &usage);
     space->usage = usage;
     atomic_store(&replica->volume.state_bytes, usage.used_bytes);
-    full = usage.used_bytes + REPLICA_STATE_RESERVE_BYTES > usage.limit_bytes ||
+    /* From feature level 5, the state machine enforces the limit on every server alike. */
+    const bool local_limit = replica->feature_level.cluster < FEATURE_LEVEL_0_5;
+    const uint64_t limit_bytes = replica_space_own_limit(replica);
+    const uint64_t reserve_bytes = limit_bytes - state_reserve_start(limit_bytes);
+
+    full = (local_limit && usage.used_bytes + reserve_bytes > limit_bytes) ||
            usage.disk_free_bytes < usage.disk_reserve_bytes;
     replica_volume_measure(replica);
     space->low = replica_volume_is_short(replica) ||
-                 usage.used_bytes + 2 * REPLICA_STATE_RESERVE_BYTES > usage.limit_bytes ||
+                 (local_limit && usage.used_bytes + 2 * reserve_bytes > limit_bytes) ||
                  usage.disk_free_bytes < 2 * usage.disk_reserve_bytes;
     assert(!full || space->low);
     if (full != space->store_full) {
@@ -60,7 +132,7 @@ void replica_space_check(struct replica *replica, size_t bytes)
                          "leader; free disk space or raise limits.state_max_size: used=%llu "
                          "limit=%llu disk_free=%llu"
                        : "the store has space again: used=%llu limit=%llu disk_free=%llu",
-                  (unsigned long long)usage.used_bytes, (unsigned long long)usage.limit_bytes,
+                  (unsigned long long)usage.used_bytes, (unsigned long long)limit_bytes,
                   (unsigned long long)usage.disk_free_bytes);
     }
     space->store_full = full;
@@ -175,6 +247,10 @@ void replica_space_tick(struct replica *replica, uint64_t now_ms)
 
     replica_space_check(replica, 0);
     replica_space_report_change(replica);
+    /* A read would commit the open transaction early. After an error, the next tick tries again. */
+    if (space->state_index != replica->apply.index && !replica->apply.batch.open) {
+        (void)replica_space_read_state(replica);
+    }
     if (!space_is_full(replica)) {
         if (space->retry_ms < now_ms + SPACE_REPORT_WAIT_MS) {
             space->retry_ms = now_ms + SPACE_REPORT_WAIT_MS;

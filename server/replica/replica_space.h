@@ -5,11 +5,9 @@
 
 #include "raft/raft.h"
 #include "server/replica/replica.h"
+#include "server/state/state_limit.h"
 
 enum {
-    /* Once the store is within this many bytes of its size limit, the leader refuses writes that
-     * add data. The remainder is reserved for writes that free space, such as deletes. */
-    REPLICA_STATE_RESERVE_BYTES = 32 * 1024 * 1024,
     /* Once the store's disk has less free space than store_usage.disk_reserve_bytes, the leader
        refuses writes that add data. The free space is measured this many times while writes of that
        size are accepted. */
@@ -24,6 +22,11 @@ struct replica_space {
     /* bytes of writes accepted since the free space was measured at checked_ms */
     size_t unchecked_bytes;
     struct store_usage usage; /* the store's usage at checked_ms */
+    struct state_size state;  /* the replicated size and limit, as of entry state_index */
+    raft_index state_index;
+    bool state_large; /* the state is close to its replicated limit */
+    /* The leader refuses writes that add data, because its disk is almost full. Below feature level
+     * 5, it also does so close to its own limits.state_max_size. */
     bool store_full;
     bool low;       /* free space is below twice the space reserved for deletions */
     bool announced; /* this server has told the other servers that it is short of disk space */
@@ -39,6 +42,16 @@ struct replica_space {
  * skipped unless a second has passed or enough writes were accepted since the last one
  * (REPLICA_CHECKS_PER_RESERVE). `bytes` is the size of the write that is about to be accepted. */
 void replica_space_check(struct replica *replica, size_t bytes);
+/* Counts `bytes` of growth that the sizes of the accepted writes did not show, so that the free
+ * space is measured sooner. A negative value is ignored. */
+void replica_space_grown(struct replica *replica, int64_t bytes);
+/* Returns whether the leader may append `command`, which adds data, while space.store_full is
+ * set. */
+bool replica_space_spares(struct replica *replica, struct slice command);
+/* Updates space.state from the store. Returns false if the store cannot be read. */
+bool replica_space_read_state(struct replica *replica);
+/* Returns this server's limits.state_max_size in bytes. */
+uint64_t replica_space_own_limit(const struct replica *replica);
 /* Returns whether server `id` has reported that it is short of space. */
 bool replica_space_is_short(const struct replica *replica, raft_id id);
 void replica_space_forget(struct replica *replica, raft_id id);

@@ -15,6 +15,7 @@
 #include "server/replica/replica_primary.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
+#include "server/replica/replica_space.h"
 #include "server/replica/replica_write.h"
 #include "server/state/catalog_write.h"
 
@@ -32,6 +33,8 @@ struct replica_worker_job {
     struct command_result result;
     struct buffer responses; /* memory that `result` points into */
     struct buffer ended;     /* the sessions that ended, in the format of catalog_ended_next */
+    struct uuid created; /* the session that the command has created, if created_ttl_ms is not 0 */
+    uint64_t created_ttl_ms;
     /* after the commit, still holds the list of changes, for waking the watches */
     struct store_txn txn;
     uint64_t start_ms;
@@ -50,11 +53,21 @@ static void worker_on_ended(void *context, const struct uuid *id, struct slice c
     buffer_put_string(&job->ended, cause);
 }
 
+/* Like worker_on_ended, for a session that the command creates. */
+static void worker_on_created(void *context, const struct session *session)
+{
+    struct replica_worker_job *job = context;
+
+    job->created = session->id;
+    job->created_ttl_ms = session->ttl_ms;
+}
+
 static void worker_on_work(uv_work_t *request)
 {
     struct replica_worker_job *job = request->data;
     const struct command_observer observer = {.context = job,
                                               .primary_changed = replica_primary_report,
+                                              .session_created = worker_on_created,
                                               .session_ended = worker_on_ended,
                                               .session_end_recorded =
                                                   replica_observer_template.session_end_recorded,
@@ -94,7 +107,7 @@ static void worker_failed(struct replica *replica, const struct replica_worker_j
     if (job->replaces && !logged) {
         log_write(LOG_ERROR, RESTORE_LOG,
                   "not enough space to load the restored state beside the current one: this server "
-                  "serves the old state until you free disk space or raise limits.state_max_size, "
+                  "serves the old state until you free disk space, "
                   "and then catches up: index=%llu",
                   (unsigned long long)job->index);
     }
@@ -129,6 +142,11 @@ static void worker_applied(struct replica *replica, struct replica_worker_job *j
     replica_apply_advance(replica, job->index, job->term);
     if (job->replaces) {
         worker_replaced(replica, job);
+    }
+    replica_space_grown(replica, job->txn.growth_bytes);
+    if (job->created_ttl_ms > 0) {
+        replica_observer_template.session_created(
+            replica, &(struct session){.id = job->created, .ttl_ms = job->created_ttl_ms});
     }
     while (catalog_ended_next(&ended, &id, &cause)) {
         replica_observer_template.session_ended(replica, &id, cause);

@@ -73,6 +73,7 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     proposal->position = 0;
     proposal->term = 0;
     proposal->index = 0;
+    proposal->result.unfinished = false;
     proposal->command_size = command.size;
     memcpy(proposal->command, command.data, command.size);
     write_enqueue(replica, proposal);
@@ -159,7 +160,8 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
      * reserve free for deletes. A follower has to apply whatever the leader commits anyway, so it
      * refuses such commands only once it has become unable to apply entries. */
     if (((replica->space.store_full && replica->role == RAFT_LEADER) || replica->apply.stalled) &&
-        command_grows(command)) {
+        command_grows(command) &&
+        (replica->apply.stalled || !replica_space_spares(replica, command))) {
         return REPLICA_EFULL;
     }
     return REPLICA_OK;
@@ -716,6 +718,14 @@ void replica_write_complete(struct replica *replica)
         proposal->state = PROPOSAL_UNLISTED;
         if (proposal->term == 0) {
             write_fail(proposal, REPLICA_ELOST);
+            continue;
+        }
+        if (proposal->result.unfinished) {
+            /* Other writes get their turn before the next step, which has its own timeout. */
+            proposal->start_ms = replica_now_ms(replica);
+            proposal->batched = false;
+            write_enqueue(replica, proposal);
+            replica_wake(replica);
             continue;
         }
         replica_metrics_write(replica, proposal);

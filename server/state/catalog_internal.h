@@ -28,6 +28,8 @@ struct catalog_change {
     bool node_wide;      /* The change affects all services of the node. */
     bool other_node;     /* A second node has changed (catalog_change_note_node). */
     bool spare_sessions; /* If set, checks that become critical do not invalidate sessions. */
+    bool keep_tags;      /* If set, a check that is written keeps its copy of the service's tags. */
+    bool service_goes;   /* The checks that are being removed are followed by their service. */
 };
 
 void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
@@ -80,6 +82,12 @@ int catalog_remove_service(struct catalog_change *change, struct slice node,
                            struct slice service_id);
 int catalog_remove_check(struct catalog_change *change, struct slice node, struct slice check_id,
                          const char *reason);
+
+/* Checks a valid registration against the limits on the work that it causes (catalog_cost.c).
+ * `service` is its service with the defaults filled in, or NULL. Returns 0, CATALOG_EINVAL with a
+ * message in `err`, or a store error. */
+int catalog_cost_check(struct store_txn *txn, const struct catalog_registration *registration,
+                       const struct catalog_service *service, struct errmsg *err);
 
 /* Returns the static error message for an invalid pair of service metadata, or NULL if the pair is
  * valid. Servers use this rule while they apply the log, so it must never change. */

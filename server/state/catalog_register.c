@@ -337,7 +337,12 @@ static int registration_check(struct registration_plan *plan)
     if (rc == 0 && plan->registration->has_service) {
         rc = check_service(plan);
     }
-    return rc == 0 ? check_checks(plan) : rc;
+    if (rc == 0) {
+        rc = check_checks(plan);
+    }
+    const struct catalog_service *service = plan->registration->has_service ? &plan->service : NULL;
+
+    return rc == 0 ? catalog_cost_check(plan->txn, plan->registration, service, plan->err) : rc;
 }
 
 /* --- writing --- */
@@ -505,7 +510,7 @@ static int write_check_inherit(struct catalog_change *change, struct slice node,
 {
     struct catalog_service service;
 
-    if (check->service_id.size == 0) {
+    if (check->service_id.size == 0 || change->keep_tags) {
         return 0;
     }
     const int rc = catalog_service_get(change->txn, node, check->service_id, &service);

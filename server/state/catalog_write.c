@@ -300,7 +300,11 @@ int catalog_change_touch_check(struct catalog_change *change, struct slice node,
     if (catalog_name_valid(check->service_name)) {
         catalog_name_copy(&names[count++], check->service_name);
     }
-    int rc = catalog_service_get(change->txn, node, check->service_id, &service);
+    /* The removal of a service advances its current name anyway. Reading a large service again for
+     * each of its checks would take quadratic time. */
+    int rc = change->service_goes
+                 ? STORE_ENOTFOUND
+                 : catalog_service_get(change->txn, node, check->service_id, &service);
     if (rc == 0 && !slice_equal_nocase(service.name, check->service_name)) {
         catalog_name_copy(&names[count++], service.name);
     }
@@ -373,11 +377,13 @@ static int remove_service_checks(struct catalog_change *change, struct slice nod
     int rc = remove_service_collect(change, node, service_id, &ids);
     struct reader it = reader_from(buffer_slice(&ids));
 
+    change->service_goes = true;
     while (rc == 0 && !reader_done(&it)) {
         const struct slice id = reader_string(&it);
         assert(!it.failed); /* The IDs were encoded just above. */
         rc = catalog_remove_check(change, node, id, "removed with its service");
     }
+    change->service_goes = false;
     buffer_deinit(&ids);
     return rc;
 }
@@ -417,6 +423,9 @@ int catalog_remove_service(struct catalog_change *change, struct slice node,
     }
     change->services = true;
     change->checks = true; /* Consul advances the checks index even if the service has no checks. */
+    if (change->lost_count > 0) { /* Its checks may have been written under an earlier name. */
+        change_note(change, STORE_TOPIC_SERVICE_CHECK, catalog_name_slice(&name));
+    }
     return catalog_change_touch_service(change, catalog_name_slice(&name));
 }
 
@@ -462,9 +471,11 @@ int catalog_strip_node(struct catalog_change *change, struct slice node, struct 
 
     /* Remove the checks first. Otherwise the removal of each service would have to scan all
      * checks. */
+    change->service_goes = true;
     while (rc == 0 && !reader_done(&it)) {
         rc = catalog_remove_check(change, node, reader_string(&it), "removed with its node");
     }
+    change->service_goes = false;
     it = reader_from(buffer_slice(&services));
     while (rc == 0 && !reader_done(&it)) {
         rc = catalog_remove_service(change, node, reader_string(&it));

@@ -17,6 +17,17 @@ enum catalog_error {
     CATALOG_EINVAL = -201,
 };
 
+/* Each check holds a copy of its service's tags. From feature level 5, these limits keep the cost
+ * of a registration in proportion to its size. */
+enum {
+    /* The copies that a registration adds may take this many bytes, */
+    CATALOG_NEW_TAGS_BYTES = 64 * 1024,
+    /* plus this multiple of the tags and checks in the registration itself. */
+    CATALOG_NEW_TAGS_FACTOR = 32,
+    /* Maximum size of all copies that a registration writes, including those that exist already. */
+    CATALOG_COPIED_TAGS_BYTES_MAX = 4 * 1024 * 1024,
+};
+
 /* Iterates over the sessions that a catalog write has invalidated. The functions below append each
  * such session to their `ended` buffer, with a cause such as "check 'x' critical". `it` is a reader
  * over that buffer. Sets `*id` and `*cause`, which borrows from the buffer. Returns false at the

@@ -1,4 +1,4 @@
-/* Applies commands to the store, and estimates how long applying them takes. */
+/* Applies commands to the store. */
 
 #include "server/state/command_internal.h"
 
@@ -10,18 +10,21 @@
 #include "server/state/facts.h"
 #include "server/state/feature_level.h"
 #include "server/state/session_check.h"
+#include "server/state/state_limit.h"
 
 /* --- applying --- */
 
 /* The context in which a command is applied. */
 struct apply {
     struct store_txn *txn;
-    uint64_t index;  /* The index stored in records: the log index plus `offset`. */
-    uint64_t offset; /* Added to log indexes; 0 unless the state was imported from Consul. */
+    struct slice bytes; /* The encoded command. */
+    uint64_t index;     /* The index stored in records: the log index plus `offset`. */
+    uint64_t offset;    /* Added to log indexes; 0 unless the state was imported from Consul. */
     /* How many bytes of stamp.end_records, which describes each session that has ended, have been
      * reported to the observer. */
     size_t recorded;
     struct session_stamp stamp;
+    struct buffer ended; /* The sessions that have ended, in the format of catalog_ended_next. */
     const struct command_observer *observer; /* May be NULL. */
     struct command_result *result;
 };
@@ -84,6 +87,28 @@ static int apply_delete_result(int rc)
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
+/* Deletes a tree or reaps tombstones. From feature level 5, one entry does only one step of that
+ * work, because reads and session renewals wait for the entry. */
+static int apply_step(struct apply *apply, const struct command *command)
+{
+    struct kv_step step = {0};
+    enum feature_level level;
+    int rc = feature_level_get(apply->txn, &level);
+
+    if (rc != 0) {
+        return rc;
+    }
+    struct kv_step *limit = level >= FEATURE_LEVEL_0_5 ? &step : NULL;
+
+    if (command->type == COMMAND_KV) {
+        rc = kv_delete_prefix_step(apply->txn, apply->index, command->kv.key, limit);
+    } else if (command->tombstone_index > 0) {
+        rc = kv_tombstones_reap_step(apply->txn, command->tombstone_index + apply->offset, limit);
+    }
+    apply->result->unfinished = step.unfinished;
+    return rc;
+}
+
 static int apply_kv(struct apply *apply, const struct command *command)
 {
     struct store_txn *txn = apply->txn;
@@ -111,64 +136,42 @@ static int apply_kv(struct apply *apply, const struct command *command)
         return kv_delete_cas(txn, index, key, command->kv.cas, ok);
     case COMMAND_KV_DELETE_PREFIX:
         *ok = true;
-        return apply_delete_result(kv_delete_prefix(txn, index, key));
+        return apply_step(apply, command);
     }
     assert(false); /* Decoding rejects any other verb. */
     return STORE_ECORRUPT;
 }
 
-static void observe_ended_all(struct apply *apply, const struct buffer *ended)
+/* Reports the sessions that the command has created or ended. It runs last, because the command can
+ * be rolled back until then. */
+static int observe_sessions(struct apply *apply, const struct command *command)
 {
-    struct reader it = reader_from(buffer_slice(ended));
+    const struct command_observer *observer = apply->observer;
+    struct reader it = reader_from(buffer_slice(&apply->ended));
     struct uuid id;
     struct slice cause;
 
+    if (apply->ended.failed) {
+        return STORE_ENOMEM;
+    }
     while (catalog_ended_next(&it, &id, &cause)) {
         observe_ended(apply, &id, cause);
     }
-}
+    if (command->type == COMMAND_SESSION_CREATE && apply->result->ok && observer != NULL &&
+        observer->session_created != NULL) {
+        struct session created = command->create;
 
-/* Updates the checks that follow `session`, which has been created (`valid`) or has ended. */
-static int apply_session_checks(struct apply *apply, const struct session *session, bool valid)
-{
-    struct buffer ended = {0};
-    const int rc =
-        session_check_update(apply->txn, apply->index, apply->stamp, session, valid, &ended);
-
-    if (rc == 0) {
-        observe_ended_all(apply, &ended);
+        created.create_index = apply->index;
+        created.modify_index = apply->index;
+        observer->session_created(observer->context, &created);
     }
-    buffer_deinit(&ended);
-    return rc;
-}
-
-/* Makes the checks critical that follow the sessions which the command has ended. That can end more
- * sessions, whose records are appended while this function reads the earlier ones. */
-static int apply_sessions_ended(struct apply *apply)
-{
-    const struct buffer *records = apply->stamp.end_records;
-    int rc = 0;
-
-    for (size_t at = 0; rc == 0 && !records->failed && at < records->size;) {
-        struct reader it = reader_from(slice_from(records->data + at, records->size - at));
-        struct session session = {0};
-
-        memcpy(session.id.bytes, reader_bytes(&it, UUID_BYTES).data, UUID_BYTES);
-        session.name = reader_string(&it);
-        session.node = reader_string(&it);
-        (void)reader_string(&it);
-        assert(!it.failed); /* The session module has just written the record. */
-        at = (size_t)(it.at - records->data);
-        rc = apply_session_checks(apply, &session, false);
-    }
-    return rc == 0 && records->failed ? STORE_ENOMEM : rc;
+    return 0;
 }
 
 static int apply_session_create(struct apply *apply, const struct command *command)
 {
-    struct session created;
-    int rc = session_create(apply->txn, &catalog_for_sessions, apply->index, &command->create,
-                            &apply->result->error);
+    const int rc = session_create(apply->txn, &catalog_for_sessions, apply->index, &command->create,
+                                  &apply->result->error);
 
     if (rc == SESSION_EEXIST) {
         (void)errmsg_set(&apply->result->error, rc, "session id already exists");
@@ -177,20 +180,10 @@ static int apply_session_create(struct apply *apply, const struct command *comma
     if (rc == SESSION_ENODE || rc == SESSION_ECHECK) {
         return apply_refused(apply);
     }
-    if (rc != 0 || (rc = apply_session_checks(apply, &command->create, true)) != 0) {
-        return rc;
-    }
     apply->result->ok = true;
-    if (apply->observer == NULL || apply->observer->session_created == NULL) {
-        return 0;
-    }
-    /* Read the session back for the observer, because the stored copy has its indexes filled in. */
-    rc = session_get(apply->txn, &command->create.id, &created);
-    if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
-    }
-    apply->observer->session_created(apply->observer->context, &created);
-    return 0;
+    return rc != 0 ? rc
+                   : session_checks_created(apply->txn, apply->index, apply->stamp,
+                                            &command->create, &apply->ended);
 }
 
 static int apply_session_destroy(struct apply *apply, const struct command *command)
@@ -200,9 +193,8 @@ static int apply_session_destroy(struct apply *apply, const struct command *comm
 
     if (rc == 0) {
         rc = session_invalidate(apply->txn, apply->index, apply->stamp, &command->destroy.id);
-        if (rc == 0) {
-            observe_ended(apply, &command->destroy.id, command->destroy.cause);
-        }
+        buffer_append(&apply->ended, command->destroy.id.bytes, UUID_BYTES);
+        buffer_put_string(&apply->ended, command->destroy.cause);
     }
     apply->result->ok = true;
     return rc == STORE_ENOTFOUND ? 0 : rc; /* Destroying a missing session succeeds. */
@@ -210,35 +202,31 @@ static int apply_session_destroy(struct apply *apply, const struct command *comm
 
 static int apply_catalog(struct apply *apply, const struct command *command)
 {
-    struct buffer ended = {0};
+    struct buffer *ended = &apply->ended;
     int rc;
 
     if (command->type == COMMAND_MEMBER) {
         rc = catalog_member_set(apply->txn, apply->index, apply->stamp, command->member_status,
-                                &command->registration, &ended, &apply->result->error);
+                                &command->registration, ended, &apply->result->error);
     } else if (command->type == COMMAND_REGISTER) {
-        rc = catalog_register(apply->txn, apply->index, apply->stamp, &command->registration,
-                              &ended, &apply->result->error);
+        rc = catalog_register(apply->txn, apply->index, apply->stamp, &command->registration, ended,
+                              &apply->result->error);
     } else {
-        rc = catalog_deregister(apply->txn, apply->index, apply->stamp, command->deregister.node,
-                                command->deregister.service_id, command->deregister.check_id,
-                                &ended);
+        rc =
+            catalog_deregister(apply->txn, apply->index, apply->stamp, command->deregister.node,
+                               command->deregister.service_id, command->deregister.check_id, ended);
     }
     if (rc == CATALOG_EINVAL) {
-        assert(ended.size == 0);
-        rc = apply_refused(apply);
-    } else if (rc == 0) {
-        observe_ended_all(apply, &ended);
-        apply->result->ok = true;
+        assert(ended->size == 0);
+        return apply_refused(apply);
     }
-    buffer_deinit(&ended);
+    apply->result->ok = true;
     return rc;
 }
 
 static int apply_reap(struct apply *apply, const struct command *command)
 {
-    int rc = kv_tombstones_reap(
-        apply->txn, command->tombstone_index == 0 ? 0 : command->tombstone_index + apply->offset);
+    int rc = apply_step(apply, command);
 
     apply->result->ok = true;
     if (rc == 0) {
@@ -284,36 +272,19 @@ static void txn_record_response(struct apply *apply, const struct buffer *respon
 }
 
 /* Applies a transaction. A failed operation does not make the command count as rejected. Instead,
- * result->ok is false and the response lists the errors. */
+ * result->ok is false and the response lists the errors. apply_atomically then rolls it back. */
 static int apply_txn(struct apply *apply, const struct command *command)
 {
-    struct store_savepoint savepoint;
-    struct buffer ended = {0};
     struct buffer response = {0};
-    bool ok = false;
-    int rc = store_savepoint_begin(apply->txn, &savepoint);
+    int rc = txn_run(apply->txn, apply->index, apply->stamp, command->txn_ops, &apply->ended,
+                     &response, &apply->result->ok);
 
-    if (rc != 0) {
-        return rc;
-    }
-    rc = txn_run(apply->txn, apply->index, apply->stamp, command->txn_ops, &ended, &response, &ok);
     if (rc == 0 && response.failed) {
         rc = STORE_ENOMEM;
     }
-    if (rc == 0 && ok) {
-        rc = store_savepoint_commit(apply->txn, &savepoint);
-    } else {
-        store_savepoint_rollback(apply->txn, &savepoint);
-        buffer_clear(apply->stamp.end_records); /* Those sessions have not ended after all. */
-    }
     if (rc == 0) {
-        apply->result->ok = ok;
         txn_record_response(apply, &response);
-        if (ok) {
-            observe_ended_all(apply, &ended);
-        }
     }
-    buffer_deinit(&ended);
     buffer_deinit(&response);
     return rc;
 }
@@ -351,9 +322,17 @@ static int apply_acl_copy(struct apply *apply, const struct command *command)
 static int apply_feature_level(struct apply *apply, const struct command *command,
                                const struct primary_write *primary)
 {
-    const int rc = feature_level_raise(apply->txn, command->feature_level);
+    enum feature_level before;
+    int rc = feature_level_get(apply->txn, &before);
 
-    return rc != 0 ? rc : claim_rebuild(primary);
+    /* A command that only changes the size limit repeats the current level. */
+    if (rc == 0 && command->feature_level > before) {
+        rc = feature_level_raise(apply->txn, command->feature_level);
+        rc = rc != 0 ? rc : claim_rebuild(primary);
+    }
+    return rc != 0 || command->state_limit_bytes == 0
+               ? rc
+               : state_limit_set(apply->txn, command->state_limit_bytes);
 }
 
 static int apply_type(struct apply *apply, const struct command *command,
@@ -422,6 +401,43 @@ static int apply_type(struct apply *apply, const struct command *command,
     return STORE_ECORRUPT;
 }
 
+/* Applies a command in a savepoint if it may have to be undone. That is the case for a transaction,
+ * and for a command that might exceed the size limit of the state. */
+static int apply_atomically(struct apply *apply, const struct command *command,
+                            const struct primary_write *primary)
+{
+    struct store_savepoint savepoint;
+    struct state_growth growth;
+    bool fits = true;
+    int rc = state_growth_begin(&growth, apply->txn, apply->bytes);
+
+    if (rc != 0 || (!growth.near_limit && command->type != COMMAND_TXN)) {
+        return rc != 0 ? rc : apply_type(apply, command, primary);
+    }
+    rc = store_savepoint_begin(apply->txn, &savepoint);
+    if (rc != 0) {
+        return rc;
+    }
+    rc = apply_type(apply, command, primary);
+    const bool failed = command->type == COMMAND_TXN && !apply->result->ok;
+
+    if (rc == 0 && !failed && growth.near_limit) {
+        rc = state_growth_fits(&growth, apply->txn, command, &fits);
+    }
+    if (rc == 0 && !failed && fits) {
+        return store_savepoint_commit(apply->txn, &savepoint);
+    }
+    store_savepoint_rollback(apply->txn, &savepoint);
+    buffer_clear(apply->stamp.end_records); /* Those sessions have not ended after all. */
+    buffer_clear(&apply->ended);
+    if (!fits) {
+        (void)errmsg_set(&apply->result->error, 0, STATE_LIMIT_MESSAGE);
+        apply->result->responses = NULL;
+        return apply_refused(apply);
+    }
+    return rc;
+}
+
 /* Applies the command unless a fact on which its authorization relied no longer holds. */
 static int apply_guarded(struct apply *apply, const struct command *command,
                          const struct primary_write *primary)
@@ -433,7 +449,7 @@ static int apply_guarded(struct apply *apply, const struct command *command,
         return rc;
     }
     if (hold) {
-        return apply_type(apply, command, primary);
+        return apply_atomically(apply, command, primary);
     }
     apply->result->status = COMMAND_OUTDATED;
     return errmsg_set(&apply->result->error, 0,
@@ -452,7 +468,7 @@ static int apply_command(struct apply *apply, const struct command *command)
     if (rc != 0 || command->type == COMMAND_RESTORE) {
         return rc;
     }
-    rc = apply_sessions_ended(apply);
+    rc = session_checks_ended(apply->txn, apply->index, apply->stamp, &apply->ended);
     rc = rc != 0 ? rc : claim_follow(&primary, mark);
     /* Update the links between service instances and Patroni leader keys ("ties") to match the
      * command's changes. A restore rebuilds them itself, because it may write at a higher index
@@ -507,7 +523,8 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     assert(txn->write);
     assert(index > 0);
     *result = (struct command_result){.status = COMMAND_DONE, .index = index};
-    struct apply apply = {.txn = txn, .index = index, .observer = observer, .result = result};
+    struct apply apply = {
+        .txn = txn, .bytes = bytes, .index = index, .observer = observer, .result = result};
     if (!command_decode(bytes, &command)) {
         return apply_unknown(bytes, &result->error);
     }
@@ -521,6 +538,11 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     if (rc == 0) {
         rc = command.attested ? apply_attested(&apply, &command) : apply_command(&apply, &command);
     }
+    if (rc == 0) {
+        /* Some lookups treat an error like a missing record, so ask the transaction as well. */
+        rc = txn->failure != 0 ? txn->failure : observe_sessions(&apply, &command);
+    }
+    buffer_deinit(&apply.ended);
     buffer_deinit(&end_records);
     /* The assertion allows only success or a store error. Every other error has been turned into a
      * rejection in `result`. */
@@ -528,148 +550,19 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     return rc;
 }
 
-/* --- estimating the work --- */
-
-struct count {
-    struct store_txn *txn;
-    size_t records;
-    size_t max;
-};
-
-static void count_below(struct count *count, enum store_table table, struct slice prefix)
+bool command_ends_locks(struct store_txn *txn, struct slice bytes)
 {
-    struct store_scan scan;
-    struct slice key;
-    struct slice value;
-
-    if (count->records == count->max ||
-        store_scan_begin(&scan, count->txn, table, prefix) != STORE_OK) {
-        return;
-    }
-    while (count->records < count->max && store_scan_next(&scan, &key, &value) == STORE_OK) {
-        count->records++;
-    }
-    store_scan_end(&scan);
-}
-
-static void count_table(struct count *count, enum store_table table)
-{
-    const size_t left = count->max - count->records;
-    uint64_t records;
-
-    if (store_table_count(count->txn, table, &records) == STORE_OK) {
-        count->records += records < left ? (size_t)records : left;
-    }
-}
-
-static void count_locks(struct count *count, const struct uuid *session)
-{
-    count_below(count, STORE_SESSION_KEY, slice_from((const char *)session->bytes, UUID_BYTES));
-}
-
-/* Counts a node's sessions and their locks, because the command might invalidate all of them. */
-static void count_node(struct count *count, struct slice node)
-{
-    struct session_scan scan;
-    struct session session;
-
-    if (session_scan_begin_node(&scan, count->txn, node) != STORE_OK) {
-        return;
-    }
-    while (count->records < count->max && session_scan_next(&scan, &session) == STORE_OK) {
-        count->records++;
-        count_locks(count, &session.id);
-    }
-    session_scan_end(&scan);
-}
-
-static void count_registration(struct count *count, const struct catalog_registration *registration)
-{
-    struct reader it = reader_from(registration->checks);
-    struct catalog_check check;
-
-    for (uint32_t i = 0; i < registration->check_count; i++) {
-        if (catalog_check_decode(reader_string(&it), &check) &&
-            (check.status.size == 0 || catalog_check_is_critical(&check))) {
-            count_node(count, registration->node.name);
-            return;
-        }
-    }
-}
-
-static void count_txn(struct count *count, struct slice ops)
-{
-    struct reader it = reader_from(ops);
-    struct txn_op op;
-
-    while (txn_op_next(&it, &op)) {
-        switch (op.kind) {
-        case TXN_KV:
-            if (op.verb == TXN_DELETE_TREE || op.verb == TXN_GET_TREE) {
-                count_below(count, STORE_KV, op.key);
-            }
-            break;
-        case TXN_NODE:
-            count_node(count, op.node.name);
-            break;
-        case TXN_SERVICE:
-            count_node(count, op.service.node);
-            break;
-        case TXN_CHECK:
-            count_node(count, op.check.node);
-            break;
-        }
-    }
-}
-
-size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
-{
-    struct count count = {.txn = txn, .max = max};
     struct command command;
+    struct store_scan scan;
+    struct slice key, value;
 
-    if (command_importance(bytes) == COMMAND_IGNORED || !command_decode(bytes, &command)) {
-        /* A plain KV write (COMMAND_IGNORED) affects no other records. Return early for it, so that
-         * it is not decoded here as well as in command_apply. */
-        return 0;
+    if (!command_decode(bytes, &command) || command.type != COMMAND_SESSION_DESTROY ||
+        store_scan_begin(&scan, txn, STORE_SESSION_KEY,
+                         slice_from((const char *)command.destroy.id.bytes, UUID_BYTES)) != 0) {
+        return false;
     }
-    /* The cast avoids a compiler warning about the command types that have no case below. Those
-     * commands change only the records that they name, so there is nothing to count for them. */
-    switch ((uint8_t)command.type) {
-    case COMMAND_KV:
-        if (command.kv.verb == COMMAND_KV_DELETE_PREFIX) {
-            count_below(&count, STORE_KV, command.kv.key);
-        }
-        break;
-    case COMMAND_SESSION_DESTROY:
-        count_locks(&count, &command.destroy.id);
-        break;
-    case COMMAND_MEMBER: /* A change of a member's status may end all sessions of its node. */
-        count_node(&count, command.registration.node.name);
-        break;
-    case COMMAND_REGISTER:
-        count_registration(&count, &command.registration);
-        break;
-    case COMMAND_DEREGISTER:
-        count_node(&count, command.deregister.node);
-        break;
-    case COMMAND_REAP:
-        if (command.tombstone_index > 0) {
-            count_table(&count, STORE_TOMBSTONE);
-        }
-        count_table(&count, STORE_LOCK_DELAY);
-        break;
-    case COMMAND_LEADER_START:
-        count_table(&count, STORE_LOCK_DELAY);
-        break;
-    case COMMAND_PRIMARY_SWITCH:
-        count_table(&count, STORE_SERVICE);
-        break;
-    case COMMAND_TXN:
-        count_txn(&count, command.txn_ops);
-        break;
-    case COMMAND_RESTORE:
-        count.records = command.restore.step == COMMAND_RESTORE_FINISH ? max : 0;
-        break;
-    }
-    return count.records;
+    const bool holds = store_scan_next(&scan, &key, &value) == STORE_OK;
+
+    store_scan_end(&scan);
+    return holds;
 }

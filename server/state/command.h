@@ -78,10 +78,12 @@ enum command_type {
     /* Sets whether a Patroni primary counts as healthy although its node's serfHealth check is
      * critical. That applies while the primary still renews its session. */
     COMMAND_PRIMARY_KEEP = 18,
-    COMMAND_AGENT_CAS = 19,     /* Adds CAs for agents' certificates (state/agent_ca.h). */
-    COMMAND_QUERY = 20,         /* Writes a prepared query (state/query_write.h). */
-    COMMAND_TAKEOVER = 25,      /* Sets the phase of a migration from Consul (state/takeover.h). */
-    COMMAND_FEATURE_LEVEL = 26, /* Raises the cluster's feature level (state/feature_level.h). */
+    COMMAND_AGENT_CAS = 19, /* Adds CAs for agents' certificates (state/agent_ca.h). */
+    COMMAND_QUERY = 20,     /* Writes a prepared query (state/query_write.h). */
+    COMMAND_TAKEOVER = 25,  /* Sets the phase of a migration from Consul (state/takeover.h). */
+    /* Raises the cluster's feature level (state/feature_level.h), and may set the size limit of the
+     * state (state/state_limit.h). */
+    COMMAND_FEATURE_LEVEL = 26,
     /* Wraps a command with the facts on which its authorization relied (state/facts.h). It can
      * itself be wrapped in a COMMAND_ATTESTED. */
     COMMAND_GUARDED = 27,
@@ -115,6 +117,9 @@ void command_encode_leader_start(struct buffer *out);
 /* Encodes a command that raises the cluster's feature level to `level`, which must be above
  * FEATURE_LEVEL_MIN. Servers apply it with feature_level_raise. */
 void command_encode_feature_level(struct buffer *out, enum feature_level level);
+/* Like command_encode_feature_level, but the command also sets the size limit of the state. `level`
+ * may be the current level. */
+void command_encode_state_limit(struct buffer *out, enum feature_level level, uint64_t limit_bytes);
 /* Encodes a KV write. For the CAS verbs, `cas` is the expected ModifyIndex. For a lock, `cas` may
  * be PRIMARY_LOCK_UNTRUSTED, which says that the locked key must not link a service instance to a
  * Patroni cluster. `session` is used by lock and unlock, and may otherwise be NULL. */
@@ -218,6 +223,10 @@ enum command_kv_verb command_kv_verb_of(struct slice command);
 /* Returns true if a valid command can make the state larger. When the store is nearly full, such
  * commands are rejected, while those that free space are still accepted. */
 bool command_grows(struct slice command);
+/* Returns true if the command looks like one that a running Patroni cluster needs in order to keep
+ * or move its leader lock. Such commands may use the space that is reserved in a full store.
+ * Returns false if `txn` cannot be read. */
+bool command_serves_patroni(struct store_txn *txn, struct slice bytes);
 
 /* Checks whether the caller may propose the command, given the state in `txn`. Every client write
  * goes through this function. If the decision depends on the state, appends a form of the command
@@ -231,13 +240,9 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
  * Such a command must be applied outside the event loop, in its own transaction. All blocking
  * queries must be woken afterwards. */
 bool command_replaces_state(struct slice command);
-/* Estimates how long applying a command would take. Returns the number of records that the command
- * would affect indirectly, up to `max`. Such records are the keys under a prefix, the locks of
- * invalidated sessions, and reaped records. A command that replaces the state counts as `max`.
- *
- * This function is not part of the state machine, and only reads `txn`. It ignores decoding and
- * read errors, because command_apply reports them later. */
-size_t command_records(struct store_txn *txn, struct slice bytes, size_t max);
+/* Returns true if the command destroys a session that holds a lock in `txn`. Returns false if `txn`
+ * cannot be read. */
+bool command_ends_locks(struct store_txn *txn, struct slice bytes);
 
 /* The one error that command_apply can return besides store errors. */
 enum { COMMAND_EUNKNOWN = -401 };
@@ -254,6 +259,8 @@ enum command_status {
 struct command_result {
     enum command_status status;
     bool ok; /* The outcome of a conditional write, such as CAS or lock. True for other writes. */
+    /* The command has done one step of a large removal. Proposing it again does the next step. */
+    bool unfinished;
     struct errmsg error;
     uint64_t index; /* The log index at which the command was applied. */
     /* The location of a transaction's response (state/txn.h) in observer->responses. */
@@ -293,7 +300,7 @@ struct command_observer {
  * make this server's state diverge, so the server must stop.
  *
  * `observer` may be NULL. Its callbacks run before the commit, so the caller must either commit the
- * transaction or reset the observer's state. */
+ * transaction or reset the observer's state. Those for sessions run only if 0 is returned. */
 int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct slice bytes,
                   const struct command_observer *observer, struct command_result *result);
 

@@ -58,7 +58,10 @@ struct command {
         struct acl_copy acl_copy;
         struct slice acl_status;
         struct uuid cluster_id;
-        enum feature_level feature_level;
+        struct {
+            enum feature_level feature_level;
+            uint64_t state_limit_bytes; /* 0 leaves the limit unchanged. */
+        };
         struct agent_cas agent_cas;
         bool primary_on;
         struct takeover takeover;

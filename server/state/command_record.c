@@ -43,6 +43,12 @@ void command_encode_feature_level(struct buffer *out, enum feature_level level)
     encode_header_at(out, COMMAND_FEATURE_LEVEL, level);
 }
 
+void command_encode_state_limit(struct buffer *out, enum feature_level level, uint64_t limit_bytes)
+{
+    command_encode_feature_level(out, level);
+    buffer_put_u64(out, limit_bytes);
+}
+
 void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct slice key,
                        struct slice value, uint64_t flags, uint64_t cas, const struct uuid *session)
 {
@@ -556,6 +562,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
         return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);
     case COMMAND_FEATURE_LEVEL: /* The version is the new level. */
         out->feature_level = (enum feature_level)version;
+        out->state_limit_bytes = reader_done(&reader) ? 0 : reader_u64(&reader);
         return reader_done(&reader) && version > FEATURE_LEVEL_0_4;
     case COMMAND_AGENT_CAS:
         return agent_cas_decode(rest, &out->agent_cas);

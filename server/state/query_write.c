@@ -3,6 +3,7 @@
 #include "server/state/query_write.h"
 
 #include "server/state/acl.h"
+#include "server/state/feature_level.h"
 #include "session/session.h"
 
 static int refuse_session(const struct query *query, int code, struct errmsg *err)
@@ -100,6 +101,23 @@ static int check_session(struct store_txn *txn, const struct query *query, struc
     return rc == STORE_ENOTFOUND ? refuse_session(query, QUERY_EINVAL, err) : rc;
 }
 
+/* Rejects another query for a session that has the maximum number of them. */
+static int check_session_count(struct store_txn *txn, const struct query *query, struct errmsg *err)
+{
+    enum feature_level level = FEATURE_LEVEL_MIN;
+    bool full = false;
+    int rc = query_session_is_full(txn, &query->session, &full);
+
+    if (rc == STORE_OK && full) {
+        rc = feature_level_get(txn, &level);
+    }
+    return level < FEATURE_LEVEL_0_5
+               ? rc
+               : errmsg_set(err, QUERY_EINVAL,
+                            "too many prepared queries for one session (limit: %d)",
+                            QUERY_PER_SESSION_MAX);
+}
+
 static int query_put(struct store_txn *txn, const struct query *query)
 {
     struct buffer record = {0};
@@ -138,6 +156,9 @@ int query_apply(struct store_txn *txn, uint64_t index, enum query_verb verb,
     next.modify_index = index;
     rc = check_name(txn, query, err);
     rc = rc != STORE_OK ? rc : check_session(txn, query, err);
+    if (rc == STORE_OK && !(exists && uuid_equal(&stored.session, &query->session))) {
+        rc = check_session_count(txn, query, err);
+    }
     if (rc == STORE_OK && exists) {
         rc = query_remove(txn, index, &query->id);
     }

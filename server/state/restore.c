@@ -10,6 +10,7 @@
 #include "server/state/claim.h"
 #include "server/state/primary_write.h"
 #include "server/state/restore_internal.h"
+#include "server/state/state_limit.h"
 
 enum {
     /* A write invalidates a scan of the same table, so a restore first copies records to memory, in
@@ -449,6 +450,49 @@ static int origin_apply(struct store_txn *txn, const struct restore_origin *orig
                : autopilot_set(txn, *index, AUTOPILOT_SET, 0, &origin->autopilot, &done);
 }
 
+/* Adds the size of the tags of a staged check's service to `*bytes`. */
+static int origin_add_tags(struct store_txn *txn, struct slice record, uint64_t *bytes)
+{
+    struct catalog_check check;
+    struct catalog_service service;
+    struct catalog_key key;
+
+    if (!catalog_check_decode(record, &check) || !catalog_key_begin(&key, check.node) ||
+        !catalog_key_add(&key, check.service_id)) {
+        return STORE_OK; /* The check has no service. */
+    }
+    const int rc = restore_staged_get(txn, STORE_SERVICE, catalog_key_slice(&key), &record);
+
+    if (rc == STORE_OK && catalog_service_decode(record, &service)) {
+        *bytes += service.tags.packed.size;
+    }
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc; /* staged_check reports a missing service. */
+}
+
+/* Refuses an import that would exceed the size limit of the state. Staging has counted all records
+ * against the limit, but not the copy of its service's tags that each check gets. */
+static int origin_fits(struct store_txn *txn, struct errmsg *err)
+{
+    const char prefix[1] = {(char)STORE_CHECK};
+    struct store_scan scan;
+    struct slice key, value;
+    struct state_size size;
+    int rc = state_size_get(txn, &size);
+
+    if (rc != STORE_OK || size.limit_bytes == 0 ||
+        (rc = store_scan_begin(&scan, txn, STORE_STAGED, slice_from(prefix, 1))) != STORE_OK) {
+        return rc;
+    }
+    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+        rc = origin_add_tags(txn, value, &size.bytes);
+        if (size.bytes > size.limit_bytes) {
+            rc = errmsg_set(err, RESTORE_EINVAL, STATE_LIMIT_MESSAGE);
+        }
+    }
+    store_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
 /* --- replacing --- */
 
 /* Stores a record of the backup, unless the table already holds the same one. `adopts` is true for
@@ -612,7 +656,10 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     if (rc != 0 || head.done) {
         return rc;
     }
-    rc = staged_check(txn, sum, err);
+    rc = origin->index > 0 ? origin_fits(txn, err) : 0;
+    if (rc == 0) {
+        rc = staged_check(txn, sum, err);
+    }
     if (rc == 0 && origin->index > 0) {
         rc = origin_apply(txn, origin, &index);
     }

@@ -58,5 +58,8 @@ const struct restore_table *restore_table_find(enum store_table table);
 
 /* Returns 0 if a record with this key has been staged, STORE_ENOTFOUND if not, or a store error. */
 int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key);
+/* Like restore_staged_has, but also gets the record's value, which borrows from `txn`. */
+int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,
+                       struct slice *value);
 
 #endif

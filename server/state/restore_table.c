@@ -35,18 +35,25 @@ static bool kv_key_valid(struct slice key)
     return key.size > 0 && key.size <= RESTORE_KEY_BYTES_MAX;
 }
 
-int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key)
+int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,
+                       struct slice *value)
 {
     struct buffer staged = {0};
-    struct slice value;
 
     buffer_put_u8(&staged, (uint8_t)table);
     buffer_append_slice(&staged, key);
     const int rc =
-        staged.failed ? STORE_ENOMEM : store_get(txn, STORE_STAGED, buffer_slice(&staged), &value);
+        staged.failed ? STORE_ENOMEM : store_get(txn, STORE_STAGED, buffer_slice(&staged), value);
 
     buffer_deinit(&staged);
     return rc;
+}
+
+int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key)
+{
+    struct slice value;
+
+    return restore_staged_get(txn, table, key, &value);
 }
 
 static int staged_has_node(struct store_txn *txn, struct slice name)

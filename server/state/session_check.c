@@ -3,6 +3,7 @@
 
 #include "server/state/session_check.h"
 
+#include <assert.h>
 #include <jansson.h>
 #include <stdio.h>
 #include <string.h>
@@ -18,12 +19,26 @@ bool session_check_is(const struct catalog_check *check)
            memmem(check->definition.data, check->definition.size, member.data, member.size) != NULL;
 }
 
-/* Sets `*follows` if the check names the session `name`. Returns 0 or STORE_ENOMEM. */
-static int check_follows(const struct catalog_check *check, struct slice name, bool *follows)
+/* The checks of one node that follow a session. A command may end many sessions of a node, and
+ * scanning all checks for each of them would take quadratic time. */
+struct followers {
+    struct store_txn *txn;
+    uint64_t index;
+    struct session_stamp stamp;
+    struct buffer *ended;
+    struct buffer node;
+    /* For each check: a u8 that is 1 once it has been updated, its ID, and the session's name. */
+    struct buffer list;
+    /* From feature level 5, a command updates each check once, and does not copy its service's tags
+     * again. The tags may have grown since the check was registered. */
+    bool bounded;
+};
+
+/* Appends the check to `list` if it names a session. Returns 0 or STORE_ENOMEM. */
+static int followers_add(struct buffer *list, const struct catalog_check *check)
 {
     json_error_t error;
 
-    *follows = false;
     if (!session_check_is(check)) {
         return 0;
     }
@@ -36,39 +51,43 @@ static int check_follows(const struct catalog_check *check, struct slice name, b
     }
     const json_t *named = json_object_get(root, "SessionName");
 
-    *follows = json_string_length(named) > 0 &&
-               slice_equal(name, slice_from(json_string_value(named), json_string_length(named)));
+    if (json_string_length(named) > 0) {
+        buffer_put_u8(list, 0);
+        buffer_put_string(list, check->id);
+        buffer_put_string(list, slice_from(json_string_value(named), json_string_length(named)));
+    }
     json_decref(root);
-    return 0;
+    return list->failed ? STORE_ENOMEM : 0;
 }
 
-/* Appends the node's checks that follow the session `name` to `out`, each as a string that holds
- * the encoded check. They are copied because the first write invalidates slices read from the
- * store. */
-static int collect_checks(struct store_txn *txn, struct slice node, struct slice name,
-                          struct buffer *out)
+/* Lists the checks of `node`, unless they are listed already. */
+static int followers_load(struct followers *followers, struct slice node)
 {
+    enum feature_level level = FEATURE_LEVEL_MIN;
     struct catalog_scan scan;
     struct catalog_check check;
-    struct buffer record = {0};
-    bool follows;
-    int rc = catalog_checks_begin(&scan, txn, node);
+
+    if (slice_equal_nocase(buffer_slice(&followers->node), node)) {
+        return 0;
+    }
+    buffer_clear(&followers->list);
+    buffer_clear(&followers->node);
+    buffer_append_slice(&followers->node, node);
+    int rc =
+        followers->node.failed ? STORE_ENOMEM : catalog_checks_begin(&scan, followers->txn, node);
 
     if (rc != 0) {
         return rc;
     }
     while (rc == 0 && (rc = catalog_checks_next(&scan, &check)) == 0) {
-        rc = check_follows(&check, name, &follows);
-        if (follows) {
-            buffer_clear(&record);
-            catalog_check_encode(&record, &check);
-            buffer_put_string(out, buffer_slice(&record));
-            out->failed |= record.failed;
-        }
+        rc = followers_add(&followers->list, &check);
     }
     catalog_scan_end(&scan);
-    buffer_deinit(&record);
-    return rc != STORE_ENOTFOUND ? rc : out->failed ? STORE_ENOMEM : 0;
+    if (rc == STORE_ENOTFOUND) {
+        rc = followers->list.size == 0 ? 0 : feature_level_get(followers->txn, &level);
+    }
+    followers->bounded = level >= FEATURE_LEVEL_0_5;
+    return rc;
 }
 
 /* Formats the output of the checks that follow a session. Consul includes the session's ID. With
@@ -90,31 +109,103 @@ static int format_output(struct store_txn *txn, const struct session *session, b
     return rc;
 }
 
-int session_check_update(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                         const struct session *session, bool valid, struct buffer *ended)
+/* Sets the status and output of the stored check `id`. `*check` then borrows from `copy`. */
+static int follower_write(struct catalog_change *change, struct slice node, struct slice id,
+                          bool valid, const char *output, struct buffer *copy,
+                          struct catalog_check *check)
+{
+    const int rc = catalog_check_get(change->txn, node, id, check);
+
+    if (rc != 0) {
+        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    }
+    /* Copy the check, because the first write invalidates slices read from the store. */
+    buffer_clear(copy);
+    catalog_check_encode(copy, check);
+    if (copy->failed || !catalog_check_decode(buffer_slice(copy), check)) {
+        return STORE_ENOMEM;
+    }
+    check->status = slice_from_text(valid ? "passing" : "critical");
+    check->output = slice_from_text(output);
+    return catalog_write_check(change, check);
+}
+
+/* Updates the checks that follow `session`, which has been created (`valid`) or has ended. Only the
+ * session's ID, name and node are read, and all before another session ends. */
+static int followers_update(struct followers *followers, const struct session *session, bool valid)
 {
     char output[UUID_TEXT_BYTES + sizeof("Session '' is invalid")];
     struct catalog_change change;
     struct catalog_check check = {0};
-    struct buffer checks = {0};
-    int rc = session->name.size == 0 || session->node.size == 0
-                 ? 0
-                 : collect_checks(txn, session->node, session->name, &checks);
+    struct buffer copy = {0};
 
-    if (rc == 0 && checks.size > 0) {
-        struct reader it = reader_from(buffer_slice(&checks));
-
-        rc = format_output(txn, session, valid, output, sizeof(output));
-        catalog_change_init(&change, txn, index, stamp, ended);
-        while (rc == 0 && !reader_done(&it)) {
-            rc = catalog_check_decode(reader_string(&it), &check) ? 0 : STORE_ECORRUPT;
-            check.status = slice_from_text(valid ? "passing" : "critical");
-            check.output = slice_from_text(output);
-            rc = rc != 0 ? rc : catalog_write_check(&change, &check);
-        }
-        rc = rc != 0 ? rc : catalog_change_finish(&change, check.node);
-        catalog_change_deinit(&change);
+    if (session->name.size == 0 || session->node.size == 0) {
+        return 0;
     }
-    buffer_deinit(&checks);
+    int rc = followers_load(followers, session->node);
+
+    if (rc != 0 || followers->list.size == 0) {
+        return rc;
+    }
+    rc = format_output(followers->txn, session, valid, output, sizeof(output));
+    catalog_change_init(&change, followers->txn, followers->index, followers->stamp,
+                        followers->ended);
+    change.keep_tags = followers->bounded;
+    for (struct reader it = reader_from(buffer_slice(&followers->list));
+         rc == 0 && !reader_done(&it);) {
+        const size_t at = (size_t)(it.at - followers->list.data);
+        const bool updated = reader_u8(&it) != 0;
+        const struct slice check_id = reader_string(&it);
+
+        if (slice_equal(reader_string(&it), session->name) && !(updated && followers->bounded)) {
+            followers->list.data[at] = 1;
+            rc = follower_write(&change, session->node, check_id, valid, output, &copy, &check);
+        }
+    }
+    if (rc == 0 && check.node.size > 0) {
+        rc = catalog_change_finish(&change, check.node);
+    }
+    catalog_change_deinit(&change);
+    buffer_deinit(&copy);
     return rc;
+}
+
+static void followers_deinit(struct followers *followers)
+{
+    buffer_deinit(&followers->node);
+    buffer_deinit(&followers->list);
+}
+
+int session_checks_created(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                           const struct session *session, struct buffer *ended)
+{
+    struct followers followers = {.txn = txn, .index = index, .stamp = stamp, .ended = ended};
+    const int rc = followers_update(&followers, session, true);
+
+    followers_deinit(&followers);
+    return rc;
+}
+
+int session_checks_ended(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                         struct buffer *ended)
+{
+    struct followers followers = {.txn = txn, .index = index, .stamp = stamp, .ended = ended};
+    const struct buffer *records = stamp.end_records;
+    int rc = 0;
+
+    /* The buffer may grow and move during the loop, so the position is kept as an offset. */
+    for (size_t at = 0; rc == 0 && !records->failed && at < records->size;) {
+        struct reader it = reader_from(slice_from(records->data + at, records->size - at));
+        struct session session = {0};
+
+        memcpy(session.id.bytes, reader_bytes(&it, UUID_BYTES).data, UUID_BYTES);
+        session.name = reader_string(&it);
+        session.node = reader_string(&it);
+        (void)reader_string(&it);
+        assert(!it.failed); /* The session module has just written the record. */
+        at = (size_t)(it.at - records->data);
+        rc = followers_update(&followers, &session, false);
+    }
+    followers_deinit(&followers);
+    return rc == 0 && records->failed ? STORE_ENOMEM : rc;
 }

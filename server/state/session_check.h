@@ -8,14 +8,21 @@
 #include "kv/catalog/catalog.h"
 #include "session/session.h"
 
+/* Maximum number of such checks on one node, from feature level 5. It bounds the records that the
+ * creation or the end of a session rewrites. */
+enum { SESSION_CHECKS_PER_NODE_MAX = 64 };
+
 /* Returns true if the check follows a session. */
 bool session_check_is(const struct catalog_check *check);
 
-/* Updates the checks that follow `session`, which has been created (`valid`) or has ended. Only the
- * session's ID, name and node are read, and all before the first write. A check that becomes
- * critical invalidates the sessions that depend on it. They are appended to `ended`, as by
+/* Makes the checks passing that follow `session`, which has just been created. `ended` is as for
  * catalog_register. Returns 0 or a store error. */
-int session_check_update(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                         const struct session *session, bool valid, struct buffer *ended);
+int session_checks_created(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                           const struct session *session, struct buffer *ended);
+/* Makes the checks critical that follow the sessions in stamp.end_records. That invalidates the
+ * sessions which depend on those checks. They are appended to `ended`, as by catalog_register, and
+ * are handled in the same call. Returns 0 or a store error. */
+int session_checks_ended(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                         struct buffer *ended);
 
 #endif

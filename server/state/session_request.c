@@ -66,6 +66,12 @@ int session_request_encode(struct buffer *command, struct session *session, stru
         buffer_append_text(fault, "Must provide Node");
         return SESSION_REQUEST_EINVAL;
     }
+    if ((size_t)session->node_checks.count + session->checks.count +
+            session->service_checks.count / 2 >
+        SESSION_REQUEST_CHECKS_MAX) {
+        buffer_printf(fault, "too many checks (limit: %d)", SESSION_REQUEST_CHECKS_MAX);
+        return SESSION_REQUEST_EINVAL;
+    }
     if (behavior.size == 0 || slice_equal(behavior, SLICE_LITERAL("release"))) {
         session->behavior = SESSION_RELEASE;
     } else if (slice_equal(behavior, SLICE_LITERAL("delete"))) {

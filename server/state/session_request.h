@@ -10,6 +10,9 @@
 #include "kv/util/slice.h"
 #include "session/session.h"
 
+/* Maximum number of checks that a session depends on. Every server reads each of them. */
+enum { SESSION_REQUEST_CHECKS_MAX = 256 };
+
 enum session_request_error {
     /* The node is missing, the behavior is unknown, or the TTL is not a duration. */
     SESSION_REQUEST_EINVAL = -501,

@@ -4,6 +4,8 @@
 
 #include <assert.h>
 
+#include "server/state/feature_level.h"
+
 static int txn_op_verify(struct txn_run_state *run, const struct txn_op *op)
 {
     switch (op->kind) {
@@ -35,6 +37,20 @@ static int txn_op_run(struct txn_run_state *run, const struct txn_op *op)
     return STORE_ECORRUPT;
 }
 
+/* Fails a writing transaction whose results have become too large, from feature level 5. Every
+ * server builds them, and each operation can return a large record. */
+static int txn_limit_results(struct txn_run_state *run, bool *stop)
+{
+    enum feature_level level = FEATURE_LEVEL_MIN;
+    int rc = 0;
+
+    if (run->txn->write && run->results.size > TXN_RESPONSE_BYTES_MAX) {
+        rc = feature_level_get(run->txn, &level);
+    }
+    *stop = level >= FEATURE_LEVEL_0_5;
+    return *stop && !run->failed ? txn_refuse_text(run, "Result too large") : rc;
+}
+
 static int txn_run_pass(struct txn_run_state *run, struct slice ops,
                         int (*each)(struct txn_run_state *run, const struct txn_op *op))
 {
@@ -43,8 +59,10 @@ static int txn_run_pass(struct txn_run_state *run, struct slice ops,
 
     for (run->op = 0; txn_op_next(&it, &op); run->op++) {
         assert(run->txn->write || !txn_verb_writes(op.kind, op.verb));
-        const int rc = each(run, &op);
-        if (rc != 0) {
+        bool stop = false;
+        int rc = each(run, &op);
+
+        if (rc != 0 || (rc = txn_limit_results(run, &stop)) != 0 || stop) {
             return rc;
         }
     }

@@ -23,7 +23,7 @@ enum {
     /* Maximum size of the trees that a writing transaction reads with get-tree. Every server reads
      * them in one step when it applies the transaction. */
     TXN_WRITE_TREES_BYTES_MAX = 8 * 1024 * 1024,
-    /* Maximum size of the results that get-tree may collect while a transaction is applied. */
+    /* Maximum size of the results that may be collected while a transaction is applied. */
     TXN_RESPONSE_BYTES_MAX = 64 * 1024 * 1024,
 };
 

@@ -14,9 +14,10 @@ struct txn_run_state {
     struct buffer *ended;
     struct buffer results;
     struct buffer errors;
-    uint32_t op; /* Position of the current operation. */
-    bool dry;    /* Only the errors are wanted, so values and trees are not read. */
-    bool failed; /* An operation has been rejected. */
+    struct kv_step deleted; /* What the delete-tree operations have deleted. */
+    uint32_t op;            /* Position of the current operation. */
+    bool dry;               /* Only the errors are wanted, so values and trees are not read. */
+    bool failed;            /* An operation has been rejected. */
 };
 
 /* Part of an error message: a text followed by a quoted name. If the name is TXN_NO_NAME, only the

@@ -1,5 +1,6 @@
 /* Transaction operations on keys, with the error messages of Consul 1.8. */
 
+#include "server/state/feature_level.h"
 #include "server/state/primary_write.h"
 #include "server/state/txn_internal.h"
 
@@ -199,6 +200,23 @@ static int txn_kv_set(struct txn_run_state *run, const struct txn_op *op)
     return rc != 0 ? rc : txn_kv_written(run, op->key);
 }
 
+/* A transaction cannot run in steps. From feature level 5, it fails if its trees exceed one. */
+static int txn_kv_delete_tree(struct txn_run_state *run, struct slice prefix)
+{
+    enum feature_level level;
+    int rc = feature_level_get(run->txn, &level);
+
+    if (rc != 0 || run->deleted.unfinished) {
+        return rc;
+    }
+    rc = kv_delete_prefix_step(run->txn, run->index, prefix,
+                               level >= FEATURE_LEVEL_0_5 ? &run->deleted : NULL);
+    if (rc != 0 || !run->deleted.unfinished) {
+        return rc;
+    }
+    return txn_refuse_text(run, "Tree too large for a transaction: use a recursive delete");
+}
+
 static int txn_kv_delete(struct txn_run_state *run, const struct txn_op *op)
 {
     bool done = true;
@@ -207,7 +225,7 @@ static int txn_kv_delete(struct txn_run_state *run, const struct txn_op *op)
     if (op->verb == TXN_DELETE_CAS) {
         rc = kv_delete_cas(run->txn, run->index, op->key, op->index, &done);
     } else if (op->verb == TXN_DELETE_TREE) {
-        rc = kv_delete_prefix(run->txn, run->index, op->key);
+        rc = txn_kv_delete_tree(run, op->key);
     } else {
         rc = kv_delete(run->txn, run->index, op->key);
     }

@@ -36,7 +36,6 @@ enum {
     /* The state in an uploaded snapshot may unpack to at most 1/4 of the free disk space. */
     SNAPSHOT_DISK_DIVISOR = 4,
 };
-#define SNAPSHOT_STATE_BYTES_DEFAULT ((uint64_t)16 << 30)
 
 enum snapshot_step {
     STEP_SAVE,
@@ -172,13 +171,18 @@ static void snapshot_save(struct snapshot_request *snapshot)
     }
 }
 
+static uint64_t state_limit_configured(const struct snapshot_request *snapshot)
+{
+    const uint64_t configured = snapshot->v1->config->state_bytes_max;
+
+    return configured == 0 ? STORE_BYTES_MAX_DEFAULT : configured;
+}
+
 /* Returns the size limit for the unpacked state. A small archive can expand to a huge file, which
  * must not use up the disk space that the Raft log needs. */
 static uint64_t restore_bytes_max(const struct snapshot_request *snapshot)
 {
-    const uint64_t configured = snapshot->v1->config->state_bytes_max;
-    const uint64_t limit = SNAPSHOT_STATE_BYTES_MAX_FACTOR *
-                           (configured == 0 ? SNAPSHOT_STATE_BYTES_DEFAULT : configured);
+    const uint64_t limit = SNAPSHOT_STATE_BYTES_MAX_FACTOR * state_limit_configured(snapshot);
     struct store_usage usage;
 
     store_usage(snapshot->v1->store, &usage);
@@ -406,7 +410,8 @@ static bool restore_fits(const struct snapshot_request *snapshot)
     const uint64_t bytes = 2 * archive_meta(snapshot->archive)->bytes;
 
     store_usage(snapshot->v1->store, &usage);
-    return usage.used_bytes + bytes <= usage.limit_bytes && bytes <= usage.disk_free_bytes;
+    return usage.used_bytes + bytes <= state_limit_configured(snapshot) &&
+           bytes <= usage.disk_free_bytes;
 }
 
 /* Makes the restore keep the record that ACLs have been bootstrapped, if the archive lacks it.

@@ -756,40 +756,29 @@ class LimitedServer(Server):
 
 
 def test_a_state_at_its_size_limit_refuses_growing_writes():
-    """Reaching state_max_size is handled like a full disk. A follower with a lower limit stops
-    applying entries until its limit is raised."""
+    """The leader's limit applies to all servers, and a follower with a lower one keeps up."""
     value = os.urandom(500 * 1024)
     with Cluster(size=3, server_class=LimitedServer, extra=PATIENT) as cluster:
         leader = cluster.wait_leader()
-        follower = others_of(cluster, leader)[0]
-        follower.stop()
-        follower.state_max_mib = 48
-        follower.start()
+        small = others_of(cluster, leader)[0]
+        small.stop()
+        small.state_max_mib = 8
+        small.start()
         cluster.wait_leader()
-        for number in range(120):
+        for number in range(20):
             assert leader.put("k/%d" % number, value)
-        wait_for("the follower's log message",
-                 lambda: "Free disk space or raise limits.state_max_size" in follower.log(), 60)
-        assert follower.get_json("/v1/kv/k/0?keys&stale") is not None
-        follower.stop()
-        follower.state_max_mib = 1024
-        follower.start()
-        wait_for("the follower to catch up",
-                 lambda: follower.get_json("/v1/kv/k/119?keys&stale") is not None, 60)
-        # Now make the leader reach its limit.
-        leader.stop()
-        leader.state_max_mib = 120
-        leader.start()
-        cluster.wait_leader()
-        path = "/v1/operator/raft/transfer-leader?id=" + leader.get_json("/v1/agent/self")["Config"]["NodeID"]
+        wait_for("the follower to keep up", lambda: small.get_json("/v1/kv/k/19?keys&stale") is not None, 60)
+
+        path = "/v1/operator/raft/transfer-leader?id=" + small.get_json("/v1/agent/self")["Config"]["NodeID"]
         # Retry, because on a busy machine the target may not catch up before the transfer times
         # out.
-        wait_for("a hand-over", lambda: cluster.wait_leader() is leader or
-                 follower.request("PUT", path)[0] == 200, 60)
-        wait_for("its leadership", lambda: cluster.wait_leader() is leader, 60)
-        write_until_refused(follower, b"raise limits.state_max_size", value, 120)
-        assert follower.request("DELETE", "/v1/kv/k/?recurse")[0] == 200
-        wait_for("writes again", lambda: follower.put("k/0", value), 60)
+        wait_for("a hand-over", lambda: cluster.wait_leader() is small or leader.request("PUT", path)[0] == 200, 60)
+        wait_for("the new limit", lambda: all("close to its size limit" in server.log() for server in cluster.servers), 60)
+        write_until_refused(leader, b"raise limits.state_max_size", value, 1)
+        assert leader.put("k/0", value[::-1])
+        assert cluster.wait_leader() is small
+        assert leader.request("DELETE", "/v1/kv/k/?recurse")[0] == 200
+        assert leader.put("k/0", value)
 
 
 def test_a_full_snapshot_disk_stops_no_writes():

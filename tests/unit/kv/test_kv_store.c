@@ -894,7 +894,7 @@ static void a_savepoint_is_undone_or_kept_as_a_whole(void **state)
 static void every_error_has_its_text(void **state)
 {
     (void)state;
-    for (int code = STORE_ECORRUPT; code <= STORE_OK; code++) {
+    for (int code = STORE_EWORK; code <= STORE_OK; code++) {
         assert_null(strstr(store_strerror(code), "unknown"));
     }
     assert_non_null(strstr(store_strerror(-99), "unknown"));

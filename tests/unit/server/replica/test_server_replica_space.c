@@ -196,6 +196,48 @@ static void the_leader_stays_if_all_disks_are_full_and_resumes_writes_later(void
     cluster_free(cluster);
 }
 
+/* Simulates that the store's disk on server 0 has only `quarters` fourths of its reserve left. The
+ * server does not measure again, because its last measurement seems to be in the future. */
+static void fill_store(struct cluster *cluster, unsigned quarters)
+{
+    struct replica_space *space = &cluster->servers[0].replica->space;
+
+    space->checked_ms = UINT64_MAX;
+    space->usage.disk_free_bytes = space->usage.disk_reserve_bytes / 4 * quarters;
+    space->store_full = space->low = true;
+}
+
+/* Returns whether server 0 accepts a lock on `key`. */
+static bool accepts_lock(struct cluster *cluster, const char *key)
+{
+    struct buffer command = {0};
+
+    cluster->writes_failed = 0;
+    cluster->write_failure[0] = '\0';
+    command_encode_kv(&command, COMMAND_KV_LOCK, slice_from_text(key), SLICE_EMPTY, 0, 0,
+                      &(struct uuid){{1}});
+    cluster_propose(cluster, 0, &command);
+    buffer_deinit(&command);
+    cluster_wait(cluster, all_have_responses);
+    return strstr(cluster->write_failure, "no space left") == NULL;
+}
+
+static void patroni_may_use_half_of_the_reserve_on_the_disk(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+
+    (void)state;
+    cluster_put(cluster, 0, "k", "1");
+    cluster_written(cluster);
+    (void)replica_feature_level(cluster->servers[0].replica);
+    fill_store(cluster, 3);
+    assert_false(accepts_lock(cluster, "other"));
+    assert_true(accepts_lock(cluster, "service/pg/leader"));
+    fill_store(cluster, 1);
+    assert_false(accepts_lock(cluster, "service/pg/leader"));
+    cluster_free(cluster);
+}
+
 static bool target_follows_a_full_leader(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
@@ -220,9 +262,7 @@ static void a_full_leader_evaluates_each_forwarded_write_separately(void **state
     (void)state;
     cluster_put(cluster, cluster_leader(cluster), key, "1");
     cluster_written(cluster);
-    cluster_stop(cluster, 0);
-    cluster->servers[0].options.state_bytes_max = REPLICA_STATE_RESERVE_BYTES;
-    cluster_start(cluster, 0);
+    fill_store(cluster, 0);
     cluster->plan.expect = 3; /* Keep the next server from bootstrapping its own cluster. */
     /* Add a follower. Its store has free space, but it is a non-voter, so the leader cannot
      * transfer leadership to it. */
@@ -379,6 +419,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_leader_without_space_hands_over_to_a_server_that_has_it),
         cmocka_unit_test(a_peers_space_status_is_corrected_after_a_reconnect),
         cmocka_unit_test(the_leader_stays_if_all_disks_are_full_and_resumes_writes_later),
+        cmocka_unit_test(patroni_may_use_half_of_the_reserve_on_the_disk),
         cmocka_unit_test(a_full_leader_evaluates_each_forwarded_write_separately),
         cmocka_unit_test(a_follower_that_lost_its_log_is_not_a_transfer_target),
         cmocka_unit_test(a_snapshot_that_cannot_be_received_is_logged_once),

@@ -14,10 +14,11 @@
 
 #include <signal.h>
 
+#include "tests/unit/support/limit_fixture.h"
 #include "tests/unit/support/replica_fixture.h"
 #include "tests/unit/support/unit.h"
 
-enum { KEYS = REPLICA_ITERATION_RECORDS_MAX + 100 };
+enum { KEYS = REPLICA_COMMAND_OPERATIONS_MAX / 2 };
 
 static const struct uuid session_id = {{1, 2, 3}};
 
@@ -210,11 +211,59 @@ static void a_session_with_many_locks_ends_on_a_worker(void **state)
     cluster_free(cluster);
 }
 
+/* The event loop finds out that a command is slow only while it applies the command. It must undo
+ * that part, and keep the earlier writes of the same transaction. */
+static void an_interrupted_command_leaves_earlier_writes_intact(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    struct buffer command = {0};
+    struct work work;
+
+    (void)state;
+    fill(cluster, COMMAND_KV_SET);
+    cluster_put(cluster, 0, "answered", "v");
+    cluster_written(cluster);
+    cluster_put(cluster, 0, "same-batch", "v");
+    command_encode_kv(&command, COMMAND_KV_DELETE_PREFIX, SLICE_LITERAL("tree/"), SLICE_EMPTY, 0, 0,
+                      NULL);
+    run(cluster, &work, &command, "tree/0");
+    assert_true(work.held);
+    assert_true(work.woken);
+    assert_int_equal(count(cluster, STORE_KV), 2);
+    assert_int_equal(count(cluster, STORE_TOMBSTONE), KEYS);
+    cluster_free(cluster);
+}
+
+/* Creating a session reads all checks of its node. */
+static void a_session_that_a_worker_creates_gets_its_timer(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    struct buffer command = {0};
+    const struct uuid id = id_of(1);
+    struct work work;
+
+    (void)state;
+    for (size_t first = 0; first <= REPLICA_COMMAND_OPERATIONS_MAX; first += 256) {
+        encode_checks(&command, text("n"), NULL, (struct catalog_check){.id = text("c")}, first,
+                      256);
+        cluster_propose(cluster, 0, &command);
+        buffer_clear(&command);
+    }
+    cluster_written(cluster);
+    encode_session(&command, 1, text("n"), text("s"), SLICE_EMPTY);
+    run(cluster, &work, &command, "k");
+    assert_true(work.held);
+    assert_true(session_timers_has(cluster->servers[0].replica->sessions.timers, &id));
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_large_tree_is_deleted_on_a_worker),
         cmocka_unit_test(a_transaction_over_a_large_tree_completes),
+        cmocka_unit_test(an_interrupted_command_leaves_earlier_writes_intact),
+        cmocka_unit_test(a_session_that_a_worker_creates_gets_its_timer),
         cmocka_unit_test(a_session_with_many_locks_ends_on_a_worker),
     };
 

@@ -115,6 +115,9 @@ enum store_topic {
     /* A service instance that may belong to Patroni, so that the state machine must recompute its
      * tie to a leader key. The key is as in STORE_SERVICE. */
     STORE_TOPIC_TIE,
+    /* Like STORE_TOPIC_TIE, but only the status of one of the instance's checks has changed. If the
+     * key is a node's name alone, the check is the node's serfHealth. */
+    STORE_TOPIC_TIE_HEALTH,
     STORE_TOPIC_AGENT_CA, /* The CAs for agents' certificates; the key is empty. */
     STORE_TOPIC_QUERY,    /* All prepared queries; the key is empty. */
     STORE_TOPIC_TAKEOVER, /* The record of a migration from Consul; the key is empty. */

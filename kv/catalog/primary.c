@@ -75,11 +75,25 @@ struct slice primary_key_in_cluster(struct primary_key *key, const struct primar
     return key_slice(key);
 }
 
-struct slice primary_key_untrusted(struct primary_key *key, struct slice member_key)
+struct slice primary_key_remembered(struct primary_key *key, struct slice node,
+                                    struct slice service_id)
 {
-    key_begin(key, PRIMARY_RECORD_UNTRUSTED);
+    key_begin(key, PRIMARY_RECORD_REMEMBERED);
+    key_add_instance(key, node, service_id);
+    return key_slice(key);
+}
+
+struct slice primary_key_of_member(struct primary_key *key, enum primary_record record,
+                                   struct slice member_key)
+{
+    key_begin(key, record);
     key_add(key, member_key, false);
     return key_slice(key);
+}
+
+struct slice primary_key_untrusted(struct primary_key *key, struct slice member_key)
+{
+    return primary_key_of_member(key, PRIMARY_RECORD_UNTRUSTED, member_key);
 }
 
 void primary_tie_encode(struct buffer *out, const struct primary_tie *tie)
@@ -275,7 +289,7 @@ struct catalog_check primary_check_shown(unsigned flags, const struct catalog_ch
     if (primary_ignores_check(flags, check)) {
         shown.status = SLICE_LITERAL("passing");
         shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "
-                                     "session of its Patroni leader lock");
+                                     "session of its Patroni member");
     }
     return shown;
 }

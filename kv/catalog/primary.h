@@ -21,6 +21,16 @@ enum {
     PRIMARY_ID_BYTES_MAX = 512,
     /* Maximum length of a KV key that is recognized as a Patroni leader key or member key. */
     PRIMARY_KEY_BYTES_MAX = 1024,
+    /* An instance with a longer address is never tied. */
+    PRIMARY_ADDRESS_BYTES_MAX = 255,
+    /* Maximum number of declared ties to one leader key. As many ties through member keys are
+     * allowed in addition. This bounds the work that a write of one key causes. */
+    PRIMARY_CLUSTER_TIES_MAX = 128,
+    /* Maximum number of either kind for one service, so that one service cannot use up all. */
+    PRIMARY_SERVICE_TIES_MAX = 64,
+    /* Limits on the ties that are remembered after the automatic removal of their nodes. */
+    PRIMARY_REMEMBERED_MAX = 4096,
+    PRIMARY_REMEMBERED_DAYS = 30,
 };
 
 /* Service metadata keys with which a service definition explicitly names its Patroni leader key and
@@ -34,15 +44,25 @@ enum primary_flag {
     PRIMARY_DECLARED = 1, /* The service's metadata names the leader key explicitly. */
     PRIMARY_LIVE = 2,     /* A session currently locks the instance's Patroni member key. */
     PRIMARY_HOLDER = 4,   /* The instance belongs to the member that holds the leader lock. */
-    /* The instance claims to be the primary, but another member holds the leader lock. Lookups of
-     * the primary leave it out. */
+    /* The instance is declared or has a leader tag, but another member holds the leader lock.
+     * Lookups of the primary leave it out. */
     PRIMARY_OMITTED = 8,
-    /* The lock holder's node has failed in gossip, but the holder still renews its session. Lookups
-     * therefore ignore the critical serfHealth check. */
+    /* The instance's node has failed in gossip, but its member still renews the tie's session.
+     * Lookups therefore ignore the critical serfHealth check. */
     PRIMARY_KEPT = 16,
     /* The instance holds the leader lock, and its member key reports that it is running in a
      * leader's role. */
     PRIMARY_LEADING = 32,
+    /* The remaining flags need FEATURE_LEVEL_0_5, and are never set for a declared tie. */
+    PRIMARY_TAGGED = 64,   /* The instance has a leader tag. */
+    PRIMARY_REPLICA = 128, /* Its last tag, which is the role that Patroni gave it, is "replica". */
+    /* The member may not depend on the agent of the instance's node, because that node is a server
+     * or is not the node of the member's session. This is the case behind a load balancer. */
+    PRIMARY_REMOTE = 256,
+    /* The instance is remote, and Patroni has replaced or withdrawn it through another node. */
+    PRIMARY_OUTDATED = 512,
+    /* The instance's node was removed, and the instance was moved to a substitute node. */
+    PRIMARY_MOVED = 1024,
 };
 
 /* A tie: the link between a service instance and the leader key of its Patroni cluster. Its slices
@@ -57,8 +77,8 @@ struct primary_tie {
     struct slice address; /* The instance's address and port when it was tied. */
     uint32_t port;
     unsigned flags;
-    /* The session that locks the leader key, if this instance is the lock's holder and the session
-     * is on the instance's node. Otherwise zero. */
+    /* The session whose renewals keep the instance in DNS if its node fails, or zero. Only the
+     * holder's instance and a remote replica have one. */
     struct uuid session;
 };
 
@@ -89,7 +109,7 @@ static inline bool primary_adds_check(unsigned flags)
  * former primary does until it reports its demotion. */
 static inline bool primary_is_stale_claim(unsigned flags)
 {
-    return (flags & PRIMARY_OMITTED) != 0;
+    return (flags & (PRIMARY_OMITTED | PRIMARY_REPLICA | PRIMARY_OUTDATED)) == PRIMARY_OMITTED;
 }
 
 /* A synthetic health check that appears in responses but is not stored in the catalog. The struct
@@ -103,8 +123,8 @@ struct primary_check {
  * true. */
 void primary_check_make(struct primary_check *out, const struct catalog_service *service);
 /* Returns true if `check` must be ignored when computing the health of an instance with these
- * flags. That applies only to serfHealth, while the instance holds the Patroni leader lock and
- * still renews its session (PRIMARY_KEPT). */
+ * flags. That applies only to serfHealth, while the instance's member still renews its
+ * session (PRIMARY_KEPT). */
 bool primary_ignores_check(unsigned flags, const struct catalog_check *check);
 /* Returns `check` as it is shown for an instance with these flags. A check that must be ignored
  * appears as passing, because Consul's agents and many clients compute an instance's health from
@@ -149,6 +169,16 @@ enum primary_record {
     /* A Patroni member key that was locked by a token without write access to the service, and so
      * must not create a tie -> empty */
     PRIMARY_RECORD_UNTRUSTED = 'u',
+    /* The remaining records need FEATURE_LEVEL_0_5. */
+    /* A member key that may tie only the instance on the node of its session -> empty */
+    PRIMARY_RECORD_LOCAL = 'l',
+    /* Finds the member keys for an instance: service ID, address, port, node, member key -> empty
+     */
+    PRIMARY_RECORD_MEMBER = 'm',
+    PRIMARY_RECORD_MEMBER_KEY = 'k', /* member key -> key of its PRIMARY_RECORD_MEMBER */
+    /* The tie of an instance whose node was removed: as for PRIMARY_RECORD_TIE -> the removal's
+     * Raft index (u64), its Unix time in milliseconds or 0 (u64), and the tie */
+    PRIMARY_RECORD_REMEMBERED = 'd',
 };
 
 /* A buffer for building the key of a record in the STORE_PRIMARY table. */
@@ -184,6 +214,13 @@ void primary_scan_end(struct primary_scan *scan);
  * long, the result matches no record. */
 struct slice primary_key_of_tie(struct primary_key *key, struct slice node,
                                 struct slice service_id);
+/* Like primary_key_of_tie, for the record that remembers the tie after its node's removal. */
+struct slice primary_key_remembered(struct primary_key *key, struct slice node,
+                                    struct slice service_id);
+/* Builds the STORE_PRIMARY key of the given kind of record about a member key. The result points
+ * into `key`. */
+struct slice primary_key_of_member(struct primary_key *key, enum primary_record record,
+                                   struct slice member_key);
 /* Builds the STORE_PRIMARY key that lists `tie` under its Patroni leader key, so that all ties of
  * one cluster can be scanned. The result points into `key`. */
 struct slice primary_key_in_cluster(struct primary_key *key, const struct primary_tie *tie);

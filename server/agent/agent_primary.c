@@ -90,7 +90,8 @@ bool agent_primary_keeps(const struct agent *agent, struct slice service_id)
 {
     unsigned flags = 0;
 
-    return ties_find(buffer_slice(&agent->ties), service_id, &flags) && (flags & PRIMARY_LIVE) != 0;
+    return ties_find(buffer_slice(&agent->ties), service_id, &flags) &&
+           (flags & (PRIMARY_LIVE | PRIMARY_OUTDATED)) == PRIMARY_LIVE;
 }
 
 /* Returns true if the service's metadata links it to a Patroni cluster, and `ties` says that its

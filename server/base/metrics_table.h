@@ -117,7 +117,7 @@ METRIC(PATRONI_UNPROTECTED, GAUGE, "patroni.unprotected", "",
 METRIC(PRIMARY_FOLLOWS_LOCK, GAUGE, "primary.follows_lock", "",
        "1 while the primary's name follows the Patroni leader lock")
 METRIC(PRIMARY_KEPT, GAUGE, "primary.kept", "",
-       "Holders of a Patroni leader lock that stay in DNS although their node has failed")
+       "Instances of Patroni members that stay in DNS although their node has failed")
 METRIC(PRIMARY_OMITTED, GAUGE, "primary.omitted", "",
        "Instances omitted from the primary's name because another member holds the lock")
 METRIC(NET_REPAIR_BYTES, COUNTER, "net.repair.bytes", "",

@@ -52,7 +52,7 @@ static const char *const summaries[JOURNAL_KINDS] = {
                                  "because another member holds the lock[ ({Detail} holds {Key})]"),
     [JOURNAL_PRIMARY_ADMITTED] = "Instance {Check} on {Node} is no longer omitted",
     [JOURNAL_PRIMARY_KEPT] = ("Instance {Check} stays in DNS although {Node} was marked as failed, "
-                              "because it still renews the session of its lock"),
+                              "because its member still renews its session"),
     [JOURNAL_PRIMARY_REMOVED] = ("Instance {Check} on {Node} was deregistered while it was omitted "
                                  "from the primary's name"),
     [JOURNAL_FORMER_SILENT] = ("The former primary {Status} on {Node} has NOT reported its "

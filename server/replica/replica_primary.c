@@ -12,6 +12,7 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/base/wall.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
 
@@ -20,6 +21,8 @@
 /* How often the leader checks whether lock holders whose nodes have failed still renew their
  * sessions, and whether primary_follows_lock must be turned on or off. */
 enum { PRIMARY_TICK_MS = 200 };
+/* How often the leader checks whether the remembered ties of removed nodes have expired. */
+enum { PRIMARY_EXPIRY_MS = 10 * 60 * 1000 };
 
 /* --- agreeing on the rule --- */
 
@@ -57,7 +60,7 @@ static bool primary_is_wanted(const struct replica *replica, bool on)
 /* Returns whether a lock holder whose node gossip reports as failed is evidently still alive. It
  * must have renewed its session within the TTL, and after its node's health check turned critical
  * at state index `failed_index`. A new leader has seen no renewals yet, so at first the result is
- * false for every holder. */
+ * false, except for a remote instance that is already kept. */
 static bool primary_holder_lives(struct replica *replica, struct store_txn *txn,
                                  const struct primary_tie *tie, uint64_t failed_index,
                                  uint64_t now_ms)
@@ -67,9 +70,20 @@ static bool primary_holder_lives(struct replica *replica, struct store_txn *txn,
     struct session session;
     uint64_t offset;
 
-    if (last == NULL || session_get(txn, &tie->session, &session) != STORE_OK ||
+    if (session_get(txn, &tie->session, &session) != STORE_OK ||
         restore_index_offset(txn, &offset) != STORE_OK) {
         return false;
+    }
+    if (last == NULL) {
+        /* An instance can outlast its server for months, and must not lose its name at every
+         * election. A timer runs for twice the TTL, so more than one TTL is left only during the
+         * first. */
+        const struct session_timer *timer =
+            session_timers_find(replica->sessions.timers, &tie->session);
+        const unsigned both = PRIMARY_KEPT | PRIMARY_REMOTE;
+
+        return (tie->flags & both) == both && timer != NULL && timer->ending_index == 0 &&
+               timer->due_ms > now_ms + session.ttl_ms;
     }
     /* A holder that is already marked PRIMARY_KEPT need not have renewed after `failed_index`. That
      * index advances whenever the node's check is rewritten, but the check has been critical all
@@ -117,6 +131,25 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
     primary_scan_end(&scan);
 }
 
+/* Appends a command to `commands` if the remembered ties of removed nodes need the time. */
+static void primary_find_expiry(struct replica *replica, struct store_txn *txn, uint64_t now_ms,
+                                struct buffer *commands)
+{
+    const uint64_t wall_ms = wall_now_ms();
+    bool due;
+
+    if (now_ms < replica->primary.next_expiry_ms) {
+        return;
+    }
+    replica->primary.next_expiry_ms = now_ms + PRIMARY_EXPIRY_MS;
+    if (primary_expiry_is_due(txn, wall_ms, &due) == STORE_OK && due) {
+        buffer_clear(&replica->command);
+        command_encode_primary_expire(&replica->command, wall_ms);
+        buffer_put_string(commands, buffer_slice(&replica->command));
+        commands->failed |= replica->command.failed;
+    }
+}
+
 static void primary_on_proposed(void *context, enum replica_error error,
                                 const struct command_result *result)
 {
@@ -151,6 +184,7 @@ void replica_primary_tick(struct replica *replica, uint64_t now_ms)
         commands.failed |= replica->command.failed;
     } else {
         primary_find_keeps(replica, &txn, now_ms, &commands);
+        primary_find_expiry(replica, &txn, now_ms, &commands);
     }
     store_read_end(&txn);
     for (struct reader it = reader_from(buffer_slice(&commands));
@@ -174,8 +208,9 @@ void replica_primary_report(enum journal_kind kind, const struct primary_tie *ti
                                                "because another member holds the lock"},
         [JOURNAL_PRIMARY_ADMITTED] = {LOG_INFO,
                                       "no longer omitting an instance from the primary's name"},
-        [JOURNAL_PRIMARY_KEPT] = {LOG_WARN, "keeping the lock's holder in DNS although its node "
-                                            "has failed, because it still renews its session"},
+        [JOURNAL_PRIMARY_KEPT] = {LOG_WARN,
+                                  "keeping an instance in DNS although its node "
+                                  "has failed, because its member still renews its session"},
         [JOURNAL_PRIMARY_REMOVED] = {LOG_INFO, "an instance that was omitted from the primary's "
                                                "name has been deregistered"},
         [JOURNAL_FORMER_SILENT] = {LOG_WARN, "a former primary has not reported its demotion; "
@@ -248,7 +283,7 @@ void replica_primary_metrics(struct replica *replica)
         }
         while (primary_scan_next(&scan, &tie) == STORE_OK) {
             kept += (tie.flags & PRIMARY_KEPT) != 0;
-            if ((tie.flags & PRIMARY_OMITTED) != 0) {
+            if (primary_is_stale_claim(tie.flags)) {
                 omitted++;
                 primary_gauge_instance(replica, &tie);
             }

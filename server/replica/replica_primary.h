@@ -13,6 +13,7 @@ enum { REPLICA_OMITTED_SERIES_MAX = 64 };
 
 struct replica_primary {
     uint64_t next_ms; /* when the leader next checks whether primary_follows_lock needs a command */
+    uint64_t next_expiry_ms; /* when it next looks for expired ties of removed nodes */
     size_t proposals; /* commands proposed for primary_follows_lock that have not completed yet */
     struct {
         char label[METRICS_NAME_BYTES_MAX];

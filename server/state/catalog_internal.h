@@ -74,6 +74,14 @@ int catalog_strip_node(struct catalog_change *change, struct slice node, struct 
  * ID and a critical serfHealth check, and a later CATALOG_MEMBER_GONE removes it once the sessions
  * have ended. Call this function before making any other change in `change`. */
 int catalog_retire_node(struct catalog_change *change, struct slice node);
+/* Like catalog_node_is_retired, but reports store errors. */
+int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node,
+                              bool *retired);
+/* Copies a service without its checks to the node `target`, which becomes a retired copy of `node`.
+ * Does nothing if the service does not exist. This is a write of its own, and uses only the context
+ * in `change`. No name may borrow from the store. */
+int catalog_copy_service(const struct catalog_change *change, struct slice node,
+                         struct slice service_id, struct slice target);
 
 /* The following functions remove a record, and succeed if it does not exist. `node` and the IDs
  * must not borrow from the store. */

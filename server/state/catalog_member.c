@@ -4,6 +4,7 @@
 #include <assert.h>
 
 #include "server/state/catalog_internal.h"
+#include "server/state/primary_write.h"
 
 #define MEMBER_CHECK SLICE_LITERAL(CATALOG_SERF_CHECK_ID)
 #define MEMBER_CHECK_NAME SLICE_LITERAL("Serf Health Status")
@@ -32,12 +33,9 @@ static int member_has_sessions(struct store_txn *txn, struct slice node, struct 
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* Marks a node as retired: its gossip member has left, and it stays in the catalog only because it
- * still has sessions. Clears the node's ID and writes a critical serfHealth check with
- * MEMBER_RETIRED_OUTPUT. */
-static int member_mark_retired(struct catalog_change *change, struct slice name)
+static struct catalog_check member_retired_check(struct slice name)
 {
-    struct catalog_check check = {
+    return (struct catalog_check){
         .node = name,
         .id = MEMBER_CHECK,
         .name = MEMBER_CHECK_NAME,
@@ -45,6 +43,14 @@ static int member_mark_retired(struct catalog_change *change, struct slice name)
         .output = MEMBER_RETIRED_OUTPUT,
         .service_tags = STRINGS_NULL,
     };
+}
+
+/* Marks a node as retired: its gossip member has left, and it stays in the catalog only because it
+ * still has sessions. Clears the node's ID and writes a critical serfHealth check with
+ * MEMBER_RETIRED_OUTPUT. */
+static int member_mark_retired(struct catalog_change *change, struct slice name)
+{
+    struct catalog_check check = member_retired_check(name);
     struct catalog_node node;
     struct buffer copy = {0};
     int rc = catalog_node_get(change->txn, name, &node);
@@ -65,11 +71,75 @@ static int member_mark_retired(struct catalog_change *change, struct slice name)
     return rc == 0 ? catalog_write_check(change, &check) : rc;
 }
 
+int catalog_copy_service(const struct catalog_change *change, struct slice node,
+                         struct slice service_id, struct slice target)
+{
+    const struct catalog_check check = member_retired_check(target);
+    struct catalog_registration copy = {.has_service = true, .check_count = 1};
+    struct buffer node_bytes = {0}, service_bytes = {0}, check_bytes = {0}, checks = {0};
+    struct errmsg err;
+    int rc = catalog_node_get(change->txn, node, &copy.node);
+
+    rc = rc != 0 ? rc : catalog_service_get(change->txn, node, service_id, &copy.service);
+    if (rc != 0) {
+        /* An earlier operation of the same transaction may have removed the service. */
+        return rc == STORE_ENOTFOUND ? 0 : rc;
+    }
+    /* Let the original give up its tie first, so that the copy stays within the limits on ties. */
+    primary_note_instance(change->txn, &copy.service);
+    /* Copy the records, because the first write invalidates slices read from the store. */
+    catalog_node_encode(&node_bytes, &copy.node);
+    catalog_service_encode(&service_bytes, &copy.service);
+    catalog_check_encode(&check_bytes, &check);
+    buffer_put_string(&checks, buffer_slice(&check_bytes));
+    if (node_bytes.failed || service_bytes.failed || check_bytes.failed || checks.failed) {
+        rc = STORE_ENOMEM;
+    } else {
+        const bool decoded = catalog_node_decode(buffer_slice(&node_bytes), &copy.node) &&
+                             catalog_service_decode(buffer_slice(&service_bytes), &copy.service);
+
+        assert(decoded); /* The bytes were encoded just above. */
+        copy.node.name = target;
+        copy.node.id = SLICE_EMPTY;
+        copy.checks = buffer_slice(&checks);
+        rc =
+            catalog_register(change->txn, change->index, change->stamp, &copy, change->ended, &err);
+    }
+    buffer_deinit(&node_bytes);
+    buffer_deinit(&service_bytes);
+    buffer_deinit(&check_bytes);
+    buffer_deinit(&checks);
+    /* A record that was imported from Consul may be invalid here. It is then not copied. */
+    return rc == CATALOG_EINVAL ? 0 : rc;
+}
+
+/* Removes the instances on a substitute node that their members no longer need. Sets `*needed` if
+ * others remain. Does nothing for any other node. */
+static int member_prune(const struct catalog_change *change, struct slice node, bool *needed)
+{
+    struct buffer obsolete = {0};
+    int rc = primary_node_review(change->txn, node, needed, &obsolete);
+
+    for (struct reader it = reader_from(buffer_slice(&obsolete)); rc == 0 && !reader_done(&it);) {
+        rc = catalog_deregister(change->txn, change->index, change->stamp, node, reader_string(&it),
+                                SLICE_EMPTY, change->ended);
+    }
+    buffer_deinit(&obsolete);
+    return rc;
+}
+
 int catalog_retire_node(struct catalog_change *change, struct slice node)
 {
-    bool stays;
-    int rc = catalog_change_end_sessions(change, node, true);
+    bool stays, moved;
+    int rc = member_prune(change, node, &stays);
 
+    if (rc != 0 || stays) {
+        return rc;
+    }
+    rc = primary_node_departs(change, node, &moved);
+    if (rc == 0) {
+        rc = catalog_change_end_sessions(change, node, true);
+    }
     if (rc == 0) {
         rc = member_has_sessions(change->txn, node, SLICE_EMPTY, &stays);
     }
@@ -83,12 +153,21 @@ int catalog_retire_node(struct catalog_change *change, struct slice node)
     return rc == 0 ? member_mark_retired(change, node) : rc;
 }
 
-bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node)
+int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node, bool *retired)
 {
     struct catalog_check check;
+    const int rc = node->id.size == 0 ? catalog_check_get(txn, node->name, MEMBER_CHECK, &check)
+                                      : STORE_ENOTFOUND;
 
-    return node->id.size == 0 && catalog_check_get(txn, node->name, MEMBER_CHECK, &check) == 0 &&
-           slice_equal(check.output, MEMBER_RETIRED_OUTPUT);
+    *retired = rc == 0 && slice_equal(check.output, MEMBER_RETIRED_OUTPUT);
+    return rc == STORE_ENOTFOUND ? 0 : rc;
+}
+
+bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node)
+{
+    bool retired;
+
+    return catalog_node_read_retired(txn, node, &retired) == 0 && retired;
 }
 
 /* Says who has a gossip member's name in the catalog: no node (FREE), the node with the member's
@@ -109,14 +188,19 @@ static int member_name_owner(struct store_txn *txn, const struct catalog_node *m
     return 0;
 }
 
+/* Retires a node, or with `remove` removes it even if it has sessions. */
 static int member_retire(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                         struct slice name, struct buffer *ended)
+                         struct slice name, bool remove, struct buffer *ended)
 {
     struct catalog_change change;
+    bool moved;
     int rc;
 
     catalog_change_init(&change, txn, index, stamp, ended);
-    rc = catalog_retire_node(&change, name);
+    rc = remove ? primary_node_departs(&change, name, &moved) : catalog_retire_node(&change, name);
+    if (rc == 0 && remove) {
+        rc = catalog_remove_node(&change, name);
+    }
     if (rc == 0) {
         rc = catalog_change_finish(&change, name);
     }
@@ -148,11 +232,9 @@ int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_sta
     case CATALOG_MEMBER_SILENT:
         return owner == MEMBER_NAME_OWN ? catalog_register(txn, index, stamp, &own, ended, err) : 0;
     case CATALOG_MEMBER_GONE:
-        return owner == MEMBER_NAME_OWN ? member_retire(txn, index, stamp, own.node.name, ended)
-                                        : 0;
     case CATALOG_MEMBER_REMOVED:
-        return owner == MEMBER_NAME_OWN ? catalog_deregister(txn, index, stamp, own.node.name,
-                                                             SLICE_EMPTY, SLICE_EMPTY, ended)
+        return owner == MEMBER_NAME_OWN ? member_retire(txn, index, stamp, own.node.name,
+                                                        status == CATALOG_MEMBER_REMOVED, ended)
                                         : 0;
     }
     assert(false); /* Decoding rejects any other status. */
@@ -172,14 +254,19 @@ static bool member_check_is_written(struct store_txn *txn,
 }
 
 /* Returns true if the node has already been retired (its gossip member has left, and its services
- * are removed) and still has sessions that keep it in the catalog. */
+ * are removed) and must stay in the catalog as it is, for its sessions or as a substitute node. */
 static bool member_is_bare(struct store_txn *txn, struct slice name)
 {
     struct catalog_node node;
-    bool has_sessions = false;
+    struct buffer obsolete = {0};
+    bool needed = false;
+    const bool bare =
+        catalog_node_get(txn, name, &node) == 0 && catalog_node_is_retired(txn, &node) &&
+        primary_node_review(txn, name, &needed, &obsolete) == 0 && obsolete.size == 0 &&
+        (needed || (member_has_sessions(txn, name, SLICE_EMPTY, &needed) == 0 && needed));
 
-    return catalog_node_get(txn, name, &node) == 0 && catalog_node_is_retired(txn, &node) &&
-           member_has_sessions(txn, name, SLICE_EMPTY, &has_sessions) == 0 && has_sessions;
+    buffer_deinit(&obsolete);
+    return bare;
 }
 
 bool catalog_member_is_current(struct store_txn *txn, enum catalog_member_status status,

@@ -36,6 +36,9 @@ struct registration_plan {
     /* A gossip member with another ID had this node name. That member's services and checks will be
      * removed. */
     bool taken_over;
+    /* The node gets another ID, so a new agent has replaced the old one and will remove its
+     * services. */
+    bool replaced;
     struct errmsg *err;
 };
 
@@ -174,8 +177,13 @@ static int check_node(struct registration_plan *plan)
         plan->renamed_create_index = by_id.create_index;
     }
     const bool same = rc == 0 && !plan->renamed;
-    plan->taken_over = plan->node_exists && plan->registration->of_member && by_name.id.size > 0 &&
-                       !slice_equal_nocase(by_name.id, node->id);
+    const bool other_id =
+        plan->node_exists && by_name.id.size > 0 && !slice_equal_nocase(by_name.id, node->id);
+
+    plan->taken_over = other_id && plan->registration->of_member;
+    /* An agent registers its node without checks. Checks could refer to the services that
+     * are removed after primary_node_departs. */
+    plan->replaced = plan->taken_over || (other_id && plan->registration->check_count == 0);
     return plan->node_exists && !same && !plan->registration->of_member
                ? check_name_free(plan, &by_name)
                : 0;
@@ -578,6 +586,7 @@ int catalog_write_check(struct catalog_change *change, struct catalog_check *che
 
         if (!slice_equal(old.status, check->status)) {
             journal_see_check(change->txn, check);
+            primary_note_check(change->txn, check->node, check);
         }
         /* Also advance the indexes for the old version of the check, which may have belonged to
          * another service or to the node itself. */
@@ -623,6 +632,7 @@ static int write_checks(struct catalog_change *change, const struct registration
 static int registration_write(struct catalog_change *change, const struct registration_plan *plan)
 {
     struct catalog_node node = plan->registration->node;
+    bool moved = false;
     int rc = 0;
 
     node.create_index = 0;
@@ -631,7 +641,10 @@ static int registration_write(struct catalog_change *change, const struct regist
         rc = catalog_retire_node(change, catalog_name_slice(&plan->old_name));
         node.create_index = plan->renamed_create_index;
     }
-    if (rc == 0 && plan->taken_over) {
+    if (rc == 0 && plan->replaced) {
+        rc = primary_node_departs(change, node.name, &moved);
+    }
+    if (rc == 0 && (plan->taken_over || moved)) {
         /* A new gossip member takes over this node name, so remove the previous member's services
          * and checks. Keep the serfHealth check, so that sessions that depend on no other check
          * survive. The machine may only have been reinstalled, and the clients that hold those

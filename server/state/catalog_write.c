@@ -328,6 +328,7 @@ int catalog_remove_check(struct catalog_change *change, struct slice node, struc
         return rc == STORE_ENOTFOUND ? 0 : rc;
     }
     catalog_name_copy(&id, check.id);
+    primary_note_check(change->txn, node, &check);
     if (check.service_id.size == 0) {
         /* Consul advances the services index when a node-level check is removed, but not when one
          * is added. */

@@ -328,6 +328,7 @@ static int apply_feature_level(struct apply *apply, const struct command *comman
     /* A command that only changes the size limit repeats the current level. */
     if (rc == 0 && command->feature_level > before) {
         rc = feature_level_raise(apply->txn, command->feature_level);
+        rc = rc != 0 ? rc : primary_upgrade(primary);
         rc = rc != 0 ? rc : claim_rebuild(primary);
     }
     return rc != 0 || command->state_limit_bytes == 0
@@ -392,6 +393,9 @@ static int apply_type(struct apply *apply, const struct command *command,
         return primary_keep_apply(primary, &command->keep);
     case COMMAND_DISMISS:
         return claim_dismiss(primary, &command->dismissal, &apply->result->ok);
+    case COMMAND_PRIMARY_EXPIRE:
+        apply->result->ok = true;
+        return primary_expire(apply->txn, command->wall_ms);
     case COMMAND_ATTESTED:
     case COMMAND_GUARDED:
         apply->result->ok = true;

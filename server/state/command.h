@@ -87,7 +87,8 @@ enum command_type {
     /* Wraps a command with the facts on which its authorization relied (state/facts.h). It can
      * itself be wrapped in a COMMAND_ATTESTED. */
     COMMAND_GUARDED = 27,
-    COMMAND_DISMISS = 30, /* Ends a warning about a Patroni cluster (state/claim.h). */
+    COMMAND_DISMISS = 30,        /* Ends a warning about a Patroni cluster (state/claim.h). */
+    COMMAND_PRIMARY_EXPIRE = 31, /* Ages the ties of removed nodes (primary_expire). */
 };
 
 enum command_kv_verb {
@@ -121,7 +122,7 @@ void command_encode_feature_level(struct buffer *out, enum feature_level level);
  * may be the current level. */
 void command_encode_state_limit(struct buffer *out, enum feature_level level, uint64_t limit_bytes);
 /* Encodes a KV write. For the CAS verbs, `cas` is the expected ModifyIndex. For a lock, `cas` may
- * be PRIMARY_LOCK_UNTRUSTED, which says that the locked key must not link a service instance to a
+ * be a result of primary_lock_trust, which limits the instances that the key may tie to a
  * Patroni cluster. `session` is used by lock and unlock, and may otherwise be NULL. */
 void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct slice key,
                        struct slice value, uint64_t flags, uint64_t cas,
@@ -166,6 +167,8 @@ void command_encode_primary_keep(struct buffer *out, const struct primary_keep *
 /* Encodes the dismissal of a warning about a Patroni cluster (claim_dismiss). The result's `ok` is
  * true if there was such a warning. */
 void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *dismissal);
+/* Encodes a call of primary_expire with the leader's Unix time, in milliseconds. */
+void command_encode_primary_expire(struct buffer *out, uint64_t wall_ms);
 /* Encodes a change of the migration's phase. Servers apply it with takeover_set. */
 void command_encode_takeover(struct buffer *out, const struct takeover *change);
 /* Encodes a write of an ACL token, policy or role. Servers apply it with acl_apply. */

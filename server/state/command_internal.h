@@ -67,6 +67,7 @@ struct command {
         struct takeover takeover;
         struct primary_keep keep;
         struct claim_dismissal dismissal;
+        uint64_t wall_ms;
         struct {
             enum acl_verb verb;
             struct acl_record record;

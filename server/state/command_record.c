@@ -192,6 +192,12 @@ void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *di
     buffer_put_string(out, dismissal->member);
 }
 
+void command_encode_primary_expire(struct buffer *out, uint64_t wall_ms)
+{
+    encode_header_at(out, COMMAND_PRIMARY_EXPIRE, FEATURE_LEVEL_0_5);
+    buffer_put_u64(out, wall_ms);
+}
+
 void command_encode_restore(struct buffer *out, enum command_restore_step step,
                             const struct uuid *id, struct slice records,
                             const struct restore_sum *sum)
@@ -352,6 +358,7 @@ bool command_grows(struct slice command)
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_DISMISS:
+    case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_FEATURE_LEVEL:
     case COMMAND_CLUSTER_ID:
     case COMMAND_AGENT_CAS:
@@ -574,6 +581,9 @@ static bool decode_plain(struct slice bytes, struct command *out)
         out->dismissal.leader_key = reader_string(&reader);
         out->dismissal.member = reader_string(&reader);
         return reader_done(&reader) && version >= FEATURE_LEVEL_0_5;
+    case COMMAND_PRIMARY_EXPIRE:
+        out->wall_ms = reader_u64(&reader);
+        return reader_done(&reader) && version >= FEATURE_LEVEL_0_5 && out->wall_ms > 0;
     }
     return false;
 }

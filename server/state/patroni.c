@@ -134,36 +134,39 @@ static struct slice member_text(struct slice json, const char *name)
     return member_value(json, name, false);
 }
 
+bool patroni_member_endpoint(struct slice value, struct slice *host, uint32_t *port)
+{
+    struct slice rest = patroni_member_address(value);
+
+    if (rest.size == 0) {
+        return false;
+    }
+    *host = rest;
+    *port = 0;
+    for (uint32_t unit = 1;
+         unit <= UINT16_MAX && rest.size > 0 && is_digit(rest.data[rest.size - 1]); unit *= 10) {
+        *port += unit * (uint32_t)(rest.data[--rest.size] - '0');
+    }
+    if (slice_take_suffix(&rest, SLICE_LITERAL(":"))) {
+        *host = rest;
+    } else {
+        *port = PATRONI_NO_PORT;
+    }
+    if (slice_starts_with(*host, SLICE_LITERAL("[")) &&
+        slice_take_suffix(host, SLICE_LITERAL("]"))) {
+        *host = text_after(*host, 1);
+    }
+    return true;
+}
+
 bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port)
 {
-    const struct slice url = member_text(value, "conn_url");
-    const char *slashes = memmem(url.data, url.size, "://", 3);
+    struct slice own_host;
+    uint32_t own_port;
 
-    if (slashes == NULL) {
-        return false;
-    }
-    struct slice rest = text_after(url, (size_t)(slashes - url.data) + 3);
-    size_t begin = 0, end = 0;
-
-    for (; end < rest.size && rest.data[end] != '/' && rest.data[end] != '?'; end++) {
-        begin = rest.data[end] == '@' ? end + 1 : begin;
-    }
-    rest = slice_from(rest.data + begin, end - begin);
-
-    uint64_t number = 0;
-
-    for (uint64_t unit = 1;
-         unit <= UINT16_MAX && rest.size > 0 && is_digit(rest.data[rest.size - 1]); unit *= 10) {
-        number += unit * (uint64_t)(rest.data[--rest.size] - '0');
-    }
-    if (number != port || !slice_take_suffix(&rest, SLICE_LITERAL(":"))) {
-        return false;
-    }
-    if (slice_starts_with(rest, SLICE_LITERAL("[")) &&
-        slice_take_suffix(&rest, SLICE_LITERAL("]"))) {
-        rest = text_after(rest, 1);
-    }
-    return slice_equal_nocase(rest, host);
+    return patroni_member_endpoint(value, &own_host, &own_port) &&
+           slice_equal_nocase(own_host, host) &&
+           (own_port == PATRONI_NO_PORT ? 0 : own_port) == port;
 }
 
 bool patroni_member_leads(struct slice value)

@@ -15,6 +15,7 @@
  * PATRONI_LEADER. A member key is the prefix, PATRONI_MEMBERS and the member's name. */
 #define PATRONI_LEADER SLICE_LITERAL("/leader")
 #define PATRONI_MEMBERS SLICE_LITERAL("/members/")
+#define PATRONI_NO_PORT UINT32_MAX
 
 /* Returns true if `key` ends with "/leader", like a Patroni leader key. It then sets `*prefix` to
  * the part before that. */
@@ -29,8 +30,11 @@ bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slic
  * match, sets `*scope`. */
 bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
                              struct slice *scope);
-/* Returns true if `value`, the JSON in a Patroni member key, has a conn_url with this host and
- * port. */
+/* Reads the host and port of the conn_url in `value`, the JSON in a Patroni member key. If the URL
+ * has no port, `*port` is PATRONI_NO_PORT. Returns false if there is no such URL. */
+bool patroni_member_endpoint(struct slice value, struct slice *host, uint32_t *port);
+/* Returns true if Patroni registers the member whose key has this `value` with this host and port.
+ * If the conn_url has no port, it registers port 0. */
 bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port);
 /* Returns true if `value`, the JSON in a Patroni member key, has the state "running" and the role
  * "primary", "master" or "standby_leader". */

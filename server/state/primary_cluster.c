@@ -7,6 +7,9 @@
 
 #include "server/state/patroni.h"
 
+/* Maximum number of copies whose checks are read to decide whether they replace a moved one. */
+enum { COPIES_TRIED = 8 };
+
 void primary_update_cluster_later(struct primary_update *update, struct slice prefix,
                                   struct slice rest)
 {
@@ -17,10 +20,12 @@ void primary_update_cluster_later(struct primary_update *update, struct slice pr
 }
 
 struct cluster {
+    const struct primary_update *update;
     struct store_txn *txn;
     struct slice prefix;
     struct buffer records; /* Encoded copies of the stored ties, into which `ties` points. */
     struct primary_tie *ties;
+    struct uuid *member_sessions; /* For each tie, the session of its member key. */
     size_t count;
     /* The Patroni member that holds the leader key, or empty if none does. */
     struct catalog_name holder;
@@ -57,7 +62,9 @@ static int cluster_read_ties(struct cluster *cluster, struct slice leader_key)
     }
     cluster->ties = calloc(cluster->count, sizeof(*cluster->ties));
     cluster->proven = calloc(cluster->count, sizeof(*cluster->proven));
-    if (cluster->ties == NULL || cluster->proven == NULL || cluster->records.failed) {
+    cluster->member_sessions = calloc(cluster->count, sizeof(*cluster->member_sessions));
+    if (cluster->ties == NULL || cluster->proven == NULL || cluster->member_sessions == NULL ||
+        cluster->records.failed) {
         return STORE_ENOMEM;
     }
     struct reader it = reader_from(buffer_slice(&cluster->records));
@@ -85,11 +92,53 @@ static int cluster_read_holder(struct cluster *cluster, struct slice leader_key)
     return unless_missing(rc);
 }
 
-/* Recomputes the tie's flags that depend on its Patroni member key: PRIMARY_LIVE and
- * PRIMARY_LEADING. cluster_evaluate later clears PRIMARY_LEADING unless the member holds the leader
- * key. */
-static int cluster_read_member(const struct cluster *cluster, struct primary_tie *tie)
+int primary_node_is_server(struct store_txn *txn, struct slice node, bool *is)
 {
+    struct catalog_key key;
+    struct slice value;
+    const bool valid = catalog_key_begin(&key, node) &&
+                       catalog_key_add(&key, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID));
+    const int rc =
+        valid ? store_get(txn, STORE_SERVICE, catalog_key_slice(&key), &value) : STORE_ENOTFOUND;
+
+    *is = rc == STORE_OK;
+    return unless_missing(rc);
+}
+
+/* Returns true if the flags say that Patroni registered the instance in a leader's role. */
+static bool flags_claim_leader(unsigned flags)
+{
+    return (flags & (PRIMARY_TAGGED | PRIMARY_REPLICA)) == PRIMARY_TAGGED;
+}
+
+/* Sets PRIMARY_REMOTE and PRIMARY_OUTDATED for an instance that its member key describes. Patroni
+ * registers or deregisters at every change of its role or state, but behind a load balancer that
+ * request may reach another node. */
+static int cluster_read_remote(const struct cluster *cluster, const struct primary_member *member,
+                               struct primary_tie *tie)
+{
+    bool remote = (tie->flags & PRIMARY_MOVED) != 0 || !slice_equal_nocase(member->node, tie->node);
+    const int rc = remote ? STORE_OK : primary_node_is_server(cluster->txn, tie->node, &remote);
+
+    tie->flags &= ~(unsigned)(PRIMARY_REMOTE | PRIMARY_OUTDATED);
+    if (remote) {
+        const bool current = flags_claim_leader(tie->flags)
+                                 ? (tie->flags & PRIMARY_LEADING) != 0
+                                 : patroni_member_replicates(member->value);
+
+        tie->flags |= PRIMARY_REMOTE | (current ? 0 : PRIMARY_OUTDATED);
+    }
+    return rc;
+}
+
+/* Recomputes the tie's flags that depend on its Patroni member key. PRIMARY_REMOTE and
+ * PRIMARY_OUTDATED keep their last values when the key is gone. cluster_evaluate later clears
+ * PRIMARY_LEADING unless the member holds the leader key. `*session` is set to the session of the
+ * member key if the tie is live. */
+static int cluster_read_member(const struct cluster *cluster, struct primary_tie *tie,
+                               struct uuid *session)
+{
+    const bool declared = (tie->flags & PRIMARY_DECLARED) != 0;
     struct buffer key = {0};
     struct primary_member member;
     int rc = STORE_ENOMEM;
@@ -98,13 +147,16 @@ static int cluster_read_member(const struct cluster *cluster, struct primary_tie
     buffer_append_slice(&key, PATRONI_MEMBERS);
     buffer_append_slice(&key, tie->member);
     if (!key.failed) {
-        rc = (tie->flags & PRIMARY_DECLARED) != 0
-                 ? primary_member_get(cluster->txn, buffer_slice(&key), &member)
-                 : primary_member_match(cluster->txn, buffer_slice(&key), tie, &member);
+        rc = declared ? primary_member_get(cluster->update, buffer_slice(&key), &member)
+                      : primary_member_match(cluster->update, buffer_slice(&key), tie, &member);
     }
-    tie->flags &= PRIMARY_DECLARED | PRIMARY_KEPT;
-    if (rc == STORE_OK && slice_equal_nocase(member.node, tie->node)) {
+    tie->flags &= PRIMARY_INSTANCE_FLAGS | PRIMARY_KEPT | PRIMARY_REMOTE | PRIMARY_OUTDATED;
+    if (rc == STORE_OK && (!declared || slice_equal_nocase(member.node, tie->node))) {
         tie->flags |= PRIMARY_LIVE | (patroni_member_leads(member.value) ? PRIMARY_LEADING : 0);
+        *session = member.session;
+        if (!declared && !cluster->update->legacy) {
+            rc = cluster_read_remote(cluster, &member, tie);
+        }
     }
     buffer_deinit(&key);
     return unless_missing(rc);
@@ -123,34 +175,21 @@ static bool cluster_proves(const struct cluster *cluster, const struct primary_t
 
 /* Returns true if some instance of the same service as `tie` certainly belongs to the member that
  * holds the leader key. Only ties that arose in the same way as `tie` count: both declared in
- * service metadata, or both found through a member key. */
-static bool cluster_has_proven(const struct cluster *cluster, const struct primary_tie *tie)
+ * service metadata, or both found through a member key. With `same_address`, the instance must also
+ * have the address and port of `tie`. */
+static bool cluster_has_proven(const struct cluster *cluster, const struct primary_tie *tie,
+                               bool same_address)
 {
     for (size_t i = 0; i < cluster->proven_count; i++) {
         const struct primary_tie *other = &cluster->ties[cluster->proven[i]];
 
         if (((other->flags ^ tie->flags) & PRIMARY_DECLARED) == 0 &&
-            slice_equal_nocase(other->service, tie->service)) {
+            slice_equal_nocase(other->service, tie->service) &&
+            (!same_address || primary_same_address(other, tie))) {
             return true;
         }
     }
     return false;
-}
-
-/* Returns true if a service's tags say that it is a Patroni leader. The operator's own tags may
- * include "primary" on every member. Patroni appends the actual role after those, so a last tag of
- * "replica" overrides them. */
-static bool tags_claim_leader(struct strings tags)
-{
-    struct reader it = strings_begin(tags);
-    struct slice tag;
-    bool leader = false, replica = false;
-
-    while (strings_next(&it, &tag)) {
-        leader = leader || primary_is_leader_tag(tag);
-        replica = slice_equal_nocase(tag, SLICE_LITERAL("replica"));
-    }
-    return leader && !replica;
 }
 
 /* Gets the ModifyIndex of the node's serfHealth check if that is critical, and otherwise 0. */
@@ -163,48 +202,129 @@ static int node_failed_index(struct store_txn *txn, struct slice node, uint64_t 
     return unless_missing(rc);
 }
 
-static int cluster_evaluate(const struct cluster *cluster, struct primary_tie *tie)
+int primary_own_check_is_critical(struct store_txn *txn, const struct primary_tie *tie,
+                                  bool *critical)
 {
-    const bool declared = (tie->flags & PRIMARY_DECLARED) != 0;
-    const bool proven = cluster_has_proven(cluster, tie);
-    const struct uuid session_before = tie->session;
-    struct catalog_service service;
-    uint64_t failed_index = 0;
+    static const char prefix[] = "service:";
+    const size_t head = sizeof(prefix) - 1;
+    char id[sizeof(prefix) + PRIMARY_ID_BYTES_MAX];
+    struct catalog_check check;
+
+    memcpy(id, prefix, head);
+    memcpy(id + head, tie->service_id.data, tie->service_id.size);
+    const int rc =
+        catalog_check_get(txn, tie->node, slice_from(id, head + tie->service_id.size), &check);
+
+    *critical = rc == STORE_OK && catalog_check_is_critical(&check);
+    return unless_missing(rc);
+}
+
+/* Marks the moved instance `moved` as outdated if its member has a healthy instance on a real node
+ * again, for example because the server has returned. */
+static int cluster_supersede(const struct cluster *cluster, struct primary_tie *moved)
+{
+    const unsigned mask = PRIMARY_DECLARED | PRIMARY_LIVE | PRIMARY_OUTDATED | PRIMARY_MOVED;
     int rc = STORE_OK;
+
+    for (size_t i = 0, tried = 0; rc == STORE_OK && i < cluster->count && tried < COPIES_TRIED;
+         i++) {
+        const struct primary_tie *other = &cluster->ties[i];
+        uint64_t failed_index = 0;
+        bool critical = false;
+
+        if ((other->flags & mask) != PRIMARY_LIVE || !slice_equal(other->member, moved->member) ||
+            !slice_equal_nocase(other->service, moved->service)) {
+            continue;
+        }
+        tried++;
+        rc = node_failed_index(cluster->txn, other->node, &failed_index);
+        rc = rc != STORE_OK ? rc : primary_own_check_is_critical(cluster->txn, other, &critical);
+        moved->flags |= failed_index == 0 && !critical ? PRIMARY_OUTDATED : 0;
+    }
+    return rc;
+}
+
+/* Returns true if the instance belongs to the member that holds the leader key. A member that has
+ * moved to another host can leave an old instance with the same member name behind. The name alone
+ * therefore counts only if no instance is proven to be the holder's. */
+static bool cluster_is_holder(const struct cluster *cluster, const struct primary_tie *tie)
+{
+    if (tie->holder.size == 0 || !slice_equal(tie->member, tie->holder)) {
+        return false;
+    }
+    return cluster_proves(cluster, tie) || !cluster_has_proven(cluster, tie, false) ||
+           (!cluster->update->legacy && (tie->flags & PRIMARY_DECLARED) == 0 &&
+            cluster_has_proven(cluster, tie, true));
+}
+
+/* Sets PRIMARY_OMITTED if the instance, which is not the holder's, would be named as the primary.
+ */
+static int cluster_omit(const struct cluster *cluster, struct primary_tie *tie)
+{
+    bool named = (tie->flags & (PRIMARY_DECLARED | PRIMARY_TAGGED)) != 0;
+    struct catalog_service service;
+    int rc = STORE_OK;
+
+    /* Version 0.4.0 stores no flags for the tags, and does not omit replicas. */
+    if (!named && cluster->update->legacy) {
+        rc = catalog_service_get(cluster->txn, tie->node, tie->service_id, &service);
+        named = rc == STORE_OK && flags_claim_leader(primary_tag_flags(service.tags));
+    }
+    tie->flags |= named ? PRIMARY_OMITTED : 0;
+    return unless_missing(rc);
+}
+
+/* Returns the session whose renewals may keep the instance in DNS if its node fails, or zero.
+ * Nothing checks such an instance any more, so a remote one must agree with its member key. */
+static struct uuid cluster_keeping_session(const struct cluster *cluster,
+                                           const struct primary_tie *tie,
+                                           struct uuid member_session)
+{
+    const unsigned both = PRIMARY_LIVE | PRIMARY_REMOTE;
+    const bool remote = (tie->flags & both) == both;
+    const struct uuid none = {{0}};
+
+    if ((tie->flags & PRIMARY_OUTDATED) != 0) {
+        return none;
+    }
+    if ((tie->flags & PRIMARY_HOLDER) != 0) {
+        return remote || slice_equal_nocase(tie->node, cluster->node) ? cluster->session : none;
+    }
+    return remote && !flags_claim_leader(tie->flags) ? member_session : none;
+}
+
+/* Completes the flags of a tie. `member_session` is the result of cluster_read_member. */
+static int cluster_evaluate(const struct cluster *cluster, struct primary_tie *tie,
+                            struct uuid member_session)
+{
+    const struct uuid session_before = tie->session;
+    uint64_t failed_index = 0;
+    int rc = (tie->flags & PRIMARY_MOVED) != 0 ? cluster_supersede(cluster, tie) : STORE_OK;
 
     /* For a tie that is declared in service metadata, ignore the leader key's holder unless some
      * instance certainly belongs to that holder. Otherwise a typing error in the metadata could
      * hide every instance, including the real primary. */
-    tie->holder = declared && !proven ? SLICE_EMPTY : catalog_name_slice(&cluster->holder);
-    tie->session = (struct uuid){{0}};
-    /* Decide whether this is the instance of the leader key's holder. A member that has moved to
-     * another node can leave an old instance with the same member name behind. The name alone
-     * therefore counts only if no instance is proven to be the holder's. */
-    if (tie->holder.size > 0 && slice_equal(tie->member, tie->holder) &&
-        (!proven || cluster_proves(cluster, tie))) {
+    tie->holder = (tie->flags & PRIMARY_DECLARED) != 0 && !cluster_has_proven(cluster, tie, false)
+                      ? SLICE_EMPTY
+                      : catalog_name_slice(&cluster->holder);
+    if (cluster_is_holder(cluster, tie)) {
         tie->flags |= PRIMARY_HOLDER;
-        if (slice_equal_nocase(tie->node, cluster->node)) {
-            tie->session = cluster->session;
-        }
-        if ((tie->flags & PRIMARY_KEPT) != 0 && uuid_equal(&tie->session, &session_before)) {
-            rc = node_failed_index(cluster->txn, tie->node, &failed_index);
-        }
-        tie->flags &= failed_index == 0 ? ~(unsigned)PRIMARY_KEPT : ~0U;
-        return rc;
+    } else {
+        tie->flags &= ~(unsigned)PRIMARY_LEADING;
+        rc = rc == STORE_OK && tie->holder.size > 0 ? cluster_omit(cluster, tie) : rc;
     }
-    tie->flags &= PRIMARY_DECLARED | PRIMARY_LIVE;
-    if (tie->holder.size > 0) {
-        rc = catalog_service_get(cluster->txn, tie->node, tie->service_id, &service);
-        if (rc == STORE_OK && (declared || tags_claim_leader(service.tags))) {
-            tie->flags |= PRIMARY_OMITTED;
-        }
+    tie->session = cluster_keeping_session(cluster, tie, member_session);
+    if (rc == STORE_OK && (tie->flags & PRIMARY_KEPT) != 0 && !uuid_is_zero(&tie->session) &&
+        uuid_equal(&tie->session, &session_before)) {
+        rc = node_failed_index(cluster->txn, tie->node, &failed_index);
     }
-    return unless_missing(rc);
+    tie->flags &= failed_index == 0 ? ~(unsigned)PRIMARY_KEPT : ~0U;
+    return rc;
 }
 
 static int cluster_update(const struct primary_update *update, struct slice leader_key)
 {
-    struct cluster cluster = {.txn = update->txn};
+    struct cluster cluster = {.update = update, .txn = update->txn};
     int rc = cluster_read_ties(&cluster, leader_key);
 
     /* Service metadata can name any key as the leader key. A key that does not end with "/leader"
@@ -213,17 +333,18 @@ static int cluster_update(const struct primary_update *update, struct slice lead
         rc = cluster_read_holder(&cluster, leader_key);
     }
     for (size_t i = 0; rc == STORE_OK && i < cluster.count; i++) {
-        rc = cluster_read_member(&cluster, &cluster.ties[i]);
+        rc = cluster_read_member(&cluster, &cluster.ties[i], &cluster.member_sessions[i]);
         if (cluster_proves(&cluster, &cluster.ties[i])) {
             cluster.proven[cluster.proven_count++] = i;
         }
     }
     for (size_t i = 0; rc == STORE_OK && i < cluster.count; i++) {
-        rc = cluster_evaluate(&cluster, &cluster.ties[i]);
+        rc = cluster_evaluate(&cluster, &cluster.ties[i], cluster.member_sessions[i]);
     }
     for (size_t i = 0; rc == STORE_OK && i < cluster.count; i++) {
         rc = primary_tie_put(update, cluster.ties[i]);
     }
+    free(cluster.member_sessions);
     free(cluster.proven);
     free(cluster.ties);
     buffer_deinit(&cluster.records);

@@ -2,79 +2,66 @@
 
 #include "server/state/primary_internal.h"
 
-#include "server/state/patroni.h"
-
-/* The result of searching for the Patroni member keys that describe one service instance. */
-struct matches {
-    size_t count;
-    struct buffer leader_key; /* The leader key of the cluster of the last match. */
-    size_t member_bytes; /* Length of the member's name, which forms the end of the service ID. */
+enum {
+    /* A search for the copies of an instance examines this many instances of the service, and
+     * returns this many copies. Patroni leaves at most one copy on each server. */
+    COPIES_REACH = 1024,
+    COPIES_MAX = 16,
 };
 
-static int matches_of_session(struct store_txn *txn, const struct uuid *session,
-                              const struct primary_tie *tie, struct matches *matches)
+unsigned primary_tag_flags(struct strings tags)
 {
-    struct store_scan scan;
+    struct reader it = strings_begin(tags);
+    struct slice tag;
+    bool leader = false, replica = false;
+
+    /* Patroni appends the role to the operator's own tags. */
+    while (strings_next(&it, &tag)) {
+        leader = leader || primary_is_leader_tag(tag);
+        replica = slice_equal_nocase(tag, SLICE_LITERAL("replica"));
+    }
+    return (leader ? PRIMARY_TAGGED : 0) | (replica ? PRIMARY_REPLICA : 0);
+}
+
+int primary_instance_copies(struct store_txn *txn, struct slice service, struct slice service_id,
+                            struct buffer *nodes)
+{
+    struct catalog_scan scan;
     struct slice key, value;
-    struct primary_member member;
-    int rc = store_scan_begin(&scan, txn, STORE_SESSION_KEY,
-                              slice_from((const char *)session->bytes, UUID_BYTES));
+    int rc = catalog_scan_begin(&scan, txn, STORE_SERVICE_NAME, service);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
-        rc = key.size < UUID_BYTES
-                 ? STORE_ECORRUPT
-                 : primary_member_match(
-                       txn, slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES), tie, &member);
-        if (rc == STORE_OK) {
-            matches->count++;
-            matches->member_bytes = member.name.size;
-            buffer_clear(&matches->leader_key);
-            buffer_append_slice(&matches->leader_key, member.prefix);
-            buffer_append_slice(&matches->leader_key, PATRONI_LEADER);
-        }
-        rc = unless_missing(rc);
-    }
-    store_scan_end(&scan);
-    return matches->leader_key.failed ? STORE_ENOMEM : unless_missing(rc);
-}
+    for (size_t seen = 0, found = 0; seen < COPIES_REACH && found < COPIES_MAX &&
+                                     (rc = catalog_scan_next(&scan, &key, &value)) == STORE_OK;
+         seen++) {
+        /* The key consists of the service's name, the node and the ID, separated by NULs. */
+        const size_t end = key.size - service_id.size - 1;
 
-static int matches_find(struct store_txn *txn, const struct primary_tie *tie,
-                        struct matches *matches)
-{
-    struct session_scan scan;
-    struct session session;
-    int rc = session_scan_begin_node(&scan, txn, tie->node);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = session_scan_next(&scan, &session)) == STORE_OK) {
-        /* Patroni's session name SCOPE-NAME is as long as its service ID SCOPE/NAME, so skip other
-         * sessions. */
-        if (session.name.size == tie->service_id.size) {
-            rc = matches_of_session(txn, &session.id, tie, matches);
+        if (key.size > service.size + service_id.size + 2 && key.data[end] == '\0' &&
+            slice_equal_nocase(slice_from(key.data + end + 1, service_id.size), service_id)) {
+            buffer_put_string(nodes,
+                              slice_from(key.data + service.size + 1, end - service.size - 1));
+            found++;
         }
     }
-    session_scan_end(&scan);
-    return unless_missing(rc);
+    catalog_scan_end(&scan);
+    return nodes->failed ? STORE_ENOMEM : unless_missing(rc);
 }
 
-/* Determines which Patroni leader key a service instance should be tied to, from the instance's
- * metadata or else from a matching member key. `old` is the instance's stored tie, or NULL. `out`
- * borrows from the store, `old` and `matches`. Returns STORE_ENOTFOUND if the instance should have
- * no tie. */
-static int instance_wants(struct store_txn *txn, struct slice node, struct slice service_id,
-                          const struct primary_tie *old, struct matches *matches,
-                          struct primary_tie *out)
+/* Fills in what the catalog says about an instance. The leader key and the member are set only for
+ * a declared tie. `out` borrows from the store. Returns STORE_ENOTFOUND if the instance does not
+ * exist or cannot have a tie. */
+static int instance_read(const struct primary_update *update, struct slice node,
+                         struct slice service_id, struct primary_tie *out)
 {
     struct catalog_service service;
     struct catalog_node host;
-    int rc = catalog_service_get(txn, node, service_id, &service);
+    bool moved = false;
+    int rc = catalog_service_get(update->txn, node, service_id, &service);
 
-    rc = rc != STORE_OK ? rc : catalog_node_get(txn, node, &host);
+    rc = rc != STORE_OK ? rc : catalog_node_get(update->txn, node, &host);
     if (rc != STORE_OK || !primary_concerns(&service)) {
         return rc != STORE_OK ? rc : STORE_ENOTFOUND;
     }
@@ -86,70 +73,158 @@ static int instance_wants(struct store_txn *txn, struct slice node, struct slice
                              .port = service.port};
     if (primary_declared(&service, &out->leader_key, &out->member)) {
         out->flags = PRIMARY_DECLARED;
+    } else if (!update->legacy) {
+        rc = primary_node_is_substitute(update->txn, node, &moved);
+        out->flags = primary_tag_flags(service.tags) | (moved ? PRIMARY_MOVED : 0);
+    }
+    const bool fits = update->legacy || out->address.size <= PRIMARY_ADDRESS_BYTES_MAX;
+
+    return rc == STORE_OK && !fits ? STORE_ENOTFOUND : rc;
+}
+
+/* Gives `tie` the leader key and member of `other`, if that was tied through a member key to the
+ * same address and port. Returns false if it was not. */
+static bool instance_inherit(struct primary_tie *tie, const struct primary_tie *other)
+{
+    if ((other->flags & PRIMARY_DECLARED) != 0 || !primary_same_address(tie, other)) {
+        return false;
+    }
+    tie->leader_key = other->leader_key;
+    tie->member = other->member;
+    return true;
+}
+
+/* Ties an instance on a server in the same way as its copy on another node. A server that was cut
+ * off may report a registration only after the member key has expired. Returns STORE_ENOTFOUND if
+ * there is no tied copy. */
+static int instance_inherit_copy(struct store_txn *txn, struct primary_tie *tie)
+{
+    struct buffer nodes = {0};
+    struct primary_tie other;
+    bool server, found = false;
+    int rc = primary_node_is_server(txn, tie->node, &server);
+
+    if (rc == STORE_OK && server) {
+        rc = primary_instance_copies(txn, tie->service, tie->service_id, &nodes);
+    }
+    for (struct reader it = reader_from(buffer_slice(&nodes));
+         rc == STORE_OK && !found && !reader_done(&it);) {
+        rc = primary_tie_get(txn, reader_string(&it), tie->service_id, &other);
+        found = rc == STORE_OK && instance_inherit(tie, &other);
+        rc = unless_missing(rc);
+    }
+    buffer_deinit(&nodes);
+    return rc == STORE_OK && !found ? STORE_ENOTFOUND : rc;
+}
+
+/* Sets the leader key and the member of a tie that is not declared. `old` is the instance's stored
+ * or remembered tie, or NULL. `tie` then borrows from the store, `old` and `matches`. Returns
+ * STORE_ENOTFOUND if the instance should have no tie. */
+static int instance_infer(const struct primary_update *update, const struct primary_tie *old,
+                          struct primary_matches *matches, struct primary_tie *tie)
+{
+    const struct slice id = tie->service_id;
+    const int rc = primary_member_find(update, tie, matches);
+
+    if (rc != STORE_OK || matches->count > 1) {
+        return rc != STORE_OK ? rc : STORE_ENOTFOUND;
+    }
+    if (matches->count == 1) {
+        tie->leader_key = buffer_slice(&matches->leader_key);
+        tie->member = slice_from(id.data + id.size - matches->member_bytes, matches->member_bytes);
         return STORE_OK;
     }
-    rc = matches_find(txn, out, matches);
+    /* A former primary's member key expires together with its leader lock, and the tie is needed to
+     * stop listing that instance as the primary. */
+    if (old != NULL && instance_inherit(tie, old)) {
+        return STORE_OK;
+    }
+    return update->legacy ? STORE_ENOTFOUND : instance_inherit_copy(update->txn, tie);
+}
+
+int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, bool *fits)
+{
+    struct primary_scan scan;
+    struct primary_tie other;
+    size_t of_kind = 0, of_service = 0;
+    int rc = primary_scan_cluster(&scan, txn, tie->leader_key);
+
     if (rc != STORE_OK) {
         return rc;
     }
-    if (matches->count == 1) {
-        out->leader_key = buffer_slice(&matches->leader_key);
-        out->member = slice_from(service.id.data + service.id.size - matches->member_bytes,
-                                 matches->member_bytes);
-        return STORE_OK;
+    while ((rc = primary_scan_next(&scan, &other)) == STORE_OK) {
+        if (((other.flags ^ tie->flags) & PRIMARY_DECLARED) == 0) {
+            of_kind++;
+            of_service += slice_equal_nocase(other.service, tie->service);
+        }
     }
-    /* If no member key matches any more, keep the old tie as long as the instance's address and
-     * port are the same. A former primary's member key expires together with its leader lock, and
-     * the tie is needed to stop listing that instance as the primary. */
-    if (matches->count == 0 && old != NULL && (old->flags & PRIMARY_DECLARED) == 0 &&
-        slice_equal_nocase(old->address, out->address) && old->port == out->port) {
-        out->leader_key = old->leader_key;
-        out->member = old->member;
-        return STORE_OK;
-    }
-    return STORE_ENOTFOUND;
+    primary_scan_end(&scan);
+    *fits = of_kind < PRIMARY_CLUSTER_TIES_MAX && of_service < PRIMARY_SERVICE_TIES_MAX;
+    return unless_missing(rc);
 }
 
-/* Replaces the tie `old` with `wanted`. Either may be NULL, and neither borrows from the store. */
-static int instance_retie(struct primary_update *update, const struct primary_tie *old,
-                          struct primary_tie *wanted)
+static bool instance_continues(const struct primary_update *update, const struct primary_tie *old,
+                               const struct primary_tie *wanted)
 {
-    const bool continues = old != NULL && wanted != NULL &&
-                           (old->flags & PRIMARY_DECLARED) == wanted->flags &&
-                           slice_equal(old->leader_key, wanted->leader_key) &&
-                           slice_equal(old->member, wanted->member);
-    const int rc = old != NULL && !continues ? primary_tie_remove(update, *old) : STORE_OK;
+    return old != NULL && ((old->flags ^ wanted->flags) & PRIMARY_DECLARED) == 0 &&
+           slice_equal(old->leader_key, wanted->leader_key) &&
+           slice_equal(old->member, wanted->member) &&
+           (update->legacy || slice_equal_nocase(old->service, wanted->service));
+}
 
-    if (rc != STORE_OK || wanted == NULL) {
+/* Replaces the tie `old` with `wanted`. `old` may be NULL, and `stored` is false if it is only
+ * remembered. Neither tie borrows from the store. */
+static int instance_retie(struct primary_update *update, const struct primary_tie *old, bool stored,
+                          struct primary_tie wanted)
+{
+    const bool continues = instance_continues(update, old, &wanted);
+    bool fits = true;
+    int rc = stored && !continues ? primary_tie_remove(update, *old) : STORE_OK;
+
+    if (rc == STORE_OK && !update->legacy && !(stored && continues)) {
+        rc = primary_instance_fits(update->txn, &wanted, &fits);
+    }
+    if (rc != STORE_OK || !fits) {
         return rc;
     }
     if (continues) {
-        wanted->flags = old->flags;
-        wanted->holder = old->holder;
-        wanted->session = old->session;
+        const bool retagged = wanted.flags != (old->flags & PRIMARY_INSTANCE_FLAGS);
+
+        wanted.flags |=
+            old->flags & ~(unsigned)(PRIMARY_INSTANCE_FLAGS | (retagged ? PRIMARY_OUTDATED : 0));
+        wanted.holder = old->holder;
+        wanted.session = old->session;
     }
-    primary_update_cluster_later(update, wanted->leader_key, SLICE_EMPTY);
-    return primary_tie_put(update, *wanted);
+    primary_update_cluster_later(update, wanted.leader_key, SLICE_EMPTY);
+    return primary_tie_put(update, wanted);
 }
 
 int primary_instance_update(struct primary_update *update, struct slice node,
                             struct slice service_id)
 {
     struct buffer old_bytes = {0}, wanted_bytes = {0};
-    struct matches matches = {0};
-    struct primary_tie old, wanted;
-    int rc = primary_tie_get(update->txn, node, service_id, &old);
-    const struct primary_tie *stored = rc == STORE_OK ? &old : NULL;
+    struct primary_matches matches = {0};
+    struct primary_tie before, wanted;
+    int rc = primary_tie_get(update->txn, node, service_id, &before);
+    const bool stored = rc == STORE_OK;
+    const struct primary_tie *old = stored ? &before : NULL;
 
-    rc = rc == STORE_OK ? primary_tie_detach(&old, &old_bytes) : unless_missing(rc);
-    if (rc == STORE_OK) {
-        rc = instance_wants(update->txn, node, service_id, stored, &matches, &wanted);
+    rc = stored ? primary_tie_detach(&before, &old_bytes) : unless_missing(rc);
+    rc = rc != STORE_OK ? rc : instance_read(update, node, service_id, &wanted);
+    if (rc == STORE_OK && !stored && !update->legacy) {
+        rc = primary_node_recall(update->txn, node, service_id, &old_bytes, &before);
+        old = rc == STORE_OK ? &before : NULL;
+        /* Deleting the remembered tie has invalidated the slices that point into the store. */
+        rc = rc == STORE_OK ? instance_read(update, node, service_id, &wanted) : unless_missing(rc);
+    }
+    if (rc == STORE_OK && (wanted.flags & PRIMARY_DECLARED) == 0) {
+        rc = instance_infer(update, old, &matches, &wanted);
     }
     if (rc == STORE_OK) {
         rc = primary_tie_detach(&wanted, &wanted_bytes);
-        rc = rc != STORE_OK ? rc : instance_retie(update, stored, &wanted);
+        rc = rc != STORE_OK ? rc : instance_retie(update, old, stored, wanted);
     } else if (rc == STORE_ENOTFOUND) {
-        rc = instance_retie(update, stored, NULL);
+        rc = stored ? primary_tie_remove(update, before) : STORE_OK;
     }
     buffer_deinit(&matches.leader_key);
     buffer_deinit(&wanted_bytes);

@@ -3,7 +3,16 @@
 #include "server/state/primary_internal.h"
 
 #include "kv/kv.h"
+#include "server/state/feature_level.h"
 #include "server/state/patroni.h"
+
+enum {
+    /* Only this much of a member key's value is read. Patroni writes conn_url, state and role
+     * before the fields that can be long. */
+    MEMBER_VALUE_BYTES_MAX = 2048,
+    /* Maximum number of index records that one search examines. */
+    CANDIDATES_MAX = 4,
+};
 
 bool primary_is_member_key(struct slice key)
 {
@@ -14,12 +23,14 @@ bool primary_is_member_key(struct slice key)
 
 /* Returns true if `key` is a Patroni member key and the name of `session` shows that the same
  * member created the session. It then fills in `*out`, except for the value. */
-static bool member_of_session(struct slice key, const struct session *session,
+static bool member_of_session(struct slice key, const struct session *session, size_t splits_max,
                               struct primary_member *out)
 {
-    *out = (struct primary_member){.prefix = SLICE_EMPTY, .node = session->node};
-    while (key.size <= PRIMARY_KEY_BYTES_MAX &&
-           patroni_member_key_next(key, &out->prefix, &out->name)) {
+    *out = (struct primary_member){
+        .prefix = SLICE_EMPTY, .node = session->node, .session = session->id};
+    for (size_t i = 0; i < splits_max && key.size <= PRIMARY_KEY_BYTES_MAX &&
+                       patroni_member_key_next(key, &out->prefix, &out->name);
+         i++) {
         if (patroni_session_matches(session->name, out->prefix, out->name, &out->scope)) {
             return out->scope.size + 1 + out->name.size <= PRIMARY_ID_BYTES_MAX;
         }
@@ -50,44 +61,45 @@ int primary_lock_get(struct store_txn *txn, struct slice key, struct slice *valu
                                         : session_get(txn, &entry.session, session);
 }
 
-int primary_member_get(struct store_txn *txn, struct slice key, struct primary_member *out)
+int primary_member_get(const struct primary_update *update, struct slice key,
+                       struct primary_member *out)
 {
     struct session session;
     struct slice value;
-    const int rc = primary_lock_get(txn, key, &value, &session);
+    const int rc = primary_lock_get(update->txn, key, &value, &session);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    if (!member_of_session(key, &session, out)) {
+    if (!member_of_session(key, &session, update->legacy ? SIZE_MAX : PRIMARY_SPLITS_MAX, out)) {
         return STORE_ENOTFOUND;
     }
     out->value = value;
+    if (!update->legacy && value.size > MEMBER_VALUE_BYTES_MAX) {
+        out->value.size = MEMBER_VALUE_BYTES_MAX;
+    }
     return STORE_OK;
 }
 
-int primary_member_match(struct store_txn *txn, struct slice key, const struct primary_tie *tie,
-                         struct primary_member *out)
+/* Reads the address and port with which Patroni registers the member. If connect_address has no
+ * port, the registered port is 0. */
+static bool member_address(const struct primary_update *update, const struct primary_member *member,
+                           struct primary_tie *out)
 {
-    char id[PRIMARY_ID_BYTES_MAX];
-    struct primary_key mark;
-    struct slice value;
-    int rc = primary_member_get(txn, key, out);
-
-    if (rc != STORE_OK) {
-        return rc;
+    if (!patroni_member_endpoint(member->value, &out->address, &out->port)) {
+        return false;
     }
-    if (!slice_equal_nocase(out->node, tie->node) ||
-        !slice_equal(primary_member_service_id(out, id), tie->service_id) ||
-        !patroni_member_is_at(out->value, tie->address, tie->port)) {
-        return STORE_ENOTFOUND;
+    if (out->port == PATRONI_NO_PORT) {
+        out->port = 0;
+        return !update->legacy;
     }
-    rc = store_get(txn, STORE_PRIMARY, primary_key_untrusted(&mark, key), &value);
-    return rc == STORE_OK ? STORE_ENOTFOUND : unless_missing(rc);
+    return true;
 }
 
-bool primary_trusts(struct store_txn *txn, const struct caller *caller, struct slice key,
-                    const struct uuid *session)
+/* --- trust --- */
+
+uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, struct slice key,
+                            const struct uuid *session)
 {
     char id[PRIMARY_ID_BYTES_MAX];
     struct catalog_service service;
@@ -96,64 +108,289 @@ bool primary_trusts(struct store_txn *txn, const struct caller *caller, struct s
     struct buffer name = {0};
 
     if (caller->unrestricted || !primary_is_member_key(key)) {
-        return true;
+        return 0;
     }
     if (session_get(txn, session, &found) != STORE_OK) {
-        return false;
+        return PRIMARY_LOCK_UNTRUSTED;
     }
-    if (!member_of_session(key, &found, &member)) {
-        return true;
+    if (!member_of_session(key, &found, SIZE_MAX, &member)) {
+        return 0;
     }
+    patroni_service_name(&name, member.scope);
+    const bool anywhere =
+        !name.failed && caller_may(caller, RESOURCE_SERVICE, buffer_slice(&name), ACCESS_WRITE);
     const int rc =
         catalog_service_get(txn, member.node, primary_member_service_id(&member, id), &service);
 
-    if (rc != STORE_ENOTFOUND) {
-        return rc == STORE_OK && caller_may(caller, RESOURCE_SERVICE, service.name, ACCESS_WRITE);
-    }
-    /* The service is not in the catalog, but the agent may be about to send Patroni's registration.
-     * Check the permission for the service name that Patroni would use. */
-    patroni_service_name(&name, member.scope);
-    const bool may =
-        !name.failed && caller_may(caller, RESOURCE_SERVICE, buffer_slice(&name), ACCESS_WRITE);
-
     buffer_deinit(&name);
-    return may;
+    if (rc == STORE_OK && caller_may(caller, RESOURCE_SERVICE, service.name, ACCESS_WRITE)) {
+        return anywhere ? 0 : PRIMARY_LOCK_LOCAL;
+    }
+    /* If the session's node has no such instance, Patroni's registration is still to come or is on
+     * another node. It then has the service name that Patroni derives from the scope. */
+    return rc == STORE_ENOTFOUND && anywhere ? 0 : PRIMARY_LOCK_UNTRUSTED;
+}
+
+static int mark_get(struct store_txn *txn, enum primary_record mark, struct slice key, bool *set)
+{
+    struct primary_key bytes;
+    struct slice value;
+    const int rc = store_get(txn, STORE_PRIMARY, primary_key_of_member(&bytes, mark, key), &value);
+
+    *set = rc == STORE_OK;
+    return unless_missing(rc);
+}
+
+/* Sets or clears a mark on a member key. With `note`, a change is reported as a change of the key,
+ * so that primary_follow sees it even if the KV entry itself is unchanged. */
+static int mark_set(struct store_txn *txn, enum primary_record mark, struct slice key, bool set,
+                    bool note)
+{
+    struct primary_key bytes;
+    const struct slice at = primary_key_of_member(&bytes, mark, key);
+    bool was_set;
+    const int rc = mark_get(txn, mark, key, &was_set);
+
+    if (rc != STORE_OK || set == was_set) {
+        return rc;
+    }
+    if (note) {
+        store_note(txn, STORE_TOPIC_KV, key);
+    }
+    return set ? store_put(txn, STORE_PRIMARY, at, SLICE_EMPTY)
+               : store_delete(txn, STORE_PRIMARY, at);
 }
 
 int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas)
 {
-    struct primary_key bytes;
-    struct slice value;
+    enum feature_level level;
     bool on = false;
     int rc = primary_is_member_key(key) ? primary_is_on(txn, &on) : STORE_OK;
 
-    if (rc != STORE_OK || !on) {
+    if (rc != STORE_OK || !on || (rc = feature_level_get(txn, &level)) != STORE_OK) {
         return rc;
     }
-    const struct slice mark = primary_key_untrusted(&bytes, key);
-
-    rc = store_get(txn, STORE_PRIMARY, mark, &value);
-    if (rc != (cas == PRIMARY_LOCK_UNTRUSTED ? STORE_ENOTFOUND : STORE_OK)) {
-        return unless_missing(rc);
+    rc = mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, cas == PRIMARY_LOCK_UNTRUSTED, true);
+    if (rc != STORE_OK || level < FEATURE_LEVEL_0_5) {
+        return rc;
     }
-    /* Report the key as changed, so that primary_follow sees the change of trust even if the KV
-     * entry itself is unchanged. */
-    store_note(txn, STORE_TOPIC_KV, key);
-    return rc == STORE_OK ? store_delete(txn, STORE_PRIMARY, mark)
-                          : store_put(txn, STORE_PRIMARY, mark, SLICE_EMPTY);
+    return mark_set(txn, PRIMARY_RECORD_LOCAL, key, cas == PRIMARY_LOCK_LOCAL, true);
 }
 
-int primary_forget_untrusted(struct store_txn *txn, struct slice key)
+/* Returns STORE_ENOTFOUND unless the member key may tie an instance of `service` that is not on the
+ * node of its session. The permission was checked only for the name that Patroni derives. */
+static int member_reaches(const struct primary_update *update, struct slice key,
+                          const struct primary_member *member, struct slice service)
 {
-    struct primary_key bytes;
-    struct session session;
-    struct slice value;
-    const struct slice mark = primary_key_untrusted(&bytes, key);
-    int rc = store_get(txn, STORE_PRIMARY, mark, &value);
+    struct buffer name = {0};
+    bool local = true;
+    int rc = update->legacy ? STORE_OK : mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
+
+    patroni_service_name(&name, member->scope);
+    if (name.failed) {
+        rc = STORE_ENOMEM;
+    } else if (rc == STORE_OK && (local || !slice_equal(buffer_slice(&name), service))) {
+        rc = STORE_ENOTFOUND;
+    }
+    buffer_deinit(&name);
+    return rc;
+}
+
+int primary_member_match(const struct primary_update *update, struct slice key,
+                         const struct primary_tie *tie, struct primary_member *out)
+{
+    char id[PRIMARY_ID_BYTES_MAX];
+    struct primary_tie described;
+    bool untrusted;
+    int rc = primary_member_get(update, key, out);
 
     if (rc != STORE_OK) {
-        return unless_missing(rc);
+        return rc;
     }
-    rc = primary_lock_get(txn, key, &value, &session);
-    return rc == STORE_ENOTFOUND ? store_delete(txn, STORE_PRIMARY, mark) : rc;
+    if (!slice_equal(primary_member_service_id(out, id), tie->service_id) ||
+        !member_address(update, out, &described) || !primary_same_address(&described, tie)) {
+        return STORE_ENOTFOUND;
+    }
+    rc = mark_get(update->txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
+    if (rc != STORE_OK || untrusted) {
+        return rc != STORE_OK ? rc : STORE_ENOTFOUND;
+    }
+    return slice_equal_nocase(out->node, tie->node)
+               ? STORE_OK
+               : member_reaches(update, key, out, tie->service);
+}
+
+/* --- the index of member keys --- */
+
+static void index_put_lower(struct buffer *out, struct slice text)
+{
+    buffer_put_u32(out, (uint32_t)text.size);
+    for (size_t i = 0; i < text.size; i++) {
+        buffer_append_char(out, slice_lower(text.data[i]));
+    }
+}
+
+/* Appends the common prefix of the index records for an instance. `node` is empty for the member
+ * keys that may tie an instance on any node. */
+static void index_put_prefix(struct buffer *out, const struct primary_tie *tie, struct slice node)
+{
+    buffer_append_char(out, PRIMARY_RECORD_MEMBER);
+    buffer_put_string(out, tie->service_id);
+    index_put_lower(out, tie->address);
+    buffer_put_u32(out, tie->port);
+    index_put_lower(out, node);
+}
+
+/* Builds the key of the index record for a member key. Returns STORE_ENOTFOUND, and leaves `out`
+ * empty, if the member key cannot tie any instance. */
+static int index_key(const struct primary_update *update, struct slice key, struct buffer *out)
+{
+    char id[PRIMARY_ID_BYTES_MAX];
+    struct primary_member member;
+    struct primary_tie described;
+    bool untrusted = false, local = false;
+    int rc = primary_member_get(update, key, &member);
+
+    rc = rc != STORE_OK ? rc : mark_get(update->txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
+    rc = rc != STORE_OK ? rc : mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (untrusted || !member_address(update, &member, &described) ||
+        described.address.size > PRIMARY_ADDRESS_BYTES_MAX) {
+        return STORE_ENOTFOUND;
+    }
+    described.service_id = primary_member_service_id(&member, id);
+    index_put_prefix(out, &described, local ? member.node : SLICE_EMPTY);
+    buffer_append_slice(out, key);
+    return out->failed ? STORE_ENOMEM : STORE_OK;
+}
+
+/* Replaces the index record `old` of the member key whose own record is `at`. Either key of an
+ * index record may be empty. */
+static int index_replace(struct store_txn *txn, struct slice at, struct slice old,
+                         struct slice wanted)
+{
+    int rc = old.size > 0 ? unless_missing(store_delete(txn, STORE_PRIMARY, old)) : STORE_OK;
+
+    if (rc != STORE_OK || wanted.size == 0) {
+        return rc != STORE_OK ? rc : store_delete(txn, STORE_PRIMARY, at);
+    }
+    rc = store_put(txn, STORE_PRIMARY, wanted, SLICE_EMPTY);
+    return rc != STORE_OK ? rc : store_put(txn, STORE_PRIMARY, at, wanted);
+}
+
+static int index_update(const struct primary_update *update, struct slice key)
+{
+    struct primary_key bytes;
+    const struct slice at = primary_key_of_member(&bytes, PRIMARY_RECORD_MEMBER_KEY, key);
+    struct buffer old = {0}, wanted = {0};
+    struct slice stored = SLICE_EMPTY;
+    int rc = unless_missing(store_get(update->txn, STORE_PRIMARY, at, &stored));
+
+    rc = rc != STORE_OK ? rc : unless_missing(index_key(update, key, &wanted));
+    if (rc == STORE_OK && !slice_equal(stored, buffer_slice(&wanted))) {
+        buffer_append_slice(&old, stored);
+        rc = old.failed ? STORE_ENOMEM
+                        : index_replace(update->txn, at, buffer_slice(&old), buffer_slice(&wanted));
+    }
+    buffer_deinit(&old);
+    buffer_deinit(&wanted);
+    return rc;
+}
+
+int primary_member_update(const struct primary_update *update, struct slice key)
+{
+    struct session session;
+    struct slice value;
+    int rc = primary_lock_get(update->txn, key, &value, &session);
+
+    /* The marks describe the client that locked the key, so they end with the lock. */
+    if (rc == STORE_ENOTFOUND) {
+        rc = mark_set(update->txn, PRIMARY_RECORD_UNTRUSTED, key, false, false);
+        rc = rc != STORE_OK ? rc : mark_set(update->txn, PRIMARY_RECORD_LOCAL, key, false, false);
+    }
+    return rc != STORE_OK || update->legacy ? rc : index_update(update, key);
+}
+
+/* --- finding the member keys of an instance --- */
+
+/* Examines up to `limit` records of `table` whose keys consist of `prefix` and a member key. */
+static int find_below(const struct primary_update *update, enum store_table table,
+                      struct slice prefix, size_t limit, const struct primary_tie *tie,
+                      struct primary_matches *matches)
+{
+    struct store_scan scan;
+    struct slice key, value;
+    struct primary_member member;
+    int rc = store_scan_begin(&scan, update->txn, table, prefix);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    for (size_t i = 0;
+         i < limit && rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
+         i++) {
+        rc = primary_member_match(
+            update, slice_from(key.data + prefix.size, key.size - prefix.size), tie, &member);
+        if (rc == STORE_OK) {
+            matches->count++;
+            matches->member_bytes = member.name.size;
+            buffer_clear(&matches->leader_key);
+            buffer_append_slice(&matches->leader_key, member.prefix);
+            buffer_append_slice(&matches->leader_key, PATRONI_LEADER);
+        }
+        rc = matches->leader_key.failed ? STORE_ENOMEM : unless_missing(rc);
+    }
+    store_scan_end(&scan);
+    return unless_missing(rc);
+}
+
+/* Searches the keys of all sessions on the instance's node, as version 0.4.0 does. */
+static int find_by_sessions(const struct primary_update *update, const struct primary_tie *tie,
+                            struct primary_matches *matches)
+{
+    struct session_scan scan;
+    struct session session;
+    int rc = session_scan_begin_node(&scan, update->txn, tie->node);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (rc == STORE_OK && (rc = session_scan_next(&scan, &session)) == STORE_OK) {
+        /* Patroni's session name SCOPE-NAME is as long as its service ID SCOPE/NAME, so skip other
+         * sessions. */
+        if (session.name.size == tie->service_id.size) {
+            rc = find_below(update, STORE_SESSION_KEY,
+                            slice_from((const char *)session.id.bytes, UUID_BYTES), SIZE_MAX, tie,
+                            matches);
+        }
+    }
+    session_scan_end(&scan);
+    return unless_missing(rc);
+}
+
+static int find_in_index(const struct primary_update *update, const struct primary_tie *tie,
+                         struct slice node, struct primary_matches *matches)
+{
+    struct buffer prefix = {0};
+
+    index_put_prefix(&prefix, tie, node);
+    const int rc = prefix.failed ? STORE_ENOMEM
+                                 : find_below(update, STORE_PRIMARY, buffer_slice(&prefix),
+                                              CANDIDATES_MAX, tie, matches);
+
+    buffer_deinit(&prefix);
+    return rc;
+}
+
+int primary_member_find(const struct primary_update *update, const struct primary_tie *tie,
+                        struct primary_matches *matches)
+{
+    if (update->legacy) {
+        return find_by_sessions(update, tie, matches);
+    }
+    const int rc = find_in_index(update, tie, SLICE_EMPTY, matches);
+
+    return rc != STORE_OK ? rc : find_in_index(update, tie, tie->node, matches);
 }

@@ -94,9 +94,9 @@ static int tie_announce(const struct primary_update *update, const struct primar
     assert(valid); /* Validated by primary_tie_decode. */
     int rc = STORE_OK;
 
-    if ((changed & before & PRIMARY_OMITTED) != 0) {
+    if (primary_is_stale_claim(before) && !primary_is_stale_claim(tie->flags)) {
         rc = tie_report_admitted(update, tie);
-    } else if ((changed & PRIMARY_OMITTED) != 0) {
+    } else if (!primary_is_stale_claim(before) && primary_is_stale_claim(tie->flags)) {
         tie_report(update, JOURNAL_PRIMARY_OMITTED, JOURNAL_NO_CAUSE, tie);
     }
     if ((changed & tie->flags & PRIMARY_KEPT) != 0) {

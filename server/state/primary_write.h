@@ -13,6 +13,7 @@
 
 #include "kv/acl/caller.h"
 #include "kv/catalog/primary.h"
+#include "kv/util/feature_level.h"
 #include "server/state/journal.h"
 
 /* A callback that logs a JOURNAL_PRIMARY_* event, such as an instance no longer being listed as the
@@ -30,6 +31,10 @@ struct primary_write {
  * primary_follow updates its tie to a Patroni leader key. Does nothing if the instance cannot have
  * a tie. */
 void primary_note_instance(struct store_txn *txn, const struct catalog_service *service);
+/* Like primary_note_instance, for a check of `node` that is about to be added, removed or given
+ * another status. */
+void primary_note_check(struct store_txn *txn, struct slice node,
+                        const struct catalog_check *check);
 /* Updates the ties between service instances and Patroni leader keys to match the changes that a
  * command has made. `mark` is what store_changes_mark returned before the command ran. */
 int primary_follow(const struct primary_write *write, size_t mark);
@@ -42,9 +47,38 @@ int primary_switch(const struct primary_write *write, bool on);
 int primary_rebuild(const struct primary_write *write);
 /* Returns true if a STORE_PRIMARY record from a backup is well-formed. */
 bool primary_record_valid(struct slice key, struct slice value);
+/* Returns the feature level that the STORE_PRIMARY record with this key needs. */
+enum feature_level primary_record_level(struct slice key);
+/* Recomputes all ties after the cluster has reached FEATURE_LEVEL_0_5. */
+int primary_upgrade(const struct primary_write *write);
 
-/* The Raft leader's finding about a Patroni primary whose node has failed in gossip: `kept` is true
- * if the primary still renews the session that holds its leader key. */
+/* --- removed nodes. Below FEATURE_LEVEL_0_5, these functions change nothing. --- */
+
+struct catalog_change;
+
+/* Must be called before `node` loses its services because its agent is gone. Remembers the ties on
+ * the node, so that they apply again if the agent returns. Copies the instances of members that are
+ * still running without that agent to a substitute node, because Patroni will not register them
+ * again. Sets `*moved` if there are any; the caller must then remove the node's services. Sessions
+ * that end as a result are appended to change->ended. `node` must not borrow from the store. */
+int primary_node_departs(const struct catalog_change *change, struct slice node, bool *moved);
+/* Sets `*needed` if `node` is a substitute node with an instance that its member still needs, and
+ * appends the IDs of its other instances to `obsolete` as packed strings. For any other node,
+ * clears
+ * `*needed` and appends nothing. */
+int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
+                        struct buffer *obsolete);
+/* Sets `*due` if primary_expire would change anything at the Unix time `wall_ms`. */
+int primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms, bool *due);
+/* Gives the time `wall_ms` to the remembered ties that have none yet, and deletes those that are
+ * older than PRIMARY_REMEMBERED_DAYS. The state machine has no clock, so the leader sends the time
+ * in a command. */
+int primary_expire(struct store_txn *txn, uint64_t wall_ms);
+
+/* --- keeping an instance whose node has failed --- */
+
+/* The Raft leader's finding about a tied instance whose node has failed in gossip: `kept` is true
+ * if its member still renews the tie's session. */
 struct primary_keep {
     struct slice node;
     struct slice service_id;
@@ -59,23 +93,26 @@ struct primary_keep {
  * to another session or to an earlier failure of the node. */
 int primary_keep_apply(const struct primary_write *write, const struct primary_keep *keep);
 
-/* Marks a lock operation whose client may not write the service that the locked Patroni member key
- * describes (primary_trusts is false). The server that accepts the operation puts this value in the
- * compare-and-set index. A lock has no other use for that field. */
+/* --- permissions --- */
+
+/* The server that accepts a lock operation puts one of these values, or 0, in its compare-and-set
+ * index. A lock has no other use for that field. The first says that the client may not write the
+ * service that the locked Patroni member key describes. The second says that it may write the
+ * instance on the session's node, but not the service that Patroni would register elsewhere. */
 #define PRIMARY_LOCK_UNTRUSTED UINT64_MAX
-/* Returns false if `key` is a Patroni member key for a service that the caller may not write.
+#define PRIMARY_LOCK_LOCAL (UINT64_MAX - 1)
+/* Returns one of the values above for a lock on `key` by `caller`, or 0 if nothing is restricted.
  * Locking a member key ties the member's service instance to a leader key. Without this check,
  * anyone who may write some keys could tie an instance to a leader key of their own, and so hide
- * the instance. Also returns false if the state in `txn` cannot be read or does not have the
- * session. */
-bool primary_trusts(struct store_txn *txn, const struct caller *caller, struct slice key,
-                    const struct uuid *session);
-/* Call this after granting a lock on `key`. If the key is a Patroni member key, stores whether it
- * may tie a service instance to a leader key. It may not if `cas`, the operation's compare-and-set
- * index, is PRIMARY_LOCK_UNTRUSTED. */
+ * the instance. The result is PRIMARY_LOCK_UNTRUSTED if the state in `txn` cannot be read or does
+ * not have the session. */
+uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, struct slice key,
+                            const struct uuid *session);
+/* Call this after granting a lock on `key`. If the key is a Patroni member key, stores which
+ * instances it may tie. `cas` is the operation's compare-and-set index. */
 int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas);
 /* Returns true if `key` has the form of a Patroni member key, PREFIX/members/NAME. For other keys,
- * primary_trusts always returns true. */
+ * primary_lock_trust always returns 0. */
 bool primary_is_member_key(struct slice key);
 
 #endif

@@ -321,13 +321,16 @@ uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
                        const struct uuid *session)
 {
     struct store_txn txn;
-    bool trusted = request->caller.unrestricted || !primary_is_member_key(key);
+    uint64_t trust = PRIMARY_LOCK_UNTRUSTED;
 
-    if (!trusted && store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
-        trusted = primary_trusts(&txn, &request->caller, key, session);
+    if (request->caller.unrestricted || !primary_is_member_key(key)) {
+        return 0;
+    }
+    if (store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
+        trust = primary_lock_trust(&txn, &request->caller, key, session);
         store_read_end(&txn);
     }
-    return trusted ? 0 : PRIMARY_LOCK_UNTRUSTED;
+    return trust;
 }
 
 static void kv_put(struct http_request *request)

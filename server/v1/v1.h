@@ -150,9 +150,8 @@ bool v1_is_stored(const struct http_request *request, enum caller_resource resou
 
 /* Returns the value for the compare-and-set index of an operation that locks `key`. A lock does not
  * need that field, so it carries a flag instead. Locking a Patroni member key can tie a service
- * instance to a Patroni leader key, which can hide the instance. The result is
- * PRIMARY_LOCK_UNTRUSTED, which prevents the tie, if the caller may not write that instance (see
- * primary_trusts). Otherwise it is 0. */
+ * instance to a Patroni leader key, which can hide the instance. The result is that of
+ * primary_lock_trust. */
 uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
                        const struct uuid *session);
 

@@ -186,6 +186,33 @@ def test_a_token_for_other_keys_cannot_hide_an_instance(cluster, way):
     pg.expect([2])
 
 
+def test_an_instance_with_the_same_id_gives_no_permission_on_other_nodes(cluster):
+    pg = Patroni(cluster, "twin")
+    pg.expire(1)
+    token = grant(pg.server, SESSIONS + ' key_prefix "mine/" { policy = "write" } service "mine" { policy = "write" }')[0]
+    put(pg.server, "/v1/catalog/register", {"Node": "twin-n3", "Address": "10.0.0.3", "Service": {"Service": "mine", "ID": "twin/m1"}})
+    session = put(pg.server, "/v1/session/create", {"Name": "twin-m1", "Node": "twin-n3", "Checks": []}, token)["ID"]
+    assert put(pg.server, "/v1/kv/mine/twin/members/m1?acquire=" + session, {"conn_url": "postgres://10.0.0.1:5432/postgres"}, token)
+    pg.lead(2)  # The real tie is still there.
+    pg.expect([2])
+
+
+def test_declared_ties_are_limited_for_each_service_and_leader_key(cluster):
+    def crowd(scope, names):
+        put(cluster.servers[0], "/v1/catalog/register", {"Node": "crowd", "Address": "10.0.0.9"})
+        meta = {"patroni-leader-key": "service/%s/leader" % scope, "patroni-member": "other"}
+        for name in names:
+            for first in (0, 64):
+                put(cluster.servers[0], "/v1/txn", [{"Service": {"Verb": "set", "Node": "crowd", "Service": {
+                    "ID": "%s-%s-%d" % (scope, name, first + number), "Service": name, "Meta": meta}}} for number in range(64)])
+        pg = Patroni(cluster, scope, declared=True)
+        pg.lead(2)
+        return pg
+    crowd("roomy", ["one"]).expect([2])
+    crowd("crowded", ["one", "two"]).expect([1, 2])
+    put(cluster.servers[0], "/v1/catalog/deregister", {"Node": "crowd"})
+
+
 def test_ties_survive_a_restore_and_a_restart(cluster):
     pg = Patroni(cluster, "durable")
     pg.expire(1)

@@ -8,12 +8,23 @@
  *   reg NODE ID HOST TAGS [KEY NAME]  register an instance of "pg" at 10.0.0.HOST, maybe declared
  *   dereg NODE [ID]                 remove an instance or a node
  *   check NODE ID STATUS            set an instance's check; with the ID serfHealth, the node's
- *   session NAME NODE, end NAME     create or destroy a session; "#2" after a name is not part of
- * it member KEY SESSION HOST [ROLE]  lock a member key; `rogue` does so without permission lock KEY
- * SESSION VALUE, put KEY VALUE, del KEY keep NODE ID SESSION 0|1        the leader's finding for a
- * holder whose node has failed save, restore                   take a backup, and restore it ask
- * TAG HOSTS                   expect these hosts; "-" is no tag or no host flags NODE ID LETTERS
- * expect these flags (see run_flags), or "untied" */
+ *   session NAME NODE, end NAME     create or destroy a session; "#2" is not part of the name
+ *   member KEY SESSION HOST [ROLE]  lock a member key; `rogue` does so without permission, and
+ *                                   `local` with permission only for the session's node
+ *   lock KEY SESSION VALUE          lock a key
+ *   put KEY VALUE, del KEY          write or delete a key
+ *   keep NODE ID SESSION 0|1        the leader's finding for an instance whose node has failed
+ *   server NODE N, agent NODE N     gossip reports a server, or an agent registers, with the ID N
+ *   swap NODE ID                    in one transaction, remove an instance and change the node's ID
+ *   gone NODE, left NODE            the leader removes a member, without or with its sessions
+ *   pruned NODE 0|1                 expect whether the leader has nothing to remove from the node
+ *   day N                           the leader ages the remembered ties
+ *   noport                          from now on, connect_address has no port
+ *   old, upgrade                    start at feature level 4, and raise the level
+ *   save, restore                   take a backup, and restore it
+ *   times N STEP                    repeat a step, with each "%" replaced by a counter
+ *   ask TAG HOSTS                   expect these hosts; "-" is no tag or no host
+ *   flags NODE ID LETTERS           expect these flags (see run_flags), or "untied" */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -50,6 +61,15 @@
     "reg n1 lead 1 master " P "/leader a; reg n2 lead 2 master /" P "/leader b; "                  \
     "session pg-a n1; session pg-b n2; "
 #define A_FAILS "check n1 serfHealth critical; "
+/* Like PAIR behind a load balancer. The sessions are on the server s1, and the instances on s2. */
+#define BALANCED                                                                                   \
+    "server s1 1; server s2 2; server s3 3; session pg-a s1; session pg-b s1; reg s2 pg/a 1 "      \
+    "master;"                                                                                      \
+    "check s2 pg/a passing; reg s2 pg/b 2 replica; check s2 pg/b passing;"                         \
+    "member " P "/members/a pg-a 1 primary; member " P "/members/b pg-b 2;" LEAD(P, "a")
+/* The server s2 fails, and both members go on renewing their sessions. */
+#define S2_FAILS "check s2 serfHealth critical; keep s2 pg/a pg-a 1; keep s2 pg/b pg-b 1; "
+#define S2_GONE "on;" BALANCED S2_FAILS "gone s2; "
 
 static struct script {
     const char *name, *text;
@@ -95,12 +115,12 @@ static struct script {
      "on; reg n1 pg/a 1 master; reg n1 pg/b 2 master; session pg-a n1; session pg-b n1;"
      "member " P "/members/a pg-a 1; member " P "/members/b pg-b 2;" LEAD(P, "b") "ask master 2"},
     {"service_tags contains primary",
-     "on;" PAIR "reg n2 pg/b 2 primary,replica; ask primary 12; ask master 1"},
+     "on;" PAIR "reg n2 pg/b 2 primary,replica; ask primary 1; ask master 1; ask replica 2"},
     {"holder left tagged replica", "on;" FAILOVER "reg n2 pg/b 2 replica; ask master -"},
     {"session and instance on different nodes",
      "on;" JOIN(P, "b", "2", "master") "reg n1 pg/a 1 master; session pg-a n2;"
                                        "member " P "/members/a pg-a 1;" LEAD(
-                                           P, "b") "ask master 12; flags n1 pg/a untied"},
+                                           P, "b") "ask master 2; flags n1 pg/a loRx"},
     {"no holder between two holders", "on;" FAILOVER "ask master 2; del " P "/leader;"
                                       "ask master 12"},
 
@@ -169,6 +189,97 @@ static struct script {
      "on;" FILES LEAD(P, "a") "member " P "/members/a pg-a 1; flags n1 lead dlh;"
                               "member " P "/members/a pg-a 1 primary; flags n1 lead dlhL"},
 
+    /* Patroni behind a load balancer. */
+    {"balancer: a former primary is omitted",
+     "on;" BALANCED
+     "end pg-a;" LEAD(P, "b") "reg s3 pg/b 2 master; ask master 2; flags s2 pg/a oR"},
+    {"balancer: every copy of the holder is named",
+     "on;" BALANCED "reg s3 pg/a 1 replica; end pg-a; session pg-a#2 s3; member " P
+     "/members/a pg-a#2 1 primary;"
+     "lock " P "/leader pg-a#2 a; ask master 1; flags s2 pg/a lhLR; flags s3 pg/a lhLRx"},
+    {"balancer: the holder is named although its key may tie only one copy",
+     "on;" BALANCED "reg s1 pg/a 1 replica; local " P "/members/a pg-a 1 primary; ask master 1"},
+    {"balancer: a copy that arrives after the member key has expired",
+     "on;" BALANCED "end pg-a;" LEAD(P, "b") "reg s3 pg/a 1 master; ask master -"},
+    {"balancer: permission for one instance does not reach other nodes",
+     "on; reg n1 pg/a 1 master; session pg-a n2; session pg-b n2; local evil/pg/members/a pg-a 1;"
+     "lock evil/pg/leader pg-b b; ask master 1; save; restore; ask master 1"},
+    {"balancer: permission for another service does not reach other nodes",
+     "on; reg n1 x/a 1 master; session x-a n2; member evil/x/members/a x-a 1; flags n1 x/a untied"},
+    {"balancer: members keep their names while they renew",
+     "on;" BALANCED "check s2 serfHealth critical; ask - -;" S2_FAILS "ask master 1; ask replica 2;"
+     "gone s2; ask master 1; ask replica 2; flags s2 pg/a untied; flags s2-removed pg/a lhkLRm;"
+     "pruned s2-removed 1; gone s2-removed; ask master 1; keep s2-removed pg/a pg-a 0; ask master "
+     "-"},
+    {"balancer: a removed server's instance waits for a renewal",
+     "on;" BALANCED "left s2; ask - -; keep s2-removed pg/a pg-a 1; ask - 1"},
+    {"balancer: a moved instance ends with its session",
+     S2_GONE "end pg-a; ask - 2; pruned s2-removed 0; gone s2-removed; pruned s2-removed 1;"
+             "flags s2-removed pg/a untied; ask - 2; end pg-b; gone s2-removed; flags s2-removed "
+             "pg/b untied"},
+    {"balancer: a moved instance ends with its role", S2_GONE
+     "del " P "/leader; ask master -;" LEAD(P, "b") "member " P "/members/b pg-b 2 primary;"
+                                                    "keep s2-removed pg/b pg-b 1; ask replica -; "
+                                                    "keep s2-removed pg/a pg-a 1; ask master -"},
+    {"balancer: a returning server replaces the moved instance once its check passes", S2_GONE
+     "agent s2 2; check s2 serfHealth critical; reg s2 pg/a 1 master; check s2 pg/a critical;"
+     "server s2 2; ask master 1; pruned s2-removed 1; check s2 pg/a passing;"
+     "flags s2-removed pg/a lhLRxm; gone s2-removed; flags s2-removed pg/a untied; ask master 1"},
+    {"balancer: gossip reports a new server with the old name",
+     "on;" BALANCED S2_FAILS "server s2 7; ask master 1; ask replica 2"},
+    {"balancer: a new server with the old name registers itself",
+     "on;" BALANCED S2_FAILS "agent s2 7; flags s2 pg/a untied; ask master 1"},
+    {"balancer: a transaction removes an instance and replaces its node",
+     "on;" BALANCED S2_FAILS "swap s2 pg/a; ask master -; ask replica 2"},
+    {"balancer: only the holder is moved despite its check",
+     "on;" BALANCED "check s2 pg/a critical; check s2 pg/b critical;" S2_FAILS "gone s2; ask - 1"},
+    {"balancer: an instance in maintenance is not moved",
+     "on;" BALANCED "check s2 _service_maintenance:pg/a critical;" S2_FAILS
+     "gone s2; flags s2-removed pg/a untied"},
+    {"balancer: a real node is not used as a substitute",
+     "on; agent s2-removed 9;" BALANCED S2_FAILS "gone s2; ask - -; flags s2-removed pg/a untied"},
+    {"balancer: a backup keeps a moved instance",
+     S2_GONE "save; dereg s2-removed; restore; keep s2-removed pg/a pg-a 1; ask master 1"},
+    {"an instance on its member's own agent is not moved",
+     "on;" PAIR "gone n1; flags n1-removed pg/a untied"},
+
+    {"connect_address has no port", "on; noport;" FAILOVER "ask master 2"},
+
+    /* Ties of nodes that the leader has removed. */
+    {"a tie survives its node", "on;" FAILOVER "gone n1; day 1; day 31; save; restore;"
+                                "reg n1 pg/a 1 master; ask master 2"},
+    {"a tie survives a node that left",
+     "on;" FAILOVER "left n1; reg n1 pg/a 1 master; ask master 2"},
+    {"a remembered tie expires",
+     "on;" FAILOVER "gone n1; day 1; day 32; reg n1 pg/a 1 master; ask master 12"},
+    {"a remembered tie is for one address",
+     "on;" FAILOVER "gone n1; reg n1 pg/a 5 master; ask master 25"},
+    {"a remembered tie is used once", "on;" FAILOVER "gone n1; reg n1 pg/a 1 master; dereg n1;"
+                                      "reg n1 pg/a 1 master; ask master 12"},
+    {"the oldest remembered tie gives way",
+     "on;" FAILOVER "gone n1; times 4096 reg n3 pg/% 3 x; "
+     "times 4096 session pg-% n3; times 4096 member ns%/pg/members/% pg-% 3; gone n3;"
+     "times 4096 end pg-%; reg n3 pg/7 3 x; flags n3 pg/7 -; reg n1 pg/a 1 master; ask master 12"},
+
+    /* Limits. */
+    {"declared ties are limited, and leave room for Patroni's own",
+     "on; times 65 reg n9 i% 9 x " P "/leader m; flags n9 i64 d; flags n9 i65 untied;" FAILOVER
+     "ask master 2"},
+
+    /* Below feature level 5, the result must be that of version 0.4.0. */
+    {"old: a balancer", "old; on;" BALANCED "flags s2 pg/a untied; upgrade; flags s2 pg/a lhLR"},
+    {"old: no port", "old; on; noport;" PAIR PROMOTE_B "ask master 12; upgrade; ask master 1"},
+    {"old: a tagged replica",
+     "old; on;" PAIR "reg n2 pg/b 2 Primary,replica; ask primary 12; upgrade; ask primary 1"},
+    {"old: a removed node",
+     "old; on;" FAILOVER "ask master 2; gone n1; upgrade; reg n1 pg/a 1 master; ask master 12"},
+    {"old: the upgrade keeps ties and the holder",
+     "old; on;" FAILOVER
+     "check n2 serfHealth critical; keep n2 pg/b pg-b 1; ask master 2; upgrade; ask master 2"},
+    {"old: the upgrade applies the limit",
+     "old; on; times 65 reg n9 i% 9 x " P
+     "/leader m; flags n9 i9 d; upgrade; flags n9 i9 untied; flags n9 i8 d"},
+
     /* Turning the primary_follows_lock rule on and off. */
     {"off: as Consul", FAILOVER "ask master 12; flags n2 pg/b untied"},
     {"registered before the rule", PAIR PROMOTE_B "ask master 12; on; ask master 1; off;"
@@ -187,6 +298,7 @@ struct run {
     struct buffer command, log, backup;
     struct restore_sum sum;
     uint64_t index;
+    bool no_port;
     char *words[8];
 };
 
@@ -248,6 +360,7 @@ static void encode_node(struct run *run, struct catalog_registration *registrati
                         struct slice node)
 {
     registration->node = (struct catalog_node){.name = node, .address = SLICE_LITERAL("10.9.9.9")};
+    registration->skip_node_update = true;
     command_encode_register(&run->command, registration);
 }
 
@@ -270,7 +383,7 @@ static void encode_reg(struct run *run)
                                        .service = {.id = word(run, 2),
                                                    .name = SLICE_LITERAL("pg"),
                                                    .address = slice_from_text(address),
-                                                   .port = 5432,
+                                                   .port = run->no_port ? 0 : 5432,
                                                    .tags = dns_fixture_list(&tags, run->words[4]),
                                                    .meta = dns_fixture_list(&meta, pairs)}},
         word(run, 1));
@@ -289,16 +402,77 @@ static void add_check(struct buffer *checks, const struct catalog_check *check)
 
 static void encode_check(struct run *run)
 {
-    const bool of_node = strcmp(run->words[2], CATALOG_SERF_CHECK_ID) == 0;
+    const bool of_service = strncmp(run->words[2], "pg/", 3) == 0;
     struct buffer checks = {0};
+    char id[64];
 
-    add_check(&checks, &(struct catalog_check){.id = word(run, 2),
-                                               .status = word(run, 3),
-                                               .service_id = of_node ? SLICE_EMPTY : word(run, 2)});
+    (void)snprintf(id, sizeof(id), "%s%s", of_service ? "service:" : "", run->words[2]);
+    add_check(&checks,
+              &(struct catalog_check){.id = slice_from_text(id),
+                                      .status = word(run, 3),
+                                      .service_id = of_service ? word(run, 2) : SLICE_EMPTY});
     encode_node(run,
                 &(struct catalog_registration){.check_count = 1, .checks = buffer_slice(&checks)},
                 word(run, 1));
     buffer_deinit(&checks);
+}
+
+/* Encodes the arrival of a server through gossip, or the registration of a node by its agent. */
+static void encode_arrival(struct run *run, bool server)
+{
+    char id[] = "00000000-0000-0000-0000-000000000000";
+    struct catalog_registration registration = {.node = {.id = slice_from_text(id),
+                                                         .name = word(run, 1),
+                                                         .address = SLICE_LITERAL("10.9.9.9")}};
+    struct buffer checks = {0};
+
+    id[0] = run->words[2][0];
+    if (!server) {
+        command_encode_register(&run->command, &registration);
+        return;
+    }
+    add_check(&checks, &(struct catalog_check){.id = SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
+                                               .status = SLICE_LITERAL("passing")});
+    registration.has_service = true;
+    registration.service.name = SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID);
+    registration.check_count = 1;
+    registration.checks = buffer_slice(&checks);
+    command_encode_member(&run->command, CATALOG_MEMBER_ALIVE, &registration);
+    buffer_deinit(&checks);
+}
+
+static void encode_swap(struct run *run)
+{
+    struct buffer ops = {0};
+
+    txn_op_encode(&ops, &(struct txn_op){.kind = TXN_SERVICE,
+                                         .verb = TXN_DELETE,
+                                         .service = {.node = word(run, 1),
+                                                     .id = word(run, 2),
+                                                     .name = SLICE_LITERAL("pg")}});
+    txn_op_encode(
+        &ops, &(struct txn_op){.kind = TXN_NODE,
+                               .verb = TXN_SET,
+                               .node = {.id = SLICE_LITERAL("f0000000-0000-0000-0000-000000000000"),
+                                        .name = word(run, 1),
+                                        .address = SLICE_LITERAL("10.9.9.9")}});
+    command_encode_txn(&run->command, buffer_slice(&ops));
+    buffer_deinit(&ops);
+}
+
+/* Encodes the removal of a member. Returns true if the leader would find nothing to do. */
+static bool encode_departure(struct run *run, enum catalog_member_status status)
+{
+    struct catalog_registration registration = {0};
+    struct store_txn txn;
+
+    assert_int_equal(store_read_begin(run->store, &txn), 0);
+    assert_int_equal(catalog_node_get(&txn, word(run, 1), &registration.node), 0);
+    command_encode_member(&run->command, status, &registration);
+    const bool current = catalog_member_is_current(&txn, status, &registration);
+
+    store_read_end(&txn);
+    return current;
 }
 
 static void encode_session(struct run *run)
@@ -320,9 +494,10 @@ static void encode_member(struct run *run, uint64_t cas)
     char value[256];
 
     (void)snprintf(value, sizeof(value),
-                   "{\"conn_url\":\"postgres://10.0.0.%s:5432/postgres\",\"state\":\"running\","
+                   "{\"conn_url\":\"postgres://10.0.0.%s%s/postgres\",\"state\":\"running\","
                    "\"role\":\"%s\"}",
-                   run->words[3], run->words[4] == NULL ? "replica" : run->words[4]);
+                   run->words[3], run->no_port ? "" : ":5432",
+                   run->words[4] == NULL ? "replica" : run->words[4]);
     command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), slice_from_text(value), 0, cas,
                       &id);
 }
@@ -468,16 +643,18 @@ static void run_query(struct run *run)
 
 static void run_flags(struct run *run)
 {
-    static const char letters[] = "dlhokL"; /* In the order of enum primary_flag. */
-    char found[8] = "untied";
+    /* In the order of enum primary_flag. The flags that only repeat the tags are left out. */
+    static const char letters[] = "dlhokL..Rxm";
+    char found[sizeof(letters)] = "untied";
     struct primary_tie tie;
     struct store_txn txn;
 
     assert_int_equal(store_read_begin(run->store, &txn), 0);
     if (primary_tie_get(&txn, word(run, 1), word(run, 2), &tie) == 0) {
-        memcpy(found, "-\0\0\0\0\0\0", sizeof(found));
+        memset(found, 0, sizeof(found));
+        found[0] = '-';
         for (size_t bit = 0, count = 0; letters[bit] != '\0'; bit++) {
-            if ((tie.flags >> bit & 1) != 0) {
+            if ((tie.flags >> bit & 1) != 0 && letters[bit] != '.') {
                 found[count++] = letters[bit];
             }
         }
@@ -511,6 +688,18 @@ static void run_encode(struct run *run)
         command_encode_session_destroy(&run->command, &id, SLICE_EMPTY);
     } else if (is(run, "member") || is(run, "rogue")) {
         encode_member(run, is(run, "rogue") ? PRIMARY_LOCK_UNTRUSTED : 0);
+    } else if (is(run, "local")) {
+        encode_member(run, PRIMARY_LOCK_LOCAL);
+    } else if (is(run, "server") || is(run, "agent")) {
+        encode_arrival(run, is(run, "server"));
+    } else if (is(run, "gone") || is(run, "left")) {
+        (void)encode_departure(run, is(run, "gone") ? CATALOG_MEMBER_GONE : CATALOG_MEMBER_REMOVED);
+    } else if (is(run, "swap")) {
+        encode_swap(run);
+    } else if (is(run, "day")) {
+        command_encode_primary_expire(&run->command, strtoull(run->words[1], NULL, 10) * 86400000);
+    } else if (is(run, "upgrade")) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_5);
     } else if (is(run, "lock")) {
         command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), word(run, 3), 0, 0, &id);
     } else if (is(run, "put") || is(run, "del")) {
@@ -524,14 +713,52 @@ static void run_encode(struct run *run)
     }
 }
 
+static void run_split(struct run *run, char *step)
+{
+    for (size_t i = 0; i < sizeof(run->words) / sizeof(run->words[0]); i++) {
+        run->words[i] = strtok_r(step, " ", &step);
+    }
+}
+
+static void run_repeat(struct run *run, unsigned long count, const char *pattern)
+{
+    struct buffer step = {0};
+
+    for (unsigned long i = 1; i <= count; i++) {
+        buffer_clear(&step);
+        for (const char *c = pattern; *c != '\0'; c++) {
+            if (*c == '%') {
+                buffer_printf(&step, "%lu", i);
+            } else {
+                buffer_append_char(&step, *c);
+            }
+        }
+        buffer_append_char(&step, '\0');
+        run_split(run, step.data);
+        run_encode(run);
+        run_apply(run);
+    }
+    buffer_deinit(&step);
+}
+
 static void run_step(struct run *run, char *step)
 {
     char hosts[16];
 
-    for (size_t i = 0; i < sizeof(run->words) / sizeof(run->words[0]); i++) {
-        run->words[i] = strtok_r(step, " ", &step);
+    step += strspn(step, " ");
+    if (strncmp(step, "times ", strlen("times ")) == 0) {
+        const unsigned long count = strtoul(step + strlen("times "), &step, 10);
+
+        run_repeat(run, count, step);
+        return;
     }
-    if (is(run, "ask")) {
+    run_split(run, step);
+    if (is(run, "noport")) {
+        run->no_port = true;
+    } else if (is(run, "pruned")) {
+        assert_int_equal(encode_departure(run, CATALOG_MEMBER_GONE), run->words[2][0] == '1');
+        buffer_clear(&run->command);
+    } else if (is(run, "ask")) {
         run_query(run);
     } else if (is(run, "flags")) {
         run_flags(run);
@@ -583,6 +810,11 @@ static void run_script(void **state)
     run.cached->cache = dns_cache_new();
     run.cached_zone = dns_zone_new(&run.config);
     run.plain_zone = dns_zone_new(&run.config);
+    if (strncmp(rest, "old;", strlen("old;")) == 0) {
+        rest += strlen("old;");
+    } else {
+        run_step(&run, (char[]){"upgrade"});
+    }
     for (char *step; (step = strtok_r(rest, ";", &rest)) != NULL;) {
         run_step(&run, step);
     }
@@ -602,26 +834,33 @@ static void run_script(void **state)
 static void conn_url_is_read_as_patroni_reads_it(void **state)
 {
     static const struct {
-        const char *value, *host;
-        bool matches;
+        const char *value, *host; /* `host` is NULL if the value has no URL. */
+        uint32_t port;
     } cases[] = {
-        {"{\"conn_url\": \"postgres://db1:5432/postgres\"}", "db1", true},
-        {"{\"conn_url\":\"postgres://u:p@DB1:5432?x=/\"}", "db1", true},
-        {"{\"conn_url\":\"postgres://[fd00::1]:5432/postgres\"}", "fd00::1", true},
-        {"{\"a\":\"\\\"}\",\"b\":[1,{}],\"conn_url\":\"postgres://db1:5432\"}", "db1", true},
-        {"{\"tags\":{\"conn_url\":\"postgres://db1:5432/\"}}", "db1", false},
-        {"{\"a\":\"conn_url\",\"postgres://db1:5432/\":1}", "db1", false},
-        {"{\"conn_url\":\"postgres://db1:15432/postgres\"}", "db1", false},
-        {"{\"conn_url\":\"postgres://db1:1005432/postgres\"}", "db1", false},
-        {"{\"conn_url\":\"postgres://db1/postgres\"}", "db1", false},
-        {"{\"conn_url\":\"postgres://db1:5432/\\", "db1", false},
-        {"", "db1", false},
+        {"{\"conn_url\": \"postgres://db1:5432/postgres\"}", "db1", 5432},
+        {"{\"conn_url\":\"postgres://u:p@DB1:5432?x=/\"}", "DB1", 5432},
+        {"{\"conn_url\":\"postgres://[fd00::1]:5432/postgres\"}", "fd00::1", 5432},
+        {"{\"a\":\"\\\"}\",\"b\":[1,{}],\"conn_url\":\"postgres://db1:5432\"}", "db1", 5432},
+        {"{\"tags\":{\"conn_url\":\"postgres://db1:5432/\"}}", NULL, 0},
+        {"{\"a\":\"conn_url\",\"postgres://db1:5432/\":1}", NULL, 0},
+        {"{\"conn_url\":\"postgres://db1:15432/postgres\"}", "db1", 15432},
+        {"{\"conn_url\":\"postgres://db1:1005432/postgres\"}", "db1:1005432", PATRONI_NO_PORT},
+        {"{\"conn_url\":\"postgres://db1/postgres\"}", "db1", PATRONI_NO_PORT},
+        {"{\"conn_url\":\"postgres://10.0.0.1/postgres\"}", "10.0.0.1", PATRONI_NO_PORT},
+        {"{\"conn_url\":\"postgres://[fd00::1]/postgres\"}", "fd00::1", PATRONI_NO_PORT},
+        {"{\"conn_url\":\"postgres://db1:5432/\\", NULL, 0},
+        {"", NULL, 0},
     };
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        if (patroni_member_is_at(slice_from_text(cases[i].value), slice_from_text(cases[i].host),
-                                 5432) != cases[i].matches) {
+        struct slice host;
+        uint32_t port;
+        const bool found = patroni_member_endpoint(slice_from_text(cases[i].value), &host, &port);
+
+        if (found != (cases[i].host != NULL) ||
+            (found &&
+             (!slice_equal(host, slice_from_text(cases[i].host)) || port != cases[i].port))) {
             fail_msg("%s", cases[i].value);
         }
     }

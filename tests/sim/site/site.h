@@ -27,17 +27,29 @@ enum {
     DATABASES = 3,
     APPLICATIONS = 2,
     BURST_NAMES = 150,
+    PORT_REST = 8008,  /* Patroni's REST API */
     PATRONI_TRIES = 3, /* Patroni gives each request this fraction of its retry_timeout. */
 };
 
 enum role { ROLE_UNKNOWN, ROLE_REPLICA, ROLE_PRIMARY };
 enum health { HEALTH_UNKNOWN, HEALTH_CRITICAL, HEALTH_PASSING };
 
+/* How the databases' services get into the catalog. */
+enum setup {
+    SETUP_AGENTS,   /* Patroni registers with the agent on its host. */
+    SETUP_BALANCER, /* Patroni sends all requests through a load balancer to the servers. */
+    SETUP_FILES,    /* The agents' configuration defines the services and declares their ties. */
+    SETUPS
+};
+
 struct patroni {
     struct process *process;
     enum role role;       /* the role of its PostgreSQL */
     enum role registered; /* the role that it last registered successfully with its agent */
     uint64_t registered_at;
+    enum role published; /* the role that it last wrote to its member key */
+    /* With SETUP_BALANCER: the server of its current connection, and of its last registration. */
+    const struct host *route, *registrar;
     /* Its latest response to the agent's health check for the registered role. */
     enum health reported;
     /* It has sent a delete for the leader key, which a slow disk can apply much later. */
@@ -78,6 +90,7 @@ struct site {
     bool probes;             /* The probes and the checks of site_promise.c run. */
     bool random_settings;    /* The servers do not use the default settings. */
     bool acl;                /* ACLs are enabled, and deny by default. */
+    enum setup setup;
     bool verbose, summary;
     /* Parameters that the seed determines. */
     /* State of the scenario's random generator. It is separate from the simulated kernel's, so that
@@ -171,6 +184,7 @@ void fault_reuse(void);
 
 enum check {
     CHECK_GUARANTEE,
+    CHECK_HOLDER,
     CHECK_DNS,
     CHECK_START,
     CHECK_CATALOG,
@@ -215,6 +229,8 @@ struct node *check_leader(void);
  * and DNS on every node returns that primary and both replicas. Otherwise returns a static
  * description of what is missing. */
 const char *check_unsettled(void);
+/* Reports a violation unless the leader names the member `node`, whose server has been removed. */
+void check_named(const struct node *node);
 /* Sends BURST_NAMES DNS queries to the node at once, for consecutively numbered services starting
  * at "web<first>". Reports a violation unless each query returns an address. Blocks the calling
  * thread. */

@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "dns/dns_wire.h"
-#include "kv/catalog/catalog.h"
+#include "kv/catalog/primary.h"
 #include "kv/kv.h"
 #include "server/replica/replica.h"
 #include "tests/sim/site/site.h"
@@ -39,6 +39,7 @@ static struct {
     bool reported;
 } checks[CHECKS] = {
     [CHECK_GUARANTEE] = {.name = "guarantee", .allowed = SECOND},
+    [CHECK_HOLDER] = {.name = "holder"},
     [CHECK_DNS] = {.name = "dns", .allowed = CONVERGENCE},
     [CHECK_START] = {.name = "start"},
     [CHECK_CATALOG] = {.name = "catalog", .allowed = CONVERGENCE},
@@ -324,7 +325,7 @@ static void read_node(struct store_txn *txn, const struct node *node)
         fail("return: %s is passing again, although its agent cannot have synced",
              node->host->name);
     }
-    if (node->patroni == NULL) {
+    if (node->patroni == NULL || site.setup != SETUP_AGENTS) {
         return;
     }
     (void)snprintf(id, sizeof(id), "service:" SCOPE "/%s", node->host->name);
@@ -344,6 +345,25 @@ static void read_node(struct store_txn *txn, const struct node *node)
     }
 }
 
+/* Reports a violation if the rule omits any instance of `member`, which holds the lock. */
+static void read_holder(struct store_txn *txn, const struct node *member)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    if (primary_scan_cluster(&scan, txn, SLICE_LITERAL(LEADER_KEY)) != STORE_OK) {
+        return;
+    }
+    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+        if (slice_equal(tie.member, slice_from_text(member->host->name)) &&
+            (tie.flags & PRIMARY_OMITTED) != 0 && check_exceeds(CHECK_HOLDER, 1)) {
+            fail("holder: the instance of %s on %.*s is omitted, although it holds the lock",
+                 member->host->name, (int)tie.node.size, tie.node.data);
+        }
+    }
+    primary_scan_end(&scan);
+}
+
 static void read_catalog(void)
 {
     const struct node *found = NULL;
@@ -360,6 +380,7 @@ static void read_catalog(void)
         read_node(&txn, node);
         if (held && slice_equal(key.value, slice_from_text(node->host->name))) {
             found = node;
+            read_holder(&txn, node);
         }
     }
     store_read_end(&txn);
@@ -391,7 +412,7 @@ static void check_catalog(const struct node *node)
                                     &view->dead_since))) {
         fail("dead: %s is still passing", node->host->name);
     }
-    if (patroni == NULL) {
+    if (patroni == NULL || site.setup != SETUP_AGENTS) {
         return;
     }
     const bool known = view->contact_since != 0 && patroni->registered != ROLE_UNKNOWN;
@@ -518,6 +539,16 @@ static void check_response(const struct node *node, enum name name)
         check_exceeds(CHECK_GUARANTEE, now - holder_since)) {
         fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,
              response_text(response, text), holder->host->name);
+    }
+}
+
+void check_named(const struct node *node)
+{
+    const enum name name = node == holder ? NAME_MASTER : NAME_REPLICA;
+
+    if (leader != NULL && (view_of(leader)->responses[name] & node_bit(node)) == 0 &&
+        check_exceeds(CHECK_HOLDER, 1)) {
+        fail("holder: %s has lost its name together with its server", node->host->name);
     }
 }
 

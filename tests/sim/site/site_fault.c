@@ -302,6 +302,12 @@ static void fault_rebuild(void)
     } else {
         create_tokens();
     }
+    /* Registrations behind a load balancer are lost with the servers, as in Consul. The operator
+     * has to make Patroni register again. */
+    for (struct node *node = site.databases;
+         site.setup == SETUP_BALANCER && node < site.applications; node++) {
+        node->patroni->registered = ROLE_UNKNOWN;
+    }
     buffer_deinit(&snapshot);
 }
 
@@ -756,6 +762,28 @@ static void fault_reboot(void)
     }
 }
 
+/* Keeps the server with the primary's registration down until autopilot has removed it. The server
+ * then returns, or a new one takes its name. The databases must keep their names. */
+static void fault_replace(void)
+{
+    const struct host *registrar = primary_or_first()->patroni->registrar;
+    struct node *server = &site.nodes[registrar != NULL ? registrar->index : 0];
+
+    node_kill(server, one_in(2));
+    (void)await_voter(server, false, AUTOPILOT_TIME_MAX);
+    for (int i = 0; i < 2; i++) {
+        thread_sleep(pick(CONTACT_TIME_MAX, 2 * CONTACT_TIME_MAX));
+        for (const struct node *node = site.databases; node < site.applications; node++) {
+            check_named(node);
+        }
+        if (i == 0) {
+            server->generation += one_in(2);
+            node_start(server);
+        }
+    }
+    endure(pick(SECOND, 10 * SECOND));
+}
+
 /* Blocks only gossip, for long enough that each side declares the other failed. */
 static void fault_gossip(void)
 {
@@ -826,9 +854,10 @@ static struct fault faults[] = {
 
 /* These faults run only if they are selected with --fault. */
 static struct fault server_faults[] = {
-    {"blip", fault_blip, KIND_ALONE},     {"transfer", fault_transfer, KIND_ALONE},
-    {"commit", fault_commit, KIND_ALONE}, {"move", fault_move, KIND_ALONE},
-    {"reuse", fault_reuse, KIND_ALONE},   {"suspend", fault_suspend, KIND_ALONE},
+    {"blip", fault_blip, KIND_ALONE},       {"transfer", fault_transfer, KIND_ALONE},
+    {"commit", fault_commit, KIND_ALONE},   {"move", fault_move, KIND_ALONE},
+    {"reuse", fault_reuse, KIND_ALONE},     {"suspend", fault_suspend, KIND_ALONE},
+    {"replace", fault_replace, KIND_ALONE},
 };
 
 /* These faults run with the probes. `small` is the last, because it runs only if it is selected. */

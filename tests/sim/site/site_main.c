@@ -20,7 +20,7 @@ enum { RUN_CPU_S_MAX = 60, EXIT_USAGE = 2, LINE_BYTES = 1024, OPEN_DIRECTORIES_M
 static const char USAGE[] =
     "usage: site_sim [--seeds COUNT] [--first SEED] [--seed SEED] [-v] [--keep-going] [--summary]\n"
     "                [--fault NAME] [--check NAMES] [--skip NAMES] [--rule on|off]\n"
-    "                [--probes] [--random-settings] [--acl]\n"
+    "                [--probes] [--random-settings] [--acl] [--setup agents|balancer|files]\n"
     "See docs/internals/site-simulator.md.\n";
 
 struct site site;
@@ -84,7 +84,8 @@ static int run(const char *rule)
     began = now;
     kernel_seed(~site.seed);
     site.random = site.seed;
-    site.rule = rule != NULL ? strcmp(rule, "on") == 0 : site.seed % 2 == 1;
+    site.rule =
+        rule != NULL ? strcmp(rule, "on") == 0 : site.setup != SETUP_AGENTS || site.seed % 2 == 1;
     fault_prepare();
     site.busy = random_from(&site.random, 0, 2) > 0;
     site.eager = random_from(&site.random, 0, 3) > 0;
@@ -145,21 +146,28 @@ static bool parse_number(const char *text, uint64_t *out)
     return text[0] >= '0' && text[0] <= '9' && *end == '\0';
 }
 
+static bool parse_setup(const char *text)
+{
+    static const char *const names[SETUPS] = {"agents", "balancer", "files"};
+
+    for (site.setup = 0; site.setup < SETUPS; site.setup++) {
+        if (strcmp(text, names[site.setup]) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 int main(int argc, char **argv)
 {
-    static const struct option options[] = {{"seeds", required_argument, NULL, 'n'},
-                                            {"first", required_argument, NULL, 's'},
-                                            {"seed", required_argument, NULL, 's'},
-                                            {"fault", required_argument, NULL, 'f'},
-                                            {"check", required_argument, NULL, 'c'},
-                                            {"skip", required_argument, NULL, 'x'},
-                                            {"probes", no_argument, NULL, 'p'},
-                                            {"random-settings", no_argument, NULL, 'm'},
-                                            {"rule", required_argument, NULL, 'r'},
-                                            {"keep-going", no_argument, NULL, 'k'},
-                                            {"summary", no_argument, NULL, 'a'},
-                                            {"acl", no_argument, NULL, 't'},
-                                            {NULL, 0, NULL, 0}};
+    static const struct option options[] = {
+        {"seeds", required_argument, NULL, 'n'}, {"first", required_argument, NULL, 's'},
+        {"seed", required_argument, NULL, 's'},  {"fault", required_argument, NULL, 'f'},
+        {"check", required_argument, NULL, 'c'}, {"skip", required_argument, NULL, 'x'},
+        {"probes", no_argument, NULL, 'p'},      {"random-settings", no_argument, NULL, 'm'},
+        {"rule", required_argument, NULL, 'r'},  {"keep-going", no_argument, NULL, 'k'},
+        {"summary", no_argument, NULL, 'a'},     {"acl", no_argument, NULL, 't'},
+        {"setup", required_argument, NULL, 'u'}, {NULL, 0, NULL, 0}};
     uint64_t first = 1, count = 1, failures = 0;
     const char *rule = NULL;
     unsigned selected = 0;
@@ -174,6 +182,8 @@ int main(int argc, char **argv)
             valid = check_parse(optarg, &selected);
         } else if (option == 'x') {
             valid = check_parse(optarg, &site.skipped_checks);
+        } else if (option == 'u') {
+            valid = parse_setup(optarg);
         } else if (option == 'r') {
             rule = optarg;
             valid = strcmp(rule, "on") == 0 || strcmp(rule, "off") == 0;

@@ -109,6 +109,23 @@ static void node_put_random_settings(struct buffer *out, struct node *node)
     }
 }
 
+/* Appends the definitions of a database's services for the primary and for a replica. */
+static void node_put_services(struct buffer *out, const struct host *host)
+{
+    for (int primary = 0; primary < 2; primary++) {
+        const char *role = primary ? "primary" : "replica";
+
+        buffer_printf(out, "services { name = \"" SCOPE "\"\nid = \"%s\"\nport = 5432\n", role);
+        buffer_printf(out, "tags = [\"%s\"]\n", primary ? "master" : "replica");
+        if (primary) {
+            buffer_append_text(out, "meta { patroni-leader-key = \"" LEADER_KEY "\"\n");
+            buffer_printf(out, "patroni-member = \"%s\" }\n", host->name);
+        }
+        buffer_printf(out, "check { http = \"http://%s:%d/%s\"\ninterval = \"5s\" } }\n",
+                      host->address, PORT_REST, role);
+    }
+}
+
 /* Appends the node's configuration to `out`, as an -hcl command-line argument. Every setting that
  * is not listed here keeps its default value, including all timeouts. */
 static void node_put_config(struct buffer *out, struct node *node)
@@ -131,6 +148,9 @@ static void node_put_config(struct buffer *out, struct node *node)
                                 "agent = \"" TOKEN_AGENT "\"\ndns = \"" TOKEN_DNS "\"\n");
         buffer_printf(out, "initial_management = \"%s\" } }\n",
                       node->server ? TOKEN_MANAGEMENT : "");
+    }
+    if (node->patroni != NULL && site.setup == SETUP_FILES) {
+        node_put_services(out, node->host);
     }
     if (node->server && site.snapshots) {
         buffer_append_text(out, "raft_snapshot_threshold = 32\nraft_snapshot_interval = \"1s\"\n"

@@ -12,7 +12,7 @@
 #define YIELD_TIME (3 * site.patroni.loop_wait)
 #define RETRY_DELAY_MAX SECOND
 
-enum { PORT_REST = 8008, TEXT_BYTES = 512 };
+enum { TEXT_BYTES = 512 };
 
 /* Who holds a key, from the viewpoint of one Patroni member: nobody, its current session, one of
  * its earlier sessions, or another member. */
@@ -44,11 +44,44 @@ static void patroni_become(const struct node *node, enum role role)
     }
 }
 
+static struct patroni *patroni_current(void)
+{
+    return site.nodes[process_current()->host->index].patroni;
+}
+
+/* Sends a request to the local agent, or through the load balancer. The load balancer knows at once
+ * which servers it can reach, and picks any of them for each new connection. */
+static int send_request(const char *method, const char *target, const char *body, uint64_t timeout,
+                        struct buffer *response)
+{
+    struct patroni *patroni = patroni_current();
+
+    if (site.setup == SETUP_BALANCER && (patroni->route == NULL || kernel_random(0, 3) == 0)) {
+        const size_t first = kernel_random(0, site.server_count - 1);
+
+        for (size_t i = 0; i < site.server_count; i++) {
+            const struct node *server = &site.nodes[(first + i) % site.server_count];
+
+            patroni->route = server->host;
+            if (node_runs(server) &&
+                net_passes(process_current()->host, server->host, TRAFFIC_SERVER)) {
+                break;
+            }
+        }
+    }
+    const int status =
+        http_call(patroni->route, method, target, slice_from_text(body), timeout, response);
+
+    if (status == 0) {
+        patroni->route = NULL;
+    }
+    return status;
+}
+
 /* Sends a request once. */
 static int call(const char *method, const char *target, const char *body, struct buffer *response)
 {
-    return http_call(NULL, method, target, slice_from_text(body),
-                     site.patroni.retry_timeout / PATRONI_TRIES, response);
+    return send_request(method, target, body, site.patroni.retry_timeout / PATRONI_TRIES, response);
 }
 
 /* Repeats a request after a timeout, a connection error or status 500, until retry_timeout has
@@ -165,8 +198,9 @@ static bool patroni_acquire(const struct node *node, const char *key, enum owner
            slice_starts_with(buffer_slice(response), SLICE_LITERAL("true"));
 }
 
-static void patroni_touch_member(const struct node *node, enum role before, struct buffer *response)
+static void patroni_touch_member(const struct node *node, struct buffer *response)
 {
+    struct patroni *patroni = node->patroni;
     char key[TEXT_BYTES / 4], value[TEXT_BYTES];
     enum owner owner;
 
@@ -176,9 +210,17 @@ static void patroni_touch_member(const struct node *node, enum role before, stru
                    "\"role\":\"%s\"}",
                    node->host->address,
                    node->patroni->role == ROLE_PRIMARY ? "primary" : "replica");
-    if (patroni_read_owner(node, key, &owner, response) &&
-        (owner != OWNER_SESSION || before != node->patroni->role)) {
-        (void)patroni_acquire(node, key, owner, value, response);
+    if (!patroni_read_owner(node, key, &owner, response)) {
+        return;
+    }
+    /* Patroni registers again whenever it has to create its member key. That changes nothing on a
+     * local agent. */
+    if (owner != OWNER_SESSION && site.setup == SETUP_BALANCER) {
+        patroni->registered = ROLE_UNKNOWN;
+    }
+    if ((owner != OWNER_SESSION || patroni->published != patroni->role) &&
+        patroni_acquire(node, key, owner, value, response)) {
+        patroni->published = patroni->role;
     }
 }
 
@@ -190,7 +232,7 @@ static void patroni_register(const struct node *node)
     const bool primary = patroni->role == ROLE_PRIMARY;
     char body[TEXT_BYTES];
 
-    if (patroni->registered == patroni->role) {
+    if (patroni->registered == patroni->role || site.setup == SETUP_FILES) {
         return;
     }
     (void)snprintf(
@@ -202,11 +244,12 @@ static void patroni_register(const struct node *node)
         node->host->address, PORT_REST, primary ? "primary" : "replica");
     patroni->registered = ROLE_UNKNOWN;
     patroni->reported = HEALTH_UNKNOWN;
-    if (http_call(NULL, "PUT", "/v1/agent/service/register", slice_from_text(body),
-                  site.patroni.retry_timeout, NULL) == 200) {
+    if (send_request("PUT", "/v1/agent/service/register", body, site.patroni.retry_timeout, NULL) ==
+        200) {
         trace("%s has registered as %s", node->host->name, primary ? "primary" : "replica");
         patroni->registered = patroni->role;
         patroni->registered_at = now;
+        patroni->registrar = patroni->route;
     }
 }
 
@@ -247,7 +290,7 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
     }
     patroni->switchover_requested = false;
     patroni_become(node, holds ? ROLE_PRIMARY : ROLE_REPLICA);
-    patroni_touch_member(node, before, response);
+    patroni_touch_member(node, response);
     if (holds && site.probes && site.busy) {
         /* The primary publishes its WAL position. A write that hangs delays its next renewal. */
         (void)call("PUT", "/v1/kv/service/" SCOPE "/status", "{}", NULL);

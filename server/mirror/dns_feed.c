@@ -3,6 +3,7 @@
 #include "server/mirror/dns_feed.h"
 
 #include <assert.h>
+#include <dirent.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -326,6 +327,41 @@ bool dns_feed_is_saved(const struct config *config, const char *datacenter)
     return feed_path(config, datacenter, path) && access(path, F_OK) == 0;
 }
 
+static void saved_discard(const struct config *config, const char *datacenter)
+{
+    struct snapshot_dir *dir = NULL;
+    struct errmsg err;
+    char path[PATH_MAX];
+
+    if (!feed_path(config, datacenter, path)) {
+        return;
+    }
+    if (snapshot_dir_open(path, &dir, &err) != 0 || snapshot_prune(dir, 0, &err) != 0) {
+        log_write(LOG_WARN, "agent.dns", "failed to delete the saved DNS mirror: %s", err.text);
+    }
+    snapshot_dir_close(dir);
+    (void)rmdir(path); /* Damaged files may remain, but they cannot be loaded. */
+}
+
+void dns_feed_discard_saved(const struct config *config)
+{
+    DIR *dir = config->data_dir != NULL ? opendir(config->data_dir) : NULL;
+
+    if (dir == NULL) {
+        return;
+    }
+    for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
+        struct slice name = slice_from_text(entry->d_name);
+
+        if (slice_equal(name, SLICE_LITERAL("dns"))) {
+            saved_discard(config, NULL);
+        } else if (slice_take_prefix(&name, SLICE_LITERAL("dns.")) && dns_datacenter_valid(name)) {
+            saved_discard(config, name.data);
+        }
+    }
+    (void)closedir(dir);
+}
+
 /* Prepares a save. Records the age of another datacenter's data in the store, so that max_stale
  * still applies to it after a restart. */
 static void save_prepare(struct dns_feed *feed)
@@ -391,7 +427,6 @@ static void feed_load(struct dns_feed *feed, const char *path)
     size_t count = 0;
 
     if (snapshot_dir_open(path, &feed->snapshots, &err) != 0 ||
-        (feed->options.discards_saved && snapshot_prune(feed->snapshots, 0, &err) != 0) ||
         snapshot_list(feed->snapshots, metas, SNAPSHOT_KEPT, &count, &err) != 0) {
         log_write(LOG_WARN, "agent.dns", "failed to load the saved DNS mirror: %s", err.text);
     }

@@ -35,8 +35,6 @@ struct dns_feed_agent {
 struct dns_feed_options {
     struct dns_feed_agent agent;
     const char *datacenter; /* NULL for this agent's own. It must pass dns_datacenter_valid. */
-    /* Delete what an earlier run saved, because it may be another cluster's. */
-    bool discards_saved;
     /* The mirror stands in for the store of a server that is behind. It is not saved, and accepts
      * no stale reads, because both could be even older than that store. */
     bool temporary;
@@ -63,6 +61,9 @@ uint64_t dns_feed_withhold_ms(const struct config *config);
 /* Returns true if an earlier run has mirrored `datacenter`, which must pass dns_datacenter_valid.
  */
 bool dns_feed_is_saved(const struct config *config, const char *datacenter);
+/* Deletes the mirrors of all datacenters that earlier runs have saved. Call it before any feed is
+ * created. Failures are logged. */
+void dns_feed_discard_saved(const struct config *config);
 /* Creates a feed with the entries that an earlier run has saved. Nothing is fetched before the
  * first dns_feed_tick. Returns NULL and sets `err` on failure. */
 struct dns_feed *dns_feed_new(const struct dns_feed_options *options, struct errmsg *err);

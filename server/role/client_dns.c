@@ -98,6 +98,9 @@ static void dns_confirm(void *context)
 int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
                      struct errmsg *err)
 {
+    if (membership_is_reconfigured(daemon->membership)) {
+        dns_feed_discard_saved(daemon->config); /* The data may be another cluster's. */
+    }
     if (daemon->config->dns_port < 0) {
         return 0;
     }
@@ -110,8 +113,6 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
 
     agent.upstream = dns->upstream = upstream;
     const struct dns_feed_options options = {.agent = agent,
-                                             .discards_saved =
-                                                 membership_is_reconfigured(daemon->membership),
                                              .context = dns,
                                              .queried_s = dns_queried_s,
                                              .on_confirmed = dns_on_confirmed};

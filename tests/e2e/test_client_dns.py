@@ -1,7 +1,9 @@
 """Tests DNS on a client agent. The agent responds from memory, stays as current as a server, and
 keeps responding when all servers are down."""
+import glob
 import json
 import os
+import pathlib
 import shutil
 import socket
 import threading
@@ -139,6 +141,32 @@ def test_the_mirror_follows_a_rebuilt_cluster():
         small.wait_leader()
         register(server, "db2", "10.7.0.2")
         wait_for("the new address", lambda: resolve(agent, MASTER) == ["10.7.0.2"], 30)
+
+
+def test_a_moved_agent_does_not_use_the_former_clusters_mirrors():
+    """The new cluster does not respond, so any address could only come from a saved mirror."""
+    with Cluster(size=1, extra=PATIENT) as small:
+        server = small.servers[0]
+        agent = small.start_agent({"performance": {"rpc_hold_timeout": "1s"}})
+        mirror = os.path.join(agent.data_dir, "dns")
+        wait_serving(agent)
+        register(server, "db1", "10.8.0.1")
+        wait_for("the address", lambda: resolve(agent, MASTER) == ["10.8.0.1"], 30)
+        members = pathlib.Path(agent.data_dir, "serf", "local.snapshot")
+        wait_for("the saved cluster ID", lambda: members.exists() and "# cluster:" in members.read_text(), 30)
+        agent.stop()
+        server.kill()
+        shutil.copytree(mirror, mirror + ".dc2")
+        agent.start()
+        wait_serving(agent)
+        wait_for("the saved address", lambda: resolve(agent, MASTER) == ["10.8.0.1"], 30)
+        agent.kill()
+
+        agent.extra["retry_join"] = [small.network + "9"]
+        agent.start()
+        wait_serving(agent)
+        assert resolve(agent, MASTER) == "SERVFAIL"
+        assert not glob.glob(mirror + "*/*.snapshot")
 
 
 def test_dns_keeps_working_without_servers(cluster, agent):

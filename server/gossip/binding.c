@@ -30,6 +30,7 @@ void binding_load(struct binding *binding, const struct serf_record *record)
 
         binding->id = same ? record->id : (struct uuid){{0}};
         binding->former = same ? (struct uuid){{0}} : record->id;
+        binding->former_hash = record->hash;
     } else if (record->kind == SERF_RECORD_NEIGHBOR) {
         binding->neighbor = record->id;
     }
@@ -37,11 +38,13 @@ void binding_load(struct binding *binding, const struct serf_record *record)
 
 void binding_save(const struct binding *binding, struct buffer *out)
 {
+    const bool reconfigured = !uuid_is_zero(&binding->former);
     char id[UUID_TEXT_BYTES + 1];
 
-    if (!uuid_is_zero(&binding->id)) {
-        uuid_format(&binding->id, id);
-        buffer_printf(out, SERF_CLUSTER_PREFIX "%s %" PRIu64 "\n", id, binding->join_hash);
+    if (reconfigured || !uuid_is_zero(&binding->id)) {
+        uuid_format(reconfigured ? &binding->former : &binding->id, id);
+        buffer_printf(out, SERF_CLUSTER_PREFIX "%s %" PRIu64 "\n", id,
+                      reconfigured ? binding->former_hash : binding->join_hash);
     }
     if (!uuid_is_zero(&binding->neighbor)) {
         uuid_format(&binding->neighbor, id);
@@ -111,8 +114,21 @@ static struct uuid view_cluster(const struct binding *binding)
                                                                     : view->servers;
 }
 
+/* Returns true if an agent whose join addresses have changed must not move to the cluster `id` yet.
+ * A reused address may merely have responded sooner than those of the agent's own cluster. */
+static bool must_await_former(struct binding *binding, const struct uuid *id, uint64_t now_ms)
+{
+    if (uuid_is_zero(&binding->former) || uuid_equal(&binding->former, id)) {
+        return false;
+    }
+    if (binding->move_ms == 0) {
+        binding->move_ms = now_ms + BINDING_ROUND_MS;
+    }
+    return now_ms < binding->move_ms;
+}
+
 const char *binding_check_join(struct binding *binding, bool requested,
-                               enum binding_contact contact, struct uuid *id)
+                               enum binding_contact contact, uint64_t now_ms, struct uuid *id)
 {
     *id = view_cluster(binding);
     if (uuid_is_zero(id) && binding->view.mixed) {
@@ -125,6 +141,10 @@ const char *binding_check_join(struct binding *binding, bool requested,
         return uuid_is_zero(&binding->former)
                    ? NULL
                    : "retry_join has changed, and the servers there have not formed a cluster yet";
+    }
+    if (!requested && must_await_former(binding, id, now_ms)) {
+        return "that member belongs to another cluster; this agent will move there unless another "
+               "address in retry_join leads to its present cluster";
     }
     if (uuid_is_zero(&binding->id) || uuid_equal(&binding->id, id) ||
         (requested && contact == BINDING_LOST)) {

@@ -4,7 +4,7 @@
 /* Decides which cluster a client agent belongs to. The agent learns the cluster ID when it first
  * joins, and changes it only if its join addresses lead to another cluster and one of the following
  * is true:
- * - The join addresses have changed since the ID was saved.
+ * - The join addresses have changed since the ID was saved, and none of them leads to that cluster.
  * - None of the agent's servers responds. The cluster has then probably been rebuilt.
  *
  * The module does no I/O. The membership passes it the responses of other members, and carries out
@@ -19,6 +19,9 @@ enum {
     /* If fewer than half of the join addresses lead to a new cluster, an agent waits this long for
      * its own servers before it moves. */
     BINDING_PATIENCE_MS = 30 * 1000,
+    /* After a change of the join addresses, the former cluster has this long to respond once
+     * another one has. It is less than the time between two attempts to join. */
+    BINDING_ROUND_MS = 800,
 };
 
 /* What one response to a peek says about clusters. IDs that are not known are zero. */
@@ -43,6 +46,8 @@ struct binding {
     struct uuid id; /* zero until the agent has learned it */
     /* The saved ID, if the join addresses have changed and have not led to a cluster yet. */
     struct uuid former;
+    uint64_t former_hash; /* the join_hash that was saved with `former` */
+    uint64_t move_ms; /* when another cluster may replace `former`, or 0 if none has responded */
     /* A cluster that the agent has met while its own servers worked, so it has not replaced them.
      */
     struct uuid neighbor;
@@ -77,7 +82,7 @@ void binding_observe(const struct binding *binding, struct binding_view *view,
  * has asked for the join. Returns NULL and stores the cluster that the agent must be bound to in
  * `*id`, which may be zero. Otherwise returns a static text with the reason for refusing. */
 const char *binding_check_join(struct binding *binding, bool requested,
-                               enum binding_contact contact, struct uuid *id);
+                               enum binding_contact contact, uint64_t now_ms, struct uuid *id);
 
 /* Counts one result of a scan. `address` is the responder of binding.view, or NULL if the address
  * has not responded. */

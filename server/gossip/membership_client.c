@@ -80,7 +80,8 @@ const char *membership_client_check_join(void *context, bool requested)
     struct binding *binding = &membership->client.binding;
     const struct uuid neighbor = binding->neighbor;
     struct uuid id;
-    const char *refusal = binding_check_join(binding, requested, contact(membership), &id);
+    const char *refusal =
+        binding_check_join(binding, requested, contact(membership), uv_now(membership->loop), &id);
 
     if (refusal == NULL && !uuid_equal(&id, &binding->id)) {
         bind_to(membership, &id, NULL);

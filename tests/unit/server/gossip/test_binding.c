@@ -111,16 +111,16 @@ static void only_an_operator_can_join_an_agent_to_another_cluster(void **state)
 
     (void)state;
     binding.view = view_of('S');
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, &id));
-    assert_non_null(binding_check_join(&binding, true, BINDING_DOUBTFUL, &id));
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
+    assert_non_null(binding_check_join(&binding, true, BINDING_DOUBTFUL, 0, &id));
     assert_true(uuid_is_zero(&binding.neighbor));
-    assert_non_null(binding_check_join(&binding, true, BINDING_CONNECTED, &id));
+    assert_non_null(binding_check_join(&binding, true, BINDING_CONNECTED, 0, &id));
     assert_int_equal(binding.neighbor.bytes[0], 's');
-    assert_null(binding_check_join(&binding, true, BINDING_LOST, &id));
+    assert_null(binding_check_join(&binding, true, BINDING_LOST, 0, &id));
     assert_int_equal(id.bytes[0], 's');
 
     binding.view = view_of('?');
-    assert_null(binding_check_join(&binding, false, BINDING_LOST, &id));
+    assert_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
     assert_int_equal(id.bytes[0], 'p');
 }
 
@@ -131,15 +131,14 @@ static void a_member_that_knows_two_clusters_decides_nothing(void **state)
 
     (void)state;
     binding.view = (struct binding_view){.servers = cluster('p'), .mixed = true};
-    assert_null(binding_check_join(&binding, false, BINDING_LOST, &id));
+    assert_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
     assert_int_equal(id.bytes[0], 'p');
     binding.id = cluster(0);
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, &id));
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
 }
 
-static struct binding restarted(const char *const *join, size_t count)
+static struct binding reloaded(struct binding binding, const char *const *join, size_t count)
 {
-    struct binding binding = bound();
     struct buffer text = {0};
     struct serf_record record;
 
@@ -154,6 +153,11 @@ static struct binding restarted(const char *const *join, size_t count)
     return binding;
 }
 
+static struct binding restarted(const char *const *join, size_t count)
+{
+    return reloaded(bound(), join, count);
+}
+
 static void the_id_is_kept_unless_the_join_addresses_change(void **state)
 {
     static const char *const reordered[] = {"10.0.0.3", "10.0.0.1", "10.0.0.2"};
@@ -166,10 +170,36 @@ static void the_id_is_kept_unless_the_join_addresses_change(void **state)
     assert_int_equal(restarted(NULL, 0).id.bytes[0], 'p');
     assert_true(uuid_is_zero(&binding.id));
     binding.view = view_of('?');
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, &id));
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
     binding.view = view_of('S');
-    assert_null(binding_check_join(&binding, false, BINDING_LOST, &id));
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
+    assert_null(binding_check_join(&binding, false, BINDING_LOST, BINDING_ROUND_MS, &id));
     assert_int_equal(id.bytes[0], 's');
+}
+
+static void a_reused_address_does_not_win_after_the_join_addresses_change(void **state)
+{
+    static const char *const extended[] = {"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"};
+    struct binding binding = restarted(extended, 4);
+    struct uuid id;
+
+    (void)state;
+    binding.view = view_of('S');
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 1, &id));
+    binding.view = view_of('P');
+    assert_null(binding_check_join(&binding, false, BINDING_LOST, 2, &id));
+    assert_int_equal(id.bytes[0], 'p');
+}
+
+static void a_change_of_the_join_addresses_is_remembered_until_they_respond(void **state)
+{
+    struct binding binding = restarted(JOIN, 2);
+
+    (void)state;
+    binding = reloaded(binding, JOIN, 2);
+    assert_int_equal(binding.former.bytes[0], 'p');
+    assert_int_equal(reloaded(binding, JOIN, 3).id.bytes[0], 'p');
 }
 
 int main(int argc, char **argv)
@@ -180,6 +210,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(only_an_operator_can_join_an_agent_to_another_cluster),
         cmocka_unit_test(a_member_that_knows_two_clusters_decides_nothing),
         cmocka_unit_test(the_id_is_kept_unless_the_join_addresses_change),
+        cmocka_unit_test(a_reused_address_does_not_win_after_the_join_addresses_change),
+        cmocka_unit_test(a_change_of_the_join_addresses_is_remembered_until_they_respond),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -64,7 +64,7 @@ static const char *const summaries[JOURNAL_KINDS] = {
 };
 
 static const char fence_advice[] =
-    "PostgreSQL on {Node} may still accept writes. Check that it is stopped or read-only. The "
+    "PostgreSQL on {Status} may still accept writes. Check that it is stopped or read-only. The "
     "warning ends when {Status} reports again, or with `proconsul operator patroni dismiss`.";
 
 static const struct diagnosis causes[JOURNAL_CAUSES] = {

@@ -220,6 +220,18 @@ def test_a_cluster_without_ties_is_unprotected_and_its_name_is_still_judged(one)
     assert "unknown-holder" in problems_of(by_file)
 
 
+def test_tagged_replicas_and_copies_behind_a_load_balancer_are_ok(one):
+    leader, replica = primary(one, "spread", 1), Member(one, "spread", 2)
+    replica.register("replica", Tags=["Primary", "replica"])
+    assert status_of(leader) == ("ok", ["spread-1"])
+    # A member's registrations reach other nodes than its session, and an earlier one stays behind.
+    put(one, "catalog/register", {"Node": "balanced", "Address": "10.0.9.9"})
+    leader.node = replica.node = "balanced"
+    leader.register("primary")
+    replica.register("primary")
+    assert status_of(leader) == ("ok", ["balanced", "spread-1"])
+
+
 def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_warning(one):
     leader = primary(one, "repl", 1)
     assert problems_of(leader) == ""

@@ -450,7 +450,16 @@ static void fault_suspend(void)
     struct node *server = &site.nodes[used == 0 ? 0 : __builtin_ctz(used)];
     const uint64_t duration = pick(3 * SECOND, 15 * SECOND);
 
+    const struct node *primary = primary_or_first();
+
     switch_over(NULL);
+    for (const uint64_t end = now + site.patroni.ttl; now < end; thread_sleep(MS)) {
+        const struct node *successor = primary_or_first();
+
+        if (successor != primary && successor->patroni->role == ROLE_PRIMARY) {
+            break;
+        }
+    }
     trace("%s is suspended", server->host->name);
     server->agent->stopped_until = now + duration;
     thread_sleep(duration - MS);

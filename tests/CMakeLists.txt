@@ -84,7 +84,7 @@ add_test(NAME sim_site_acl COMMAND site_sim --acl --rule on --first 25 --seeds 6
 add_test(NAME sim_site_rebuilt COMMAND site_sim --seed 1097)
 add_test(NAME sim_site_balancer COMMAND site_sim --setup balancer --seeds 6)
 add_test(NAME sim_site_replace COMMAND site_sim --setup balancer --fault replace --seeds 2)
-add_test(NAME sim_site_files COMMAND site_sim --setup files --seeds 3)
+add_test(NAME sim_site_files COMMAND site_sim --setup files --acl --seeds 3)
 # Faults that must not cause a failover. The mutation tests run further ones without a defect.
 add_test(NAME sim_site_checkpoints COMMAND site_sim --fault checkpoints --seeds 4)
 add_test(NAME sim_site_election COMMAND site_sim --fault election --seeds 6)

@@ -117,6 +117,9 @@ static void node_put_services(struct buffer *out, const struct host *host)
 
         buffer_printf(out, "services { name = \"" SCOPE "\"\nid = \"%s\"\nport = 5432\n", role);
         buffer_printf(out, "tags = [\"%s\"]\n", primary ? "master" : "replica");
+        if (site.acl) {
+            buffer_append_text(out, "token = \"" TOKEN_PATRONI "\"\n");
+        }
         if (primary) {
             buffer_append_text(out, "meta { patroni-leader-key = \"" LEADER_KEY "\"\n");
             buffer_printf(out, "patroni-member = \"%s\" }\n", host->name);

@@ -5,6 +5,7 @@
 
 #include "tests/unit/support/limit_fixture.h"
 
+#include "kv/catalog/primary.h"
 #include "kv/kv.h"
 #include "server/state/session_check.h"
 #include "server/state/session_request.h"
@@ -435,6 +436,35 @@ static void remove_the_node_of_a_large_service(struct machine *machine, size_t n
     assert_true(machine_apply(machine));
 }
 
+/* Every instance declares the same leader key, and a member of its own. */
+static void move_a_lock_with_many_ties(struct machine *machine, size_t n)
+{
+    struct buffer packed = {0};
+
+    for (size_t i = 0; i < n; i++) {
+        const struct slice meta[] = {text(PRIMARY_META_KEY), text("service/pg/leader"),
+                                     text(PRIMARY_META_MEMBER), numbered("m", i)};
+
+        buffer_clear(&packed);
+        for (size_t k = 0; k < 4; k++) {
+            strings_pack_add(&packed, meta[k]);
+        }
+        const struct catalog_service service = {.id = numbered("i", i),
+                                                .name = numbered("s", i),
+                                                .meta =
+                                                    strings_from_packed(buffer_slice(&packed), 4)};
+
+        encode_checks(&machine->command, NODE, &service, passing, 0, 0);
+        assert_true(machine_apply(machine));
+        assert_true(add_session(machine, i, numbered("pg-m", i).data, NULL));
+        assert_true(write_key(machine, COMMAND_KV_LOCK, numbered("service/pg/members/m", i),
+                              filler(1000), i));
+    }
+    assert_true(machine_count(machine, STORE_PRIMARY) >= n);
+    assert_true(write_key(machine, COMMAND_KV_LOCK, text("service/pg/leader"), text("m0"), 0));
+    buffer_deinit(&packed);
+}
+
 static void work_grows_at_most_linearly_with_the_state(void **state)
 {
     static const struct {
@@ -444,6 +474,7 @@ static void work_grows_at_most_linearly_with_the_state(void **state)
         {"many sessions end beside many checks", end_sessions_beside_checks},
         {"a large service with many checks is removed", remove_a_large_service},
         {"its node is removed", remove_the_node_of_a_large_service},
+        {"a lock with many ties is acquired", move_a_lock_with_many_ties},
     };
 
     (void)state;

@@ -13,8 +13,11 @@
 enum {
     /* how often a secondary datacenter looks for the DNS token while that is unknown */
     ACL_LOOKUP_RETRY_MS = 5000,
-    ACL_REAP_MS = 60 * 1000,
-    ACL_REAP_MAX = 512, /* maximum number of expired tokens that the leader removes per minute */
+    ACL_REAP_MS = 60 * 1000, /* how often the leader begins a search for expired tokens */
+    /* A step of that search ends when it has found this many expired tokens, or has examined
+     * ACL_REAP_GROUPS groups of this size. */
+    ACL_REAP_COUNT = 256,
+    ACL_REAP_GROUPS = 32,
 };
 
 void server_acl_refresh(struct server_acl *acl)
@@ -104,9 +107,8 @@ static void acl_on_initialized(void *context, enum replica_error error,
     }
 }
 
-/* Called when a write that needs no response has completed. Errors are ignored. The next search for
- * expired tokens finds a token that was not deleted, and server_acl_refresh finds a missing
- * policy. */
+/* Called when a write that needs no response has completed. Errors are ignored, because
+ * server_acl_refresh finds a missing policy. */
 static void acl_on_written(void *context, enum replica_error error,
                            const struct command_result *result)
 {
@@ -153,20 +155,75 @@ static void acl_initialize(struct server_acl *acl)
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
 }
 
-static void acl_reap(void *context, const struct acl_record *token)
+/* --- expired tokens --- */
+
+static void reap_step(struct server_acl *acl);
+
+/* The next step follows as soon as the previous one has been applied, so tokens are removed as fast
+ * as they can be created. A failure ends the search, and the next one finds the token again. */
+static void reap_on_deleted(void *context, enum replica_error error,
+                            const struct command_result *result)
 {
     struct server_acl *acl = context;
 
-    if (acl_is_expired(token->expires_ms, wall_now_ms()) && acl->reaped++ < ACL_REAP_MAX) {
-        acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token->id},
-                    acl_on_written);
+    (void)result;
+    if (error != REPLICA_OK) {
+        buffer_deinit(&acl->reap_position);
+    }
+    if (--acl->reaping == 0 && acl->reap_position.size > 0 &&
+        replica_is_leader(acl->options.replica)) {
+        reap_step(acl);
     }
 }
 
-void server_acl_tick(struct server_acl *acl)
+static void reap_consider(void *context, const struct acl_record *token)
+{
+    struct server_acl *acl = context;
+
+    if (acl_is_expired(token->expires_ms, wall_now_ms())) {
+        acl->reaping++;
+        acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token->id},
+                    reap_on_deleted);
+    }
+}
+
+static void reap_step(struct server_acl *acl)
 {
     struct store_txn txn;
+    unsigned groups = 0;
 
+    if (store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+        return;
+    }
+    do {
+        if (acl_visit_from(&txn, ACL_TOKEN, &acl->reap_position, ACL_REAP_COUNT, reap_consider,
+                           acl) != STORE_OK) {
+            buffer_deinit(&acl->reap_position);
+        }
+    } while (acl->reap_position.size > 0 && acl->reaping < ACL_REAP_COUNT &&
+             ++groups < ACL_REAP_GROUPS);
+    store_read_end(&txn);
+}
+
+static void reap_tick(struct server_acl *acl)
+{
+    const uint64_t now_ms = uv_now(acl->options.loop);
+
+    if (acl->reaping > 0) {
+        return;
+    }
+    if (acl->reap_position.size > 0) {
+        reap_step(acl);
+    } else if (now_ms >= acl->reap_due_ms) {
+        acl->reap_due_ms = now_ms + ACL_REAP_MS;
+        reap_step(acl);
+    }
+}
+
+/* --- lifecycle --- */
+
+void server_acl_tick(struct server_acl *acl)
+{
     if (!acl->running) {
         return;
     }
@@ -178,12 +235,8 @@ void server_acl_tick(struct server_acl *acl)
         acl->initialized = false;
     } else if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
         acl_initialize(acl);
-    } else if (uv_now(acl->options.loop) >= acl->reap_due_ms &&
-               store_read_begin(replica_store(acl->options.replica), &txn) == STORE_OK) {
-        acl->reap_due_ms = uv_now(acl->options.loop) + ACL_REAP_MS;
-        acl->reaped = 0;
-        (void)acl_visit(&txn, ACL_TOKEN, acl_reap, acl); /* On failure, the next pass retries. */
-        store_read_end(&txn);
+    } else {
+        reap_tick(acl);
     }
 }
 
@@ -207,5 +260,6 @@ void server_acl_stop(struct server_acl *acl)
         watch_remove(acl->options.watches, &acl->watch);
     }
     acl_replicator_stop(&acl->replication);
+    buffer_deinit(&acl->reap_position);
     acl->running = false;
 }

@@ -30,7 +30,9 @@ struct server_acl {
     struct server_acl_options options;
     uint64_t dns_due_ms;  /* Unix time at which to refresh the DNS permissions; 0 for never */
     uint64_t reap_due_ms; /* when to look for expired tokens next (uv_now) */
-    unsigned reaped;      /* expired tokens found in the current pass */
+    /* where the search for expired tokens continues; empty between two searches */
+    struct buffer reap_position;
+    unsigned reaping; /* deletions of expired tokens that have not completed */
     struct acl_replicator replication;
     bool running, watched, initializing;
     /* This server's own configuration disables ACLs, but those of the cluster may apply. Set it

@@ -170,23 +170,42 @@ int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struc
     return rc == STORE_OK ? acl_get(txn, kind, id, out) : rc;
 }
 
-int acl_visit(struct store_txn *txn, enum acl_kind kind,
-              void (*visit)(void *context, const struct acl_record *record), void *context)
+int acl_visit_from(struct store_txn *txn, enum acl_kind kind, struct buffer *position, size_t count,
+                   void (*visit)(void *context, const struct acl_record *record), void *context)
 {
     const char letter = (char)kind;
+    const struct slice prefix = slice_from(&letter, 1);
     struct store_scan scan;
     struct acl_record record;
     struct slice key, value;
-    int rc = store_scan_begin(&scan, txn, STORE_ACL, slice_from(&letter, 1));
+    int rc = store_scan_from(&scan, txn, STORE_ACL, prefix,
+                             position->size > 0 ? buffer_slice(position) : prefix);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK && acl_decode(value, &record)) {
+    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK && count-- > 0) {
+        if (!acl_decode(value, &record)) {
+            rc = STORE_ECORRUPT;
+            break;
+        }
         visit(context, &record);
     }
+    buffer_clear(position);
+    if (rc == STORE_OK) {
+        buffer_append_slice(position, key);
+        rc = position->failed ? STORE_ENOMEM : STORE_OK;
+    }
     store_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc == STORE_OK ? STORE_ECORRUPT : rc;
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+int acl_visit(struct store_txn *txn, enum acl_kind kind,
+              void (*visit)(void *context, const struct acl_record *record), void *context)
+{
+    struct buffer position = {0};
+
+    return acl_visit_from(txn, kind, &position, SIZE_MAX, visit, context);
 }
 
 int acl_index(struct store_txn *txn, uint64_t *index)

@@ -82,6 +82,11 @@ int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struc
  * Returns 0 or a store error. */
 int acl_visit(struct store_txn *txn, enum acl_kind kind,
               void (*visit)(void *context, const struct acl_record *record), void *context);
+/* Like acl_visit, but visits at most `count` records, starting at `position`. An empty position is
+ * the first record. Leaves the position of the next record in that buffer, or empties it at the
+ * end. The next call may use another transaction. */
+int acl_visit_from(struct store_txn *txn, enum acl_kind kind, struct buffer *position, size_t count,
+                   void (*visit)(void *context, const struct acl_record *record), void *context);
 /* Calls `visit` for each templated policy, service identity and node identity of a token or role.
  * The slices are borrowed for the call. Returns false if memory ran out. */
 bool acl_visit_templates(const struct acl_record *holder,

@@ -149,6 +149,15 @@ int session_scan_begin_node(struct session_scan *scan, struct store_txn *txn, st
     return rc;
 }
 
+int session_scan_seek(struct session_scan *scan, struct slice key)
+{
+    struct store_txn *txn = scan->scan.txn;
+    const enum store_table table = scan->scan.table;
+
+    store_scan_end(&scan->scan);
+    return store_scan_from(&scan->scan, txn, table, buffer_slice(&scan->prefix), key);
+}
+
 int session_scan_next(struct session_scan *scan, struct session *out)
 {
     struct slice key;
@@ -161,6 +170,7 @@ int session_scan_next(struct session_scan *scan, struct session *out)
         if (rc != 0) {
             return rc;
         }
+        scan->key = key;
         if (!scan->by_node) {
             return session_decode(record, out) ? STORE_OK : STORE_ECORRUPT;
         }

@@ -106,12 +106,16 @@ struct session_scan {
     struct store_scan scan;
     struct buffer prefix; /* key prefix of the node's sessions, if by_node is set */
     bool by_node;
+    struct slice key; /* the key of the last session read; valid until the scan advances */
 };
 /* Starts a scan of all sessions. On success, the caller must call session_scan_end. */
 int session_scan_begin(struct session_scan *scan, struct store_txn *txn);
 /* Starts a scan of the sessions of `node`, ignoring case. Copies `node`. On success, the caller
  * must call session_scan_end. May return STORE_ENOMEM. */
 int session_scan_begin_node(struct session_scan *scan, struct store_txn *txn, struct slice node);
+/* Moves the scan to the first key >= `key`, which must start like scan->key. Returns 0 or a store
+ * error. The caller must call session_scan_end in either case. */
+int session_scan_seek(struct session_scan *scan, struct slice key);
 /* Returns the next session in `*out`, which borrows from the transaction. Returns STORE_ENOTFOUND
  * at the end, or STORE_ECORRUPT for an invalid record. */
 int session_scan_next(struct session_scan *scan, struct session *out);

@@ -293,3 +293,19 @@ const char *caller_refusal(const struct caller *caller)
     return caller->permissions == NULL && !caller->unrestricted ? "ACL not found"
                                                                 : "Permission denied";
 }
+
+bool caller_may_write_something(const struct caller *caller)
+{
+    const struct permissions *permissions = caller->permissions;
+
+    if (caller->unrestricted || permissions == NULL) {
+        return caller->unrestricted;
+    }
+    for (uint32_t i = 0; i < permissions->first[RESOURCE_PUBLIC]; i++) {
+        if (permissions->rules[i].exact == ACCESS_WRITE ||
+            permissions->rules[i].prefix == ACCESS_WRITE) {
+            return true;
+        }
+    }
+    return permissions->allow;
+}

@@ -120,4 +120,7 @@ bool caller_sees_check(const struct caller *caller, const struct catalog_check *
  * token is unknown, and otherwise "Permission denied". */
 const char *caller_refusal(const struct caller *caller);
 
+/* Returns true if a rule or the default policy grants the caller write access to anything. */
+bool caller_may_write_something(const struct caller *caller);
+
 #endif

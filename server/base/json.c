@@ -405,3 +405,51 @@ json_t *json_find(const json_t *object, const char *name)
     }
     return found;
 }
+
+size_t json_tree_bytes(struct slice json)
+{
+    /* What jansson 2.14 allocates for an empty object, for an empty array, and at most for another
+     * value or a member name. */
+    enum { OBJECT_BYTES = 224, ARRAY_BYTES = 128, ITEM_BYTES = 96 };
+    size_t bytes = 0;
+
+    for (size_t at = 0; at < json.size; at++) {
+        const char c = json.data[at];
+
+        if (c == '"') {
+            at = json_string_end(json, at) - 1;
+        } else if (c == '{') {
+            bytes += OBJECT_BYTES;
+        } else if (c == '[') {
+            bytes += ARRAY_BYTES;
+        } else if (c == ',' || c == ':') {
+            bytes += ITEM_BYTES;
+        }
+    }
+    return bytes;
+}
+
+struct slice json_cut_member(struct slice json, struct slice prefix)
+{
+    size_t depth = 0, start = 0;
+
+    for (size_t at = 0; at < json.size && json.data[0] == '{'; at++) {
+        const char c = json.data[at];
+
+        if (start > 0 && depth == 1 && (c == ',' || c == '}')) {
+            return slice_from(json.data + start, at - start);
+        }
+        if (c == '"') {
+            if (depth == 1 &&
+                slice_starts_with(slice_from(json.data + at, json.size - at), prefix)) {
+                start = at + prefix.size;
+            }
+            at = json_string_end(json, at) - 1;
+        } else if (c == '{' || c == '[') {
+            depth++;
+        } else if ((c == '}' || c == ']') && --depth == 0) {
+            break;
+        }
+    }
+    return SLICE_EMPTY;
+}

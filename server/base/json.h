@@ -141,5 +141,13 @@ void json_indent(struct buffer *out, struct slice json);
  * byte and each unpaired surrogate escape becomes U+FFFD. If anything needed repair, appends the
  * repaired document to `out` and returns true. Otherwise appends nothing and returns false. */
 bool json_repair(struct buffer *out, struct slice json);
+/* Estimates the memory that the untrusted `json` needs once it is parsed, apart from the text of
+ * its strings. The result can be over a hundred times the size of `json`. Allocates nothing. */
+size_t json_tree_bytes(struct slice json);
+/* Returns the text of a member's value in the compact, untrusted object `json`, or an empty slice.
+ * `prefix` is the quoted name and the colon. The value is not parsed, and only its brackets are
+ * checked, so this is fast enough for a large response that is passed on. The result borrows from
+ * `json`. */
+struct slice json_cut_member(struct slice json, struct slice prefix);
 
 #endif

@@ -61,6 +61,8 @@ struct filter;
 struct filter *filter_new(enum filter_kind kind, struct slice expression, struct errmsg *err);
 /* Frees a filter and its compiled regular expressions. Accepts NULL. */
 void filter_free(struct filter *filter);
+/* Returns the approximate memory that the filter holds, in bytes. */
+size_t filter_bytes(const struct filter *filter);
 /* Returns whether a filter of kind FILTER_HEALTH looks at the checks. If it does not, the caller
  * can test an instance before reading them. */
 bool filter_selects_checks(const struct filter *filter);

@@ -421,6 +421,30 @@ static void parse_all(struct parser *parser)
     }
 }
 
+/* Frees the unused comparisons, which take about 50 KiB while a blocking query waits. A copy is
+ * made because realloc would leave a gap that is too small for the next filter. */
+static void filter_shrink(struct filter *filter)
+{
+    const size_t bytes = filter->match_count * sizeof(*filter->matches);
+    struct filter_match *matches = bytes == 0 ? NULL : malloc(bytes);
+
+    if (matches != NULL) {
+        memcpy(matches, filter->matches, bytes);
+        free(filter->matches);
+        filter->matches = matches;
+    }
+}
+
+size_t filter_bytes(const struct filter *filter)
+{
+    /* Estimates for a compiled regular expression: per instruction, and per byte of its classes. */
+    enum { REGEX_STEP_BYTES = 64, REGEX_TEXT_FACTOR = 8 };
+
+    return sizeof(*filter) + filter->match_count * sizeof(*filter->matches) + PROGRAM_STEPS_MAX +
+           filter->text_bytes * (filter->regex_steps > 0 ? REGEX_TEXT_FACTOR : 1) +
+           filter->regex_steps * REGEX_STEP_BYTES;
+}
+
 struct filter *filter_new(enum filter_kind kind, struct slice expression, struct errmsg *err)
 {
     struct filter *filter;
@@ -457,5 +481,6 @@ struct filter *filter_new(enum filter_kind kind, struct slice expression, struct
         filter_free(filter);
         return NULL;
     }
+    filter_shrink(filter);
     return filter;
 }

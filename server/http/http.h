@@ -69,7 +69,7 @@ enum {
      * steps, so that it does not block the event loop. This is the approximate number of bytes per
      * step. */
     HTTP_CHUNK_BYTES = 256 * 1024,
-    /* Maximum size of a response that is built as a whole, such as a snapshot or a session list. */
+    /* Maximum size of a response that is built as a whole, such as a snapshot. */
     HTTP_RESPONSE_BYTES_MAX = 256 * 1024 * 1024,
 };
 
@@ -242,9 +242,10 @@ struct http_adapter {
     bool (*hear)(void *context, void *state, struct slice bytes, struct buffer *request);
     /* Translates the next bytes of the HTTP response and appends the result to `reply`. */
     bool (*say)(void *context, void *state, struct slice response, struct buffer *reply);
-    /* Frees what `state` holds for the call whose response has just been sent. If `all` is true,
-     * the connection is closing and everything else that `state` owns must be freed as well. */
-    void (*forget)(void *context, void *state, bool all);
+    /* Called when a response has been sent. It may append another request for the same call. */
+    bool (*resume)(void *context, void *state, struct buffer *request);
+    /* Frees everything that `state` owns, because the connection is closing. */
+    void (*forget)(void *state);
     /* Returns the bytes that `state` owns. They count towards the peer's memory budget. */
     size_t (*cost)(const void *state);
 };
@@ -316,6 +317,8 @@ struct http_request {
      * request ends. */
     struct filter *filter;
     void (*filter_free)(struct filter *filter);
+    /* The memory of `filter` and `state`, which counts against the peer's budget. */
+    uint32_t held_bytes;
     /* Storage for the handler: the ID of the object that the request creates or refers to. */
     struct uuid id;
     /* The session handler sets this flag when it rejects a session's TTL. It stays set for later
@@ -334,6 +337,8 @@ struct http_request {
 /* Passes a complete request to http_options.gate, the ACL checks and the handler of its route. */
 void http_route_dispatch(struct http_request *request);
 
+/* Returns a random number that is good enough for shuffling, but not for secrets. */
+uint64_t http_request_random(const struct http_request *request);
 /* Returns true if the server is shutting down. A handler must not start a long wait then. */
 bool http_is_draining(const struct http_request *request);
 
@@ -358,6 +363,10 @@ void http_params_encode(struct buffer *out, const struct http_request *request);
  * puts Go's error text in `err`. */
 bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err);
 
+/* Takes `bytes`, and makes request->state point to that buffer until the request ends.
+ * http_read_start counts it against the peer's budget. If the buffer has failed or memory runs out,
+ * responds with 500 and returns false. */
+bool http_request_keep(struct http_request *request, struct buffer *bytes);
 /* Keeps the request allocated, even if it is cancelled, while other code (such as a pending replica
  * call) points to it. Each call must be paired with http_request_release. */
 void http_request_hold(struct http_request *request);
@@ -388,6 +397,10 @@ void http_reply_denied(struct http_request *request);
 /* Checks a permission with caller_may. If it is denied, responds with 403 and returns false. */
 bool http_may(struct http_request *request, enum caller_resource resource, struct slice name,
               enum caller_access access);
+/* Checks that the caller has a use for a large body, before the body is parsed and the exact
+ * permissions are known. It must be allowed to write something, or to read ACLs, which replication
+ * requests by long lists of IDs. Otherwise responds with 403 and returns false. */
+bool http_may_send_large(struct http_request *request);
 /* Returns `may`, which says whether the caller may see an element of the result. If it is false,
  * the response gets the header X-Consul-Results-Filtered-By-ACLs, unless its head has been sent.
  * Call it before applying ?filter, so that the header reveals nothing about the hidden elements. */
@@ -469,9 +482,12 @@ void http_reply_failure(struct http_request *request, unsigned flags, const char
 
 /* --- JSON bodies --- */
 
-/* Parses the first JSON value in the body and ignores any text after it. The caller releases the
- * result with json_decref. On failure, responds with 400 and "<error_prefix>: <reason>" (or with
- * 500 if memory runs out) and returns NULL. */
+/* Decides whether the body may be parsed as JSON, from the memory that its values would need. If
+ * not, responds with 403 (see http_may_send_large) or 413, and returns false. */
+bool http_body_json_admit(struct http_request *request);
+/* Calls http_body_json_admit, parses the first JSON value in the body and ignores any text after
+ * it. The caller releases the result with json_decref. On failure, responds and returns NULL.
+ * Invalid JSON gets 400 and "<error_prefix>: <reason>", and a lack of memory gets 500. */
 json_t *http_body_json(struct http_request *request, const char *error_prefix);
 
 /* --- reads --- */
@@ -496,11 +512,15 @@ struct http_chunk {
     struct buffer *out; /* Receives the output. NULL if the read only computes X-Consul-Index. */
     struct buffer last; /* The last store key that was read. The next chunk continues after it. */
     struct buffer name; /* The last name that was written to the output. */
+    size_t offset;      /* The position in a list that the handler holds, if it reads one. */
     bool begun;         /* At least one entry has been read or listed. */
     bool done;          /* The read is complete. */
     /* Set together with `done` if there is nothing to list. The status is then 404. */
     bool missing;
     int status; /* If not 0, the status of a response that the first chunk has completed. */
+    /* As in struct http_read_result. They may be set only together with `done`, and only if no
+     * earlier chunk has had output. */
+    bool error, deferred;
     /* The output is complete, but more entries must still be read from the store to compute
      * X-Consul-Index. */
     bool listed;

@@ -325,6 +325,12 @@ bool http_may(struct http_request *request, enum caller_resource resource, struc
     return may;
 }
 
+bool http_may_send_large(struct http_request *request)
+{
+    return caller_may_write_something(&request->caller) ||
+           http_may(request, RESOURCE_ACL, SLICE_EMPTY, ACCESS_READ);
+}
+
 void http_note_hidden(const struct http_request *request)
 {
     static const struct slice name = SLICE_LITERAL("X-Consul-Results-Filtered-By-Acls");

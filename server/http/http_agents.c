@@ -52,6 +52,23 @@ struct http_agent {
     struct budget_charge charge; /* Keeps the peer's budget alive for the channels. */
 };
 
+/* The part of an HTTP response that the adapter has yet to translate, and its output so far. */
+struct http_translation {
+    struct http_body *body; /* A reference, or NULL. */
+    size_t at;
+    struct buffer reply;
+};
+
+static void translation_end(struct http_conn *conn)
+{
+    if (conn->translation != NULL) {
+        http_body_unref(conn->translation->body);
+        buffer_deinit(&conn->translation->reply);
+        free(conn->translation);
+        conn->translation = NULL;
+    }
+}
+
 static void agent_release(struct http_agent *agent)
 {
     if (--agent->references == 0) {
@@ -65,7 +82,8 @@ void http_agent_forget(struct http_conn *conn)
     free(conn->private.remote_node); /* A channel carries only one request. */
     conn->private.remote_node = NULL;
     if (conn->call != NULL) {
-        conn->agent->adapter->forget(conn->agent->context, conn->call, true);
+        translation_end(conn);
+        conn->agent->adapter->forget(conn->call);
         free(conn->call);
         conn->call = NULL;
     }
@@ -125,37 +143,80 @@ bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count)
     ok = ok && !request.failed && !input->failed;
     if (!ok) {
         http_conn_close(conn);
-    } else if (request.size == 0 && conn->state == HTTP_CONN_HEAD && count == 0) {
+    } else if (request.size > 0) {
+        ok = http_conn_charge(conn); /* The request can be several times as large as the call. */
+    } else if (conn->state == HTTP_CONN_HEAD && count == 0) {
         /* The peer closed its side between two RPC calls, which is a graceful close, so close ours
          * too. */
         (void)stream_shutdown(&conn->stream);
-    } else if (request.size == 0 && conn->state == HTTP_CONN_HEAD &&
-               conn->deadline_ms == UINT64_MAX) {
+    } else if (conn->state == HTTP_CONN_HEAD && conn->deadline_ms == UINT64_MAX) {
         http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
     }
     buffer_deinit(&request);
     return ok;
 }
 
-struct http_body *http_call_say(struct http_conn *conn, struct slice head,
-                                const struct http_body *body)
+/* Translates the next step of the body. Returns false if it has closed the connection. */
+static bool translation_step(struct http_conn *conn)
+{
+    struct http_translation *translation = conn->translation;
+    const struct buffer *bytes = &translation->body->bytes;
+    const size_t left = bytes->size - translation->at;
+    const struct slice step = slice_from(bytes->data + translation->at,
+                                         left < HTTP_CALL_STEP_BYTES ? left : HTTP_CALL_STEP_BYTES);
+
+    translation->at += step.size;
+    if (!conn->agent->adapter->say(conn->agent->context, conn->call, step, &translation->reply)) {
+        http_conn_close(conn);
+        return false;
+    }
+    return true;
+}
+
+static void translation_run(struct http_conn *conn)
+{
+    struct http_translation *translation = conn->translation;
+    struct http_body *body = translation->body;
+
+    while (body != NULL && translation->at < body->bytes.size) {
+        if (!translation_step(conn)) {
+            return;
+        }
+        if (translation->at < body->bytes.size && http_defer(conn, translation_run)) {
+            /* The connection waits as it does for a client that is reading, but has no deadline. */
+            conn->state = HTTP_CONN_WRITE;
+            conn->deadline_ms = UINT64_MAX;
+            if (http_conn_charge(conn) && !http_body_charge(body, conn)) {
+                http_conn_close(conn);
+            }
+            return;
+        }
+    }
+    struct http_body *reply = translation->reply.failed ? NULL : http_body_new(&translation->reply);
+
+    translation_end(conn);
+    if (reply == NULL) {
+        http_conn_close(conn);
+    } else if (http_conn_charge(conn)) {
+        http_conn_write(conn, SLICE_EMPTY, reply);
+    }
+    http_body_unref(reply);
+}
+
+void http_call_say(struct http_conn *conn, struct slice head, struct http_body *body)
 {
     const struct http_agent *agent = conn->agent;
-    struct buffer reply = {0};
-    const bool ok =
-        (head.size == 0 || agent->adapter->say(agent->context, conn->call, head, &reply)) &&
-        (body == NULL || body->bytes.size == 0 ||
-         agent->adapter->say(agent->context, conn->call, buffer_slice(&body->bytes), &reply));
-    struct http_body *encoded = ok && !reply.failed ? http_body_new(&reply) : NULL;
 
-    buffer_deinit(&reply);
-    if (encoded == NULL) {
+    assert(conn->translation == NULL);
+    conn->translation = calloc(1, sizeof(*conn->translation));
+    if (conn->translation == NULL ||
+        (head.size > 0 &&
+         !agent->adapter->say(agent->context, conn->call, head, &conn->translation->reply))) {
         http_conn_close(conn);
-    } else if (!http_conn_charge(conn)) {
-        http_body_unref(encoded);
-        encoded = NULL;
+        return;
     }
-    return encoded;
+    conn->translation->body = body == NULL ? NULL : http_body_ref(body);
+    translation_run(conn);
 }
 
 size_t http_call_cost(const struct http_conn *conn)
@@ -163,9 +224,16 @@ size_t http_call_cost(const struct http_conn *conn)
     return conn->agent->adapter->state_bytes + conn->agent->adapter->cost(conn->call);
 }
 
-void http_call_responded(struct http_conn *conn)
+bool http_call_responded(struct http_conn *conn)
 {
-    conn->agent->adapter->forget(conn->agent->context, conn->call, false);
+    const size_t before = conn->ahead.size;
+
+    if (!conn->agent->adapter->resume(conn->agent->context, conn->call, &conn->ahead) ||
+        conn->ahead.failed) {
+        http_conn_close(conn);
+        return false;
+    }
+    return conn->ahead.size == before || http_conn_charge(conn);
 }
 
 /* Attaches a connection to the agent and starts reading. Its stream must already be open. */

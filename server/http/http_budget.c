@@ -1,6 +1,7 @@
 /* Bounds the memory and the time that one peer can take from the others.
  *
- * The memory of a connection on the server port is charged to the peer's budget (budget.h).
+ * The memory of a connection on the server port, or of an HTTP/2 stream, is charged to the peer's
+ * budget (budget.h).
  *
  * Requests may use HTTP_WORK_US_MAX of each event loop iteration, so that Raft's heartbeats are
  * sent in time under any load. Further work waits in one queue per peer. The queues are served in
@@ -16,10 +17,9 @@ enum {
     /* The part of a buffer's unused capacity that counts as used. The pages behind it have normally
      * never been touched. */
     SLACK_BYTES = 4096,
-    /* The estimated size of a compiled filter, apart from its copies of the expression. */
-    FILTER_BYTES = 16 * 1024,
-    FILTER_COPIES = 4,
 };
+
+static const char REFUSAL[] = "too many requests are in progress";
 
 /* --- memory --- */
 
@@ -31,25 +31,60 @@ static size_t buffer_cost(const struct buffer *buffer)
 
 size_t http_conn_cost(const struct http_conn *conn)
 {
-    const size_t text_bytes = conn->private.text_bytes;
-
-    return sizeof(*conn) + buffer_cost(&conn->in) + buffer_cost(&conn->ahead) + text_bytes +
-           (conn->request.filter != NULL ? FILTER_BYTES + FILTER_COPIES * text_bytes : 0) +
+    return sizeof(*conn) + buffer_cost(&conn->in) + buffer_cost(&conn->ahead) +
+           conn->private.text_bytes + conn->request.held_bytes +
            (conn->call != NULL ? http_call_cost(conn) : 0);
+}
+
+static bool conn_fits(struct http_conn *conn)
+{
+    return conn->charge.budget == NULL || budget_set(&conn->charge, http_conn_cost(conn));
 }
 
 bool http_conn_charge(struct http_conn *conn)
 {
-    if (conn->charge.budget == NULL || budget_set(&conn->charge, http_conn_cost(conn))) {
+    if (conn_fits(conn)) {
         return true;
     }
     /* A response is possible only for an HTTP request that has not reached its handler. */
     if (conn->call == NULL && conn->in.size > 0 &&
         (conn->state == HTTP_CONN_HEAD || conn->state == HTTP_CONN_BODY)) {
         /* The path may be unknown, so the request may be Patroni's (see http_overload_status). */
-        http_conn_refuse(conn, 500, "too many requests are in progress");
+        http_conn_refuse(conn, 500, REFUSAL);
     }
     http_conn_close(conn);
+    return false;
+}
+
+static void request_free_kept(struct http_request *request)
+{
+    buffer_deinit(request->state);
+    free(request->state);
+}
+
+bool http_request_keep(struct http_request *request, struct buffer *bytes)
+{
+    struct buffer *kept = bytes->failed ? NULL : malloc(sizeof(*kept));
+
+    if (kept == NULL) {
+        buffer_deinit(bytes);
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+        return false;
+    }
+    *kept = *bytes;
+    *bytes = (struct buffer){0};
+    request->state = kept;
+    request->on_free = request_free_kept;
+    request->held_bytes += (uint32_t)buffer_cost(kept);
+    return true;
+}
+
+bool http_request_charge(struct http_request *request)
+{
+    if (conn_fits(request->conn)) {
+        return true;
+    }
+    http_reply_error(request, 500, "%s", REFUSAL);
     return false;
 }
 
@@ -77,9 +112,10 @@ struct http_queue {
 
 static void **queue_home(struct http_conn *conn)
 {
-    return conn->charge.budget != NULL ? budget_queue(conn->charge.budget)
-           : conn->client != NULL      ? &conn->client->queue
-                                       : NULL;
+    if (conn->charge.budget != NULL) {
+        return budget_queue(conn->charge.budget);
+    }
+    return conn->client != NULL ? &conn->client->queue : NULL;
 }
 
 static void work_on_prepare(uv_prepare_t *prepare)

@@ -29,6 +29,7 @@ void http_request_finish(struct http_request *request)
     }
     http_acl_release(request);
     conn->private.counted = false;
+    request->held_bytes = 0;
     request->on_free = NULL;
     request->on_cancel = NULL;
     request->sleeps = false;
@@ -312,6 +313,8 @@ void http_conn_shift(struct http_conn *conn, size_t cut)
     }
 }
 
+static void conn_take_deferred_input(struct http_conn *conn);
+
 void http_conn_next(struct http_conn *conn)
 {
     http_conn_shift(conn, conn->end);
@@ -335,6 +338,11 @@ void http_conn_next(struct http_conn *conn)
         http_conn_set_deadline(conn, http_idle_ms(conn));
     }
     http_conn_resume(conn);
+    /* One read can hold hundreds of pipelined requests. Agents do not pipeline theirs. */
+    if (conn->in.size > 0 && conn->agent == NULL && conn->state == HTTP_CONN_HEAD &&
+        http_defer(conn, conn_take_deferred_input)) {
+        conn->unread_bytes = conn->in.size;
+    }
 }
 
 void http_conn_responded(struct http_conn *conn)
@@ -344,9 +352,10 @@ void http_conn_responded(struct http_conn *conn)
     }
     http_file_free(conn->file);
     conn->file = NULL;
-    if (conn->call != NULL) {
-        http_call_responded(conn);
-    } else if (conn->agent != NULL) {
+    if (conn->call != NULL && !http_call_responded(conn)) {
+        return;
+    }
+    if (conn->call == NULL && conn->agent != NULL) {
         /* A client agent's channel carries only one request, and EOF marks the end of the
          * response. */
         (void)stream_shutdown(&conn->stream);
@@ -460,12 +469,17 @@ static int conn_send_rest(struct http_conn *conn, struct slice head, struct http
     return 0;
 }
 
-static void conn_send(struct http_conn *conn, struct slice head, struct http_body *body)
+void http_conn_write(struct http_conn *conn, struct slice head, struct http_body *body)
 {
     const size_t body_bytes = body == NULL ? 0 : body->bytes.size;
     const size_t total = head.size + body_bytes;
     const uv_buf_t bufs[2] = {stream_part(head), uv_buf_init(body == NULL ? NULL : body->bytes.data,
                                                              (unsigned)body_bytes)};
+
+    if (total == 0 && conn->call != NULL) {
+        conn_sent(conn);
+        return;
+    }
     int rc = stream_try_write(&conn->stream, bufs, body_bytes > 0 ? 2 : 1);
 
     if (rc == UV_EAGAIN) {
@@ -492,14 +506,9 @@ void http_conn_send(struct http_conn *conn, struct slice head, struct http_body 
          * only until the handler responded. Discard the response and free the connection. */
         http_conn_maybe_free(conn);
     } else if (conn->call == NULL) {
-        conn_send(conn, head, body);
-    } else if ((body = http_call_say(conn, head, body)) != NULL) {
-        if (body->bytes.size > 0) {
-            conn_send(conn, SLICE_EMPTY, body);
-        } else {
-            conn_sent(conn);
-        }
-        http_body_unref(body);
+        http_conn_write(conn, head, body);
+    } else {
+        http_call_say(conn, head, body);
     }
 }
 

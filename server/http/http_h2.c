@@ -4,7 +4,11 @@
  * writes its response as HTTP/1.1. An "exchange" translates in both directions. Validation, limits,
  * timeouts and forwarding to a server are therefore the same for both protocols. The translation is
  * unambiguous, because libnghttp2 rejects line breaks in fields, connection-specific fields, and a
- * Content-Length that differs from the body's size (RFC 9113, sections 8.1.1 and 8.2). */
+ * Content-Length that differs from the body's size (RFC 9113, sections 8.1.1 and 8.2).
+ *
+ * The limits on connections do not bound the memory of HTTP/2, because a stream holds its headers
+ * before it is counted, and its response afterwards. The HTTP/2 connections of an address therefore
+ * share a budget (budget.h). HTTP/1.1, which Patroni uses, is outside that budget. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -24,7 +28,7 @@ enum { HTTP_H2_STREAMS_MAX = 1000 };
 struct http_h2 {
     LIST_ENTRY(http_h2) entry;
     struct http_server *http;
-    struct http_client *client; /* NULL if the address is unknown. */
+    struct http_client *client;
     struct h2_session *session;
     bool verifies; /* The TLS handshake required a client certificate. */
 };
@@ -36,7 +40,8 @@ struct exchange {
 
     struct buffer in;     /* The translated request, as far as the http_conn has not read it. */
     size_t in_body_bytes; /* Body bytes in `in`. They still occupy the flow-control window. */
-    bool chunked;         /* The request body has no Content-Length. */
+    struct budget_charge charge; /* The memory of `in`. */
+    bool chunked;                /* The request body has no Content-Length. */
     bool head_only;
 
     struct http_response
@@ -213,9 +218,13 @@ static void exchange_deliver(struct exchange *exchange)
     if (at < exchange->in.size) {
         exchange->in.size -= at;
         memmove(exchange->in.data, exchange->in.data + at, exchange->in.size);
-        return;
+        if (budget_set(&exchange->charge, exchange->in.capacity)) {
+            return;
+        }
+        exchange_release(exchange);
     }
     buffer_deinit(&exchange->in);
+    budget_force(&exchange->charge, 0);
     if (exchange->h2 != NULL && exchange->in_body_bytes > 0) {
         h2_consume(exchange->h2, exchange->in_body_bytes);
     }
@@ -320,6 +329,7 @@ static void exchange_on_closed(uv_handle_t *handle)
         free(exchange->response);
     }
     buffer_deinit(&exchange->in);
+    budget_release(&exchange->charge);
     free(exchange);
     stream->closing = false;
     stream->handlers->on_close(stream);
@@ -400,11 +410,11 @@ static void exchange_on_headers(struct h2_stream *h2, struct strings headers, bo
     (void)uv_idle_init(owner->http->loop, &exchange->idle); /* Cannot fail. */
     exchange->idle.data = exchange;
     h2_stream_set_context(h2, exchange);
-    if (owner->client != NULL) {
-        conn->client = owner->client;
-        conn->client->count++;
-        memcpy(conn->request.caller.address, conn->client->address, sizeof(conn->client->address));
-    }
+    budget_attach(&exchange->charge, h2_budget(owner->session));
+    budget_attach(&conn->charge, h2_budget(owner->session));
+    conn->client = owner->client;
+    conn->client->count++;
+    memcpy(conn->request.caller.address, conn->client->address, sizeof(conn->client->address));
     stream_carry(&conn->stream, &exchange_carrier, exchange, &http_stream_handlers, conn);
     (void)stream_read_start(&conn->stream); /* Cannot fail for a carrier. */
     exchange_put_head(exchange, headers, last);
@@ -464,10 +474,8 @@ static void connection_on_down(struct h2_session *session, const char *reason)
     struct http_server *http = owner->http;
 
     log_write(LOG_DEBUG, "agent.http", "an HTTP/2 connection has ended: reason=\"%s\"", reason);
-    if (owner->client != NULL) {
-        http_share_give_back(http, owner->client);
-        http_client_put(http, owner->client);
-    }
+    http_share_give_back(http, owner->client);
+    http_client_put(http, owner->client);
     LIST_REMOVE(owner, entry);
     free(owner);
     http->handles--;
@@ -483,12 +491,31 @@ static const struct h2_handlers connection_handlers = {
     .on_down = connection_on_down,
 };
 
+/* Returns the budget for the HTTP/2 connections of the client, or NULL if memory runs out or the
+ * address is unknown. */
+static struct budget *connection_budget(struct http_server *http, struct http_client *client)
+{
+    if (http->h2_total == NULL) {
+        http->h2_total = budget_new_total("HTTPS");
+    }
+    if (client == NULL || http->h2_total == NULL) {
+        return NULL;
+    }
+    if (client->h2_budget == NULL) {
+        client->h2_budget = budget_new(http->h2_total, client->address);
+    }
+    return client->h2_budget;
+}
+
 void http_h2_take(struct http_conn *conn)
 {
     struct http_server *http = conn->http;
-    struct http_h2 *owner = http->draining ? NULL : calloc(1, sizeof(*owner));
+    struct budget *budget = http->draining ? NULL : connection_budget(http, conn->client);
+    struct http_h2 *owner = budget == NULL ? NULL : calloc(1, sizeof(*owner));
     const struct h2_options options = {.streams_max = HTTP_H2_STREAMS_MAX,
                                        .idle_ms = http_idle_ms(conn),
+                                       .budget = budget,
+                                       .scheduler = &http->h2_scheduler,
                                        .handlers = &connection_handlers,
                                        .context = owner};
 

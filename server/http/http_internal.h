@@ -10,6 +10,7 @@
 #include "server/http/http.h"
 #include "server/http/http_gzip.h"
 #include "server/net/budget.h"
+#include "server/net/h2.h"
 #include "server/net/http_parser.h"
 #include "server/net/mux_conn.h"
 #include "server/net/stream.h"
@@ -19,6 +20,13 @@ enum {
     HTTP_SPARE_BUFFERS_MAX = 64, /* Maximum number of idle read buffers in the pool. */
     /* Maximum request body size for endpoints that set no limit of their own. */
     HTTP_BODY_BYTES_MAX = 1024 * 1024,
+    /* Maximum memory for the values of a parsed JSON body (json_tree_bytes). */
+    HTTP_JSON_BYTES_MAX = 16 * 1024 * 1024,
+    /* A JSON body that takes more memory than this, including its strings, is parsed only for a
+     * caller that passes http_may_send_large. */
+    HTTP_JSON_LARGE_BYTES = 1024 * 1024,
+    /* A response for a Consul agent is translated in steps of this many bytes. */
+    HTTP_CALL_STEP_BYTES = 32 * 1024,
     /* Maximum compressed size of a snapshot archive to restore. */
     HTTP_SNAPSHOT_BYTES_MAX = 256 * 1024 * 1024,
     /* Maximum number of concurrent snapshot uploads. Further requests get a 503. */
@@ -226,7 +234,8 @@ struct http_client {
     /* Number of store snapshots (read transactions) that this client's listings hold open. */
     unsigned stream_snapshots;
     uint64_t stream_copied_bytes;
-    void *queue; /* The client's deferred work (http_budget.c), or NULL. */
+    void *queue;              /* The client's deferred work (http_budget.c), or NULL. */
+    struct budget *h2_budget; /* A reference, or NULL before the first HTTP/2 connection. */
     /* The client's IP address. An IPv4 address occupies the first four bytes. */
     unsigned char address[16];
 };
@@ -246,7 +255,9 @@ struct http_conn {
     /* If the peer is a Consul agent that makes RPC calls, the state of the protocol adapter that
      * translates them to HTTP. It lasts across requests. NULL if the peer speaks HTTP. */
     void *call;
-    struct budget_charge charge; /* The memory of a connection on the server port. */
+    struct http_translation *translation; /* A response that is being translated, or NULL. */
+    struct budget_charge
+        charge; /* The memory of a connection on the server port, or of an HTTP/2 stream. */
     /* The work that http_defer has put into the peer's queue, or NULL. */
     void (*resume)(struct http_conn *conn);
     TAILQ_ENTRY(http_conn) deferred;
@@ -385,6 +396,8 @@ struct http_server {
     struct http_client nobody; /* Stands for all clients whose address is unknown. */
     size_t watch_count;        /* Number of connections in HTTP_SHARE_WATCH, from all clients. */
     LIST_HEAD(, http_h2) h2s;  /* The HTTP/2 connections. */
+    struct budget *h2_total;   /* A reference, or NULL before the first HTTP/2 connection. */
+    struct h2_scheduler h2_scheduler;
     struct buffer spares[HTTP_SPARE_BUFFERS_MAX];
     size_t spare_count;
     struct buffer out;     /* Scratch buffer for a response head and a short body. */
@@ -484,6 +497,8 @@ void http_conn_responded(struct http_conn *conn);
  * copy of the head and a reference to the body. Once both are sent, continues with the next chunk
  * of the response or with the next request. */
 void http_conn_send(struct http_conn *conn, struct slice head, struct http_body *body);
+/* Like http_conn_send, for bytes that need no translation. The connection must be open. */
+void http_conn_write(struct http_conn *conn, struct slice head, struct http_body *body);
 /* Moves `bytes` into a new body with one reference. If memory runs out, returns NULL and leaves
  * `bytes` unchanged. */
 struct http_body *http_body_new(struct buffer *bytes);
@@ -542,6 +557,9 @@ size_t http_conn_cost(const struct http_conn *conn);
 /* Charges that memory to the peer. If it exceeds the budget, rejects the request, closes the
  * connection and returns false. */
 bool http_conn_charge(struct http_conn *conn);
+/* Like http_conn_charge, for a request that has reached its handler but has had no effect. If it
+ * exceeds the budget, responds and returns false. */
+bool http_request_charge(struct http_request *request);
 /* Charges a response body to the connection's peer until the body is freed. A shared body is
  * charged only once. Returns false if it exceeds the budget. */
 bool http_body_charge(struct http_body *body, const struct http_conn *conn);
@@ -827,17 +845,16 @@ void http_timing_end(struct http_request *request);
  * connection's protocol adapter, and replaces them with their HTTP translation. A `count` of 0
  * signals the end of the input. Returns false on failure. */
 bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count);
-/* Translates part of an HTTP response into the agent's RPC protocol, using the connection's
- * protocol adapter. Returns an owned body, which may be empty, or NULL on failure. */
-struct http_body *http_call_say(struct http_conn *conn, struct slice head,
-                                const struct http_body *body);
+/* Translates part of an HTTP response into the agent's RPC protocol, and passes the result to
+ * http_conn_write. A large `body` is translated over several event loop iterations. */
+void http_call_say(struct http_conn *conn, struct slice head, struct http_body *body);
 /* Closes the multiplexed connections of Consul agents at the end of a graceful shutdown. If their
  * channels were reset one by one instead, each channel would cause one failed call on the agent. */
 void http_agents_hang_up(struct http_server *http);
 /* Returns the memory that the adapter holds for the connection. */
 size_t http_call_cost(const struct http_conn *conn);
-/* Tells the adapter that the response has been sent. */
-void http_call_responded(struct http_conn *conn);
+/* Tells the adapter that the response has been sent. Returns false on failure. */
+bool http_call_responded(struct http_conn *conn);
 
 /* --- http_browser.c --- */
 

@@ -443,7 +443,7 @@ void http_conn_advance(struct http_conn *conn)
         more = conn_step(conn);
     }
     conn->entered--;
-    if (conn->eof) {
+    if (conn->eof && conn->unread_bytes == 0) {
         conn_end_input(conn);
     }
 }

@@ -405,6 +405,8 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     *whole = chunk.done;
     result->status = http_chunk_status(&chunk);
     result->index = chunk.index;
+    result->error = chunk.error;
+    result->deferred = chunk.deferred;
     http_chunk_deinit(&chunk);
     return rc;
 }
@@ -653,7 +655,10 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
 
     assert(spec->watch_count <= HTTP_WATCHES_MAX);
     private->spec = *spec;
-    if (!http_parse_common(request) || !http_check_datacenter(request, spec->flags)) {
+    /* A read may wait for long, and its parameters and filter are larger than the bytes for which
+     * it was admitted. */
+    if (!http_parse_common(request) || !http_check_datacenter(request, spec->flags) ||
+        !http_request_charge(request)) {
         return;
     }
     if ((spec->flags & HTTP_READ_CACHEABLE) != 0 && http_has_param(request, "cached")) {

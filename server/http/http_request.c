@@ -277,6 +277,23 @@ bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err)
     return false;
 }
 
+bool http_body_json_admit(struct http_request *request)
+{
+    const size_t bytes = json_tree_bytes(request->body);
+
+    if (bytes + request->body.size > HTTP_JSON_LARGE_BYTES && !http_may_send_large(request)) {
+        return false;
+    }
+    if (bytes > HTTP_JSON_BYTES_MAX) {
+        http_reply_error(request, 413,
+                         "Request body has too many JSON values: they need about %zu bytes of "
+                         "memory, max size: %d bytes.",
+                         bytes, HTTP_JSON_BYTES_MAX);
+        return false;
+    }
+    return true;
+}
+
 json_t *http_body_json(struct http_request *request, const char *error_prefix)
 {
     const size_t flags = JSON_DISABLE_EOF_CHECK | JSON_DECODE_ANY | JSON_ALLOW_NUL;
@@ -287,6 +304,9 @@ json_t *http_body_json(struct http_request *request, const char *error_prefix)
 
     if (body.size == 0) {
         http_reply_error(request, 400, "%s: EOF", error_prefix);
+        return NULL;
+    }
+    if (!http_body_json_admit(request)) {
         return NULL;
     }
     root = json_loadb(body.data, body.size, flags, &error);

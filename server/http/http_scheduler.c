@@ -251,7 +251,9 @@ void http_scheduler_init(struct http_server *http)
     http->idle.data = http;
     http->stream_timer.data = http;
     http->work_prepare.data = http;
-    http->handles += 3;
+    h2_scheduler_init(&http->h2_scheduler, http->loop);
+    http->h2_scheduler.idle.data = http;
+    http->handles += 4;
 }
 
 void http_scheduler_close(struct http_server *http, uv_close_cb closed)
@@ -262,6 +264,7 @@ void http_scheduler_close(struct http_server *http, uv_close_cb closed)
     assert(TAILQ_EMPTY(&http->streams));
     assert(TAILQ_EMPTY(&http->streams_queued));
     uv_close((uv_handle_t *)&http->idle, closed);
+    uv_close((uv_handle_t *)&http->h2_scheduler.idle, closed);
     uv_close((uv_handle_t *)&http->work_prepare, closed);
     uv_close((uv_handle_t *)&http->stream_timer, closed);
 }

@@ -290,6 +290,7 @@ void http_client_put(struct http_server *http, struct http_client *client)
         at = &(*at)->next;
     }
     *at = client->next;
+    budget_unref(client->h2_budget);
     free(client);
 }
 
@@ -311,6 +312,7 @@ void http_server_maybe_free(struct http_server *http)
     buffer_deinit(&http->response_headers);
     buffer_deinit(&http->shared.identity);
     buffer_deinit(&http->shared.headers);
+    budget_unref(http->h2_total);
     free(http->timings);
     free(http->deadlines);
     free(http);
@@ -507,6 +509,11 @@ uint64_t http_random(struct http_server *http)
     z = (z ^ (z >> 30)) * 0xbf58476d1ce4e5b9ULL;
     z = (z ^ (z >> 27)) * 0x94d049bb133111ebULL;
     return z ^ (z >> 31);
+}
+
+uint64_t http_request_random(const struct http_request *request)
+{
+    return http_random(request->conn->http);
 }
 
 int http_server_new(const struct http_options *options, struct http_server **out,

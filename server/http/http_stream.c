@@ -213,16 +213,21 @@ static void listing_respond_whole(struct http_stream *stream)
         .content_type = "application/json",
         .index = stream->chunk.index,
         .body = stream->body,
+        .error = stream->chunk.error,
+        .deferred = stream->chunk.deferred,
     };
 
-    if (listing_parks(stream, result.index)) {
+    if (!result.error && listing_parks(stream, result.index)) {
         return;
     }
+    http_read_unwatch(request);
     stream->body = (struct buffer){0};
     listing_free(stream);
     http_conn_enter(conn);
     request->private->phase = HTTP_PHASE_HANDLER;
-    http_read_reply(request, &result, &freshness);
+    if (!result.deferred) {
+        http_read_reply(request, &result, &freshness);
+    }
     buffer_deinit(&result.body);
     http_conn_leave(conn);
 }

@@ -1,4 +1,4 @@
-/* Accounts for the memory that the peers of the server port use. */
+/* Accounts for the memory that the peers of a port use. */
 
 #include "server/net/budget.h"
 
@@ -16,21 +16,29 @@ struct budget {
     size_t bytes;
     void *queue;
     unsigned char address[16];
-    struct rate_bucket warnings; /* Only a total's bucket is used. */
+    /* The remaining members are used only in a total. */
+    const char *port;
+    struct rate_bucket warnings;
 };
+
+struct budget *budget_new_total(const char *port)
+{
+    struct budget *total = malloc(sizeof(*total));
+
+    if (total != NULL) {
+        *total = (struct budget){.references = 1, .port = port};
+    }
+    return total;
+}
 
 struct budget *budget_new(struct budget *total, const unsigned char *address)
 {
-    struct budget *budget = calloc(1, sizeof(*budget));
+    struct budget *budget = malloc(sizeof(*budget));
 
-    if (budget == NULL) {
-        return NULL;
-    }
-    budget->references = 1;
-    if (total != NULL) {
-        budget->total = total;
-        total->references++;
+    if (budget != NULL) {
+        *budget = (struct budget){.total = total, .references = 1};
         memcpy(budget->address, address, sizeof(budget->address));
+        total->references++;
     }
     return budget;
 }
@@ -82,16 +90,25 @@ static void budget_warn(const struct budget *peer)
                                                                                 : AF_INET6,
                            peer->address, ip, sizeof(ip));
         log_write(LOG_WARN, "agent.server",
-                  "refusing requests on the server port because they hold too much memory; check "
+                  "refusing requests on the %s port because they hold too much memory; check "
                   "the clients on that host: from=%s bytes=%zu total_bytes=%zu",
-                  ip, peer->bytes, peer->total->bytes);
+                  peer->total->port, ip, peer->bytes, peer->total->bytes);
     }
+}
+
+/* Returns by how much a charge of this size may exceed the limits. */
+static size_t budget_extra(size_t bytes)
+{
+    if (bytes <= BUDGET_TINY_BYTES) {
+        return BUDGET_TINY_EXTRA_BYTES;
+    }
+    return bytes <= BUDGET_SMALL_BYTES ? BUDGET_SMALL_EXTRA_BYTES : 0;
 }
 
 bool budget_set(struct budget_charge *charge, size_t bytes)
 {
     const struct budget *peer = charge->budget;
-    const size_t extra = bytes <= BUDGET_SMALL_BYTES ? BUDGET_SMALL_EXTRA_BYTES : 0;
+    const size_t extra = budget_extra(bytes);
     const bool grows = bytes > charge->bytes;
 
     budget_force(charge, bytes);

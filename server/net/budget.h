@@ -1,10 +1,10 @@
 #ifndef SERVER_NET_BUDGET_H
 #define SERVER_NET_BUDGET_H
 
-/* Bounds the memory that the peers of the server port can make a server hold. Each peer, which is
- * an IP address, has one budget for all its connections, and the budgets of all peers have a common
- * total. An object that holds memory for a peer embeds a struct budget_charge and keeps it up to
- * date.
+/* Bounds the memory that the peers of the server port, or the HTTP/2 clients of the HTTPS port, can
+ * make an agent hold. Each peer, which is an IP address, has one budget for all its connections,
+ * and the budgets of all peers of a port have a common total. An object that holds memory for a
+ * peer embeds a struct budget_charge and keeps it up to date.
  *
  * Large charges are refused earlier than small ones, and a peer that holds little is never refused.
  * A flood of large requests therefore does not stop session renewals, and one peer does not lock
@@ -22,7 +22,14 @@ enum {
     BUDGET_SMALL_BYTES = 64 * 1024,
     /* Small requests and responses may exceed the limits for one and for all addresses by this
      * much. */
-    BUDGET_SMALL_EXTRA_BYTES = 32 * 1024 * 1024,
+    BUDGET_SMALL_EXTRA_BYTES = 12 * 1024 * 1024,
+    /* A request up to this size, including about 5 KiB of overhead, counts as tiny. Patroni's
+     * reads, renewals and lock operations are tiny. */
+    BUDGET_TINY_BYTES = 8 * 1024,
+    /* Tiny requests may exceed the limits by this much. With the default limits, the clients on one
+     * host have at most 2200 requests in progress, which cannot fill the part that is reserved for
+     * tiny ones. No program on Patroni's host can therefore get Patroni's requests refused. */
+    BUDGET_TINY_EXTRA_BYTES = 32 * 1024 * 1024,
     /* Memory that an IP address may always use, even if the total is exhausted. */
     BUDGET_RESERVED_BYTES = 2 * 1024 * 1024,
 };
@@ -36,9 +43,11 @@ struct budget_charge {
     size_t bytes;
 };
 
+/* Creates the total for a port. `port` names it in the log, and must be a static string. Returns
+ * one reference, or NULL if memory runs out. */
+struct budget *budget_new_total(const char *port);
 /* Creates the budget of the peer with the 16-byte `address` (see stream_address_bytes) within
- * `total`, or creates a total if both are NULL. Returns one reference, or NULL if memory runs
- * out. */
+ * `total`. Returns one reference, or NULL if memory runs out. */
 struct budget *budget_new(struct budget *total, const unsigned char *address);
 /* Drops a reference. Accepts NULL. */
 void budget_unref(struct budget *budget);

@@ -12,6 +12,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 
 enum {
@@ -23,6 +25,11 @@ enum {
     /* An HTTP/2 peer is disconnected if it leaves this many frames unread, in addition to a few for
      * each open stream. */
     H2_FRAMES_QUEUED_MAX = 8000,
+    /* The memory that is charged for an HTTP/2 connection, for a stream and for a queued frame.
+     * Most of it belongs to libnghttp2. */
+    H2_SESSION_BYTES = 48 * 1024,
+    H2_STREAM_BYTES = 1024,
+    H2_FRAME_BYTES = 256,
 };
 
 struct h2_stream {
@@ -33,9 +40,11 @@ struct h2_stream {
     struct buffer out;
     size_t out_at;          /* Bytes of `out` that have been sent. */
     struct buffer trailers; /* Packed names and values. */
-    uint64_t progress_ms;   /* When the stream last sent or received data. */
-    bool awaited;           /* The request is incomplete and has no response yet. */
-    bool ended;             /* This side adds nothing more. */
+    size_t head_bytes;      /* The size of the response headers while libnghttp2 holds a copy. */
+    struct budget_charge charge;
+    uint64_t progress_ms; /* When the stream last sent or received data. */
+    bool awaited;         /* The request is incomplete and has no response yet. */
+    bool ended;           /* This side adds nothing more. */
     bool reset;
     bool released;
 };
@@ -50,11 +59,20 @@ struct h2_session {
     unsigned handles; /* Number of handles that have not finished closing. */
     LIST_HEAD(, h2_stream) streams;
     size_t stream_count;
+    struct budget_charge charge;
+
+    /* Input that waits for its turn. Reading is stopped meanwhile. */
+    struct buffer unread;
+    TAILQ_ENTRY(h2_session) waiting_entry;
+    bool waits;
+    uint64_t until_ns; /* When the processing of input must pause (uv_hrtime). */
+    bool paused;       /* It has paused, and libnghttp2 must be called again. */
 
     /* The header block that is arriving. HTTP/2 allows only one at a time. */
     struct buffer headers;
+    struct budget_charge headers_charge;
     uint32_t header_count;
-    bool in_headers; /* The preface or a header block is incomplete. */
+    bool in_headers; /* The preface is incomplete, or a CONTINUATION frame must follow. */
     uint64_t headers_ms;
 
     struct stream_write write;
@@ -106,6 +124,7 @@ static struct h2_stream *stream_new(struct h2_session *session)
     if (stream != NULL) {
         stream->session = session;
         stream->progress_ms = uv_now(session->loop);
+        budget_attach(&stream->charge, session->options.budget);
         LIST_INSERT_HEAD(&session->streams, stream, entry);
         session->stream_count++;
     }
@@ -125,6 +144,7 @@ static void stream_free(struct h2_stream *stream, uint32_t error)
     session->used_ms = uv_now(session->loop);
     buffer_deinit(&stream->out);
     buffer_deinit(&stream->trailers);
+    budget_release(&stream->charge);
     free(stream);
 }
 
@@ -137,6 +157,20 @@ static void stream_reset(struct h2_stream *stream, uint32_t error)
         session_submitted(session, nghttp2_submit_rst_stream(session->library, NGHTTP2_FLAG_NONE,
                                                              stream->id, error));
     }
+}
+
+/* Charges the stream's memory to the peer. If that exceeds the budget, resets the stream with
+ * `error` and returns false. */
+static bool stream_charge(struct h2_stream *stream, uint32_t error)
+{
+    if (budget_set(&stream->charge, H2_STREAM_BYTES + stream->head_bytes + stream->out.size)) {
+        return true;
+    }
+    stream_reset(stream, error);
+    buffer_deinit(&stream->out);
+    stream->out_at = 0;
+    budget_force(&stream->charge, H2_STREAM_BYTES + stream->head_bytes);
+    return false;
 }
 
 /* Returns the stream with this ID if its owner still gets callbacks, and otherwise NULL. */
@@ -206,6 +240,7 @@ static ssize_t library_on_body(nghttp2_session *library, int32_t id, uint8_t *to
     }
     buffer_deinit(&stream->out);
     stream->out_at = 0;
+    budget_force(&stream->charge, H2_STREAM_BYTES);
     if (stream->ended) {
         *flags |= NGHTTP2_DATA_FLAG_EOF;
     }
@@ -248,9 +283,12 @@ void h2_respond(struct h2_stream *stream, const struct h2_header *headers, size_
 
     stream->awaited = false;
     stream->ended = last;
+    for (size_t i = 0; i < count; i++) {
+        stream->head_bytes += headers[i].name.size + headers[i].value.size;
+    }
     if (fields == NULL) {
         stream_reset(stream, NGHTTP2_INTERNAL_ERROR);
-    } else if (!stream->reset) {
+    } else if (!stream->reset && stream_charge(stream, NGHTTP2_ENHANCE_YOUR_CALM)) {
         session_submitted(session, nghttp2_submit_response(session->library, stream->id, fields,
                                                            count, last ? NULL : &body));
     }
@@ -270,7 +308,7 @@ static void stream_resume(struct h2_stream *stream)
 {
     if (stream->out.failed || stream->trailers.failed) {
         stream_reset(stream, NGHTTP2_INTERNAL_ERROR);
-    } else if (!stream->reset) {
+    } else if (stream_charge(stream, NGHTTP2_ENHANCE_YOUR_CALM) && !stream->reset) {
         session_submitted(stream->session,
                           nghttp2_session_resume_data(stream->session->library, stream->id));
     }
@@ -356,6 +394,13 @@ struct slice h2_header_find(struct strings headers, const char *name)
 
 /* --- libnghttp2's callbacks --- */
 
+static void session_drop_headers(struct h2_session *session)
+{
+    buffer_deinit(&session->headers);
+    budget_force(&session->headers_charge, 0);
+    session->header_count = 0;
+}
+
 static int library_on_begin_frame(nghttp2_session *library, const nghttp2_frame_hd *frame,
                                   void *context)
 {
@@ -363,8 +408,7 @@ static int library_on_begin_frame(nghttp2_session *library, const nghttp2_frame_
 
     (void)library;
     if (frame->type != NGHTTP2_CONTINUATION) {
-        buffer_deinit(&session->headers);
-        session->header_count = 0;
+        session_drop_headers(session);
         session->headers_ms = uv_now(session->loop);
     }
     session->in_headers = (frame->type == NGHTTP2_HEADERS || frame->type == NGHTTP2_CONTINUATION) &&
@@ -378,8 +422,6 @@ static int library_on_header(nghttp2_session *library, const nghttp2_frame *fram
 {
     struct h2_session *session = context;
 
-    (void)library;
-    (void)frame;
     (void)flags;
     strings_pack_add(&session->headers, slice_from((const char *)name, name_size));
     strings_pack_add(&session->headers, slice_from((const char *)value, value_size));
@@ -391,6 +433,27 @@ static int library_on_header(nghttp2_session *library, const nghttp2_frame *fram
         session_fail(session, "the header block is too large");
         return NGHTTP2_ERR_CALLBACK_FAILURE;
     }
+    if (!budget_set(&session->headers_charge, session->headers.size)) {
+        /* A client may repeat a refused request (RFC 9113, section 8.7). */
+        const bool request = frame->headers.cat == NGHTTP2_HCAT_REQUEST;
+
+        session_drop_headers(session);
+        session_submitted(
+            session, nghttp2_submit_rst_stream(library, NGHTTP2_FLAG_NONE, frame->hd.stream_id,
+                                               request ? NGHTTP2_REFUSED_STREAM : NGHTTP2_CANCEL));
+        return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
+    }
+    session->paused = session->header_count == 1 && uv_hrtime() >= session->until_ns;
+    return session->paused ? NGHTTP2_ERR_PAUSE : 0;
+}
+
+static int library_on_invalid_frame(nghttp2_session *library, const nghttp2_frame *frame, int error,
+                                    void *context)
+{
+    (void)library;
+    (void)frame;
+    (void)error;
+    session_drop_headers(context);
     return 0;
 }
 
@@ -412,6 +475,7 @@ static int session_take_headers(struct h2_session *session, const nghttp2_frame 
         stream->awaited = true;
         /* This cannot fail, because libnghttp2 has just opened the stream. */
         (void)nghttp2_session_set_stream_user_data(session->library, stream->id, stream);
+        stream->released = !stream_charge(stream, NGHTTP2_REFUSED_STREAM);
     }
     stream = stream_owned(session, frame->hd.stream_id);
     if (stream != NULL && session->options.handlers->on_headers != NULL) {
@@ -419,7 +483,7 @@ static int session_take_headers(struct h2_session *session, const nghttp2_frame 
             stream, strings_from_packed(buffer_slice(&session->headers), 2 * session->header_count),
             frame_is_last(frame));
     }
-    buffer_deinit(&session->headers);
+    session_drop_headers(session);
     return 0;
 }
 
@@ -471,6 +535,9 @@ static int library_on_frame_sent(nghttp2_session *library, const nghttp2_frame *
 
     if (stream == NULL) {
         return 0;
+    }
+    if (frame->hd.type == NGHTTP2_HEADERS) {
+        stream->head_bytes = 0;
     }
     if (frame_is_last(frame) && !session->options.client &&
         nghttp2_session_get_stream_remote_close(library, id) == 0) {
@@ -527,7 +594,10 @@ static void session_on_handle_closed(struct h2_session *session)
     session->options.handlers->on_down(session, session->reason);
     nghttp2_session_del(session->library);
     buffer_deinit(&session->headers);
+    buffer_deinit(&session->unread);
     buffer_deinit(&session->out);
+    budget_release(&session->headers_charge);
+    budget_release(&session->charge);
     free(session);
 }
 
@@ -599,6 +669,22 @@ static bool session_flush(struct h2_session *session)
     return size > 0;
 }
 
+static bool session_charge(struct h2_session *session)
+{
+    const size_t frames = nghttp2_session_get_outbound_queue_size(session->library);
+
+    return budget_set(&session->charge, H2_SESSION_BYTES + session->unread.capacity +
+                                            session->out.capacity + frames * H2_FRAME_BYTES);
+}
+
+static void session_stop_waiting(struct h2_session *session)
+{
+    if (session->waits) {
+        session->waits = false;
+        TAILQ_REMOVE(&session->options.scheduler->waiting, session, waiting_entry);
+    }
+}
+
 static void session_on_idle(uv_idle_t *idle)
 {
     struct h2_session *session = idle->data;
@@ -611,9 +697,14 @@ static void session_on_idle(uv_idle_t *idle)
         !nghttp2_session_want_write(session->library)) {
         session_fail(session, "the HTTP/2 session has ended");
     }
+    /* An exhausted budget must not end a connection that is merely busy. */
+    if (!session_charge(session) && session->writing) {
+        session_fail(session, "the peer holds too much memory and does not read its responses");
+    }
     if (!session->closing) {
         return;
     }
+    session_stop_waiting(session);
     if (session->connection.open) {
         session->handles++;
         stream_close(&session->connection);
@@ -622,7 +713,7 @@ static void session_on_idle(uv_idle_t *idle)
     uv_close((uv_handle_t *)&session->timer, session_on_uv_closed);
 }
 
-/* All sessions share this buffer, because libnghttp2 processes each read completely. */
+/* All sessions share this buffer, because what libnghttp2 leaves of a read is copied. */
 static char session_input[H2_READ_BYTES];
 
 static uv_buf_t session_on_alloc(struct stream *connection)
@@ -631,19 +722,118 @@ static uv_buf_t session_on_alloc(struct stream *connection)
     return uv_buf_init(session_input, sizeof(session_input));
 }
 
-static void session_feed(struct h2_session *session, struct slice bytes)
+/* Processes input until `until_ns`, and returns the number of bytes that it has consumed. Sets
+ * session->paused if it must be called again. */
+static size_t session_process(struct h2_session *session, struct slice bytes, uint64_t until_ns)
 {
+    session->until_ns = until_ns;
+    session->paused = false;
     const ssize_t rc =
         nghttp2_session_mem_recv(session->library, (const uint8_t *)bytes.data, bytes.size);
 
-    session->heard_ms = uv_now(session->loop);
-    session->pinged = false;
     if (rc < 0) {
         session_fail(session, nghttp2_strerror((int)rc));
     } else if (nghttp2_session_get_outbound_queue_size(session->library) >
                H2_FRAMES_QUEUED_MAX + 3 * session->stream_count) {
         session_fail(session, "the peer does not read its responses");
     }
+    session_wake(session);
+    return rc < 0 ? bytes.size : (size_t)rc;
+}
+
+/* --- sharing the time for input --- */
+
+#define H2_INPUT_NS_MAX ((uint64_t)H2_INPUT_US_MAX * NS_PER_US)
+
+static void scheduler_on_idle(uv_idle_t *idle);
+
+/* Like session_process, within the time that the scheduler has left. */
+static size_t scheduler_process(struct h2_session *session, struct slice bytes)
+{
+    struct h2_scheduler *scheduler = session->options.scheduler;
+    const uint64_t began_ns = uv_hrtime();
+    const size_t taken =
+        session_process(session, bytes, began_ns + H2_INPUT_NS_MAX - scheduler->spent_ns);
+
+    scheduler->spent_ns += uv_hrtime() - began_ns;
+    return taken;
+}
+
+static void scheduler_enqueue(struct h2_session *session)
+{
+    session->waits = true;
+    TAILQ_INSERT_TAIL(&session->options.scheduler->waiting, session, waiting_entry);
+}
+
+static void scheduler_resume(struct h2_session *session)
+{
+    struct buffer *unread = &session->unread;
+    const size_t taken = scheduler_process(session, buffer_slice(unread));
+
+    if (session->paused) {
+        unread->size -= taken;
+        memmove(unread->data, unread->data + taken, unread->size);
+        scheduler_enqueue(session);
+        return;
+    }
+    buffer_deinit(unread);
+    const int rc = stream_read_start(&session->connection);
+
+    if (rc != 0) {
+        session_fail(session, uv_strerror(rc));
+    }
+}
+
+static void scheduler_on_idle(uv_idle_t *idle)
+{
+    struct h2_scheduler *scheduler = CONTAINER_OF(idle, struct h2_scheduler, idle);
+    struct h2_session *session;
+
+    scheduler->spent_ns = 0;
+    while (scheduler->spent_ns < H2_INPUT_NS_MAX &&
+           (session = TAILQ_FIRST(&scheduler->waiting)) != NULL) {
+        session_stop_waiting(session);
+        if (!session->closing) {
+            scheduler_resume(session);
+        }
+    }
+    if (scheduler->spent_ns == 0) {
+        (void)uv_idle_stop(idle); /* Cannot fail. */
+    }
+}
+
+void h2_scheduler_init(struct h2_scheduler *scheduler, uv_loop_t *loop)
+{
+    *scheduler = (struct h2_scheduler){0};
+    TAILQ_INIT(&scheduler->waiting);
+    (void)uv_idle_init(loop, &scheduler->idle); /* Cannot fail. */
+}
+
+static void session_feed(struct h2_session *session, struct slice bytes)
+{
+    struct h2_scheduler *scheduler = session->options.scheduler;
+    size_t taken = 0;
+
+    assert(!session->waits);
+    session->heard_ms = uv_now(session->loop);
+    session->pinged = false;
+    if (scheduler == NULL) {
+        (void)session_process(session, bytes, UINT64_MAX); /* It consumes everything. */
+        return;
+    }
+    (void)uv_idle_start(&scheduler->idle, scheduler_on_idle); /* Cannot fail. */
+    if (scheduler->spent_ns < H2_INPUT_NS_MAX) {
+        taken = scheduler_process(session, bytes);
+        if (!session->paused) {
+            return;
+        }
+    }
+    buffer_append(&session->unread, bytes.data + taken, bytes.size - taken);
+    if (session->unread.failed) {
+        session_fail(session, "out of memory");
+    }
+    stream_read_stop(&session->connection);
+    scheduler_enqueue(session);
     session_wake(session);
 }
 
@@ -677,7 +867,8 @@ static void session_check_timeouts(struct h2_session *session, uint64_t now_ms)
             stream_reset(stream, NGHTTP2_CANCEL);
         }
     }
-    if (session->in_headers && duration_since_ms(session->headers_ms, now_ms) >= H2_HEADERS_MS) {
+    if ((session->in_headers || session->header_count > 0) &&
+        duration_since_ms(session->headers_ms, now_ms) >= H2_HEADERS_MS) {
         session_fail(session, "timeout while reading the preface or a header block");
     } else if (session->writing && duration_since_ms(session->write_ms, now_ms) >= H2_STALL_MS) {
         session_fail(session, "timeout while writing");
@@ -709,6 +900,8 @@ static int session_open_library(struct h2_session *session)
         nghttp2_session_callbacks_set_on_begin_frame_callback(callbacks, library_on_begin_frame);
         nghttp2_session_callbacks_set_on_header_callback(callbacks, library_on_header);
         nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, library_on_frame);
+        nghttp2_session_callbacks_set_on_invalid_frame_recv_callback(callbacks,
+                                                                     library_on_invalid_frame);
         nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, library_on_data);
         nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, library_on_frame_sent);
         nghttp2_session_callbacks_set_on_frame_not_send_callback(callbacks,
@@ -724,7 +917,8 @@ static int session_open_library(struct h2_session *session)
     return rc;
 }
 
-/* Creates a session that has no socket yet. Returns NULL if memory runs out. */
+/* Creates a session that has no socket yet. Returns NULL if memory runs out or the budget is
+ * exhausted. */
 static struct h2_session *session_new(uv_loop_t *loop, const struct h2_options *options)
 {
     const nghttp2_settings_entry settings[] = {
@@ -738,10 +932,13 @@ static struct h2_session *session_new(uv_loop_t *loop, const struct h2_options *
         return NULL;
     }
     session->options = *options;
-    if (session_open_library(session) != 0) {
+    budget_attach(&session->charge, options->budget);
+    if (!budget_set(&session->charge, H2_SESSION_BYTES) || session_open_library(session) != 0) {
+        budget_release(&session->charge);
         free(session);
         return NULL;
     }
+    budget_attach(&session->headers_charge, options->budget);
     session->loop = loop;
     session->in_headers = true;
     session->headers_ms = session->heard_ms = session->used_ms = uv_now(loop);
@@ -780,6 +977,11 @@ void *h2_context(const struct h2_session *session)
 const struct stream *h2_connection(const struct h2_session *session)
 {
     return &session->connection;
+}
+
+struct budget *h2_budget(const struct h2_session *session)
+{
+    return session->options.budget;
 }
 
 size_t h2_stream_count(const struct h2_session *session)

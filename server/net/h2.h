@@ -14,6 +14,7 @@
 #include <stdint.h>
 
 #include "kv/util/buffer.h"
+#include "server/net/budget.h"
 #include "server/net/stream.h"
 
 enum {
@@ -29,6 +30,8 @@ enum {
     H2_STALL_MS = 30 * 1000,
     /* A silent HTTP/2 peer is pinged after this long, and then has H2_STALL_MS to respond. */
     H2_SILENT_MS = 60 * 1000,
+    /* Time budget per event loop iteration, in microseconds, for the HTTP/2 input of one port. */
+    H2_INPUT_US_MAX = 5000,
 };
 
 struct h2_session;
@@ -63,24 +66,43 @@ struct h2_handlers {
     void (*on_down)(struct h2_session *session, const char *reason);
 };
 
+/* Shares the time for processing input among the sessions of a port. One byte of a compressed
+ * header block can stand for 4 KiB, so the size of a read does not limit its cost. When the time of
+ * a loop iteration is used up, sessions stop reading and continue in rotation. */
+struct h2_scheduler {
+    uv_idle_t idle; /* The owner may use idle.data. */
+    TAILQ_HEAD(, h2_session) waiting;
+    uint64_t spent_ns; /* In this loop iteration. */
+};
+/* Initializes the scheduler. The owner closes scheduler->idle with uv_close, and keeps the memory
+ * until that handle has closed and all sessions have reported on_down. Cannot fail. */
+void h2_scheduler_init(struct h2_scheduler *scheduler, uv_loop_t *loop);
+
 struct h2_options {
     bool client;
     uint32_t streams_max; /* The number of concurrent streams that the peer may open. */
     /* The session ends after this long without a stream. 0 keeps it while the peer answers pings.
      */
     uint32_t idle_ms;
+    /* The peer's budget, or NULL. It pays for the session, its streams, their unsent output and the
+     * decoded headers. A stream that does not fit is reset. */
+    struct budget *budget;
+    struct h2_scheduler *scheduler;     /* If NULL, input is always processed at once. */
     const struct h2_handlers *handlers; /* Borrowed until on_down. */
     void *context;
 };
 
 /* Starts a session on the connection of `from`, which must meet the conditions of stream_take. For
  * TLS, complete the handshake first (see tls_offer_h2). The caller still closes `from`. Returns
- * NULL if memory runs out. All other failures are reported through on_down. */
+ * NULL if memory runs out or the budget is exhausted. All other failures are reported through
+ * on_down. */
 struct h2_session *h2_take(struct stream *from, const struct h2_options *options);
 /* Returns h2_options.context. */
 void *h2_context(const struct h2_session *session);
 /* Returns the session's connection, for stream_peer and the like. */
 const struct stream *h2_connection(const struct h2_session *session);
+/* Returns h2_options.budget, which is valid until on_down has returned. */
+struct budget *h2_budget(const struct h2_session *session);
 /* Returns the number of open streams, including released ones that still have output. */
 size_t h2_stream_count(const struct h2_session *session);
 /* Sends a ping. on_pong reports the acknowledgement. */
@@ -100,7 +122,7 @@ struct h2_stream *h2_request(struct h2_session *session, const struct h2_header 
 void h2_respond(struct h2_stream *stream, const struct h2_header *headers, size_t count, bool last);
 /* Sends the interim response 100 (Continue). Call it before h2_respond. */
 void h2_continue(struct h2_stream *stream);
-/* Queues a copy of part of the body. */
+/* Queues a copy of part of the body. Resets the stream if that exceeds the peer's budget. */
 void h2_send(struct h2_stream *stream, struct slice bytes);
 /* Returns the number of bytes that h2_send has queued and that are still unsent. */
 size_t h2_queue_bytes(const struct h2_stream *stream);

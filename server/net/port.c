@@ -505,8 +505,8 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     if (port == NULL) {
         return errmsg_set(err, UV_ENOMEM, "out of memory");
     }
-    port->total = budget_new(NULL, NULL);
-    port->link_total = budget_new(NULL, NULL);
+    port->total = budget_new_total("server");
+    port->link_total = budget_new_total("server");
     if (port->total == NULL || port->link_total == NULL) {
         port->references = 1;
         port_release(port);

@@ -5,6 +5,7 @@
  * functions, except query_site_get. docs/reference/prepared-queries.md describes the rules. */
 
 #include "kv/acl/caller.h"
+#include "kv/catalog/catalog_health.h"
 #include "kv/catalog/query.h"
 #include "kv/catalog/query_result.h"
 #include "server/json/query_json.h"
@@ -65,28 +66,42 @@ struct query_run {
     struct store_txn *txn;
     const struct query_site *site;
     struct query query; /* With its template filled in. */
-    struct query_instance *instances;
-    size_t count;
-    bool hidden; /* ACLs removed an instance. */
+    size_t count;       /* The number of instances that have been selected. */
+    bool hidden;        /* ACLs removed an instance. */
     struct errmsg err;
+    /* The remaining members are private. */
+    struct caller caller;
+    struct permissions *permissions;
+    struct catalog_health checks;
     struct buffer filled, found;
 };
 /* Sets run->query to the query for an ID or name. Returns 0, QUERY_EFAILED or a store error, which
  * is STORE_ENOTFOUND if there is no such query. */
 int query_run_find(struct query_run *run, struct slice name);
-/* Collects the local instances that run->query selects and that its token, or else the caller, may
- * see. Sets their coordinates if `locate` is true. Returns 0, QUERY_ETOKEN or a store error. */
-int query_run_select(struct query_run *run, const struct caller *caller, bool locate);
+/* Sets run->query to a copy of `query`. Returns 0, QUERY_EFAILED if it is too large, or
+ * STORE_ENOMEM. */
+int query_run_copy(struct query_run *run, const struct query *query);
+/* Chooses the permissions that apply, which are those of the query's token or else of `caller`. The
+ * caller's permissions are borrowed until query_run_deinit. Returns 0, QUERY_ETOKEN or a store
+ * error. */
+int query_run_authorize(struct query_run *run, const struct caller *caller);
+/* Reads the next instance from a scan of run->query.service (catalog_instances_begin). Sets
+ * `*selected` if the query selects it and the permissions show it. Its coordinate is then set if
+ * `locate` is true. Returns 0 or a store error, which is STORE_ENOTFOUND at the end. */
+int query_run_next(struct query_run *run, struct catalog_scan *scan, bool locate,
+                   struct query_instance *instance, bool *selected);
+/* Like query_run_next, but keeps a selected instance for query_run_put_result. */
+int query_run_collect(struct query_run *run, const struct query_client *client,
+                      struct catalog_scan *scan);
 /* Packs the datacenters to which run->query fails over into `list`, and returns them. */
 struct strings query_run_failover(const struct query_run *run, struct buffer *list);
-/* Appends the query_result for run->query. See query_select for the arguments. */
-int query_run_put_result(struct query_run *run, const struct query_client *client,
+/* Appends the query_result with the instances that query_run_collect has kept. `authorized` is
+ * false if query_run_authorize has returned QUERY_ETOKEN. Returns 0 or a store error. */
+int query_run_put_result(struct query_run *run, const struct query_client *client, bool authorized,
                          struct buffer *out);
 /* Returns the secret to send to other datacenters. That is the query's token, or `secret` if the
  * query has none. Returns an empty slice if the chosen token is local. */
 struct slice query_run_token(const struct query_run *run, struct slice secret);
 void query_run_deinit(struct query_run *run);
-/* Finds the first node that has this address. Returns STORE_ENOTFOUND if there is none. */
-int query_node_at(struct store_txn *txn, struct slice address, struct catalog_node *out);
 
 #endif

@@ -51,33 +51,44 @@ int query_run_find(struct query_run *run, struct slice name)
                : errmsg_set(&run->err, QUERY_EFAILED, "the filled-in template is too large");
 }
 
+int query_run_copy(struct query_run *run, const struct query *query)
+{
+    query_encode(&run->filled, query);
+    if (run->filled.failed) {
+        return STORE_ENOMEM;
+    }
+    return query_decode(buffer_slice(&run->filled), &run->query)
+               ? STORE_OK
+               : errmsg_set(&run->err, QUERY_EFAILED, "the query is too large");
+}
+
 void query_run_deinit(struct query_run *run)
 {
     buffer_deinit(&run->filled);
     buffer_deinit(&run->found);
+    catalog_health_deinit(&run->checks);
+    free(run->permissions);
 }
 
 /* --- instances --- */
 
-/* Sets `*effective` to the caller whose permissions apply. The caller of this function frees
- * `*permissions`, from which it may borrow. */
-static int run_caller(const struct query_run *run, const struct caller *caller,
-                      struct caller *effective, struct permissions **permissions)
+int query_run_authorize(struct query_run *run, const struct caller *caller)
 {
-    *effective = *caller;
+    run->caller = *caller;
+    run->caller.denial = NULL; /* It would keep a pointer to this copy. */
     if (caller->unrestricted) {
         return STORE_OK;
     }
     if (run->query.token.size > 0) {
         const int rc = acl_resolve(run->txn, run->query.token, run->site->datacenter,
-                                   run->site->allow, wall_now_ms(), permissions);
+                                   run->site->allow, wall_now_ms(), &run->permissions);
 
         if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
             return rc;
         }
-        *effective = (struct caller){.permissions = *permissions};
+        run->caller = (struct caller){.permissions = run->permissions};
     }
-    return effective->permissions == NULL ? QUERY_ETOKEN : STORE_OK;
+    return run->caller.permissions == NULL ? QUERY_ETOKEN : STORE_OK;
 }
 
 /* Sets `*selected` if the query selects the instance, and then also the instance's weight. */
@@ -103,57 +114,26 @@ static int run_consider(const struct query_run *run, struct catalog_health *chec
     return STORE_OK;
 }
 
-static int run_collect(struct query_run *run, const struct caller *caller, bool locate)
+int query_run_next(struct query_run *run, struct catalog_scan *scan, bool locate,
+                   struct query_instance *instance, bool *selected)
 {
-    struct catalog_health checks = {0};
-    struct query_instance instance;
-    struct catalog_scan scan;
-    bool selected;
-    int rc = catalog_instances_begin(&scan, run->txn, run->query.service);
+    const int rc = catalog_instances_next(scan, &instance->service, &instance->node);
 
+    *selected = false;
     if (rc != STORE_OK) {
         return rc;
     }
-    while ((rc = catalog_instances_next(&scan, &instance.service, &instance.node)) == STORE_OK &&
-           (rc = run_consider(run, &checks, &instance, &selected)) == STORE_OK) {
-        if (!caller_sees(caller, instance.node.name, instance.service.name)) {
-            run->hidden = true;
-        } else if (selected) {
-            instance.located = locate && coordinate_get(run->txn, instance.node.name,
-                                                        &instance.coordinate) == STORE_OK;
-            buffer_append(&run->found, &instance, sizeof(instance));
-        }
+    if (!caller_sees(&run->caller, instance->node.name, instance->service.name)) {
+        run->hidden = true;
+        return STORE_OK;
     }
-    catalog_scan_end(&scan);
-    catalog_health_deinit(&checks);
-    run->instances = (void *)run->found.data;
-    run->count = run->found.size / sizeof(instance);
-    return rc != STORE_ENOTFOUND ? rc : run->found.failed ? STORE_ENOMEM : STORE_OK;
-}
+    const int considered = run_consider(run, &run->checks, instance, selected);
 
-int query_run_select(struct query_run *run, const struct caller *caller, bool locate)
-{
-    struct permissions *permissions = NULL;
-    struct caller effective;
-    int rc = run_caller(run, caller, &effective, &permissions);
-
-    rc = rc != STORE_OK ? rc : run_collect(run, &effective, locate);
-    free(permissions);
-    return rc;
-}
-
-int query_node_at(struct store_txn *txn, struct slice address, struct catalog_node *out)
-{
-    struct catalog_scan scan;
-    int rc = address.size == 0 ? STORE_ENOTFOUND : catalog_nodes_begin(&scan, txn);
-
-    if (rc == STORE_OK) {
-        do {
-            rc = catalog_nodes_next(&scan, out);
-        } while (rc == STORE_OK && !slice_equal(out->address, address));
-        catalog_scan_end(&scan);
-    }
-    return rc;
+    instance->located =
+        *selected && locate &&
+        coordinate_get(run->txn, instance->node.name, &instance->coordinate) == STORE_OK;
+    run->count += *selected;
+    return considered;
 }
 
 /* --- other datacenters --- */
@@ -241,6 +221,11 @@ static int run_origins(const struct query_run *run, const struct caller *caller,
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
+static struct slice run_near(const struct query_run *run, struct slice agent)
+{
+    return slice_equal(run->query.near, SLICE_LITERAL("_agent")) ? agent : run->query.near;
+}
+
 static struct query_result run_head(const struct query_run *run, struct slice agent)
 {
     const struct query *query = &run->query;
@@ -250,43 +235,70 @@ static struct query_result run_head(const struct query_run *run, struct slice ag
         query->ttl.size > 0 && duration_parse(query->ttl, &ns, &ignored) && ns >= 0;
     const int64_t ttl_s = ns / NS_PER_S;
 
-    return (struct query_result){
-        .templated = query_is_template(query),
-        .has_ttl = has_ttl,
-        .ttl_s = ttl_s < INT32_MAX ? (uint32_t)ttl_s : INT32_MAX,
-        .version = query->modify_index,
-        .service = query->service,
-        .datacenter = slice_from_text(run->site->datacenter),
-        .near = slice_equal(query->near, SLICE_LITERAL("_agent")) ? agent : query->near};
+    return (struct query_result){.templated = query_is_template(query),
+                                 .has_ttl = has_ttl,
+                                 .ttl_s = ttl_s < INT32_MAX ? (uint32_t)ttl_s : INT32_MAX,
+                                 .version = query->modify_index,
+                                 .service = query->service,
+                                 .datacenter = slice_from_text(run->site->datacenter),
+                                 .near = run_near(run, agent)};
 }
 
-int query_run_put_result(struct query_run *run, const struct query_client *client,
+int query_run_collect(struct query_run *run, const struct query_client *client,
+                      struct catalog_scan *scan)
+{
+    struct query_instance instance;
+    bool selected;
+    const int rc =
+        query_run_next(run, scan, run_near(run, client->agent).size > 0, &instance, &selected);
+
+    if (selected) {
+        query_result_put_instance(&run->found, &instance);
+    }
+    return rc;
+}
+
+int query_run_put_result(struct query_run *run, const struct query_client *client, bool authorized,
                          struct buffer *out)
 {
     struct query_result result = run_head(run, client->agent);
     struct buffer failover = {0}, origins = {0};
-    struct permissions *permissions = NULL;
-    struct caller effective;
-    int rc = run_caller(run, client->caller, &effective, &permissions);
+    int rc = STORE_OK;
 
-    rc = rc != STORE_OK ? rc : run_collect(run, &effective, result.near.size > 0);
-    if (rc == STORE_OK && result.near.size > 0 && run->count > 1) {
-        rc = run_origins(run, &effective, client->address, &result, &origins);
+    if (result.near.size > 0 && run->count > 1) {
+        rc = run_origins(run, &run->caller, client->address, &result, &origins);
     }
-    result.failed = rc == QUERY_ETOKEN;
+    result.failed = !authorized;
     if (result.failed && client->unknown_token != NULL) {
         buffer_append_slice(client->unknown_token, run->query.token);
     }
     result.failover = query_run_failover(run, &failover);
     query_result_put_head(out, &result);
-    for (size_t i = 0; i < run->count; i++) {
-        query_result_put_instance(out, &run->instances[i]);
-    }
-    out->failed |= failover.failed || origins.failed;
+    buffer_append_slice(out, buffer_slice(&run->found));
+    out->failed |= failover.failed || origins.failed || run->found.failed;
     buffer_deinit(&failover);
     buffer_deinit(&origins);
-    free(permissions);
-    return result.failed ? STORE_OK : rc;
+    return rc;
+}
+
+/* Executes run->query in one step, and appends its query_result. */
+static int run_whole(struct query_run *run, const struct query_client *client, struct buffer *out)
+{
+    struct catalog_scan scan;
+    int rc = query_run_authorize(run, client->caller);
+
+    if (rc == QUERY_ETOKEN) {
+        return query_run_put_result(run, client, false, out);
+    }
+    if (rc != STORE_OK ||
+        (rc = catalog_instances_begin(&scan, run->txn, run->query.service)) != STORE_OK) {
+        return rc;
+    }
+    do {
+        rc = query_run_collect(run, client, &scan);
+    } while (rc == STORE_OK);
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? query_run_put_result(run, client, true, out) : rc;
 }
 
 int query_select(struct store_txn *txn, const struct query_site *site,
@@ -296,7 +308,7 @@ int query_select(struct store_txn *txn, const struct query_site *site,
     int rc = query_run_find(&run, name);
 
     if (rc == STORE_OK) {
-        rc = query_run_put_result(&run, client, out);
+        rc = run_whole(&run, client, out);
     } else if (rc == QUERY_EFAILED) {
         query_result_put_head(out, &(struct query_result){.failed = true, .templated = true});
     }

@@ -20,8 +20,6 @@ enum {
     ACL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS | HTTP_READ_BARE_404,
     /* maximum number of checks in one request to /v1/internal/acl/authorize */
     ACL_QUESTIONS_MAX = 64,
-    /* maximum size of the policies or tokens that a secondary datacenter reads in one request */
-    ACL_BATCH_BYTES_MAX = 64 * 1024 * 1024,
 };
 
 bool v1_acl_enabled(struct http_request *request)
@@ -73,6 +71,16 @@ static bool check_path_id(struct http_request *request, const char *before, cons
 }
 
 /* --- Reading --- */
+
+static void read_start_chunks(struct http_request *request,
+                              int (*chunk)(struct http_request *, struct store_txn *,
+                                           struct http_chunk *))
+{
+    struct http_read_spec spec = {.flags = ACL_FLAGS, .chunk = chunk};
+
+    listing_watch(&spec, STORE_TOPIC_ACL);
+    http_read_start(request, &spec);
+}
 
 static void read_start(struct http_request *request,
                        int (*run)(struct http_request *, struct store_txn *,
@@ -228,9 +236,15 @@ static bool token_is_for(const struct acl_record *token, struct slice service)
     return found;
 }
 
+static int list_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+{
+    (void)request;
+    return acl_index(txn, index);
+}
+
 static void list_one(void *context, const struct acl_record *record)
 {
-    const struct listing *listing = context;
+    struct listing *listing = context;
     const struct slice policy = http_param_value(listing->request, "policy");
     const struct slice role = http_param_value(listing->request, "role");
     const struct slice service = http_param_value(listing->request, "servicename");
@@ -243,29 +257,34 @@ static void list_one(void *context, const struct acl_record *record)
         (policy.size == 0 || strings_contain_nocase(record->policies, policy)) &&
         (role.size == 0 || strings_contain_nocase(record->roles, role)) &&
         (service.size == 0 || !token || token_is_for(record, service))) {
-        acl_put_record(listing->out, listing->txn, record,
-                       !token   ? ACL_VIEW_LISTED
-                       : global ? ACL_VIEW_HIDDEN
-                                : token_view(listing->request));
+        const enum acl_view view = global ? ACL_VIEW_HIDDEN : token_view(listing->request);
+
+        listing_open(listing);
+        acl_put_record(listing->out, listing->txn, record, token ? view : ACL_VIEW_LISTED);
     }
 }
 
-static int run_list(struct http_request *request, struct store_txn *txn,
-                    struct http_read_result *result)
+static int list_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
 {
-    struct listing listing = {.request = request, .txn = txn, .out = &result->body};
+    struct listing listing = listing_of(request, txn, chunk);
+    int rc;
 
-    buffer_append_char(&result->body, '[');
-    const int rc = acl_visit(txn, kind_of(request), list_one, &listing);
-
-    buffer_append_char(&result->body, ']');
-    return rc != STORE_OK ? rc : acl_index(txn, &result->index);
+    if (listing_is_waited_for(request, txn, chunk, list_index, &rc)) {
+        return rc;
+    }
+    do {
+        rc = acl_visit_from(txn, kind_of(request), &chunk->last, 1, list_one, &listing);
+    } while (rc == STORE_OK && chunk->last.size > 0 && !listing_full(&listing));
+    if (chunk->last.size == 0) {
+        listing_close(&listing);
+    }
+    return rc;
 }
 
 static void acl_list(struct http_request *request)
 {
     if (!acl_secondary_serve(request, kind_of(request))) {
-        read_start(request, run_list);
+        read_start_chunks(request, list_chunk);
     }
 }
 
@@ -274,51 +293,65 @@ static bool batch_has_tokens(const struct http_request *request)
     return path_is_below(request, "/v1/internal/acl/token");
 }
 
-static int run_batch(struct http_request *request, struct store_txn *txn,
-                     struct http_read_result *result)
+static enum caller_access batch_access(const struct http_request *request)
 {
-    const bool tokens = batch_has_tokens(request);
-    const json_t *ids = json_find(request->state, tokens ? "AccessorIDs" : "PolicyIDs");
-    struct acl_record record;
+    return batch_has_tokens(request) ? ACCESS_WRITE : ACCESS_READ;
+}
 
-    if (!caller_may(&request->caller, RESOURCE_ACL, SLICE_EMPTY,
-                    tokens ? ACCESS_WRITE : ACCESS_READ)) {
+/* request->state holds the packed IDs. */
+static int batch_chunk(struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk)
+{
+    const struct slice ids = buffer_slice(request->state);
+    const enum acl_kind kind = batch_has_tokens(request) ? ACL_TOKEN : ACL_POLICY;
+    struct listing listing = listing_of(request, txn, chunk);
+    struct reader it = reader_from(ids);
+    struct acl_record record;
+    int rc;
+
+    if (!caller_may(&request->caller, RESOURCE_ACL, SLICE_EMPTY, batch_access(request))) {
         return CALLER_EDENIED;
     }
-    buffer_append_char(&result->body, '[');
-    for (size_t i = 0; i < json_array_size(ids); i++) {
-        const int rc = acl_get(txn, tokens ? ACL_TOKEN : ACL_POLICY,
-                               json_slice(json_array_get(ids, i)), &record);
-
+    if (listing_is_waited_for(request, txn, chunk, list_index, &rc)) {
+        return rc;
+    }
+    (void)reader_bytes(&it, chunk->offset);
+    while (it.at < it.end) {
+        rc = acl_get(txn, kind, reader_string(&it), &record);
         if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
             return rc;
         }
-        if (result->body.size > ACL_BATCH_BYTES_MAX) {
-            return STORE_ENOMEM;
-        }
         if (rc == STORE_OK && !record.local && !acl_is_expired(record.expires_ms, wall_now_ms())) {
-            acl_put_record(&result->body, txn, &record, ACL_VIEW_WHOLE);
+            listing_open(&listing);
+            acl_put_record(chunk->out, txn, &record, ACL_VIEW_WHOLE);
+        }
+        if (listing_full(&listing)) {
+            chunk->offset = (size_t)(it.at - ids.data);
+            return STORE_OK;
         }
     }
-    buffer_append_char(&result->body, ']');
-    return acl_index(txn, &result->index);
+    listing_close(&listing);
+    return STORE_OK;
 }
 
-static void batch_on_free(struct http_request *request)
-{
-    json_decref(request->state);
-}
-
-/* Serves whole policies or global tokens, with their secrets, to a secondary datacenter. */
+/* Serves whole policies or global tokens, with their secrets, to a secondary datacenter. Only the
+ * IDs are kept while the request waits, because the parsed body can be far larger. */
 static void acl_batch(struct http_request *request)
 {
-    json_t *root = http_body_json(request, "Bad request: Failed to decode request body");
-
-    if (root != NULL) {
-        request->state = root;
-        request->on_free = batch_on_free;
-        read_start(request, run_batch);
+    if (!http_may(request, RESOURCE_ACL, SLICE_EMPTY, batch_access(request))) {
+        return;
     }
+    json_t *root = http_body_json(request, "Bad request: Failed to decode request body");
+    const json_t *ids = json_find(root, batch_has_tokens(request) ? "AccessorIDs" : "PolicyIDs");
+    struct buffer packed = {0};
+
+    for (size_t i = 0; i < json_array_size(ids); i++) {
+        buffer_put_string(&packed, json_slice(json_array_get(ids, i)));
+    }
+    if (root != NULL && http_request_keep(request, &packed)) {
+        read_start_chunks(request, batch_chunk);
+    }
+    json_decref(root);
 }
 
 static bool is_linked(struct strings pairs, struct slice id)

@@ -604,6 +604,14 @@ static void internal_permissions(struct http_request *request)
     buffer_deinit(&bytes);
 }
 
+/* Tells the RPC adapter whether the token may send a large call, before that call is translated. */
+static void internal_large_call(struct http_request *request)
+{
+    if (http_check_datacenter(request, 0) && http_may_send_large(request)) {
+        http_reply_empty(request, 200);
+    }
+}
+
 const struct http_route v1_routes_internal[] = {
     {"/v1/internal/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = internal_node, .agents_only = true},
@@ -627,6 +635,8 @@ const struct http_route v1_routes_internal[] = {
      .handler = internal_dump, .agents_only = true},
     {"/v1/internal/dump/address/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_dump, .agents_only = true},
+    {"/v1/internal/large-call", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_NAMES,
+     .handler = internal_large_call, .agents_only = true},
     {"/v1/internal/nothing", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_nothing, .agents_only = true},
     {.path = NULL},

@@ -148,6 +148,12 @@ void listing_open(struct listing *listing)
     listing->chunk->begun = true;
 }
 
+void listing_close(struct listing *listing)
+{
+    buffer_append_text(listing->out, listing->chunk->begun ? "]" : "[]");
+    listing->chunk->done = true;
+}
+
 void listing_open_member(struct listing *listing, struct slice name)
 {
     buffer_append_char(listing->out, listing->chunk->begun ? ',' : '{');
@@ -375,13 +381,12 @@ bool listing_is_waited_for(
 int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
                   const struct listing_source *source)
 {
-    struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
+    struct listing listing = listing_of(request, txn, chunk);
     int rc;
 
     if (listing_is_waited_for(request, txn, chunk, source->index, &rc)) {
         return rc;
     }
-    listing.began_bytes = chunk->out->size;
     rc = listing_begin(&listing, source);
     if (rc != STORE_OK) {
         return rc;
@@ -597,6 +602,7 @@ bool listing_filter_begin(struct http_request *request, enum filter_kind kind, b
     request->filter = filter_new(kind, expression, &err);
     request->filter_free = filter_free;
     if (request->filter != NULL) {
+        request->held_bytes += (uint32_t)filter_bytes(request->filter);
         return true;
     }
     if (index_headers) {

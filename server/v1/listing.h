@@ -62,6 +62,17 @@ struct listing_source {
     bool bare;
 };
 
+/* Returns the state for one chunk, for callbacks that do not use listing_chunk. */
+static inline struct listing listing_of(struct http_request *request, struct store_txn *txn,
+                                        struct http_chunk *chunk)
+{
+    return (struct listing){.request = request,
+                            .txn = txn,
+                            .chunk = chunk,
+                            .out = chunk->out,
+                            .began_bytes = chunk->out->size};
+}
+
 /* Writes the next chunk of a listing. Call it from an http_read_spec.chunk callback. If the request
  * is a blocking query that will keep waiting, only the result's index is read. */
 int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
@@ -83,6 +94,8 @@ bool listing_admit(struct listing *listing, struct slice node, struct slice serv
                    const struct filter_record *record);
 /* Starts an array element. The caller appends the object to listing->out. */
 void listing_open(struct listing *listing);
+/* Ends the array, which may have no elements, and marks the listing as complete. */
+void listing_close(struct listing *listing);
 /* Like listing_open, but starts the object member `name`. */
 void listing_open_member(struct listing *listing, struct slice name);
 

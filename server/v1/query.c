@@ -5,6 +5,7 @@
 #include "kv/util/units.h"
 #include "server/base/random.h"
 #include "server/state/authorize.h"
+#include "server/v1/listing.h"
 
 /* --- reading --- */
 
@@ -65,31 +66,49 @@ static void put_redacted(struct buffer *out, const struct http_request *request,
     query_put_json(out, &query);
 }
 
-static int run_list(struct http_request *request, struct store_txn *txn,
-                    struct http_read_result *result)
+static int list_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
-    struct store_scan scan;
+    (void)request;
+    return store_index_get(txn, QUERY_INDEX, index);
+}
+
+static int list_scan(struct listing *listing, struct store_scan *scan)
+{
     struct slice key, value;
     struct query query;
-    int rc = store_index_get(txn, QUERY_INDEX, &result->index);
+    int rc;
 
-    if (rc != STORE_OK || http_read_blocks(request, result->index) ||
-        (rc = store_scan_begin(&scan, txn, STORE_QUERY, SLICE_EMPTY)) != STORE_OK) {
+    while ((rc = store_scan_next(scan, &key, &value)) == STORE_OK) {
+        if (!query_decode(value, &query)) {
+            return STORE_ECORRUPT;
+        }
+        if (http_shows(listing->request, caller_reads(listing->request, &query))) {
+            listing_open(listing);
+            put_redacted(listing->out, listing->request, query);
+        }
+        if (listing_full(listing)) {
+            return listing_pause(listing->chunk, key);
+        }
+    }
+    listing_close(listing);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static int list_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+{
+    struct listing listing = listing_of(request, txn, chunk);
+    struct store_scan scan;
+    int rc;
+
+    if (listing_is_waited_for(request, txn, chunk, list_index, &rc)) {
         return rc;
     }
-    json_open(&result->body, '[');
-    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
-        if (!query_decode(value, &query) || result->body.size > HTTP_RESPONSE_BYTES_MAX) {
-            rc = result->body.size > HTTP_RESPONSE_BYTES_MAX ? STORE_ENOMEM : STORE_ECORRUPT;
-            break;
-        }
-        if (http_shows(request, caller_reads(request, &query))) {
-            put_redacted(&result->body, request, query);
-        }
+    rc = store_scan_from(&scan, txn, STORE_QUERY, SLICE_EMPTY, buffer_slice(&chunk->last));
+    if (rc == STORE_OK) {
+        rc = list_scan(&listing, &scan);
+        store_scan_end(&scan);
     }
-    store_scan_end(&scan);
-    buffer_append_char(&result->body, ']');
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return rc;
 }
 
 static int run_get(struct http_request *request, struct store_txn *txn,
@@ -129,14 +148,11 @@ static int run_explain(struct http_request *request, struct store_txn *txn,
     return query_read_failed(request, &run, rc, result);
 }
 
-static void read_watching(struct http_request *request,
-                          int (*run)(struct http_request *request, struct store_txn *txn,
-                                     struct http_read_result *result))
+static void read_watching(struct http_request *request, struct http_read_spec spec)
 {
-    http_read_start(request, &(struct http_read_spec){.flags = QUERY_READ_FLAGS,
-                                                      .watches = {{.topic = STORE_TOPIC_QUERY}},
-                                                      .watch_count = 1,
-                                                      .run = run});
+    spec.flags = QUERY_READ_FLAGS;
+    spec.watches[spec.watch_count++].topic = STORE_TOPIC_QUERY;
+    http_read_start(request, &spec);
 }
 
 /* --- writing --- */
@@ -207,7 +223,7 @@ static void write_definition(struct http_request *request, enum query_verb verb)
 static void query_all(struct http_request *request)
 {
     if (request->method == HTTP_METHOD_GET) {
-        read_watching(request, run_list);
+        read_watching(request, (struct http_read_spec){.chunk = list_chunk});
     } else if (http_check_datacenter(request, 0)) {
         request->id = random_uuid();
         write_definition(request, QUERY_CREATE);
@@ -252,7 +268,7 @@ static void query_one(struct http_request *request)
         http_read_start(request, &(struct http_read_spec){.flags = flags, .run = run_explain});
     } else if (parse_id(request, flags)) {
         if (get) {
-            read_watching(request, run_get);
+            read_watching(request, (struct http_read_spec){.run = run_get});
         } else if (request->method == HTTP_METHOD_PUT) {
             write_definition(request, QUERY_UPDATE);
         } else {

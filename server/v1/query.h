@@ -25,7 +25,27 @@ int query_read_failed(const struct http_request *request, const struct query_run
 /* Appends the members that describe the read, which Consul includes in the body. */
 void query_put_meta(struct buffer *out, const struct http_request *request);
 
-/* --- query_execute.c and query_dns.c: the handlers --- */
+/* --- query_execute.c and query_dns.c --- */
+
+/* The state of an execution between two chunks. */
+struct query_execution {
+    struct query_run run;
+    struct query_site site;
+    struct buffer names; /* Of site.others. */
+    /* The remaining members are only for a response in JSON. */
+    enum query_phase {
+        QUERY_FINDS_CLIENT, /* The nodes are searched for the client's address. */
+        QUERY_SELECTS,
+        QUERY_WRITES,
+    } phase;
+    bool remote; /* Another datacenter has sent the query. */
+    struct slice near;
+    struct listing_order *order; /* A random number and the store key of each selected instance. */
+    uint64_t left;               /* How many instances remain to be written. */
+};
+/* Makes a new query_execution the state of the listing's chunk, which frees it. Returns false if
+ * memory runs out. */
+bool query_execution_start(struct listing *listing);
 
 /* Handles /v1/query/NAME/execute. request->rest is the name. */
 void query_execute(struct http_request *request);

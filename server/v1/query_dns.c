@@ -5,6 +5,7 @@
 
 #include "kv/util/macros.h"
 #include "server/query/query_fetch.h"
+#include "server/v1/listing.h"
 #include "server/v1/query.h"
 
 /* --- the local result --- */
@@ -35,28 +36,71 @@ static int result_index(struct http_request *request, struct store_txn *txn, str
     return rc;
 }
 
-static int run_name(struct http_request *request, struct store_txn *txn,
-                    struct http_read_result *result)
+/* Finds the query and its index. Completes the response unless there are instances to read. */
+static int name_begin(struct listing *listing, struct query_execution *execution,
+                      const struct query_client *client)
 {
-    struct buffer names = {0}, unknown = {0};
-    const struct query_site site = query_site_of(request, &names);
+    struct http_request *request = listing->request;
+    struct http_chunk *chunk = listing->chunk;
+    struct query_run *run = &execution->run;
+    const bool found = query_run_find(run, request->rest) == STORE_OK;
+    int rc =
+        result_index(request, run->txn, found ? run->query.service : SLICE_EMPTY, &chunk->index);
+
+    chunk->done = true;
+    if (rc != STORE_OK || http_read_blocks(request, chunk->index)) {
+        return rc;
+    }
+    if (!found) {
+        return query_select(run->txn, run->site, client, request->rest, chunk->out);
+    }
+    rc = query_run_authorize(run, client->caller);
+    chunk->done = rc != STORE_OK;
+    return rc == QUERY_ETOKEN ? query_run_put_result(run, client, false, chunk->out) : rc;
+}
+
+/* Reads the next instances, and writes the result after the last one. */
+static int name_collect(struct listing *listing, struct query_run *run,
+                        const struct query_client *client)
+{
+    int rc = catalog_instances_begin(&listing->scan, run->txn, run->query.service);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = listing_resume(listing->chunk, &listing->scan);
+    while (rc == STORE_OK && (rc = query_run_collect(run, client, &listing->scan)) == STORE_OK) {
+        if (listing_full(listing)) {
+            rc = listing_pause(listing->chunk, listing->scan.key);
+            break;
+        }
+    }
+    catalog_scan_end(&listing->scan);
+    listing->chunk->done = rc == STORE_ENOTFOUND;
+    return listing->chunk->done ? query_run_put_result(run, client, true, listing->out) : rc;
+}
+
+static int name_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+{
+    struct listing listing = listing_of(request, txn, chunk);
+    struct buffer unknown = {0};
     /* The agent is a parameter, because requests with equal parameters share their response. */
     const struct query_client client = {.caller = &request->caller,
                                         .agent = http_param_value(request, "agent"),
                                         .unknown_token = &unknown};
-    struct query_run run = {.txn = txn, .site = &site};
-    const bool found = query_run_find(&run, request->rest) == STORE_OK;
-    int rc = result_index(request, txn, found ? run.query.service : SLICE_EMPTY, &result->index);
+    int rc = STORE_OK;
 
-    result->content_type = "application/octet-stream";
-    if (rc == STORE_OK && !http_read_blocks(request, result->index)) {
-        rc = found ? query_run_put_result(&run, &client, &result->body)
-                   : query_select(txn, &site, &client, request->rest, &result->body);
+    if (chunk->state == NULL) {
+        rc = query_execution_start(&listing) ? name_begin(&listing, chunk->state, &client)
+                                             : STORE_ENOMEM;
     }
-    query_run_deinit(&run);
+    if (rc == STORE_OK && !chunk->done) {
+        struct query_execution *execution = chunk->state;
+
+        rc = name_collect(&listing, &execution->run, &client);
+    }
     acl_lookups_add(v1_of(request)->acl_lookups, buffer_slice(&unknown));
     buffer_deinit(&unknown);
-    buffer_deinit(&names);
     return rc;
 }
 
@@ -78,7 +122,7 @@ void query_mirror_name(struct http_request *request)
                                                                   {.topic = STORE_TOPIC_ACL},
                                                                   {.topic = STORE_TOPIC_SERVICE}},
                                                       .watch_count = WATCH_SERVICE + 1,
-                                                      .run = run_name});
+                                                      .chunk = name_chunk});
 }
 
 /* --- the instances of another datacenter --- */

@@ -6,7 +6,6 @@
 
 #include "kv/catalog/catalog_health.h"
 #include "kv/catalog/primary.h"
-#include "server/base/random.h"
 #include "server/forward/router.h"
 #include "server/json/catalog_json.h"
 #include "server/v1/listing.h"
@@ -62,19 +61,14 @@ static struct slice client_address(const struct http_request *request)
     return forwarded.size > 0 ? forwarded : http_evidence(request).text[JOURNAL_ADDRESS];
 }
 
-/* Returns the node by whose distance the instances are sorted, or an empty slice. */
+/* Returns the node by whose distance the instances are sorted, QUERY_NEAR_IP or an empty slice. */
 static struct slice near_node(const struct http_request *request, const struct query_run *run)
 {
     const struct slice requested = http_param_value(request, "near");
     const struct slice near = requested.size > 0 ? requested : run->query.near;
-    struct catalog_node node;
 
     if (slice_equal(near, SLICE_LITERAL("_agent"))) {
         return http_is_call(request) ? http_param_value(request, "agent") : v1_node_of(request);
-    }
-    if (slice_equal(near, QUERY_NEAR_IP)) {
-        return query_node_at(run->txn, client_address(request), &node) == STORE_OK ? node.name
-                                                                                   : SLICE_EMPTY;
     }
     return near;
 }
@@ -139,39 +133,6 @@ static int put_instance(struct buffer *out, const struct http_request *request,
     return STORE_OK;
 }
 
-/* Appends the response for the local instances, shuffled, sorted and cut to ?limit. */
-static int put_local(struct buffer *out, const struct http_request *request,
-                     const struct query_run *run, struct slice near)
-{
-    struct query_rank *ranks = calloc(run->count + 1, sizeof(*ranks));
-    struct catalog_health checks = {0};
-    struct coordinate origin;
-    const bool located = near.size > 0 && coordinate_get(run->txn, near, &origin) == STORE_OK;
-    uint64_t limit;
-    int rc = STORE_OK;
-
-    if (ranks == NULL) {
-        return STORE_ENOMEM;
-    }
-    random_bytes(ranks, run->count * sizeof(*ranks));
-    for (size_t i = 0; i < run->count; i++) {
-        ranks[i].distance = query_distance(&run->instances[i], near, located ? &origin : NULL);
-        ranks[i].index = (uint32_t)i;
-    }
-    query_ranks_sort(ranks, run->count);
-    (void)parse_limit(request, &limit);
-    put_head(out, &run->query);
-    buffer_append_char(out, '[');
-    for (size_t i = 0; rc == STORE_OK && i < run->count && (limit == 0 || i < limit); i++) {
-        rc = put_instance(out, request, run, &run->instances[ranks[i].index], &checks);
-    }
-    buffer_append_char(out, ']');
-    put_tail(out, request, slice_from_text(run->site->datacenter), 0);
-    catalog_health_deinit(&checks);
-    free(ranks);
-    return rc;
-}
-
 /* --- failover --- */
 
 struct attempt {
@@ -221,21 +182,18 @@ static void failover_stop(struct http_request *request)
 
 /* Responds with `nodes`, which `datacenter` returned. If there are none and some datacenter could
  * not be asked, responds with an error: an empty list would claim that no instance exists. */
-static void failover_reply(struct failover *failover, const json_t *nodes, struct slice datacenter,
+static void failover_reply(struct failover *failover, struct slice nodes, struct slice datacenter,
                            size_t failovers)
 {
     struct http_request *request = failover->request;
     struct http_conn *conn = request->conn;
     struct buffer *out = &failover->response;
-    char *text = nodes == NULL ? NULL : json_dumps(nodes, JSON_COMPACT);
 
-    out->failed |= nodes != NULL && text == NULL;
-    buffer_append_text(out, text != NULL ? text : "[]");
-    free(text);
+    buffer_append_slice(out, nodes.size > 0 ? nodes : SLICE_LITERAL("[]"));
     put_tail(out, request, datacenter, failovers);
     http_conn_enter(conn);
     failover_stop(request); /* `failover` stays allocated until the next loop iteration. */
-    if (nodes == NULL && failover->problem.text[0] != '\0') {
+    if (nodes.size == 0 && failover->problem.text[0] != '\0') {
         http_reply_failure(request, QUERY_READ_FLAGS, failover->problem.text);
     } else {
         http_read_finish(request, out);
@@ -284,7 +242,7 @@ static void failover_advance(struct failover *failover)
         attempt_failed(attempt, SLICE_LITERAL("out of memory"));
     }
     if (failover->outstanding == 0) {
-        failover_reply(failover, NULL, failover->responded, failover->count);
+        failover_reply(failover, SLICE_EMPTY, failover->responded, failover->count);
     }
 }
 
@@ -298,30 +256,28 @@ static void attempt_on_response(void *context, const struct upstream_response *r
     struct attempt *attempt = context;
     struct failover *failover = attempt->failover;
     const size_t number = (size_t)(attempt - failover->attempts) + 1;
-    json_t *root = response->status == 200
-                       ? json_loadb(response->body.data, response->body.size, JSON_ALLOW_NUL, NULL)
-                       : NULL;
-    const json_t *nodes = json_object_get(root, "Nodes");
+    const struct slice nodes = response->status == 200
+                                   ? json_cut_member(response->body, SLICE_LITERAL("\"Nodes\":"))
+                                   : SLICE_EMPTY;
 
     attempt->call = NULL;
     failover->outstanding--;
-    if (json_is_object(root)) {
+    if (nodes.size > 0) {
         failover->responded = attempt->datacenter;
     } else {
         attempt_failed(attempt, response->status == 200 ? SLICE_LITERAL("invalid response")
                                                         : response->body);
     }
-    if (json_array_size(nodes) > 0) {
+    if (slice_starts_with(nodes, SLICE_LITERAL("[{"))) {
         failover_reply(failover, nodes, attempt->datacenter, number);
     } else if (number == failover->started || failover->outstanding == 0) {
         failover_advance(failover);
     }
-    json_decref(root);
 }
 
-/* Starts to ask the query's other datacenters, and sets result->deferred, if there are any. */
+/* Starts to ask the query's other datacenters, and sets chunk->deferred, if there are any. */
 static int failover_start(struct http_request *request, const struct query_run *run,
-                          struct http_read_result *result)
+                          struct http_chunk *chunk)
 {
     struct failover *failover = calloc(1, sizeof(*failover));
     struct query sent = run->query;
@@ -349,50 +305,248 @@ static int failover_start(struct http_request *request, const struct query_run *
         return STORE_ENOMEM;
     }
     /* The timer starts the first attempt, because the response must not be sent within the read. */
-    result->deferred = failover->count > 0;
-    if (result->deferred) {
+    chunk->done = chunk->deferred = failover->count > 0;
+    if (chunk->deferred) {
         (void)uv_timer_start(&failover->timer, failover_on_timer, 0, 0);
     }
     return STORE_OK;
 }
 
-/* --- handlers --- */
+/* --- execution in chunks --- */
 
-/* Executes run->query. A query that another datacenter sent is not sorted and does not fail
- * over. */
-static int execute(struct http_request *request, struct query_run *run, bool remote,
-                   struct http_read_result *result)
+static void execution_free(void *state)
 {
-    const struct slice near = remote ? SLICE_EMPTY : near_node(request, run);
+    struct query_execution *execution = state;
+
+    query_run_deinit(&execution->run);
+    buffer_deinit(&execution->names);
+    listing_order_free(execution->order);
+    free(execution);
+}
+
+bool query_execution_start(struct listing *listing)
+{
+    struct query_execution *execution = calloc(1, sizeof(*execution));
+
+    if (execution == NULL) {
+        return false;
+    }
+    execution->site = query_site_of(listing->request, &execution->names);
+    execution->run = (struct query_run){.txn = listing->txn, .site = &execution->site};
+    listing->chunk->state = execution;
+    listing->chunk->on_free = execution_free;
+    listing->chunk->indexed = true;
+    return true;
+}
+
+/* Sets run->query to the definition in the request's body. */
+static int execution_read_body(const struct http_request *request, struct query_run *run)
+{
+    json_t *root = json_loadb(request->body.data, request->body.size, JSON_ALLOW_NUL, NULL);
+    struct query_form form = {0};
+    int rc = errmsg_set(&run->err, QUERY_EFAILED, "the body is not a query");
+
+    if (root != NULL && query_form_read(&form, root, &run->err) &&
+        query_form_fits(&form, &run->err)) {
+        rc = query_run_copy(run, &form.query);
+    }
+    query_form_deinit(&form);
+    json_decref(root);
+    return rc;
+}
+
+/* Finds the query and its permissions. A query that another datacenter sent is not sorted and does
+ * not fail over. */
+static int execution_begin(const struct http_request *request, struct query_execution *execution)
+{
+    struct query_run *run = &execution->run;
     bool connect;
 
+    execution->remote = request->method == HTTP_METHOD_POST;
+    int rc =
+        execution->remote ? execution_read_body(request, run) : query_run_find(run, request->rest);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
     (void)parse_connect(request, &connect);
     run->query.connect |= connect;
-    int rc = query_run_select(run, &request->caller, near.size > 0);
-
-    (void)http_shows(request, !run->hidden);
+    rc = query_run_authorize(run, &request->caller);
     if (rc == QUERY_ETOKEN) {
         acl_lookups_add(v1_of(request)->acl_lookups, run->query.token);
     }
-    if (rc == STORE_OK && !remote && run->count == 0 && run->site->others.count > 0) {
-        rc = failover_start(request, run, result);
-    }
-    return rc != STORE_OK || result->deferred ? rc : put_local(&result->body, request, run, near);
+    execution->near = execution->remote ? SLICE_EMPTY : near_node(request, run);
+    execution->phase =
+        slice_equal(execution->near, QUERY_NEAR_IP) ? QUERY_FINDS_CLIENT : QUERY_SELECTS;
+    execution->order = listing_order_new();
+    return execution->order == NULL ? STORE_ENOMEM : rc;
 }
 
-static int run_execute(struct http_request *request, struct store_txn *txn,
-                       struct http_read_result *result)
+/* Each of the next three functions continues one phase. It returns STORE_ENOTFOUND when the phase
+ * is complete, and 0 when the chunk is full. */
+
+static int execution_find_client(struct listing *listing, struct query_execution *execution)
 {
-    struct buffer names = {0};
-    const struct query_site site = query_site_of(request, &names);
-    struct query_run run = {.txn = txn, .site = &site};
-    int rc = query_run_find(&run, request->rest);
+    const struct slice address = client_address(listing->request);
+    struct catalog_node node;
+    int rc = address.size == 0 ? STORE_ENOTFOUND : listing_resume(listing->chunk, &listing->scan);
 
-    rc = rc != STORE_OK ? rc : execute(request, &run, false, result);
-    query_run_deinit(&run);
-    buffer_deinit(&names);
-    return query_read_failed(request, &run, rc, result);
+    execution->near = SLICE_EMPTY;
+    while (rc == STORE_OK && (rc = catalog_nodes_next(&listing->scan, &node)) == STORE_OK) {
+        if (slice_equal(node.address, address)) {
+            execution->near = node.name;
+            return STORE_ENOTFOUND;
+        }
+        if (listing_full(listing)) {
+            return listing_pause(listing->chunk, listing->scan.key);
+        }
+    }
+    return rc;
 }
+
+static int execution_select(struct listing *listing, struct query_execution *execution)
+{
+    const struct slice near = execution->near;
+    const bool located =
+        near.size > 0 && coordinate_get(listing->txn, near, &listing->from) == STORE_OK;
+    struct buffer *entry = &listing->scratch;
+    struct query_instance instance;
+    bool selected;
+    int rc = listing_resume(listing->chunk, &listing->scan);
+
+    while (rc == STORE_OK && (rc = query_run_next(&execution->run, &listing->scan, near.size > 0,
+                                                  &instance, &selected)) == STORE_OK) {
+        if (selected) {
+            /* The random prefix shuffles the instances that are equally far away. */
+            buffer_clear(entry);
+            buffer_put_u64(entry, http_request_random(listing->request));
+            buffer_append_slice(entry, listing->scan.key);
+            rc = entry->failed ? STORE_ENOMEM
+                               : listing_order_add(execution->order,
+                                                   query_distance(&instance, near,
+                                                                  located ? &listing->from : NULL),
+                                                   buffer_slice(entry));
+        }
+        if (rc == STORE_OK && listing_full(listing)) {
+            return listing_pause(listing->chunk, listing->scan.key);
+        }
+    }
+    return rc;
+}
+
+static int execution_write(struct listing *listing, struct query_execution *execution)
+{
+    struct query_instance instance;
+    struct slice entry;
+
+    while (execution->left > 0 && listing_order_next(execution->order, &entry)) {
+        int rc = catalog_scan_seek(&listing->scan, slice_from(entry.data + sizeof(uint64_t),
+                                                              entry.size - sizeof(uint64_t)));
+
+        if (rc == STORE_OK) {
+            rc = catalog_instances_next(&listing->scan, &instance.service, &instance.node);
+        }
+        if (rc == STORE_OK) {
+            listing_open(listing);
+            rc = put_instance(listing->out, listing->request, &execution->run, &instance,
+                              &listing->health);
+        }
+        execution->left--;
+        if (rc != STORE_OK || listing_full(listing)) {
+            /* The instance must exist, because all chunks read the same snapshot. */
+            return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        }
+    }
+    return STORE_ENOTFOUND;
+}
+
+/* Fails over, or begins the response with the local instances. */
+static int execution_on_selected(struct listing *listing, struct query_execution *execution)
+{
+    const struct query_run *run = &execution->run;
+    uint64_t limit;
+
+    (void)http_shows(listing->request, !run->hidden);
+    if (!execution->remote && run->count == 0 && run->site->others.count > 0) {
+        const int rc = failover_start(listing->request, run, listing->chunk);
+
+        if (rc != STORE_OK || listing->chunk->deferred) {
+            return rc;
+        }
+    }
+    (void)parse_limit(listing->request, &limit);
+    execution->left = limit == 0 ? run->count : limit;
+    execution->phase = QUERY_WRITES;
+    put_head(listing->out, &run->query);
+    return STORE_OK;
+}
+
+/* Continues the current phase. Sets `*full` if the chunk has ended before the phase. */
+static int execution_step(struct listing *listing, struct query_execution *execution, bool *full)
+{
+    static int (*const phases[])(struct listing *, struct query_execution *) = {
+        [QUERY_FINDS_CLIENT] = execution_find_client,
+        [QUERY_SELECTS] = execution_select,
+        [QUERY_WRITES] = execution_write};
+    int rc =
+        execution->phase == QUERY_FINDS_CLIENT
+            ? catalog_nodes_begin(&listing->scan, listing->txn)
+            : catalog_instances_begin(&listing->scan, listing->txn, execution->run.query.service);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = phases[execution->phase](listing, execution);
+    catalog_scan_end(&listing->scan);
+    *full = rc == STORE_OK;
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    buffer_clear(&listing->chunk->last);
+    switch (execution->phase) {
+    case QUERY_FINDS_CLIENT:
+        execution->phase = QUERY_SELECTS;
+        break;
+    case QUERY_SELECTS:
+        return execution_on_selected(listing, execution);
+    case QUERY_WRITES:
+        listing_close(listing);
+        put_tail(listing->out, listing->request, slice_from_text(execution->site.datacenter), 0);
+        break;
+    }
+    return STORE_OK;
+}
+
+static int execution_chunk(struct http_request *request, struct store_txn *txn,
+                           struct http_chunk *chunk)
+{
+    struct listing listing = listing_of(request, txn, chunk);
+    const bool first = chunk->state == NULL;
+    bool full = false;
+
+    if (first && !query_execution_start(&listing)) {
+        return STORE_ENOMEM;
+    }
+    struct query_execution *execution = chunk->state;
+    int rc = first ? execution_begin(request, execution) : STORE_OK;
+
+    if (rc != STORE_OK) {
+        struct http_read_result result = {.body = *chunk->out};
+
+        rc = query_read_failed(request, &execution->run, rc, &result);
+        *chunk->out = result.body;
+        chunk->status = result.status;
+        chunk->done = chunk->error = true;
+    }
+    while (rc == STORE_OK && !chunk->done && !full) {
+        rc = execution_step(&listing, execution, &full);
+    }
+    buffer_deinit(&listing.scratch);
+    catalog_health_deinit(&listing.health);
+    return rc;
+}
+
+/* --- handlers --- */
 
 void query_execute(struct http_request *request)
 {
@@ -406,34 +560,14 @@ void query_execute(struct http_request *request)
     } else {
         http_read_start(request,
                         &(struct http_read_spec){.flags = QUERY_READ_FLAGS | HTTP_READ_CACHEABLE,
-                                                 .run = run_execute});
+                                                 .chunk = execution_chunk});
     }
-}
-
-static int run_remote(struct http_request *request, struct store_txn *txn,
-                      struct http_read_result *result)
-{
-    json_t *root = json_loadb(request->body.data, request->body.size, JSON_ALLOW_NUL, NULL);
-    struct buffer names = {0};
-    const struct query_site site = query_site_of(request, &names);
-    struct query_run run = {.txn = txn, .site = &site, .err = {"the body is not a query"}};
-    struct query_form form = {0};
-    int rc = QUERY_EFAILED;
-
-    if (root != NULL && query_form_read(&form, root, &run.err) &&
-        query_form_fits(&form, &run.err)) {
-        run.query = form.query;
-        rc = execute(request, &run, true, result);
-    }
-    query_form_deinit(&form);
-    query_run_deinit(&run);
-    buffer_deinit(&names);
-    json_decref(root);
-    return query_read_failed(request, &run, rc, result);
 }
 
 void query_execute_remote(struct http_request *request)
 {
-    http_read_start(request,
-                    &(struct http_read_spec){.flags = QUERY_READ_FLAGS, .run = run_remote});
+    if (http_body_json_admit(request)) {
+        http_read_start(
+            request, &(struct http_read_spec){.flags = QUERY_READ_FLAGS, .chunk = execution_chunk});
+    }
 }

@@ -5,6 +5,7 @@
 #include "server/config/config.h"
 #include "server/json/session_json.h"
 #include "server/state/session_request.h"
+#include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
 /* --- Creating --- */
@@ -222,10 +223,10 @@ enum { SESSION_READ_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 
 /* Starts a read. A blocking query watches the session `id`, or all sessions if `id` is NULL. */
 static void session_read(struct http_request *request, const struct uuid *id,
-                         int (*run)(struct http_request *, struct store_txn *,
-                                    struct http_read_result *))
+                         struct http_read_spec spec)
 {
-    struct http_read_spec spec = {.flags = SESSION_READ_FLAGS, .watch_count = 1, .run = run};
+    spec.flags = SESSION_READ_FLAGS;
+    spec.watch_count = 1;
 
     spec.watches[0].topic = STORE_TOPIC_SESSION;
     spec.watches[0].key =
@@ -234,13 +235,10 @@ static void session_read(struct http_request *request, const struct uuid *id,
     http_read_start(request, &spec);
 }
 
-static void session_put_seen(const struct http_request *request, struct buffer *out,
-                             const struct session *session)
+static bool session_is_seen(const struct http_request *request, const struct session *session)
 {
-    if (http_shows(request,
-                   caller_may(&request->caller, RESOURCE_SESSION, session->node, ACCESS_READ))) {
-        session_json_put(out, session);
-    }
+    return http_shows(request,
+                      caller_may(&request->caller, RESOURCE_SESSION, session->node, ACCESS_READ));
 }
 
 static int session_run_info(struct http_request *request, struct store_txn *txn,
@@ -254,49 +252,58 @@ static int session_run_info(struct http_request *request, struct store_txn *txn,
     if (uuid_parse(request->rest, &id)) {
         rc = session_get(txn, &id, &session);
     }
-    if (rc == 0) {
-        session_put_seen(request, &result->body, &session);
-    } else if (rc != STORE_ENOTFOUND) {
+    if (rc != 0 && rc != STORE_ENOTFOUND) {
         return rc;
+    }
+    if (rc == 0 && session_is_seen(request, &session)) {
+        session_json_put(&result->body, &session);
     }
     buffer_append_char(&result->body, ']');
     return session_index(txn, &result->index);
 }
 
-static int session_put_scan(const struct http_request *request, struct session_scan *scan,
-                            struct http_read_result *result)
+static int session_put_scan(struct listing *listing, struct session_scan *scan)
 {
+    struct http_chunk *chunk = listing->chunk;
     struct session session;
-    int rc;
+    int rc = chunk->last.size == 0 ? 0 : session_scan_seek(scan, buffer_slice(&chunk->last));
 
-    buffer_append_char(&result->body, '[');
-    while ((rc = session_scan_next(scan, &session)) == 0 &&
-           result->body.size <= HTTP_RESPONSE_BYTES_MAX) {
-        session_put_seen(request, &result->body, &session);
+    while (rc == 0 && (rc = session_scan_next(scan, &session)) == 0) {
+        if (session_is_seen(listing->request, &session)) {
+            listing_open(listing);
+            session_json_put(listing->out, &session);
+        }
+        if (listing_full(listing)) {
+            return listing_pause(chunk, scan->key);
+        }
     }
-    buffer_append_char(&result->body, ']');
-    if (rc == 0) {
-        buffer_clear(&result->body);
-        buffer_append_text(&result->body, "Result too large");
-        result->status = 500;
-        result->error = true;
-        return 0;
-    }
+    listing_close(listing);
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-static int session_run_scan(struct http_request *request, struct store_txn *txn,
-                            struct http_read_result *result)
+static int session_list_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
-    struct session_scan scan;
-    int rc = request->rest.size == 0 ? session_scan_begin(&scan, txn)
-                                     : session_scan_begin_node(&scan, txn, request->rest);
+    (void)request;
+    return session_index(txn, index);
+}
 
+static int session_list_chunk(struct http_request *request, struct store_txn *txn,
+                              struct http_chunk *chunk)
+{
+    struct listing listing = listing_of(request, txn, chunk);
+    struct session_scan scan;
+    int rc;
+
+    if (listing_is_waited_for(request, txn, chunk, session_list_index, &rc)) {
+        return rc;
+    }
+    rc = request->rest.size == 0 ? session_scan_begin(&scan, txn)
+                                 : session_scan_begin_node(&scan, txn, request->rest);
     if (rc == 0) {
-        rc = session_put_scan(request, &scan, result);
+        rc = session_put_scan(&listing, &scan);
         session_scan_end(&scan);
     }
-    return rc == 0 ? session_index(txn, &result->index) : rc;
+    return rc;
 }
 
 static void session_info(struct http_request *request)
@@ -305,13 +312,13 @@ static void session_info(struct http_request *request)
 
     if (http_parse_common(request) &&
         session_path_id(request, SESSION_READ_FLAGS, &request->id, &exists)) {
-        session_read(request, &request->id, session_run_info);
+        session_read(request, &request->id, (struct http_read_spec){.run = session_run_info});
     }
 }
 
 static void session_list(struct http_request *request)
 {
-    session_read(request, NULL, session_run_scan);
+    session_read(request, NULL, (struct http_read_spec){.chunk = session_list_chunk});
 }
 
 static void session_node(struct http_request *request)
@@ -323,7 +330,7 @@ static void session_node(struct http_request *request)
         http_reply_error(request, 400, "Missing node name");
         return;
     }
-    session_read(request, NULL, session_run_scan);
+    session_read(request, NULL, (struct http_read_spec){.chunk = session_list_chunk});
 }
 
 const struct http_route v1_routes_session[] = {

@@ -473,15 +473,6 @@ static void txn_on_applied(struct http_request *request, const struct command_re
 
 /* --- Read-only transactions --- */
 
-static void txn_free_ops(struct http_request *request)
-{
-    struct buffer *ops = request->state;
-
-    buffer_deinit(ops);
-    free(ops);
-    request->state = NULL;
-}
-
 /* Completes the response to a read-only transaction. */
 static void txn_chunk_end(const struct http_request *request, struct http_chunk *chunk)
 {
@@ -599,17 +590,10 @@ static int txn_chunk(struct http_request *request, struct store_txn *txn, struct
 static void txn_start_read(struct http_request *request, struct buffer *ops)
 {
     const struct http_read_spec spec = {.flags = HTTP_READ_LEADER_HEADERS, .chunk = txn_chunk};
-    struct buffer *owned = malloc(sizeof(*owned));
 
-    if (owned == NULL) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-        return;
+    if (http_request_keep(request, ops)) {
+        http_read_start(request, &spec);
     }
-    *owned = *ops;
-    *ops = (struct buffer){0};
-    request->state = owned;
-    request->on_free = txn_free_ops;
-    http_read_start(request, &spec);
 }
 
 /* Checks the caller's ACL permissions for each operation of a writing transaction. http_write_start

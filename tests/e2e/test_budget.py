@@ -13,7 +13,7 @@ from cluster import SERVER_PORT, Cluster, wait_for
 from test_tls import as_server, crc32c
 
 HELLO = b"A\x01\x03dc1\x05flood"
-PEER_MIB, TOTAL_MIB = 128, 224  # BUDGET_PEER_BYTES_MAX and BUDGET_TOTAL_BYTES_MAX, each with BUDGET_SMALL_EXTRA_BYTES
+PEER_MIB, TOTAL_MIB = 128, 224  # BUDGET_PEER_BYTES_MAX and BUDGET_TOTAL_BYTES_MAX, each with BUDGET_TINY_EXTRA_BYTES
 REFUSAL = "they hold too much memory"
 
 
@@ -68,6 +68,8 @@ CALL = wire.rpc.encode({"Seq": 1, "ServiceMethod": "KVS.Apply"}, {"DirEnt": {"Va
 FLOODS = {"bodies": (HELLO, request(b"PUT /v1/kv/a", 500_000) + bytes(250_000), 300),
           "calls": (b"\4", CALL[:250_000], 300),
           "responses": (HELLO, request(b"GET /v1/kv/large?raw"), 200),
+          # These requests are tiny until their filters are compiled.
+          "filters": (HELLO, request(b"GET /v1/health/service/a?index=99999&filter=" + b"+or+".join([b"Node.ID==a"] * 128)), 700),
           "pipelined": (HELLO, request(b"GET /v1/kv/large?index=99999") + bytes(250_000), 300)}
 
 

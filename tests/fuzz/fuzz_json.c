@@ -125,6 +125,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         fixture.server.v1.agent = &agent;
     }
     const struct slice body = {(const char *)data + 1, size - 1};
+    const struct slice cut = json_cut_member(body, SLICE_LITERAL("\"Node\":"));
+
+    assert(cut.size == 0 || (cut.data > body.data && cut.data + cut.size < body.data + body.size));
     const int head_size =
         snprintf(head, sizeof(head), "PUT %s HTTP/1.1\r\nHost: x\r\nContent-Length: %zu\r\n\r\n",
                  paths[data[0] % PATH_COUNT], body.size);

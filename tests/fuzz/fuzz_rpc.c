@@ -1,7 +1,7 @@
 /* Fuzzes the RPC protocols of Consul's agents. The input arrives in two chunks and is translated
  * into an HTTP request. It must not be able to inject lines into that request, and all memory must
  * be released. The input is also decoded as a record and converted to JSON, and that JSON must
- * convert back to a record. */
+ * convert back to a record. JSON must give the same record whether it arrives whole or in parts. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -46,11 +46,29 @@ static void fuzz_adapter(const struct http_adapter *adapter, struct slice bytes)
                             &reply) &&
                reply.size > 0);
     }
-    adapter->forget(&rpc, state, true);
+    adapter->forget(state);
     assert(adapter->cost(state) == 0);
     free(state);
     buffer_deinit(&request);
     buffer_deinit(&reply);
+}
+
+static void fuzz_parts(struct slice json)
+{
+    struct buffer whole = {0}, parts = {0};
+    struct record_packer packer = {0};
+    struct slice rest = slice_from(json.data, 0);
+    bool ok = true;
+
+    for (size_t at = 0; ok && at < json.size; at++) {
+        rest.size++;
+        ok = record_packer_feed(&packer, &parts, &rest, false);
+    }
+    ok = ok && record_packer_feed(&packer, &parts, &rest, true);
+    assert(record_from_json(&whole, json) == ok);
+    assert(!ok || slice_equal(buffer_slice(&whole), buffer_slice(&parts)));
+    buffer_deinit(&whole);
+    buffer_deinit(&parts);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -62,7 +80,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     fuzz_adapter(&rpc_snapshots, bytes);
     fuzz_adapter(&rpc_signing, bytes);
     assert(!record_to_json(&json, bytes) || record_from_json(&packed, buffer_slice(&json)));
-    (void)record_from_json(&packed, bytes);
+    fuzz_parts(buffer_slice(&json));
+    fuzz_parts(bytes);
     buffer_deinit(&json);
     buffer_deinit(&packed);
     return 0;

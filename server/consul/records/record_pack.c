@@ -320,39 +320,59 @@ static bool text_from_json(struct buffer *out, struct slice text, enum form form
     return ok;
 }
 
-/* Reads a JSON string whose opening quote has been consumed, and appends it to `out` as
- * MessagePack. Returns the string's text with its escapes unresolved. */
-static struct slice string_from_json(struct buffer *out, struct reader *it, enum form form)
+/* Finds the end of the JSON string at the start of `it`, and returns its text with the escapes
+ * unresolved. Returns false, and consumes nothing, if the string is incomplete. */
+static bool string_take(struct record_packer *packer, struct reader *it, struct slice *text)
 {
-    const char *begin = it->at;
-    bool escaped = false;
+    const char *begin = it->at + 1;
+    const char *quote = begin + packer->scanned;
 
-    while (it->at < it->end && *it->at != '"') {
-        escaped |= take(it, '\\');
-        it->at += it->at < it->end;
+    for (; (quote = memchr(quote, '"', (size_t)(it->end - quote))) != NULL; quote++) {
+        const char *escapes = quote;
+
+        while (escapes > begin && escapes[-1] == '\\') {
+            escapes--;
+        }
+        if ((quote - escapes) % 2 == 0) {
+            *text = slice_from(begin, (size_t)(quote - begin));
+            it->at = quote + 1;
+            packer->scanned = 0;
+            return true;
+        }
     }
-    const struct slice text = slice_from(begin, (size_t)(it->at - begin));
-
-    it->failed |= !take(it, '"');
-    json_t *plain = escaped && !it->failed ? json_loadb(begin - 1, text.size + 2,
-                                                        JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL)
-                                           : NULL;
-
-    it->failed |= (escaped && plain == NULL) ||
-                  !text_from_json(out, escaped ? json_slice(plain) : text, form);
-    json_decref(plain);
-    return text;
+    packer->scanned = (size_t)(it->end - begin);
+    return false;
 }
 
-static void word_from_json(struct buffer *out, struct reader *it)
+/* Appends a string from string_take as MessagePack. Returns false on failure. */
+static bool string_from_json(struct buffer *out, struct slice text, enum form form)
+{
+    if (memchr(text.data, '\\', text.size) == NULL) {
+        return text_from_json(out, text, form);
+    }
+    json_t *plain =
+        json_loadb(text.data - 1, text.size + 2, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+    const bool ok = plain != NULL && text_from_json(out, json_slice(plain), form);
+
+    json_decref(plain);
+    return ok;
+}
+
+/* Converts a number, true, false or null. Returns false, and consumes nothing, if it may be
+ * incomplete. */
+static bool word_from_json(struct buffer *out, struct reader *it, bool last)
 {
     msgpack_packer packer = pack_into(out);
     char word[40] = "";
+    const char *at = it->at;
 
-    for (size_t i = 0; i + 1 < sizeof(word) && it->at < it->end && strchr(",]}", *it->at) == NULL;
-         i++) {
-        word[i] = *it->at++;
+    for (size_t i = 0; i + 1 < sizeof(word) && at < it->end && strchr(",]}", *at) == NULL; i++) {
+        word[i] = *at++;
     }
+    if (at == it->end && !last) {
+        return false;
+    }
+    it->at = at;
     it->failed |= word[0] == '\0';
     if (word[0] == 'n') {
         msgpack_pack_nil(&packer);
@@ -365,47 +385,112 @@ static void word_from_json(struct buffer *out, struct reader *it)
     } else {
         msgpack_pack_uint64(&packer, strtoull(word, NULL, 10));
     }
+    return true;
 }
 
-static void value_from_json(struct buffer *out, struct reader *it, enum form form, unsigned depth)
+/* The token that a record_packer reads next. */
+enum expectation {
+    EXPECT_VALUE,
+    /* A comma or the end of the innermost container, or the start of its first item. If no
+     * container is open, the conversion is complete. */
+    EXPECT_ITEM,
+    EXPECT_NAME,
+    EXPECT_COLON,
+};
+
+/* The next three functions read one token. Those with a result return false if it is incomplete. */
+
+static bool packer_value(struct record_packer *packer, struct buffer *out, struct reader *it,
+                         bool last)
 {
     const bool map = take(it, '{');
-    uint32_t count = 0;
+    struct slice text;
 
-    if (!map && take(it, '"')) {
-        (void)string_from_json(out, it, form);
-        return;
-    }
-    if (!map && !take(it, '[')) {
-        word_from_json(out, it);
-        return;
-    }
-    const size_t start = pack_open(out, map);
-
-    it->failed |= depth > RECORD_DEPTH_MAX;
-    for (; !it->failed && !take(it, map ? '}' : ']'); count++) {
-        enum form inner = form;
-
-        it->failed = (count > 0 && !take(it, ',')) || (map && !take(it, '"'));
-        if (map) {
-            const struct slice name = string_from_json(out, it, FORM_DATA);
-
-            if (form == FORM_VARIABLES && !out->failed &&
-                slice_equal(name, SLICE_LITERAL("name"))) {
-                out->data[out->size - name.size] = 'N';
-            }
-            inner = form_of(name, form);
-            it->failed |= !take(it, ':');
+    if (map || take(it, '[')) {
+        it->failed = packer->depth > RECORD_DEPTH_MAX;
+        if (!it->failed) {
+            packer->open[packer->depth++] = (struct record_container){
+                .start = pack_open(out, map), .form = packer->form, .map = map};
         }
-        value_from_json(out, it, inner, depth + 1);
+    } else if (*it->at == '"') {
+        if (!string_take(packer, it, &text)) {
+            return false;
+        }
+        it->failed = !string_from_json(out, text, packer->form);
+    } else if (!word_from_json(out, it, last)) {
+        return false;
     }
-    pack_close(out, start, count);
+    packer->expects = EXPECT_ITEM;
+    return true;
+}
+
+static void packer_item(struct record_packer *packer, struct buffer *out, struct reader *it)
+{
+    struct record_container *container = &packer->open[packer->depth - 1];
+
+    if (take(it, container->map ? '}' : ']')) {
+        pack_close(out, container->start, container->count);
+        packer->depth--;
+        return;
+    }
+    it->failed = container->count++ > 0 && !take(it, ',');
+    packer->form = container->form;
+    packer->expects = container->map ? EXPECT_NAME : EXPECT_VALUE;
+}
+
+static bool packer_name(struct record_packer *packer, struct buffer *out, struct reader *it)
+{
+    struct slice name;
+
+    it->failed = *it->at != '"';
+    if (it->failed || !string_take(packer, it, &name)) {
+        return false;
+    }
+    it->failed = !string_from_json(out, name, FORM_DATA);
+    if (packer->form == FORM_VARIABLES && !out->failed &&
+        slice_equal(name, SLICE_LITERAL("name"))) {
+        out->data[out->size - name.size] = 'N';
+    }
+    packer->form = (uint8_t)form_of(name, packer->form);
+    packer->expects = EXPECT_COLON;
+    return true;
+}
+
+static bool packer_is_done(const struct record_packer *packer)
+{
+    return packer->expects == EXPECT_ITEM && packer->depth == 0;
+}
+
+bool record_packer_feed(struct record_packer *packer, struct buffer *out, struct slice *json,
+                        bool last)
+{
+    struct reader it = reader_from(*json);
+    bool more = true;
+
+    while (more && it.at < it.end && !it.failed && !packer_is_done(packer)) {
+        switch ((enum expectation)packer->expects) {
+        case EXPECT_VALUE:
+            more = packer_value(packer, out, &it, last);
+            break;
+        case EXPECT_ITEM:
+            packer_item(packer, out, &it);
+            break;
+        case EXPECT_NAME:
+            more = packer_name(packer, out, &it);
+            break;
+        case EXPECT_COLON:
+            it.failed = !take(&it, ':');
+            packer->expects = EXPECT_VALUE;
+            break;
+        }
+    }
+    *json = slice_from(it.at, (size_t)(it.end - it.at));
+    return !it.failed && !out->failed && (!last || packer_is_done(packer));
 }
 
 bool record_from_json(struct buffer *out, struct slice json)
 {
-    struct reader it = reader_from(json);
+    struct record_packer packer = {0};
 
-    value_from_json(out, &it, FORM_RECORD, 0);
-    return !it.failed && !out->failed;
+    return record_packer_feed(&packer, out, &json, true);
 }

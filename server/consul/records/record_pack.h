@@ -23,4 +23,24 @@ bool record_to_api_json(struct buffer *out, struct slice packed, const char *nam
  * nested too deeply, or if memory runs out; `out` may then hold partial output. */
 bool record_from_json(struct buffer *out, struct slice json);
 
+/* The state of a conversion like record_from_json whose input arrives in parts. It starts zeroed
+ * and owns no memory. All members are private. */
+struct record_packer {
+    struct record_container {
+        size_t start; /* The result of pack_open. */
+        uint32_t count;
+        uint8_t form;
+        bool map;
+    } open[RECORD_DEPTH_MAX + 1];
+    size_t scanned; /* How much of an incomplete string is known not to contain its end. */
+    uint8_t depth;
+    uint8_t expects;
+    uint8_t form; /* Of the next value. */
+};
+/* Converts the complete tokens at the start of `*json`, and removes them from that slice. The next
+ * call must pass what remains, followed by the next part, and the same `out`. `last` means that no
+ * part follows. Returns false in the same cases as record_from_json. */
+bool record_packer_feed(struct record_packer *packer, struct buffer *out, struct slice *json,
+                        bool last);
+
 #endif

@@ -2,10 +2,14 @@
  *
  * A call consists of two MessagePack values, a header and a body. A reply has the same form. A
  * client sends its next call only after it has received the reply. A snapshot request and its reply
- * are different: each is a single value, which may be followed by the snapshot archive. */
+ * are different: each is a single value, which may be followed by the snapshot archive.
+ *
+ * A large call takes two HTTP requests. The first only checks the token, so that a peer without
+ * permissions cannot make the server convert megabytes. */
 
 #include "server/consul/rpc/rpc.h"
 
+#include <assert.h>
 #include <stdlib.h>
 
 #include "kv/util/units.h"
@@ -19,6 +23,15 @@ enum {
     RPC_HEADER_BYTES_MAX = 1024, /* Maximum size of the header that precedes a call's body. */
     /* Maximum number of entries in a reply to the RPC method Intention.Match. */
     RPC_MATCHES_MAX = 1024,
+    /* A longer HTTP response is converted to an RPC reply as it arrives. */
+    RPC_WHOLE_BYTES_MAX = 16 * 1024,
+};
+
+/* A reply whose JSON is still arriving. It cannot be sent before it is complete, because a list
+ * starts with the number of its items. */
+struct partial_reply {
+    struct record_packer packer;
+    struct buffer bytes;
 };
 
 struct call {
@@ -32,7 +45,10 @@ struct call {
     const struct rpc_method *method;
     struct buffer error;            /* the error to reply with; empty if there is none */
     struct http_response *response; /* the HTTP response, or NULL before its first byte */
+    struct partial_reply *partial;  /* NULL unless a long response is being converted */
     uint16_t matches;
+    /* The HTTP request only checks the token of a large call, which is still in `in`. */
+    bool checks_token;
     /* The call has been translated into an HTTP request, and its reply has not been sent yet. */
     bool requested;
     bool uploads; /* The call restores a snapshot, so the input after it is the snapshot archive. */
@@ -47,13 +63,24 @@ static size_t call_cost(const void *state)
     const struct call *call = state;
 
     return call->in.size + call->error.size +
+           (call->partial != NULL ? sizeof(*call->partial) + call->partial->bytes.size : 0) +
            (call->response != NULL
                 ? sizeof(*call->response) + http_response_body(call->response).size
                 : 0);
 }
 
+static void call_drop_partial(struct call *call)
+{
+    if (call->partial != NULL) {
+        buffer_deinit(&call->partial->bytes);
+        free(call->partial);
+        call->partial = NULL;
+    }
+}
+
 static void call_drop_response(struct call *call)
 {
+    call_drop_partial(call);
     if (call->response != NULL) {
         http_response_deinit(call->response);
         free(call->response);
@@ -62,15 +89,12 @@ static void call_drop_response(struct call *call)
     buffer_deinit(&call->error);
 }
 
-static void call_forget(void *context, void *state, bool all)
+static void call_forget(void *state)
 {
     struct call *call = state;
 
-    (void)context;
-    if (all) {
-        buffer_deinit(&call->in);
-        call_drop_response(call);
-    }
+    buffer_deinit(&call->in);
+    call_drop_response(call);
 }
 
 /* Appends `bytes` to a partly received call. `values` is the number of MessagePack values in a
@@ -122,12 +146,16 @@ static bool call_admit(const struct rpc *rpc, struct call *call, const struct rp
     return false;
 }
 
+static const struct rpc_method token_check = {.request = "GET /v1/internal/large-call"};
+
 /* Translates a complete call into an HTTP request, or sets call->error. */
 static void call_translate(const struct rpc *rpc, struct call *call, struct slice name,
                            struct slice bytes, struct buffer *request)
 {
+    const bool checked = call->checks_token;
     struct rpc_body body;
 
+    call->checks_token = false;
     call->method = NULL;
     if (!rpc_body_index(&body, bytes, rpc_method_bytes_max(name, *rpc->value_bytes_max),
                         &call->error) ||
@@ -137,7 +165,9 @@ static void call_translate(const struct rpc *rpc, struct call *call, struct slic
     if (call->anonymous && (call->method->flags & RPC_ANONYMOUS) == 0) {
         buffer_printf(&call->error, "rpc: can't find service %s", call->name);
     } else if (call_admit(rpc, call, &body, (call->method->flags & RPC_LOCAL) != 0)) {
-        rpc_put_request(request, call->method, &body, &call->error);
+        call->checks_token = bytes.size > RPC_ARGUMENTS_BYTES_MAX && !checked;
+        rpc_put_request(request, call->checks_token ? &token_check : call->method, &body,
+                        &call->error);
     }
     if ((call->method->flags & RPC_MATCHES) != 0) {
         struct reader entries = reader_from(rpc_find(&body, "Match.Entries"));
@@ -155,19 +185,10 @@ static void put_idle_request(struct buffer *out)
     http_put_header_text(out, "Host", "rpc");
 }
 
-static bool call_hear(void *context, void *state, struct slice bytes, struct buffer *request)
+/* Appends the HTTP request for the complete call in call->in. Returns false if the call is
+ * malformed or memory runs out. */
+static bool call_request(const struct rpc *rpc, struct call *call, struct buffer *request)
 {
-    struct call *call = state;
-
-    if (bytes.size == 0) {
-        return true;
-    }
-    if (call->requested || !call_gather(call, bytes, 2)) {
-        return false;
-    }
-    if (call->values > 0) {
-        return true;
-    }
     struct reader it = reader_from(slice_from(call->in.data, call->in.size < RPC_HEADER_BYTES_MAX
                                                                  ? call->in.size
                                                                  : RPC_HEADER_BYTES_MAX));
@@ -184,15 +205,38 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
     /* A name that is too long to copy cannot be that of a known method, so the failure is
      * ignored. */
     (void)slice_copy_text(name, call->name, sizeof(call->name));
-    call_translate(context, call, name,
+    call_translate(rpc, call, name,
                    slice_from(call->in.data + header.size, call->in.size - header.size), request);
     if (call->error.size > 0) {
+        call->checks_token = false;
         buffer_clear(request);
         put_idle_request(request);
         http_put_head_end(request);
     }
-    buffer_deinit(&call->in);
+    if (!call->checks_token) {
+        buffer_deinit(&call->in);
+    }
     return !call->error.failed;
+}
+
+static bool call_hear(void *context, void *state, struct slice bytes, struct buffer *request)
+{
+    struct call *call = state;
+
+    if (bytes.size == 0) {
+        return true;
+    }
+    if (call->requested || !call_gather(call, bytes, 2)) {
+        return false;
+    }
+    return call->values > 0 || call_request(context, call, request);
+}
+
+static bool call_resume(void *context, void *state, struct buffer *request)
+{
+    struct call *call = state;
+
+    return !call->checks_token || call_request(context, call, request);
 }
 
 /* --- Replies --- */
@@ -281,9 +325,8 @@ static struct slice call_outcome(struct call *call)
                : json;
 }
 
-static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *out)
+static void put_header(const struct call *call, struct buffer *out)
 {
-    const struct slice json = call->error.size == 0 ? call_outcome(call) : SLICE_EMPTY;
     msgpack_packer packer = pack_into(out);
 
     msgpack_pack_map(&packer, 3);
@@ -292,6 +335,35 @@ static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *o
     msgpack_pack_uint64(&packer, call->sequence);
     pack_put_text(out, "ServiceMethod");
     pack_put_text(out, call->name);
+}
+
+/* Appends the part of the reply's body that precedes the value from the HTTP response. */
+static void put_members(const struct rpc *rpc, const struct call *call, struct buffer *out)
+{
+    const bool source = (call->method->flags & RPC_SOURCE) != 0;
+
+    if (call->method->member == NULL) {
+        return;
+    }
+    put_query_meta(rpc, http_response_index(call->response), 1U + source + call->response->filtered,
+                   out);
+    if (call->response->filtered) {
+        pack_put_text(out, "ResultsFilteredByACLs");
+        pack_put_bool(out, true);
+    }
+    if (source) {
+        pack_put_text(out, "SourceDatacenter");
+        pack_put_text(out, rpc->datacenter);
+    }
+    pack_put_text(out, call->method->member);
+}
+
+static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *out)
+{
+    const struct slice json = call->error.size == 0 ? call_outcome(call) : SLICE_EMPTY;
+    msgpack_packer packer = pack_into(out);
+
+    put_header(call, out);
     if (call->error.size > 0) {
         return record_from_json(out, SLICE_LITERAL("{}"));
     }
@@ -305,21 +377,7 @@ static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *o
         buffer_deinit(&entries);
         return true;
     }
-    if (call->method->member != NULL) {
-        const bool source = (call->method->flags & RPC_SOURCE) != 0;
-
-        put_query_meta(rpc, http_response_index(call->response),
-                       1U + source + call->response->filtered, out);
-        if (call->response->filtered) {
-            pack_put_text(out, "ResultsFilteredByACLs");
-            msgpack_pack_true(&packer);
-        }
-        if (source) {
-            pack_put_text(out, "SourceDatacenter");
-            pack_put_text(out, rpc->datacenter);
-        }
-        pack_put_text(out, call->method->member);
-    }
+    put_members(rpc, call, out);
     if ((call->method->flags & RPC_MATCHES) == 0) {
         return record_from_json(out, json);
     }
@@ -330,36 +388,86 @@ static bool put_reply(const struct rpc *rpc, struct call *call, struct buffer *o
     return true;
 }
 
+/* Returns true if the response is long, and is the value with which its reply ends. */
+static bool call_is_long(const struct call *call)
+{
+    return call->error.size == 0 && http_response_body(call->response).size > RPC_WHOLE_BYTES_MAX &&
+           http_response_status(call->response) == 200 && call->method->response == NULL &&
+           (call->method->flags & (RPC_ID | RPC_MATCHES | RPC_NO_ENTRIES)) == 0;
+}
+
+/* Converts the part of a long response that has arrived, and frees that part. */
+static bool call_convert(const struct rpc *rpc, struct call *call)
+{
+    struct buffer *body = &call->response->body;
+    struct slice rest = buffer_slice(body);
+
+    if (call->partial == NULL) {
+        if ((call->partial = calloc(1, sizeof(*call->partial))) == NULL) {
+            return false;
+        }
+        put_header(call, &call->partial->bytes);
+        put_members(rpc, call, &call->partial->bytes);
+    }
+    const bool ok = record_packer_feed(&call->partial->packer, &call->partial->bytes, &rest,
+                                       call->response->complete);
+
+    if (rest.size < body->size) {
+        memmove(body->data, rest.data, rest.size);
+        body->size = rest.size;
+    }
+    return ok;
+}
+
+/* Returns true if the response to the token check lets the call continue. A datacenter that runs
+ * Consul or Proconsul 0.4.0 lacks that endpoint. */
+static bool call_is_permitted(const struct call *call)
+{
+    const unsigned status = http_response_status(call->response);
+
+    return status == 200 || status == 404 || status == 501;
+}
+
 static bool call_say(void *context, void *state, struct slice bytes, struct buffer *reply)
 {
     struct call *call = state;
+    bool ok = true;
 
     if (!call->requested || !call_feed(call, bytes)) {
         return false;
     }
-    const size_t size = http_response_body(call->response).size;
-
-    if (size > RPC_RESPONSE_BYTES_MAX && call->error.size == 0) {
+    if (call->response->received_bytes > RPC_RESPONSE_BYTES_MAX && call->error.size == 0) {
         buffer_append_text(
             &call->error, "Result too large: narrow the query, or send it to a server's HTTP port");
     }
     if (call->error.size > 0) {
         buffer_deinit(&call->response->body);
+        call_drop_partial(call);
+    }
+    if ((call->partial != NULL || call_is_long(call)) && !call_convert(context, call)) {
+        return false;
     }
     if (!call->response->complete) {
         return true;
     }
-    const bool ok = put_reply(context, call, reply);
-
+    if (call->partial != NULL) {
+        assert(reply->data == NULL);
+        *reply = call->partial->bytes;
+        call->partial->bytes = (struct buffer){0};
+    } else if (!call->checks_token || !call_is_permitted(call)) {
+        call->checks_token = false;
+        buffer_deinit(&call->in);
+        ok = put_reply(context, call, reply);
+    }
     call_drop_response(call);
-    call->requested = false;
+    call->requested = call->checks_token;
     return ok;
 }
 
-const struct http_adapter rpc_calls = {false,    sizeof(struct call), call_hear,
-                                       call_say, call_forget,         call_cost};
-const struct http_adapter rpc_yamux = {true,     sizeof(struct call), call_hear,
-                                       call_say, call_forget,         call_cost};
+const struct http_adapter rpc_calls = {false,       sizeof(struct call), call_hear, call_say,
+                                       call_resume, call_forget,         call_cost};
+const struct http_adapter rpc_yamux = {true,        sizeof(struct call), call_hear, call_say,
+                                       call_resume, call_forget,         call_cost};
 
 /* --- Requests for a certificate --- */
 
@@ -379,8 +487,8 @@ static bool signing_hear(void *context, void *state, struct slice bytes, struct 
            call_hear(context, state, bytes, request);
 }
 
-const struct http_adapter rpc_signing = {false,    sizeof(struct call), signing_hear,
-                                         call_say, call_forget,         call_cost};
+const struct http_adapter rpc_signing = {false,       sizeof(struct call), signing_hear, call_say,
+                                         call_resume, call_forget,         call_cost};
 
 /* --- Snapshots --- */
 
@@ -450,5 +558,5 @@ static bool snapshot_say(void *context, void *state, struct slice bytes, struct 
     return true;
 }
 
-const struct http_adapter rpc_snapshots = {false,        sizeof(struct call), snapshot_hear,
-                                           snapshot_say, call_forget,         call_cost};
+const struct http_adapter rpc_snapshots = {
+    false, sizeof(struct call), snapshot_hear, snapshot_say, call_resume, call_forget, call_cost};

@@ -14,8 +14,8 @@ enum {
     RPC_CALL_BYTES_MAX = 16 * 1024 * 1024,
     /* Maximum size of an RPC call apart from the record, value or operations that it writes. */
     RPC_ARGUMENTS_BYTES_MAX = 128 * 1024,
-    /* Maximum size of the JSON response from which one RPC reply is built. That response is
-     * buffered in full. */
+    /* Maximum size of the JSON response from which one RPC reply is built. The reply is buffered in
+       full. */
     RPC_RESPONSE_BYTES_MAX = 64 * 1024 * 1024,
 };
 

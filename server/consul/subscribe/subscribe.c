@@ -15,8 +15,6 @@ enum {
     /* Maximum number of subscriptions on one connection. An agent has one for each distinct query.
      */
     SUBSCRIBE_STREAMS_MAX = 10000,
-    /* The memory that is charged for a gRPC connection, including that of libnghttp2. */
-    SUBSCRIBE_CONN_BYTES = 48 * 1024,
     /* Interval between checks of whether the server may still serve subscriptions. */
     SUBSCRIBE_TICK_MS = 250,
     /* A server without a leader accepts an agent's gRPC connection only if it refused one within
@@ -101,7 +99,6 @@ static void conn_on_down(struct h2_session *session, const char *reason)
     log_write(LOG_DEBUG, "agent.server", "a gRPC connection has ended: reason=\"%s\"", reason);
     LIST_REMOVE(conn, entry);
     subscribe->conn_count--;
-    budget_release(&conn->charge);
     free(conn);
     subscribe_release(subscribe);
 }
@@ -122,16 +119,13 @@ void subscribe_take(struct subscribe *subscribe, struct stream *stream)
         service == SUBSCRIBE_SERVES_ALL ||
         (service == SUBSCRIBE_SERVES_LAST_RESORT && subscribe_peer_returns(subscribe, stream));
     struct subscribe_conn *conn = serves ? calloc(1, sizeof(*conn)) : NULL;
-    const struct h2_options options = {
-        .streams_max = SUBSCRIBE_STREAMS_MAX, .handlers = &conn_handlers, .context = conn};
+    const struct h2_options options = {.streams_max = SUBSCRIBE_STREAMS_MAX,
+                                       .budget = stream_budget(stream),
+                                       .scheduler = &subscribe->scheduler,
+                                       .handlers = &conn_handlers,
+                                       .context = conn};
 
-    if (conn == NULL) {
-        return;
-    }
-    budget_attach(&conn->charge, stream_budget(stream));
-    if (!budget_set(&conn->charge, SUBSCRIBE_CONN_BYTES) ||
-        (conn->session = h2_take(stream, &options)) == NULL) {
-        budget_release(&conn->charge);
+    if (conn == NULL || (conn->session = h2_take(stream, &options)) == NULL) {
         free(conn);
         return;
     }
@@ -158,8 +152,9 @@ struct subscribe *subscribe_new(const struct subscribe_options *options)
         /* Initializing these handles cannot fail. */
         (void)uv_idle_init(options->loop, &subscribe->idle);
         (void)uv_timer_init(options->loop, &subscribe->timer);
-        subscribe->idle.data = subscribe->timer.data = subscribe;
-        subscribe->handles = 2;
+        h2_scheduler_init(&subscribe->scheduler, options->loop);
+        subscribe->idle.data = subscribe->timer.data = subscribe->scheduler.idle.data = subscribe;
+        subscribe->handles = 3;
     }
     return subscribe;
 }
@@ -184,5 +179,6 @@ void subscribe_free(struct subscribe *subscribe)
     watch_remove(subscribe->options.watches, &subscribe->acl_watch);
     watch_remove(subscribe->options.watches, &subscribe->restore_watch);
     uv_close((uv_handle_t *)&subscribe->idle, subscribe_on_handle_closed);
+    uv_close((uv_handle_t *)&subscribe->scheduler.idle, subscribe_on_handle_closed);
     uv_close((uv_handle_t *)&subscribe->timer, subscribe_on_handle_closed);
 }

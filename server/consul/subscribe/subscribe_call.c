@@ -28,8 +28,8 @@ enum {
     SUBSCRIBE_CHANGE_BYTES_MAX = 3 * 1024 * 1024,
     /* Time budget per event loop iteration for serving subscriptions, in nanoseconds. */
     SUBSCRIBE_ITERATION_NS = 2 * 1000 * 1000,
-    /* The memory that is charged for an idle subscription, including that of libnghttp2. */
-    SUBSCRIBE_CALL_BYTES = 2048,
+    /* The memory that is charged for an idle subscription, apart from its HTTP/2 stream. */
+    SUBSCRIBE_CALL_BYTES = 1024,
     SUBSCRIBE_REMOTE_BYTES = 2048, /* What a request to another datacenter adds to that. */
 };
 
@@ -497,7 +497,9 @@ static void call_step(struct call *call)
     }
     if (out.failed || (follows && out.size > SUBSCRIBE_CHANGE_BYTES_MAX)) {
         call_end(call, GRPC_ABORTED, CALL_RESET);
-    } else if (call_charge(call, h2_queue_bytes(call->stream) + out.size) && out.size > 0) {
+    } else if (call_charge(call, out.size) && out.size > 0) {
+        /* The stream pays for the output from here on. */
+        budget_force(&call->charge, call->charge.bytes - out.size);
         h2_send(call->stream, buffer_slice(&out));
     }
     buffer_deinit(&out);
@@ -552,7 +554,7 @@ void call_on_headers(struct h2_stream *stream, struct strings headers, bool last
     h2_stream_set_context(stream, call);
     LIST_INSERT_HEAD(&call->subscribe->calls, call, entry);
     call->subscribe->call_count++;
-    budget_attach(&call->charge, conn->charge.budget);
+    budget_attach(&call->charge, h2_budget(conn->session));
     (void)call_charge(call, 0); /* On failure, it has ended the call. */
 }
 

@@ -108,6 +108,7 @@ struct subscribe {
     struct subscribe_options options;
     LIST_HEAD(, subscribe_conn) conns;
     size_t conn_count;
+    struct h2_scheduler scheduler;
     LIST_HEAD(, call) calls;
     size_t call_count;
     TAILQ_HEAD(, call) due;                       /* The calls that have work to do. */
@@ -129,7 +130,6 @@ struct subscribe_conn {
     LIST_ENTRY(subscribe_conn) entry;
     struct subscribe *subscribe;
     struct h2_session *session;
-    struct budget_charge charge;
     /* When the connection is closed if the server is still only a last resort (uv_now). */
     uint64_t tolerated_ms;
 };

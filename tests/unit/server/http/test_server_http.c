@@ -434,6 +434,39 @@ static void test_pipelining_is_bounded(void **state)
     client_close(&client);
 }
 
+/* Counts a request, and pretends that it has used up the time of the event loop iteration. */
+static bool count_costly(void *context, struct http_request *request)
+{
+    unsigned *count = context;
+
+    ++*count;
+    request->conn->http->work_until_ns = 1;
+    return true;
+}
+
+static void test_pipelined_requests_wait_for_the_next_iteration(void **state)
+{
+    enum { COUNT = 10 };
+    struct http_fixture *fixture = *state;
+    struct buffer requests = {0};
+    struct client client;
+    unsigned count = 0;
+
+    fixture->server.http->options.gate = count_costly;
+    fixture->server.http->options.gate_context = &count;
+    for (unsigned i = 0; i < COUNT; i++) {
+        buffer_append_text(&requests, "GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n");
+    }
+    client_open(fixture, &client);
+    assert_int_equal(write(client.fd, requests.data, requests.size), requests.size);
+    assert_int_equal(shutdown(client.fd, SHUT_WR), 0);
+    step_until(fixture, count > 0);
+    assert_in_range(count, 1, 2);
+    client_expect(fixture, &client, "127.0.0.1:8300", COUNT);
+    client_close(&client);
+    buffer_deinit(&requests);
+}
+
 /* --- clients that disconnect --- */
 
 static void test_a_vanished_client_leaves_no_waiter(void **state)
@@ -663,6 +696,7 @@ int main(int argc, char **argv)
         TEST(test_too_many_connections_of_one_client_get_an_error),
         TEST(test_running_out_of_descriptors_is_survived),
         TEST(test_pipelining_is_bounded),
+        TEST(test_pipelined_requests_wait_for_the_next_iteration),
         TEST(test_a_vanished_client_leaves_no_waiter),
         TEST(test_a_reset_connection_leaves_no_waiter),
         TEST(test_a_client_may_disconnect_during_its_body),

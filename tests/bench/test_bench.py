@@ -117,6 +117,7 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
                                           ("site-workloads --product=proconsul --rounds=1", "a catalog registration"),
                                           ("site-workloads --rounds=1 --only=put,get-large --before=" + BINARY, "floor"),
                                           ("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),
+                                          ("longest-step --nodes=10 --connections=1 --seconds=0", "| Gossip |"),
                                           ("curves --most=1000 --only=keys,waiters --images=", "| memory per query, KiB |")])
 def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     script, *arguments = command.split()

@@ -177,19 +177,28 @@ int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas)
     return mark_set(txn, PRIMARY_RECORD_LOCAL, key, cas == PRIMARY_LOCK_LOCAL, true);
 }
 
-/* Returns STORE_ENOTFOUND unless the member key may tie an instance of `service` that is not on the
- * node of its session. The permission was checked only for the name that Patroni derives. */
+/* Returns STORE_ENOTFOUND unless the member key may tie the instance in `tie`. For other nodes than
+ * the session's, the permission was checked only for the service name that Patroni derives. A key
+ * with a PRIMARY_RECORD_LOCAL mark has failed that check. It must not tie that service on the
+ * session's node either, because the instance there may have been replaced since. */
 static int member_reaches(const struct primary_update *update, struct slice key,
-                          const struct primary_member *member, struct slice service)
+                          const struct primary_member *member, const struct primary_tie *tie)
 {
+    const bool own_node = slice_equal_nocase(member->node, tie->node);
     struct buffer name = {0};
-    bool local = true;
-    int rc = update->legacy ? STORE_OK : mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
+    bool local;
+
+    if (update->legacy) {
+        return own_node ? STORE_OK : STORE_ENOTFOUND;
+    }
+    int rc = mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
 
     patroni_service_name(&name, member->scope);
+    const bool derived = slice_equal(buffer_slice(&name), tie->service);
+
     if (name.failed) {
         rc = STORE_ENOMEM;
-    } else if (rc == STORE_OK && (local || !slice_equal(buffer_slice(&name), service))) {
+    } else if (rc == STORE_OK && (derived ? local : !own_node)) {
         rc = STORE_ENOTFOUND;
     }
     buffer_deinit(&name);
@@ -215,9 +224,7 @@ int primary_member_match(const struct primary_update *update, struct slice key,
     if (rc != STORE_OK || untrusted) {
         return rc != STORE_OK ? rc : STORE_ENOTFOUND;
     }
-    return slice_equal_nocase(out->node, tie->node)
-               ? STORE_OK
-               : member_reaches(update, key, out, tie->service);
+    return member_reaches(update, key, out, tie);
 }
 
 /* --- the index of member keys --- */
@@ -314,6 +321,26 @@ int primary_member_update(const struct primary_update *update, struct slice key)
 }
 
 /* --- finding the member keys of an instance --- */
+
+int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *exists)
+{
+    struct buffer prefix = {0};
+    struct store_scan scan;
+    struct slice key, value;
+
+    buffer_append_char(&prefix, PRIMARY_RECORD_MEMBER);
+    buffer_put_string(&prefix, service_id);
+    int rc = prefix.failed ? STORE_ENOMEM
+                           : store_scan_begin(&scan, txn, STORE_PRIMARY, buffer_slice(&prefix));
+
+    if (rc == STORE_OK) {
+        rc = store_scan_next(&scan, &key, &value);
+        store_scan_end(&scan);
+    }
+    buffer_deinit(&prefix);
+    *exists = rc == STORE_OK;
+    return unless_missing(rc);
+}
 
 /* Examines up to `limit` records of `table` whose keys consist of `prefix` and a member key. */
 static int find_below(const struct primary_update *update, enum store_table table,

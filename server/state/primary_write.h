@@ -114,5 +114,8 @@ int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas);
 /* Returns true if `key` has the form of a Patroni member key, PREFIX/members/NAME. For other keys,
  * primary_lock_trust always returns 0. */
 bool primary_is_member_key(struct slice key);
+/* Sets `*exists` if a locked member key may tie an instance with this service ID. That is never the
+ * case while the rule is off, or below FEATURE_LEVEL_0_5. */
+int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *exists);
 
 #endif

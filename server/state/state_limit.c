@@ -29,6 +29,7 @@ int state_size_get(struct store_txn *txn, struct state_size *out)
     struct reader it = reader_from(value);
 
     out->limit_bytes = reader_u64(&it);
+    out->reserve_from_bytes = reader_u64(&it);
     return reader_done(&it) ? store_size_get(txn, &out->bytes) : STORE_ECORRUPT;
 }
 
@@ -41,7 +42,7 @@ uint64_t state_reserve_start(uint64_t limit_bytes)
 
 int state_limit_set(struct store_txn *txn, uint64_t limit_bytes)
 {
-    const uint64_t value = htole64(limit_bytes);
+    const uint64_t start = state_reserve_start(limit_bytes);
     struct state_size before;
     int rc = state_size_get(txn, &before);
 
@@ -49,10 +50,15 @@ int state_limit_set(struct store_txn *txn, uint64_t limit_bytes)
     /* Version 0.4.0 may have written to this store until now, and does not keep the size. */
     if (rc == STORE_OK && before.limit_bytes == 0) {
         rc = store_size_recount(txn);
+        rc = rc != STORE_OK ? rc : store_size_get(txn, &before.bytes);
     }
+    /* A leader with too small a setting must not leave Patroni without a reserve. */
+    const uint64_t value[] = {htole64(limit_bytes),
+                              htole64(before.bytes > start ? before.bytes : start)};
+
     return rc != STORE_OK ? rc
                           : store_put(txn, STORE_SETTING, STATE_LIMIT_KEY,
-                                      slice_from((const char *)&value, sizeof(value)));
+                                      slice_from((const char *)value, sizeof(value)));
 }
 
 /* --- Patroni's writes (patroni/dcs/consul.py) --- */
@@ -108,7 +114,8 @@ static int patroni_writes_key(struct store_txn *txn, const struct command *comma
 }
 
 /* Sets `*serves` if the registration is for the service SCOPE/NAME or for its check, and the node
- * has the session SCOPE-NAME. */
+ * has the session SCOPE-NAME. Behind a load balancer, that session is on another node, so a locked
+ * member key is enough. */
 static int patroni_registers(struct store_txn *txn, const struct catalog_registration *registration,
                              bool *serves)
 {
@@ -129,9 +136,10 @@ static int patroni_registers(struct store_txn *txn, const struct catalog_registr
     const struct slice scope = slice_from(id.data, (size_t)(slash - id.data));
     const struct slice member = slice_from(slash + 1, id.size - scope.size - 1);
     struct slice matched;
-    int rc = session_scan_begin_node(&scan, txn, registration->node.name);
+    int rc = primary_member_exists(txn, id, serves);
 
-    if (rc != STORE_OK) {
+    if (rc != STORE_OK || *serves ||
+        (rc = session_scan_begin_node(&scan, txn, registration->node.name)) != STORE_OK) {
         return rc;
     }
     for (int i = 0; rc == STORE_OK && !*serves && i < PATRONI_SESSIONS_SEARCHED; i++) {
@@ -207,16 +215,17 @@ int state_growth_fits(const struct state_growth *growth, struct store_txn *txn,
 {
     const uint64_t limit = growth->before.limit_bytes;
     const uint64_t start = state_reserve_start(limit);
+    const uint64_t reserve_from = growth->before.reserve_from_bytes;
     uint64_t bytes = 0, records = 0;
     int rc = store_size_get(txn, &bytes);
 
     assert(growth->near_limit);
     *fits = bytes <= growth->before.bytes || bytes <= start;
-    if (rc != STORE_OK || *fits || bytes > limit) {
+    if (rc != STORE_OK || *fits || bytes > reserve_from + (limit - start)) {
         return rc;
     }
     /* A check must be able to fail, and a policy to be tightened, in a full store. */
-    if (bytes <= start + (limit - start) / 2 &&
+    if (bytes <= reserve_from + (limit - start) / 2 &&
         (command->type == COMMAND_REGISTER || command->type == COMMAND_ACL ||
          command->type == COMMAND_COORDINATES)) {
         rc = count_records(txn, &records);

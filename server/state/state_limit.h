@@ -32,6 +32,9 @@ enum {
 struct state_size {
     uint64_t bytes;       /* The logical size, or 0 if no limit is stored. */
     uint64_t limit_bytes; /* 0 if no limit is stored. */
+    /* The size at which the reserve begins. It is above state_reserve_start if the state was
+     * already larger than that when the limit was set. */
+    uint64_t reserve_from_bytes;
 };
 /* Gets the size of the state and its limit. Returns 0 or a store error. */
 int state_size_get(struct store_txn *txn, struct state_size *out);

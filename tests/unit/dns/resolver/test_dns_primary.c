@@ -197,13 +197,18 @@ static struct script {
      "on;" BALANCED "reg s3 pg/a 1 replica; end pg-a; session pg-a#2 s3; member " P
      "/members/a pg-a#2 1 primary;"
      "lock " P "/leader pg-a#2 a; ask master 1; flags s2 pg/a lhLR; flags s3 pg/a lhLRx"},
-    {"balancer: the holder is named although its key may tie only one copy",
+    {"balancer: the holder is named although its key may no longer tie its copies",
      "on;" BALANCED "reg s1 pg/a 1 replica; local " P "/members/a pg-a 1 primary; ask master 1"},
     {"balancer: a copy that arrives after the member key has expired",
      "on;" BALANCED "end pg-a;" LEAD(P, "b") "reg s3 pg/a 1 master; ask master -"},
     {"balancer: permission for one instance does not reach other nodes",
      "on; reg n1 pg/a 1 master; session pg-a n2; session pg-b n2; local evil/pg/members/a pg-a 1;"
      "lock evil/pg/leader pg-b b; ask master 1; save; restore; ask master 1"},
+    {"balancer: permission for a former instance does not reach Patroni's on the same server",
+     "on;" BALANCED "session pg-a#2 s2; local evil/pg/members/a pg-a#2 1; flags s2 pg/a lhLR;"
+     "end pg-a;" LEAD(P, "b") "reg s2 pg/a 1 master,x; ask master -"},
+    {"permission for one instance ties that instance",
+     "on; reg n1 x/a 1 master; session x-a n1; local s/x/members/a x-a 1; flags n1 x/a l"},
     {"balancer: permission for another service does not reach other nodes",
      "on; reg n1 x/a 1 master; session x-a n2; member evil/x/members/a x-a 1; flags n1 x/a untied"},
     {"balancer: members keep their names while they renew",

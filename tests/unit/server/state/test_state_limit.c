@@ -179,6 +179,46 @@ static void patroni_fails_over_after_others_have_filled_the_state(void **state)
     machine_close(&machine);
 }
 
+/* Behind a load balancer, a member's registration and its session are on different servers. */
+static void patroni_registers_on_another_node_in_a_full_state(void **state)
+{
+    const struct catalog_service own = {.id = text("pg/a"), .name = text("pg")};
+    const struct catalog_service other = {.id = text("pg/b"), .name = text("pg")};
+    struct machine machine;
+
+    (void)state;
+    machine_open(&machine, SMALL_LIMIT);
+    assert_true(add_checks(&machine, passing, 0, 1) && add_session(&machine, 1, "pg-a", NULL));
+    assert_true(write_key(&machine, COMMAND_KV_LOCK, text("service/pg/members/a"),
+                          text("{\"conn_url\":\"postgres://10.0.0.1:5432/postgres\"}"), 1));
+    fill(&machine);
+    encode_checks(&machine.command, text("server"), &other, passing, 0, 0);
+    assert_false(machine_apply(&machine));
+    encode_checks(&machine.command, text("server"), &own, passing, 0, 0);
+    assert_true(machine_apply(&machine));
+    machine_close(&machine);
+}
+
+/* An election is enough to lower the limit, if the new leader has a smaller setting. */
+static void a_limit_below_the_size_leaves_a_reserve(void **state)
+{
+    enum { LOWER_LIMIT = SMALL_LIMIT / 4 };
+    struct machine machine;
+
+    (void)state;
+    machine_open(&machine, SMALL_LIMIT);
+    assert_true(add_checks(&machine, passing, 0, 1) && put(&machine, text("k"), 2 * LOWER_LIMIT));
+    command_encode_state_limit(&machine.command, FEATURE_LEVEL_0_5, LOWER_LIMIT);
+    assert_true(machine_apply(&machine));
+    assert_false(put(&machine, text("other"), 1));
+    assert_true(add_checks(
+        &machine, (struct catalog_check){.id = text("c"), .status = text("critical")}, 0, 1));
+    assert_true(patroni_joins(&machine, 1, "pg-a", "service/pg/members/a"));
+    assert_true(write_key(&machine, COMMAND_KV_LOCK, text("service/pg/leader"), text("a"), 1));
+    assert_false(put(&machine, text("service/pg/status"), LOWER_LIMIT / STATE_RESERVE_DIVISOR));
+    machine_close(&machine);
+}
+
 /* Version 0.4.0 writes to the store without keeping its size. */
 static void the_first_limit_counts_the_existing_records(void **state)
 {
@@ -502,6 +542,8 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_full_state_refuses_only_what_enlarges_it),
         cmocka_unit_test(patroni_fails_over_after_others_have_filled_the_state),
+        cmocka_unit_test(patroni_registers_on_another_node_in_a_full_state),
+        cmocka_unit_test(a_limit_below_the_size_leaves_a_reserve),
         cmocka_unit_test(the_first_limit_counts_the_existing_records),
         cmocka_unit_test(an_import_counts_the_copies_of_tags),
         cmocka_unit_test(the_copies_of_tags_are_limited_from_level_5),

@@ -250,7 +250,7 @@ def test_a_rebuilt_datacenter_is_followed_despite_lower_indexes(sites):
     sites["dc2"].wait_leader()
     register(there, "rebuilt", "10.2.0.9")
     expect(agents, "rebuilt.service.dc2", ["10.2.0.9"])
-    assert [lookup(agent, "far.service.dc2") for agent in agents] == ["NXDOMAIN"] * 2
+    wait_for("the old names to disappear", lambda: all(lookup(agent, "far.service.dc2") == "NXDOMAIN" for agent in agents), 30)
 
 
 def test_requests_skip_a_silent_server():

@@ -13,6 +13,7 @@
 #include "server/base/wall.h"
 #include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
+#include "server/state/primary_write.h"
 
 enum {
     /* Associativity of the token cache: the number of slots in http->tokens in which a given secret
@@ -447,10 +448,28 @@ static bool leader_is_optional(const struct http_request *request)
     return http_is_local(request->path) || http_has_param(request, "stale");
 }
 
+/* Returns true if the request locks a Patroni member key with a session that this server does not
+ * have yet. Behind a load balancer, another server may have created the session a moment ago. The
+ * key would then tie no instance (primary_lock_trust). */
+static bool lock_lacks_session(const struct http_request *request)
+{
+    struct http_server *http = request->conn->http;
+    struct uuid id;
+
+    if (!primary_is_member_key(request->rest) ||
+        !uuid_parse(http_param_value(request, "acquire"), &id) || http_read_txn(http) != STORE_OK) {
+        return false;
+    }
+    const bool lacks = primary_lock_lacks_session(&http->txn, &id);
+
+    store_read_reset(&http->txn);
+    return lacks;
+}
+
 /* Returns true if the local store must catch up with the leader before the request is authorized,
  * because the store may lack a recent change. Catching up is necessary in two cases: before a
- * request is denied, since its token may be new, and before a write whose required permissions
- * depend on the data that the write replaces. */
+ * request is denied, since its token may be new, and before a write whose authorization depends on
+ * the stored data. */
 static bool leader_is_needed(const struct http_request *request)
 {
     const bool writes = request->method != HTTP_METHOD_GET && !http_is_local(request->path);
@@ -458,7 +477,8 @@ static bool leader_is_needed(const struct http_request *request)
     struct replica_freshness freshness;
 
     if (request->caller.permissions != NULL &&
-        (writes ? of_key && route_is_granted(request) : route_admits(request))) {
+        (writes ? of_key && route_is_granted(request) && !lock_lacks_session(request)
+                : route_admits(request))) {
         return false;
     }
     replica_freshness(request->conn->http->options.replica, &freshness);

@@ -131,6 +131,13 @@ uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, 
     return rc == STORE_ENOTFOUND && anywhere ? 0 : PRIMARY_LOCK_UNTRUSTED;
 }
 
+bool primary_lock_lacks_session(struct store_txn *txn, const struct uuid *session)
+{
+    struct session found;
+
+    return session_get(txn, session, &found) == STORE_ENOTFOUND;
+}
+
 static int mark_get(struct store_txn *txn, enum primary_record mark, struct slice key, bool *set)
 {
     struct primary_key bytes;

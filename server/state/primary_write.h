@@ -108,6 +108,9 @@ int primary_keep_apply(const struct primary_write *write, const struct primary_k
  * not have the session. */
 uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, struct slice key,
                             const struct uuid *session);
+/* Returns true if the state in `txn` does not have the session. The server must then catch up with
+ * the leader before it calls primary_lock_trust. */
+bool primary_lock_lacks_session(struct store_txn *txn, const struct uuid *session);
 /* Call this after granting a lock on `key`. If the key is a Patroni member key, stores which
  * instances it may tie. `cas` is the operation's compare-and-set index. */
 int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas);

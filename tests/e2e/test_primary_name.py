@@ -2,6 +2,8 @@
 The tests write what Patroni writes; tests/unit/dns/resolver/test_dns_primary.c has the other cases."""
 import base64
 import concurrent.futures
+import contextlib
+import http.client
 import json
 import os
 
@@ -10,7 +12,7 @@ import dns.message
 import dns.query
 import pytest
 
-from cluster import DNS_PORT, PATIENT, Cluster, wait_for
+from cluster import DNS_PORT, HTTP_PORT, PATIENT, Cluster, wait_for
 from wire import Caller
 
 MASTER = "a3f1c9d2-5b7e-4c60-9d18-2e4f6a8b0c1d"
@@ -194,6 +196,27 @@ def test_an_instance_with_the_same_id_gives_no_permission_on_other_nodes(cluster
     session = put(pg.server, "/v1/session/create", {"Name": "twin-m1", "Node": "twin-n3", "Checks": []}, token)["ID"]
     assert put(pg.server, "/v1/kv/mine/twin/members/m1?acquire=" + session, {"conn_url": "postgres://10.0.0.1:5432/postgres"}, token)
     pg.lead(2)  # The real tie is still there.
+    pg.expect([2])
+
+
+def test_a_server_that_lacks_the_new_session_still_ties_its_member(cluster):
+    """A load balancer sends the creation of the session and the write of the member key to different servers."""
+    pg = Patroni(cluster, "spread")
+    pg.server = cluster.wait_leader()
+    follower = next(server for server in cluster.servers if server is not pg.server)
+    pg.register(3, Service={"Service": "spread", "ID": "spread/m3", "Address": "10.0.0.3", "Port": 5432, "Tags": ["primary", "master"]})
+    pg.expect([1, 2, 3])
+    with contextlib.closing(http.client.HTTPConnection(follower.address, HTTP_PORT, timeout=60)) as connection:
+        connection.request("GET", "/v1/status/leader")
+        connection.getresponse().read()
+        follower.pause()
+        try:
+            connection.request("PUT", "/v1/kv/service/spread/members/m3?acquire=" + pg.session(3, pg.token),
+                               json.dumps({"conn_url": "postgres://10.0.0.3:5432/postgres"}), {"X-Consul-Token": pg.token})
+        finally:
+            follower.resume()
+        assert json.load(connection.getresponse()) is True
+    pg.lead(2)
     pg.expect([2])
 
 

@@ -765,6 +765,7 @@ static int store_write_start(struct store *store, struct store_txn *txn, bool ma
     }
     txn->mdb_txn = mdb_txn;
     txn->used_bytes = store_env_end_bytes(store, mdb_txn_env(mdb_txn));
+    store_cache_clear(&store->cache);
     return STORE_OK;
 }
 
@@ -907,6 +908,7 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
     txn->mdb_txn = savepoint->mdb_parent;
     savepoint->mdb_parent = NULL;
     txn->store->redo.size = txn->store->redo_savepoint_bytes;
+    store_cache_clear(&txn->store->cache);
     txn->used_bytes = savepoint->used_bytes;
     txn->topics_noted = savepoint->topics_noted;
     txn->growth_bytes = savepoint->growth_bytes;

@@ -301,6 +301,10 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
 /* Looks up a record. `*value` borrows from the transaction. Returns STORE_ENOTFOUND if the key does
  * not exist. */
 int store_get(struct store_txn *txn, enum store_table table, struct slice key, struct slice *value);
+/* Like store_get, but faster for a small record that a write transaction reads repeatedly. `*value`
+ * is valid only until the next operation on `txn`, even if that is a read. */
+int store_get_small(struct store_txn *txn, enum store_table table, struct slice key,
+                    struct slice *value);
 /* Inserts or replaces a record, copying the key and value. The value must not point into memory
  * read from this transaction. Returns STORE_EFULL if the size limit is reached. After a failure,
  * the caller must abort the transaction. */

@@ -1,9 +1,7 @@
 /* Makes an in-memory copy of the store, and records and replays the changes of transactions.
  * store_writer.c uses both while a write to the disk is stalled.
  *
- * A redo record consists of the operation (u8), the index in store.dbis (u8), and LMDB's key and
- * value as strings. Replaying a series of records twice has the same result as replaying it once.
- */
+ * Replaying a series of redo records twice has the same result as replaying it once. */
 
 #include <errno.h>
 #include <stdlib.h>
@@ -16,6 +14,14 @@ enum { COPY_STEP_BYTES = 512 * 1024 };
 
 /* --- redo records --- */
 
+/* The head of a record, which never leaves the process. The key and the value follow it. */
+struct redo_head {
+    uint8_t operation; /* enum store_redo */
+    uint8_t table;     /* the index in store.dbis */
+    uint16_t key_size;
+    size_t value_size;
+};
+
 void store_redo_add(struct store *store, enum store_redo operation, unsigned table,
                     const MDB_val *key, const MDB_val *value)
 {
@@ -24,16 +30,29 @@ void store_redo_add(struct store *store, enum store_redo operation, unsigned tab
     if (!store->redo_wanted) {
         return;
     }
-    buffer_put_u8(redo, (uint8_t)operation);
-    buffer_put_u8(redo, (uint8_t)table);
-    buffer_put_string(redo, key != NULL ? slice_from(key->mv_data, key->mv_size) : SLICE_EMPTY);
-    buffer_put_string(redo,
-                      value != NULL ? slice_from(value->mv_data, value->mv_size) : SLICE_EMPTY);
+    const struct redo_head head = {.operation = (uint8_t)operation,
+                                   .table = (uint8_t)table,
+                                   .key_size = key != NULL ? (uint16_t)key->mv_size : 0,
+                                   .value_size = value != NULL ? value->mv_size : 0};
+    const size_t size = sizeof(head) + head.key_size + head.value_size;
+    char *at = buffer_reserve(redo, size);
+
+    if (at == NULL) {
+        return; /* The buffer remembers the failure. */
+    }
+    memcpy(at, &head, sizeof(head));
+    if (head.key_size > 0) {
+        memcpy(at + sizeof(head), key->mv_data, head.key_size);
+    }
+    if (head.value_size > 0) {
+        memcpy(at + sizeof(head) + head.key_size, value->mv_data, head.value_size);
+    }
+    redo->size += size;
 }
 
-static MDB_val redo_read_string(struct reader *reader)
+static MDB_val redo_read(struct reader *reader, size_t size)
 {
-    const struct slice string = reader_string(reader);
+    const struct slice string = reader_bytes(reader, size);
 
     return (MDB_val){string.size, (void *)(uintptr_t)string.data};
 }
@@ -44,13 +63,15 @@ int store_redo_replay(const struct store *store, MDB_txn *mdb_txn, struct slice 
     int rc = 0;
 
     while (rc == 0 && reader.at != reader.end) {
-        const enum store_redo operation = reader_u8(&reader);
-        const MDB_dbi dbi = store->dbis[reader_u8(&reader)];
-        MDB_val key = redo_read_string(&reader);
-        MDB_val value = redo_read_string(&reader);
+        struct redo_head head;
+
+        memcpy(&head, reader_bytes(&reader, sizeof(head)).data, sizeof(head));
+        const MDB_dbi dbi = store->dbis[head.table];
+        MDB_val key = redo_read(&reader, head.key_size);
+        MDB_val value = redo_read(&reader, head.value_size);
 
         assert(!reader.failed);
-        switch (operation) {
+        switch ((enum store_redo)head.operation) {
         case STORE_REDO_PUT:
             rc = mdb_put(mdb_txn, dbi, &key, &value, 0);
             break;

@@ -12,6 +12,7 @@
 #include <stdatomic.h>
 
 #include "kv/store.h"
+#include "kv/store_cache.h"
 
 /* Layout of records in LMDB. A short key is stored directly in its table. It is prefixed with the
  * byte STORE_KEY_TAG, so that the LMDB key is never empty.
@@ -70,6 +71,7 @@ struct store {
     /* The copy that replaces `env` while the disk is stalled, or NULL. */
     struct store_copy *_Atomic copy;
     /* The remaining fields belong to the thread that writes. */
+    struct store_cache cache;
     uint16_t copy_count; /* The number of the latest copy. It wraps around to 1. */
     bool redo_wanted;    /* The open write transaction records its changes in `redo`. */
     struct buffer redo;

@@ -119,6 +119,17 @@ static void store_count_page(struct store_txn *txn, MDB_cursor *cursor)
     }
 }
 
+/* Updates the cache, if `txn` uses it. A NULL `value` means that the record does not exist. The
+ * cache takes only short keys, so it never holds a chunk of a long one. */
+static void store_level_remember(struct store_txn *txn, const struct store_level *level,
+                                 struct slice chunk, const struct slice *value)
+{
+    static_assert((int)STORE_CACHE_KEY_BYTES_MAX < (int)STORE_KEY_INLINE_BYTES, "see above");
+    if (txn->write && !level->directory) {
+        store_cache_set(&txn->store->cache, level->table, chunk, value);
+    }
+}
+
 static int store_level_get(struct store_txn *txn, const struct store_level *level,
                            struct slice chunk, struct slice *value)
 {
@@ -134,10 +145,14 @@ static int store_level_get(struct store_txn *txn, const struct store_level *leve
     } else if ((rc = store_cached_cursor(txn, level, &cursor)) == 0) {
         rc = mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET);
     }
+    if (rc == MDB_NOTFOUND) {
+        store_level_remember(txn, level, chunk, NULL);
+    }
     if (rc != 0) {
         return store_txn_error(txn, rc);
     }
     *value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
+    store_level_remember(txn, level, chunk, value);
     return STORE_OK;
 }
 
@@ -160,6 +175,9 @@ static int store_level_put_parts(struct store_txn *txn, const struct store_level
         memcpy((char *)mdb_value.mv_data + head.size, tail.data, tail.size);
     }
     if (rc == 0) {
+        const struct slice value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
+
+        store_level_remember(txn, level, chunk, &value);
         store_redo_add(txn->store, STORE_REDO_PUT, level->table, &mdb_key, &mdb_value);
     }
     if (rc == 0 && level->table == STORE_KV) {
@@ -182,6 +200,7 @@ static int store_level_delete(struct store_txn *txn, const struct store_level *l
 
     store_cached_cursor_close(
         txn, level->table); /* The delete may free the page that the cursor is on. */
+    store_level_remember(txn, level, chunk, NULL);
     store_redo_add(txn->store, STORE_REDO_DELETE, level->table, &mdb_key, NULL);
     return store_txn_error(txn, mdb_del(txn->mdb_txn, level->dbi, &mdb_key, NULL));
 }
@@ -227,14 +246,36 @@ int store_get(struct store_txn *txn, enum store_table table, struct slice key, s
     return counted != STORE_OK ? counted : rc;
 }
 
-/* --- writing long keys --- */
-
-/* Reads one of the store's internal counters from STORE_META. A missing counter reads as 0. */
-static int store_meta_number_get(struct store_txn *txn, struct slice name, uint64_t *number)
+/* Returns what the cache knows about a record, or NULL. */
+static const struct store_cached *store_recall(struct store_txn *txn, enum store_table table,
+                                               struct slice key)
 {
-    const struct store_level meta = store_level_table(txn->store, STORE_META);
+    return txn->write ? store_cache_find(&txn->store->cache, table, key) : NULL;
+}
+
+int store_get_small(struct store_txn *txn, enum store_table table, struct slice key,
+                    struct slice *value)
+{
+    const struct store_cached *cached = store_recall(txn, table, key);
+
+    if (cached == NULL || cached->value_size > STORE_CACHE_VALUE_BYTES_MAX) {
+        return store_get(txn, table, key, value);
+    }
+    const int rc = store_work_add(txn, key.size + cached->value_size);
+
+    if (rc != STORE_OK || !cached->exists) {
+        return rc != STORE_OK ? rc : STORE_ENOTFOUND;
+    }
+    *value = slice_from(cached->value, cached->value_size);
+    return STORE_OK;
+}
+
+/* Reads a record that holds a number. A missing record counts as 0. */
+static int store_number_get(struct store_txn *txn, enum store_table table, struct slice name,
+                            uint64_t *number)
+{
     struct slice value = SLICE_EMPTY;
-    const int rc = store_level_get(txn, &meta, name, &value);
+    const int rc = store_get_small(txn, table, name, &value);
 
     if (rc == STORE_ENOTFOUND) {
         *number = 0;
@@ -242,6 +283,8 @@ static int store_meta_number_get(struct store_txn *txn, struct slice name, uint6
     }
     return rc != 0 ? rc : store_number_decode(value, number);
 }
+
+/* --- writing long keys --- */
 
 static int store_meta_number_set(struct store_txn *txn, struct slice name, uint64_t number)
 {
@@ -273,7 +316,7 @@ static int store_surplus_add(struct store_txn *txn, enum store_table table, int6
     if (change == 0) {
         return STORE_OK;
     }
-    const int rc = store_meta_number_get(txn, name, &surplus);
+    const int rc = store_number_get(txn, STORE_META, name, &surplus);
     return rc != 0 ? rc : store_meta_number_set(txn, name, surplus + (uint64_t)change);
 }
 
@@ -286,7 +329,7 @@ static int store_directory_make(struct store_txn *txn, const struct store_level 
     char value[sizeof(uint64_t)];
     uint64_t id;
 
-    int rc = store_meta_number_get(txn, name, &id);
+    int rc = store_number_get(txn, STORE_META, name, &id);
     if (rc != 0) {
         return rc;
     }
@@ -426,7 +469,7 @@ static int64_t store_record_size(enum store_table table, struct slice key, size_
 
 int store_size_get(struct store_txn *txn, uint64_t *bytes)
 {
-    const int rc = store_meta_number_get(txn, STORE_SIZE_NAME, bytes);
+    const int rc = store_number_get(txn, STORE_META, STORE_SIZE_NAME, bytes);
 
     if (rc == STORE_OK) {
         *bytes += (uint64_t)txn->growth_bytes;
@@ -474,9 +517,16 @@ int store_size_recount(struct store_txn *txn)
  * STORE_ENOTFOUND if there is none. */
 static int store_size_release(struct store_txn *txn, enum store_table table, struct slice key)
 {
+    const struct store_cached *cached = store_recall(txn, table, key);
     struct slice previous = SLICE_EMPTY;
-    const int rc = store_find(txn, table, key, &previous);
+    int rc;
 
+    if (cached != NULL) {
+        previous.size = cached->value_size;
+        rc = cached->exists ? STORE_OK : STORE_ENOTFOUND;
+    } else {
+        rc = store_find(txn, table, key, &previous);
+    }
     if (rc == STORE_OK) {
         txn->growth_bytes -= store_record_size(table, key, previous.size);
     }
@@ -607,7 +657,7 @@ int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *c
 
     int rc = store_txn_error(txn, mdb_stat(txn->mdb_txn, level.dbi, &stat));
     if (rc == 0) {
-        rc = store_meta_number_get(txn, store_surplus_name(table, text), &surplus);
+        rc = store_number_get(txn, STORE_META, store_surplus_name(table, text), &surplus);
     }
     if (rc == 0) {
         *count = stat.ms_entries + surplus;
@@ -659,6 +709,7 @@ int store_table_clear(struct store_txn *txn, enum store_table table)
     if (rc != STORE_OK) {
         return rc;
     }
+    store_cache_clear(&txn->store->cache);
     store_redo_add(txn->store, STORE_REDO_CLEAR, table, NULL, NULL);
     return store_txn_error(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));
 }
@@ -720,14 +771,7 @@ int store_unlogged_set(struct store_txn *txn, uint64_t index)
 
 int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index)
 {
-    struct slice value = SLICE_EMPTY;
-    const int rc = store_get(txn, STORE_INDEX, name, &value);
-
-    if (rc == STORE_ENOTFOUND) {
-        *index = 0;
-        return STORE_OK;
-    }
-    return rc != 0 ? rc : store_number_decode(value, index);
+    return store_number_get(txn, STORE_INDEX, name, index);
 }
 
 int store_index_set(struct store_txn *txn, struct slice name, uint64_t index)

@@ -20,7 +20,7 @@ enum { PATRONI_SESSIONS_SEARCHED = 1024 };
 int state_size_get(struct store_txn *txn, struct state_size *out)
 {
     struct slice value;
-    const int rc = store_get(txn, STORE_SETTING, STATE_LIMIT_KEY, &value);
+    const int rc = store_get_small(txn, STORE_SETTING, STATE_LIMIT_KEY, &value);
 
     *out = (struct state_size){0};
     if (rc != STORE_OK) {

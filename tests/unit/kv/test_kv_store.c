@@ -927,6 +927,48 @@ static void a_file_that_is_mostly_free_shrinks_at_the_next_open(void **state)
     fixture_deinit(&fixture);
 }
 
+static void expect_index(struct store_txn *txn, const char *name, uint64_t expected)
+{
+    uint64_t index;
+
+    assert_int_equal(store_index_get(txn, slice_from_text(name), &index), STORE_OK);
+    assert_int_equal(index, expected);
+}
+
+/* A write transaction caches small records. The names "a" and "b" share a slot. */
+static void cached_records_follow_every_kind_of_change(void **state)
+{
+    struct store *store;
+    struct store_savepoint savepoint;
+    struct store_txn txn;
+    struct errmsg err;
+
+    (void)state;
+    assert_int_equal(store_open(&(struct store_options){0}, &store, &(bool){false}, &err),
+                     STORE_OK);
+    assert_int_equal(store_write_begin(store, &txn), STORE_OK);
+    expect_index(&txn, "a", 0);
+    assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 1), STORE_OK);
+    expect_index(&txn, "b", 0);
+    expect_index(&txn, "a", 1);
+    assert_int_equal(store_savepoint_begin(&txn, &savepoint), STORE_OK);
+    assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 2), STORE_OK);
+    expect_index(&txn, "a", 2);
+    store_savepoint_rollback(&txn, &savepoint);
+    expect_index(&txn, "a", 1);
+    assert_int_equal(store_delete(&txn, STORE_INDEX, SLICE_LITERAL("a")), STORE_OK);
+    expect_index(&txn, "a", 0);
+    assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 3), STORE_OK);
+    assert_int_equal(store_table_clear(&txn, STORE_INDEX), STORE_OK);
+    expect_index(&txn, "a", 0);
+    assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 4), STORE_OK);
+    store_write_abort(&txn);
+    assert_int_equal(store_write_begin(store, &txn), STORE_OK);
+    expect_index(&txn, "a", 0);
+    store_write_abort(&txn);
+    store_close(store);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -938,6 +980,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(scans_nest_and_survive_renewal),
         cmocka_unit_test(changes_are_recorded_in_order),
         cmocka_unit_test(indexes_are_stored_by_name),
+        cmocka_unit_test(cached_records_follow_every_kind_of_change),
         cmocka_unit_test(equal_states_have_equal_checksums),
         cmocka_unit_test(different_states_have_different_checksums),
         cmocka_unit_test(a_full_store_reads_and_can_be_emptied),

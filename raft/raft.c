@@ -147,6 +147,7 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
     raft->now_ms = now_ms;
     raft->role = RAFT_FOLLOWER;
     raft->contact_ms = RAFT_NEVER_MS;
+    raft->voted_ms = RAFT_NEVER_MS;
 
     raft->entry_capacity = RAFT_ENTRIES_INITIAL;
     raft->entries = calloc(raft->entry_capacity, sizeof(*raft->entries));

@@ -1,16 +1,21 @@
 /* Leader election: timeouts, pre-votes and votes (dissertation 3.4, 3.6.1, 4.2.3, 9.6).
  *
- * An election needs two syncs in a row, which can take longer than any timeout. Two rules let it
+ * An election needs two syncs in a row, which can take longer than any timeout. Three rules let it
  * finish however slow the disks are:
  * - A server that is storing a vote neither starts an election nor grants a pre-vote. The term
  *   therefore cannot rise until a majority has finished with the current one.
  * - A candidate whose timer expires keeps counting the votes of its term while it asks for
- *   pre-votes. To Raft, that is the same as a longer timeout. */
+ *   pre-votes. To Raft, that is the same as a longer timeout.
+ * - A server whose vote took long to store backs off (raft_election_back_off). */
 
 #include "raft/raft_internal.h"
 
 #include <assert.h>
 #include <string.h>
+
+/* A sync that took longer than this many election timeouts was a stall, which says nothing about
+ * the next one. */
+enum { RAFT_BACK_OFF_ELECTIONS_MAX = 5 };
 
 /* The splitmix64 generator, which is small and works with any seed. */
 static uint64_t raft_random(struct raft *raft)
@@ -118,6 +123,7 @@ static void raft_become_candidate(struct raft *raft)
      * granted on the basis of those lost entries. */
     raft->vote_requests_due = true;
     raft->votes_requested = false;
+    raft->voted_ms = raft->now_ms;
     raft_election_timer_start(raft);
 }
 
@@ -349,6 +355,7 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
         assert(raft->role == RAFT_FOLLOWER || raft->role == RAFT_PRE_CANDIDATE);
         raft_become_follower(raft, raft->term, 0);
         raft_term_set(raft, raft->term, message->from);
+        raft->voted_ms = raft->now_ms;
         raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
     }
     raft->vote_response_to = message->from;
@@ -386,10 +393,29 @@ void raft_timeout_now(struct raft *raft, const struct raft_message *message)
     raft_become_candidate(raft);
 }
 
+/* Postpones the next election if the vote that has just become durable took long to store. The
+ * other disks are probably as slow, so their votes need as much time. The random part grows too,
+ * because servers that start within one sync of each other split the vote. */
+static void raft_election_back_off(struct raft *raft)
+{
+    const uint64_t took_ms = raft->now_ms - raft->voted_ms;
+    const uint64_t most_ms = (uint64_t)RAFT_BACK_OFF_ELECTIONS_MAX * raft->options.election_ms;
+    const uint64_t sync_ms = took_ms < most_ms ? took_ms : most_ms;
+
+    raft->voted_ms = RAFT_NEVER_MS;
+    if (took_ms >= raft->options.election_ms && raft->leader == 0) {
+        raft->election_due_ms =
+            raft->now_ms + raft->options.election_ms + sync_ms + raft_random(raft) % sync_ms;
+    }
+}
+
 void raft_election_flush(struct raft *raft)
 {
     if (!raft_hard_state_durable(raft)) {
         return;
+    }
+    if (raft_storing_vote(raft) && raft->voted_ms <= raft->now_ms) {
+        raft_election_back_off(raft);
     }
     if (raft->vote_response_to != 0) {
         assert(raft->vote == raft->vote_response_to);

@@ -171,7 +171,9 @@ struct raft {
     uint64_t hurry_until_ms;
     /* this server is a candidate because the leader is transferring leadership to it */
     bool transfer_vote;
-    raft_id vote_response_to;     /* candidate that gets our vote once the vote is on disk, or 0 */
+    raft_id vote_response_to; /* candidate that gets our vote once the vote is on disk, or 0 */
+    /* When this server cast the vote that it is storing, or RAFT_NEVER_MS. */
+    uint64_t voted_ms;
     bool votes[RAFT_SERVERS_MAX]; /* votes received, by position in the configuration */
     bool pre_votes[RAFT_SERVERS_MAX];
     /* This server has requested votes in the current term, and has neither led nor followed since.

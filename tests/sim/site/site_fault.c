@@ -477,6 +477,11 @@ static void bursts(unsigned count, int tag_bytes)
     const struct node *node = &site.applications[pick(0, APPLICATIONS - 1)];
     struct buffer body = {0};
 
+    /* TCP may still be backing off after an earlier partition. Stream repair keeps such a
+     * connection working, but its rate limit is too low for a burst. */
+    while (net_server_port_backs_off()) {
+        thread_sleep(100 * MS);
+    }
     for (; count > 0; count--) {
         for (unsigned i = 0; i < BURST_NAMES; i++, web_services++) {
             buffer_clear(&body);

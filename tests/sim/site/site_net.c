@@ -467,6 +467,20 @@ unsigned net_servers_of(const struct process *process, bool *stalled)
     return servers;
 }
 
+bool net_server_port_backs_off(void)
+{
+    for (int i = 0; i < descriptor_count; i++) {
+        const struct file *file = descriptors[i].file;
+
+        if (file != NULL && file->peer != NULL && file->error == 0 && file->back_off != 0 &&
+            (ntohs(file->local.sin_port) == PORT_SERVER ||
+             ntohs(file->remote.sin_port) == PORT_SERVER)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 unsigned net_repaired_servers_of(const struct process *process)
 {
     unsigned servers = 0;

@@ -135,6 +135,8 @@ void net_close_all(const struct process *process);
 /* Returns a bit mask of the hosts to whose server port `process` is connected. Sets `*stalled` if
  * one of these connections is broken or is waiting for a retransmission. */
 unsigned net_servers_of(const struct process *process, bool *stalled);
+/* Returns true if any open connection to a server port is waiting for a retransmission. */
+bool net_server_port_backs_off(void);
 /* Returns a bit mask of the servers to which `process` has a connection that only stream repair
  * keeps working. Both ends of such a connection are open, and only the server port is blocked. */
 unsigned net_repaired_servers_of(const struct process *process);

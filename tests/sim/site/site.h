@@ -229,6 +229,8 @@ struct node *check_leader(void);
  * and DNS on every node returns that primary and both replicas. Otherwise returns a static
  * description of what is missing. */
 const char *check_unsettled(void);
+/* Records that the servers were rebuilt without a backup, and have therefore lost all ties. */
+void check_data_lost(void);
 /* Reports a violation unless the leader names the member `node`, whose server has been removed. */
 void check_named(const struct node *node);
 /* Sends BURST_NAMES DNS queries to the node at once, for consecutively numbered services starting

@@ -91,6 +91,9 @@ struct view {
     enum health serf, health;
     enum role role;
     uint64_t role_wrong_since, health_wrong_since, dead_since;
+    /* When the member first wrote its member key after the servers had lost all data. It is NEVER
+     * until then, and 0 if they have lost none. */
+    uint64_t member_key_at;
 };
 
 static struct view views[HOSTS_MAX];
@@ -309,6 +312,38 @@ static enum health read_health(struct store_txn *txn, const struct node *node, c
     return catalog_check_is_critical(&check) ? HEALTH_CRITICAL : HEALTH_PASSING;
 }
 
+static bool has_member_key(struct store_txn *txn, const struct node *node)
+{
+    struct kv_entry entry;
+    char key[64];
+
+    (void)snprintf(key, sizeof(key), "service/" SCOPE "/members/%s", node->host->name);
+    return kv_get(txn, slice_from_text(key), &entry) == 0;
+}
+
+void check_data_lost(void)
+{
+    /* A service that is defined in a file declares its tie, and needs no member key. */
+    for (const struct node *node = site.databases;
+         site.setup != SETUP_FILES && node < site.applications; node++) {
+        view_of(node)->member_key_at = NEVER;
+    }
+}
+
+/* Returns a bit mask of the members that the rule cannot omit yet, because a tie needs a member
+ * key. A new tie has as much time to reach all nodes as a new lock has. */
+static unsigned untied_members(void)
+{
+    unsigned set = 0;
+
+    for (const struct node *node = site.databases; node < site.applications; node++) {
+        if (view_of(node)->member_key_at > now - checks[CHECK_GUARANTEE].allowed) {
+            set |= node_bit(node);
+        }
+    }
+    return set;
+}
+
 static void read_node(struct store_txn *txn, const struct node *node)
 {
     struct view *view = view_of(node);
@@ -316,6 +351,9 @@ static void read_node(struct store_txn *txn, const struct node *node)
     struct catalog_service service;
     char id[32];
 
+    if (view->member_key_at == NEVER && has_member_key(txn, node)) {
+        view->member_key_at = now;
+    }
     view->serf = read_health(txn, node, CATALOG_SERF_CHECK_ID);
     const bool returns =
         serf_before == HEALTH_CRITICAL && view->serf == HEALTH_PASSING && !restoring();
@@ -534,7 +572,7 @@ static void check_response(const struct node *node, enum name name)
     /* A node that has only just regained contact is covered by the check above. During a restore,
      * a follower may have the restored lock before the leader does. */
     if (name == NAME_MASTER && site.rule && site.restored_at != NEVER && holder != NULL &&
-        response != RESPONSE_FAILURE && (response & ~node_bit(holder)) != 0 &&
+        response != RESPONSE_FAILURE && (response & ~(node_bit(holder) | untied_members())) != 0 &&
         view->contact_since != 0 && now - view->contact_since > CONVERGENCE &&
         check_exceeds(CHECK_GUARANTEE, now - holder_since)) {
         fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,

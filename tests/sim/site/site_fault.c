@@ -300,6 +300,7 @@ static void fault_rebuild(void)
     if (!one_in(3)) {
         restore(&snapshot);
     } else {
+        check_data_lost();
         create_tokens();
     }
     /* Registrations behind a load balancer are lost with the servers, as in Consul. The operator

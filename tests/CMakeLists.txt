@@ -93,6 +93,8 @@ add_test(NAME sim_site_stall COMMAND site_sim --fault stall --seeds 6)
 add_test(NAME sim_site_frozen COMMAND site_sim --fault frozen --seeds 4)
 add_test(NAME sim_site_settings COMMAND site_sim --fault reboot --random-settings --seeds 4)
 add_test(NAME sim_site_mixed COMMAND site_sim --probes --random-settings --seeds 6)
+# In this seed, the leader takes a snapshot while the disk of a follower is frozen.
+add_test(NAME sim_site_trim COMMAND site_sim --probes --random-settings --seed 2185)
 add_test(NAME sim_site_move COMMAND site_sim --fault move --seeds 2)
 add_test(NAME sim_site_reuse COMMAND site_sim --fault reuse --seeds 3)
 add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)

@@ -15,6 +15,7 @@
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_volume.h"
@@ -236,11 +237,37 @@ static raft_index snapshot_trim_index(struct replica *replica, raft_index low)
     return low;
 }
 
-/* Drops the log entries that the newest snapshot contains. Up to trailing_logs of them are kept,
- * so that a lagging follower can catch up without a snapshot. */
+/* Returns how many of the entries that the newest snapshot contains should stay in the log. This is
+ * trailing_logs, unless a follower with a stalled disk needs more. Such a follower serves reads
+ * from entries that it has not stored. If those were trimmed, it would receive no further entries.
+ */
+static raft_index snapshot_trailing_entries(const struct replica *replica)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    const raft_index newest = replica->snapshots.newest.index;
+    raft_index trailing = replica->options.limits.trailing_logs;
+
+    for (size_t i = 0; i < configuration->count && replica->role == RAFT_LEADER; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct replica_peer_status *peer = replica_peer_status_of(replica, id);
+        struct raft_progress progress;
+
+        if (replica_peer_status_is_recent(replica, peer) && peer->has_vitals &&
+            peer->condition.disk_stalled &&
+            raft_progress(replica->raft, id, replica_now_ms(replica), &progress) &&
+            progress.match_index + 1 >= raft_first_index(replica->raft) &&
+            progress.match_index + trailing < newest) {
+            trailing = newest - progress.match_index;
+        }
+    }
+    return trailing;
+}
+
+/* Drops the log entries that the newest snapshot contains. The last ones are kept, so that a
+ * lagging follower can catch up without a snapshot. */
 static void snapshot_trim_log(struct replica *replica)
 {
-    const raft_index trailing = replica->options.limits.trailing_logs;
+    const raft_index trailing = snapshot_trailing_entries(replica);
     char message[WAL_ERROR_BYTES_MAX];
     raft_index keep = replica->snapshots.newest.index;
 

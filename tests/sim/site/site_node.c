@@ -278,7 +278,9 @@ static void node_fail_transaction(struct store_txn *txn)
 {
     const struct node *node = node_current();
 
-    if (node->host->commits_fail && node->replica != NULL && kernel_random(0, 1) == 0) {
+    /* A submitted transaction belongs to the writer thread, and can no longer be aborted. */
+    if (node->host->commits_fail && node->replica != NULL && !txn->submitted &&
+        kernel_random(0, 1) == 0) {
         txn->failure = STORE_EFULL;
     }
 }
@@ -287,6 +289,12 @@ WRAP(int, store_applied_set, (struct store_txn * txn, uint64_t term, uint64_t in
 {
     node_fail_transaction(txn);
     return txn->failure != 0 ? txn->failure : REAL(store_applied_set)(txn, term, index);
+}
+
+WRAP(void, store_write_submit, (struct store_txn * txn))
+{
+    node_fail_transaction(txn);
+    REAL(store_write_submit)(txn);
 }
 
 WRAP(int, store_write_commit, (struct store_txn * txn))

@@ -544,7 +544,7 @@ static const struct cli_option migrate_options[] = {
      "cluster, and the Proconsul servers take over its agents."},
     {"back", CLI_SWITCH, NULL,
      "Gives the data and the agents back to Consul. The -from server must belong to a new Consul "
-     "cluster that has no client agents."},
+     "cluster that has no data and no client agents."},
     {"accept-loss", CLI_TEXT, "kind",
      "Goes on despite one kind of loss, as named in the command's output. May be repeated."},
     {"accept-losses", CLI_SWITCH, NULL,

@@ -4,6 +4,7 @@ import contextlib
 import http.server
 import json
 import pathlib
+import re
 import shutil
 import socket
 import ssl
@@ -52,6 +53,8 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
             self.reply(500, b"No cluster leader")
         elif path == "/v1/agent/members":
             self.reply(200, fake.wan if "wan" in self.path else [one for one in fake.peer.get_json(path) if "cluster" in one["Tags"] and not fake.apart] + fake.agents)
+        elif fake.lists is not None:
+            self.reply(200, {"/v1/catalog/services": {"consul": []}, **fake.lists}.get(path, []))
         else:
             self.reply(200, {"/v1/kv/": [{**key, "Value": fake.value}], "/v1/catalog/services": {}}.get(path, []))
 
@@ -80,6 +83,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         super().__init__((self.address, HTTP_PORT), FakeConsulApi)
         self.left = self.breaks = self.apart = self.heir = False
         self.value, self.restored, self.records, self.agents, self.wan, self.tags = None, None, [], [], [], {}
+        self.lists = None  # If set, maps paths to responses. Any other list is empty.
         self.default_token = (403, b"ACL not found")
         self.config = {**vector("debug-config")["DebugConfig"], "LeaveDrainTime": "60s"}
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -212,8 +216,15 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
 
         fake.start()
         fake.apart, fake.breaks = True, True
+        # A cluster without client agents may still be in use. It may even have keys with the same names.
+        fake.lists = {"/v1/kv/": server.get_json("/v1/kv/a"), "/v1/session/list": [{"ID": "lock"}], "/v1/query": [{"ID": "query"}],
+                      "/v1/catalog/services": {"consul": [], "pg": []}}
+        for more, names in (("", ["a", "lock", "pg", "query"]), (" -accept-loss=consul-data", ["lock"])):
+            status, output = run("back", server, " -accept-loss=expelled-names" + more)
+            assert status == 1 and re.findall('Cannot migrate.*it has 1, such as "(.*)"', output) == names and fake.restored is None
+        fake.lists = {}
         status, output = run("back", server, " -accept-loss=expelled-names")
-        assert status == 1 and "Proconsul serves the site" in output
+        assert status == 1 and "Proconsul serves the site" in output and fake.restored
         server.store("a", "newest")
         fake.breaks = False
 
@@ -227,6 +238,13 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
 
         watching = Caller(server)
         watching.begin("KVS.Get", Key="a", MinQueryIndex=2**40, MaxQueryTime=600 * 10**9)
+        # After an interruption, Consul may already have the copy. Only other data is an obstacle.
+        copy, serial = server.get_json("/v1/kv/a"), server.get_json("/v1/operator/takeover")["Serial"]
+        assert server.request("PUT", "/v1/operator/takeover?phase=returning&cas=%d" % serial)[2].startswith(b"true")
+        everywhere(cluster, "the standby on the way back", in_standby)
+        fake.lists = {"/v1/kv/": [{**copy[0], "CreateIndex": 99}]}
+        assert "its keys would be erased" in run("back", server, " -accept-loss=expelled-names")[1]
+        fake.lists = {"/v1/kv/": copy}
         assert run("back", server, " -accept-loss=expelled-names")[0] == 0 and members(server)["old"]["Status"] == ALIVE
         assert watching.reply()["Entries"], "A watch must end, so that it moves to Consul."
         everywhere(cluster, "the standby after going back", in_standby)

@@ -576,6 +576,10 @@ static bool back_preflight(struct migration *migration)
                          "it may fail until it is restarted");
     }
     migration_check_settings(migration, true);
+    if (migration->obstacles == 0 &&
+        !migration_check_empty(migration, phase_is(migration, "returning"))) {
+        return false;
+    }
     return migration->obstacles == 0 ||
            errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
 }

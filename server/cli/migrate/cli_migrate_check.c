@@ -105,6 +105,7 @@ static const struct {
     {"agents", NULL},
     {"auto-config", NULL},
     {"certificates", NULL},
+    {"consul-data", NULL},
     {"expelled-names", NULL},
     {"federation", NULL},
     {"recent-writes", NULL},

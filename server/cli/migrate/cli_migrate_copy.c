@@ -198,3 +198,78 @@ bool migration_compare(struct migration *migration)
             errmsg_set(&migration->err, false, "%u records differ between Consul and Proconsul",
                        migration->differences));
 }
+
+/* Returns an owned JSON object that maps the name of each record at `path` to its CreateIndex, or
+ * NULL on failure. `name` is the JSON member that names a record. It is NULL for the list of
+ * services, which already is an object, and maps each name to the service's tags. */
+static json_t *list_names(struct migration *migration, const struct cli_call *side,
+                          const char *path, const char *name)
+{
+    json_t *records = cli_fetch(side, path, &migration->err), *record;
+    size_t i;
+
+    if (records == NULL || name == NULL) {
+        (void)json_object_del(records, "consul"); /* Every cluster has this service. */
+        return records;
+    }
+    json_t *names = json_object();
+    bool ok = names != NULL;
+
+    json_array_foreach(records, i, record)
+    {
+        json_t *index = json_object_get(record, "CreateIndex");
+
+        ok = ok && json_object_set(names, migration_text(record, name),
+                                   index != NULL ? index : json_null()) == 0;
+    }
+    json_decref(records);
+    if (!ok) {
+        json_decref(names);
+        (void)errmsg_set(&migration->err, 0, "out of memory");
+    }
+    return ok ? names : NULL;
+}
+
+bool migration_check_empty(struct migration *migration, bool resumes)
+{
+    static const struct {
+        const char *what, *path, *name, *kind;
+    } lists[] = {
+        {"keys", "/v1/kv/?recurse&takeover", "Key", "consul-data"},
+        {"sessions", "/v1/session/list?takeover", "ID", NULL}, /* A session may hold a lock. */
+        {"services", "/v1/catalog/services?takeover", NULL, "consul-data"},
+        {"prepared queries", "/v1/query?takeover", "ID", "consul-data"},
+    };
+    bool ok = true;
+
+    for (size_t i = 0; ok && i < ARRAY_COUNT(lists); i++) {
+        json_t *found = list_names(migration, &migration->consul, lists[i].path, lists[i].name);
+        json_t *own = found != NULL && resumes ? list_names(migration, migration->proconsul,
+                                                            lists[i].path, lists[i].name)
+                                               : NULL;
+        const char *name, *example = NULL;
+        json_t *value;
+        size_t count = 0;
+
+        ok = found != NULL && (own != NULL || !resumes);
+        json_object_foreach(found, name, value)
+        {
+            const json_t *original = json_object_get(own, name);
+
+            /* The order of a service's tags is undefined, so only its name is compared. */
+            if (original == NULL || (lists[i].name != NULL && !json_equal(original, value))) {
+                example = count++ == 0 ? name : example;
+            }
+        }
+        if (ok && count > 0) {
+            migration_object(migration, lists[i].kind,
+                             "the Consul cluster at -from is not empty, and its %s would be "
+                             "erased: it has %zu, such as \"%.128s\". Check the address, or "
+                             "start the Consul servers with empty data directories",
+                             lists[i].what, count, example);
+        }
+        json_decref(found);
+        json_decref(own);
+    }
+    return ok;
+}

@@ -74,5 +74,9 @@ bool migration_copy(struct migration *migration, bool back);
 /* Checks that Proconsul has Consul's keys, sessions and services. Counts the records that differ in
  * `differences`. */
 bool migration_compare(struct migration *migration);
+/* Reports the keys, sessions, services and prepared queries that a copy to Consul would erase. If
+ * `resumes` is true, an interrupted run may have made the copy already, so the records that
+ * Proconsul has too are not reported. */
+bool migration_check_empty(struct migration *migration, bool resumes);
 
 #endif

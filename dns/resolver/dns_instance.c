@@ -43,9 +43,11 @@ static struct slice dns_address_choose(struct slice plain, struct strings tagged
         struct slice v6 = SLICE_EMPTY, v4 = SLICE_EMPTY, any = SLICE_EMPTY;
 
         if (wan) {
-            v6 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("wan_ipv6"));
-            v4 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("wan_ipv4"));
-            any = catalog_tagged_address(tagged, stride, SLICE_LITERAL("wan"));
+            const struct catalog_wan_addresses found = catalog_wan_addresses(plain, tagged, stride);
+
+            v6 = found.v6;
+            v4 = found.v4;
+            any = found.any;
         }
         if (v6.size + v4.size + any.size > 0) {
             plain = any; /* Another datacenter cannot be expected to reach the other addresses. */

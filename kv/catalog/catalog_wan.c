@@ -28,16 +28,29 @@ struct slice catalog_tagged_address(struct strings tagged, size_t width, struct 
     return tagged_field(tagged, width, tag, 1);
 }
 
+struct catalog_wan_addresses catalog_wan_addresses(struct slice plain, struct strings tagged,
+                                                   size_t width)
+{
+    struct catalog_wan_addresses wan = {
+        .v6 = catalog_tagged_address(tagged, width, SLICE_LITERAL("wan_ipv6")),
+        .v4 = catalog_tagged_address(tagged, width, SLICE_LITERAL("wan_ipv4")),
+        .any = catalog_tagged_address(tagged, width, SLICE_LITERAL("wan"))};
+
+    if (width == 3 && wan.any.size > 0) {
+        wan.v6 = slice_equal(wan.v6, plain) ? SLICE_EMPTY : wan.v6;
+        wan.v4 = slice_equal(wan.v4, plain) ? SLICE_EMPTY : wan.v4;
+    }
+    return wan;
+}
+
 static struct slice wan_address(struct slice plain, struct strings tagged, size_t width)
 {
-    static const char *const tags[] = {"wan_ipv6", "wan_ipv4", "wan"};
+    const struct catalog_wan_addresses wan = catalog_wan_addresses(plain, tagged, width);
+    const struct slice choices[] = {wan.v6, wan.v4, wan.any};
 
-    for (size_t i = 0; i < ARRAY_COUNT(tags); i++) {
-        const struct slice address =
-            catalog_tagged_address(tagged, width, slice_from_text(tags[i]));
-
-        if (address.size > 0) {
-            return address;
+    for (size_t i = 0; i < ARRAY_COUNT(choices); i++) {
+        if (choices[i].size > 0) {
+            return choices[i];
         }
     }
     return plain;

@@ -135,6 +135,7 @@ def test_a_host_name_is_resolved_in_the_datacenter_that_it_names(sites):
 def test_addresses_are_translated_for_an_agent_that_requests_it(sites):
     plain, translating = sites["dc1"].agents[:2]
     tagged = {"wan": {"Address": "192.0.2.30", "Port": 15432}, "lan_ipv4": {"Address": "10.2.0.30", "Port": 5432}}
+    tagged["wan_ipv4"] = tagged["lan_ipv4"]  # An agent adds this by default. It must not override "wan".
     register(sites["dc2"].servers[0], "mapped", "10.2.0.3", TaggedAddresses={"wan": "192.0.2.3"},
              Service={"Service": "mapped", "Address": "10.2.0.30", "Port": 5432, "TaggedAddresses": tagged})
     for agent, node, service, port in ((plain, "10.2.0.3", "10.2.0.30", 5432), (translating, "192.0.2.3", "192.0.2.30", 15432)):

@@ -15,15 +15,22 @@ static bool translate_record(json_t *record, const char *address, const char *po
     static const char *const names[] = {"wan", "wan_ipv4", "wan_ipv6"};
     const json_t *addresses = json_object_get(record, tagged);
     json_t *wan_port = json_object_get(json_object_get(addresses, "wan"), "Port");
-    bool ok = json_integer_value(wan_port) == 0 || json_object_set(record, port, wan_port) == 0;
+    const bool ok =
+        json_integer_value(wan_port) == 0 || json_object_set(record, port, wan_port) == 0;
+    json_t *chosen = NULL;
 
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         json_t *entry = json_object_get(addresses, names[i]);
         json_t *wan = json_is_object(entry) ? json_object_get(entry, "Address") : entry;
+        /* A copy of a service's own address is only a default (catalog_wan_addresses). */
+        const bool copy =
+            json_is_object(entry) && json_equal(wan, json_object_get(record, address));
 
-        ok = ok && (json_string_length(wan) == 0 || json_object_set(record, address, wan) == 0);
+        if (json_string_length(wan) > 0 && !copy) {
+            chosen = wan;
+        }
     }
-    return ok;
+    return ok && (chosen == NULL || json_object_set(record, address, chosen) == 0);
 }
 
 /* The depth is bounded, because record_to_api_json has written the document. */

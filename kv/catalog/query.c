@@ -44,6 +44,9 @@ void query_encode(struct buffer *out, const struct query *query)
     buffer_put_strings(out, query->node_meta);
     buffer_put_strings(out, query->service_meta);
     buffer_put_strings(out, query->datacenters);
+    if (query->as_targets) {
+        buffer_put_u8(out, 1);
+    }
 }
 
 static struct uuid read_id(struct reader *it)
@@ -96,6 +99,10 @@ bool query_decode(struct slice bytes, struct query *out)
     out->node_meta = read_list(&it, 2);
     out->service_meta = read_list(&it, 2);
     out->datacenters = read_list(&it, 1);
+    out->as_targets = it.at < it.end;
+    if (out->as_targets && reader_u8(&it) != 1) {
+        return false;
+    }
     return reader_done(&it) && bytes.size <= QUERY_BYTES_MAX &&
            out->name.size <= QUERY_NAME_BYTES_MAX && out->nearest_count <= INT64_MAX;
 }

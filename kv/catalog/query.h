@@ -10,6 +10,7 @@
 #include <stdint.h>
 
 #include "kv/catalog/catalog.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/uuid.h"
 
 enum {
@@ -47,6 +48,7 @@ struct query {
     bool connect;
     uint64_t nearest_count;     /* Fail over to this many of the nearest datacenters, */
     struct strings datacenters; /* and then to these. */
+    bool as_targets;            /* The client gave `datacenters` as Failover.Targets. */
     uint64_t create_index;
     uint64_t modify_index;
 };
@@ -55,6 +57,12 @@ struct query {
 void query_encode(struct buffer *out, const struct query *query);
 /* Decodes a query. Returns false if the record is malformed or exceeds a limit. */
 bool query_decode(struct slice bytes, struct query *out);
+
+/* Returns the feature level that a cluster needs to store the query. */
+static inline enum feature_level query_level(const struct query *query)
+{
+    return query->as_targets ? FEATURE_LEVEL_0_5 : FEATURE_LEVEL_0_4;
+}
 
 static inline bool query_is_template(const struct query *query)
 {

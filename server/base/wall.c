@@ -3,6 +3,8 @@
 #include "server/base/wall.h"
 
 #include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 #include <time.h>
 
 #include "kv/util/units.h"
@@ -60,4 +62,30 @@ bool wall_parse(struct slice text, uint64_t *ms)
 
     *ms = total > 0 ? (uint64_t)total : parts.tm_year + 1900 != 1;
     return true;
+}
+
+const char *wall_format_in_zone(uint64_t ms, int16_t zone_minutes, char out[WALL_TEXT_BYTES])
+{
+    const size_t size =
+        strlen(wall_format(ms + (uint64_t)(zone_minutes * INT64_C(60000)), out)) - 1;
+
+    if (zone_minutes != 0) {
+        (void)snprintf(out + size, WALL_TEXT_BYTES - size, "%c%02d:%02d",
+                       zone_minutes < 0 ? '-' : '+', abs(zone_minutes) / 60,
+                       abs(zone_minutes) % 60);
+    }
+    return out;
+}
+
+int16_t wall_zone_minutes(struct slice text)
+{
+    char copy[WALL_TEXT_BYTES];
+    struct tm zone = {0};
+    const char *time = slice_copy_text(text, copy, sizeof(copy)) ? strchr(copy, 'T') : NULL;
+    const char *sign = time == NULL ? NULL : strpbrk(time, "+-");
+
+    if (sign == NULL || strptime(sign, "%z", &zone) == NULL || labs(zone.tm_gmtoff) / 3600 >= 24) {
+        return 0;
+    }
+    return (int16_t)(zone.tm_gmtoff / 60);
 }

@@ -22,5 +22,11 @@ const char *wall_format(uint64_t ms, char out[WALL_TEXT_BYTES]);
  * time (year 1) is stored as 0. Any other time at or before the Unix epoch is stored as 1. Returns
  * false if the text is not a valid timestamp. */
 bool wall_parse(struct slice text, uint64_t *ms);
+/* Like wall_format, but in the zone that is `zone_minutes` ahead of UTC, as in
+ * "2026-01-31T14:00:00.123+02:00". */
+const char *wall_format_in_zone(uint64_t ms, int16_t zone_minutes, char out[WALL_TEXT_BYTES]);
+/* Returns the UTC offset at the end of a timestamp that wall_parse accepts, in minutes. Returns 0
+ * if there is none, or if it is a day or more. */
+int16_t wall_zone_minutes(struct slice text);
 
 #endif

@@ -580,7 +580,9 @@ void acl_put_record(struct buffer *out, struct store_txn *txn, const struct acl_
     if (token) {
         json_member_bool(out, "Local", record->local);
         if (record->expires_ms != 0) {
-            json_member_text(out, "ExpirationTime", wall_format(record->expires_ms, text));
+            json_member_text(
+                out, "ExpirationTime",
+                wall_format_in_zone(record->expires_ms, record->expires_zone_minutes, text));
         }
         json_member_text(out, "CreateTime", wall_format(record->created_ms, text));
     }

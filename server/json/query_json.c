@@ -10,6 +10,7 @@
 struct members {
     struct query query;
     struct slice id, session, peer, sameness_group;
+    struct slice target_datacenter, target_peer, target_partition, target_namespace;
     int64_t nearest_count;
     const json_t *template, *dns, *service, *failover, *targets;
     const json_t *tags, *ignored_checks, *node_meta, *service_meta, *datacenters;
@@ -68,6 +69,44 @@ static bool members_read(const json_t *json, struct members *out, struct errmsg 
            DECODE(out->dns, "QueryDNSOptions", dns);
 }
 
+static bool is_default(struct slice name)
+{
+    return name.size == 0 || slice_equal(name, SLICE_LITERAL("default"));
+}
+
+/* Reads Failover.Targets as the list of failover datacenters. */
+static bool targets_read(struct query_form *form, struct members *out, struct errmsg *err)
+{
+    static const struct json_field target[] = {
+        FIELD("Datacenter", STRING, target_datacenter),
+        FIELD("Peer", STRING, target_peer),
+        FIELD("Partition", STRING, target_partition),
+        FIELD("Namespace", STRING, target_namespace),
+        JSON_FIELD_OTHERS,
+    };
+    const size_t count = json_array_size(out->targets);
+    struct buffer *list = &form->lists[2];
+
+    if (out->nearest_count != 0 || json_array_size(out->datacenters) > 0) {
+        return errmsg_set(err, false, "Targets cannot be populated with NearestN or Datacenters");
+    }
+    for (size_t i = 0; i < count; i++) {
+        out->target_datacenter = SLICE_EMPTY;
+        if (!DECODE(json_array_get(out->targets, i), "QueryFailoverTarget", target)) {
+            return false;
+        }
+        if (out->target_peer.size > 0 || !is_default(out->target_partition) ||
+            !is_default(out->target_namespace)) {
+            form->unsupported = "Failover.Targets with a Peer, Partition or Namespace";
+        }
+        strings_pack_add(list, out->target_datacenter);
+    }
+    form->query.as_targets = true;
+    form->query.datacenters =
+        list->failed ? STRINGS_NULL : strings_from_packed(buffer_slice(list), (uint32_t)count);
+    return true;
+}
+
 bool query_form_read(struct query_form *form, const json_t *json, struct errmsg *err)
 {
     struct query *query = &form->query;
@@ -95,10 +134,13 @@ bool query_form_read(struct query_form *form, const json_t *json, struct errmsg 
     form->session = in.session;
     form->nearest_count = in.nearest_count;
     form->node_meta = in.node_meta;
-    form->unsupported = json_array_size(in.targets) > 0 ? "Failover.Targets"
-                        : in.peer.size > 0              ? "Peer"
-                        : in.sameness_group.size > 0    ? "SamenessGroup"
-                                                        : NULL;
+    form->unsupported = in.sameness_group.size > 0 ? "SamenessGroup" : NULL;
+    if (in.peer.size > 0) {
+        form->unsupported = "Peer";
+    }
+    if (json_array_size(in.targets) > 0 && !targets_read(form, &in, err)) {
+        return false;
+    }
     for (size_t i = 0; i < ARRAY_COUNT(form->lists); i++) {
         if (form->lists[i].failed) {
             return errmsg_set(err, false, "out of memory");
@@ -124,6 +166,27 @@ static void put_id(struct buffer *out, const char *name, const struct uuid *id)
     json_member_text(out, name, uuid_is_zero(id) ? "" : text);
 }
 
+static void put_failover(struct buffer *out, const struct query *query)
+{
+    struct reader it = strings_begin(query->datacenters);
+    struct slice name;
+
+    json_member_open(out, "Failover", '{');
+    json_member_u64(out, "NearestN", query->nearest_count);
+    json_member_strings(out, "Datacenters", query->as_targets ? STRINGS_NULL : query->datacenters);
+    if (query->as_targets) {
+        json_member_open(out, "Targets", '[');
+        while (strings_next(&it, &name)) {
+            json_open(out, '{');
+            json_member_text(out, "Peer", "");
+            json_member_string(out, "Datacenter", name);
+            buffer_append_char(out, '}');
+        }
+        buffer_append_char(out, ']');
+    }
+    buffer_append_char(out, '}');
+}
+
 void query_put_json(struct buffer *out, const struct query *query)
 {
     json_open(out, '{');
@@ -138,10 +201,7 @@ void query_put_json(struct buffer *out, const struct query *query)
     buffer_append_char(out, '}');
     json_member_open(out, "Service", '{');
     json_member_string(out, "Service", query->service);
-    json_member_open(out, "Failover", '{');
-    json_member_u64(out, "NearestN", query->nearest_count);
-    json_member_strings(out, "Datacenters", query->datacenters);
-    buffer_append_char(out, '}');
+    put_failover(out, query);
     json_member_bool(out, "OnlyPassing", query->only_passing);
     json_member_strings(out, "IgnoreCheckIDs", query->ignored_checks);
     json_member_string(out, "Near", query->near);

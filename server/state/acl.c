@@ -37,9 +37,17 @@ void acl_encode(struct buffer *out, const struct acl_record *record)
     buffer_put_u64(out, record->expires_ms);
     buffer_put_u64(out, record->create_index);
     buffer_put_u64(out, record->modify_index);
-    if (record->templates.count > 0) {
+    if (record->templates.count > 0 || record->expires_zone_minutes != 0) {
         buffer_put_strings(out, record->templates);
     }
+    if (record->expires_zone_minutes != 0) {
+        buffer_put_u16(out, (uint16_t)record->expires_zone_minutes);
+    }
+}
+
+enum feature_level acl_record_level(const struct acl_record *record)
+{
+    return record->expires_zone_minutes != 0 ? FEATURE_LEVEL_0_5 : FEATURE_LEVEL_0_4;
 }
 
 bool acl_decode(struct slice bytes, struct acl_record *out)
@@ -65,6 +73,11 @@ bool acl_decode(struct slice bytes, struct acl_record *out)
     out->create_index = reader_u64(&it);
     out->modify_index = reader_u64(&it);
     out->templates = it.at < it.end ? reader_strings(&it) : (struct strings){0};
+    out->expires_zone_minutes = 0;
+    if (it.at < it.end) {
+        out->expires_zone_minutes = (int16_t)reader_u16(&it);
+        it.failed |= out->expires_zone_minutes == 0;
+    }
     return reader_done(&it) && (kind == ACL_POLICY || kind == ACL_ROLE || kind == ACL_TOKEN) &&
            uuid_parse(out->id, &id) &&
            out->name.size <= (kind == ACL_TOKEN ? ACL_SECRET_BYTES_MAX : ACL_NAME_BYTES_MAX) &&
@@ -491,6 +504,7 @@ static int update_token(struct acl_record *token, const struct acl_record *befor
     token->name = before->name;
     token->created_ms = before->created_ms;
     token->expires_ms = before->expires_ms;
+    token->expires_zone_minutes = before->expires_zone_minutes;
     return STORE_OK;
 }
 

@@ -7,6 +7,7 @@
 
 #include "kv/acl/caller.h"
 #include "kv/store.h"
+#include "kv/util/feature_level.h"
 #include "server/state/acl_template.h"
 
 /* The ID of the built-in global-management policy, which allows everything. */
@@ -59,6 +60,8 @@ struct acl_record {
         uint64_t source_hash;
     };
     uint64_t expires_ms; /* When the token expires, in Unix time; 0 means never. */
+    /* The UTC offset with which the client wrote the expiration time, in minutes. */
+    int16_t expires_zone_minutes;
     uint64_t create_index;
     uint64_t modify_index;
 };
@@ -67,6 +70,8 @@ struct acl_record {
 void acl_encode(struct buffer *out, const struct acl_record *record);
 /* Decodes a record. `out` borrows from `bytes`. Returns false if the record is malformed. */
 bool acl_decode(struct slice bytes, struct acl_record *out);
+/* Returns the feature level that a cluster needs to store the record. */
+enum feature_level acl_record_level(const struct acl_record *record);
 /* Returns the static string "policy", "role" or "token". */
 const char *acl_kind_name(enum acl_kind kind);
 

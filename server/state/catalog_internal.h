@@ -59,6 +59,10 @@ int catalog_change_lose_check(struct catalog_change *change, struct slice check_
 /* Invalidates all sessions of the node. With `spare_ttl`, sessions that depend only on their TTL
  * survive. */
 int catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl);
+/* Appends the IDs of a service's checks to `ids`, with buffer_put_string. Returns 0 or a store
+ * error. */
+int catalog_collect_checks(struct catalog_change *change, struct slice node,
+                           struct slice service_id, struct buffer *ids);
 /* Writes a check. Its defaults must have been filled in, and its node must exist. */
 int catalog_write_check(struct catalog_change *change, struct catalog_check *check);
 /* Writes a node record, replacing any node of the same name. */

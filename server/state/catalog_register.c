@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "server/state/catalog_internal.h"
+#include "server/state/feature_level.h"
 #include "server/state/journal.h"
 #include "server/state/primary_write.h"
 
@@ -458,6 +459,53 @@ static int write_service_name(struct catalog_change *change, const struct catalo
     return catalog_change_touch_service(change, old_name);
 }
 
+/* Raises the ModifyIndex of a check and changes nothing else. No session ends. */
+static int write_check_index(struct catalog_change *change, struct slice node, struct slice id)
+{
+    struct catalog_check check;
+    struct catalog_key key;
+    const bool valid = catalog_key_begin(&key, node) && catalog_key_add(&key, id);
+    const int rc = catalog_check_get(change->txn, node, id, &check);
+
+    assert(valid); /* Stored names are valid. */
+    if (rc != 0 || check.modify_index == change->index) {
+        return rc;
+    }
+    check.modify_index = change->index;
+    buffer_clear(&change->record);
+    catalog_check_encode(&change->record, &check);
+    return change->record.failed ? STORE_ENOMEM
+                                 : store_put(change->txn, STORE_CHECK, catalog_key_slice(&key),
+                                             buffer_slice(&change->record));
+}
+
+/* Advances the indexes of the checks of an instance that has a new address or port. fabio and
+ * Traefik watch only the checks, and would otherwise keep the old address. */
+static int write_service_moved(struct catalog_change *change, const struct catalog_service *service)
+{
+    struct buffer ids = {0};
+    enum feature_level level;
+    int rc = feature_level_get(change->txn, &level);
+
+    if (rc != 0 || level < FEATURE_LEVEL_0_5) {
+        return rc;
+    }
+    rc = catalog_collect_checks(change, service->node, service->id, &ids);
+    struct reader it = reader_from(buffer_slice(&ids));
+
+    while (rc == 0 && !reader_done(&it)) {
+        rc = write_check_index(change, service->node, reader_string(&it));
+    }
+    if (rc == 0 && ids.size > 0) {
+        const struct catalog_check any = {.service_id = service->id, .service_name = service->name};
+
+        change->checks = true;
+        rc = catalog_change_touch_check(change, service->node, &any);
+    }
+    buffer_deinit(&ids);
+    return rc;
+}
+
 static int write_service(struct catalog_change *change, const struct registration_plan *plan)
 {
     struct catalog_service service = plan->service;
@@ -476,6 +524,8 @@ static int write_service(struct catalog_change *change, const struct registratio
         return STORE_ECORRUPT;
     }
     const bool exists = rc == 0;
+    const bool moved =
+        exists && (service.port != old.port || !slice_equal(service.address, old.address));
 
     service.create_index = exists ? old.create_index : change->index;
     if (exists) {
@@ -508,7 +558,8 @@ static int write_service(struct catalog_change *change, const struct registratio
         return rc;
     }
     change->services = true;
-    return write_service_name(change, &service, catalog_name_slice(&old_name));
+    rc = write_service_name(change, &service, catalog_name_slice(&old_name));
+    return rc == 0 && moved ? write_service_moved(change, &service) : rc;
 }
 
 /* Copies the service's name and tags into the check. As in Consul, they are copied only when the

@@ -348,9 +348,8 @@ int catalog_remove_check(struct catalog_change *change, struct slice node, struc
     return catalog_change_lose_check(change, catalog_name_slice(&id), reason);
 }
 
-/* Appends the IDs of the service's checks to `ids`. */
-static int remove_service_collect(struct catalog_change *change, struct slice node,
-                                  struct slice service_id, struct buffer *ids)
+int catalog_collect_checks(struct catalog_change *change, struct slice node,
+                           struct slice service_id, struct buffer *ids)
 {
     struct catalog_scan scan;
     struct catalog_check check;
@@ -375,7 +374,7 @@ static int remove_service_checks(struct catalog_change *change, struct slice nod
                                  struct slice service_id)
 {
     struct buffer ids = {0};
-    int rc = remove_service_collect(change, node, service_id, &ids);
+    int rc = catalog_collect_checks(change, node, service_id, &ids);
     struct reader it = reader_from(buffer_slice(&ids));
 
     change->service_goes = true;

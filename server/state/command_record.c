@@ -65,7 +65,7 @@ void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct sli
 
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record)
 {
-    encode_header(out, COMMAND_ACL);
+    encode_header_at(out, COMMAND_ACL, acl_record_level(record));
     buffer_put_u8(out, (uint8_t)verb);
     acl_encode(out, record);
 }
@@ -156,7 +156,7 @@ void command_encode_agent_cas(struct buffer *out, const struct agent_cas *cas)
 
 void command_encode_query(struct buffer *out, enum query_verb verb, const struct query *query)
 {
-    encode_header(out, COMMAND_QUERY);
+    encode_header_at(out, COMMAND_QUERY, query_level(query));
     buffer_put_u8(out, (uint8_t)verb);
     query_encode(out, query);
 }

@@ -191,9 +191,9 @@ static json_t *debug_acl_resolver(const struct config *config)
  * Of these features, Proconsul has only the web UI. */
 static json_t *debug_features(const struct config *config)
 {
-    return json_pack("{s:b, s:b, s:b, s:i, s:i, s:s}", "ConnectEnabled", 0, "EnableDebug", 0,
-                     "EnableUI", config->ui_path != NULL, "GRPCPort", -1, "SerfPortWAN",
-                     config->serf_wan_port, "Revision", "");
+    return json_pack("{s:b, s:b, s:b, s:i, s:i, s:i, s:s}", "ConnectEnabled", 0, "EnableDebug", 0,
+                     "EnableUI", config->ui_path != NULL, "GRPCPort", -1, "GRPCTLSPort", -1,
+                     "SerfPortWAN", config->serf_wan_port, "Revision", "");
 }
 
 void v1_agent_put_config(struct buffer *out, const struct v1 *v1)

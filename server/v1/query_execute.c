@@ -298,6 +298,7 @@ static int failover_start(struct http_request *request, const struct query_run *
         failover->attempts[failover->count++].failover = failover;
     }
     sent.token = SLICE_EMPTY; /* It travels as the request's token, unless it is local. */
+    sent.as_targets = false;  /* Older servers refuse Failover.Targets. */
     query_put_json(&failover->definition, &sent);
     buffer_append_slice(&failover->token, query_run_token(run, http_token_abroad(request)));
     put_head(&failover->response, &run->query);

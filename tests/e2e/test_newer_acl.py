@@ -155,3 +155,14 @@ def test_templated_policies_survive_snapshots_in_both_formats(server, tmp_path):
         records = [json.loads(line) for line in server.cli("snapshot", "decode", str(tmp_path / "snap")).stdout.splitlines()]
         assert records[0]["Type"] == "SnapshotHeader"
         assert [one["Type"] for one in records if one["Data"].get("AccessorID") == token["AccessorID"]] == ["ACLToken"]
+
+
+@pytest.mark.parametrize("zone", ["+02:00", "-03:30", "Z"])
+def test_an_expiration_time_keeps_its_zone(server, zone):
+    """Terraform replaces a token whose expiration time comes back in another spelling."""
+    sent = "2099-01-01T00:30:00.000" + zone
+    created = put(server, "/v1/acl/token", {"ExpirationTime": sent})
+    path = "/v1/acl/token/" + created["AccessorID"]
+    listed, = (token for token in server.get_json("/v1/acl/tokens") if token["AccessorID"] == created["AccessorID"])
+    tokens = [created, listed, put(server, path, {"Description": "changed"}), put(server, path + "/clone", {}), server.get_json(path)]
+    assert {token["ExpirationTime"] for token in tokens} == {sent}

@@ -294,3 +294,23 @@ def test_calls_of_later_consul_agents_work(server):
     assert (leader["Server"]["Name"], leader["State"], leader["Stats"]["LastContact"]) == (server.name, "leader", 0)
     assert call("Operator.Usage")["Usage"] == usage(server)["Usage"]
     assert call("Internal.ServiceTopology", ServiceName="consul")["ServiceTopology"] == {}
+
+
+def test_a_watch_of_checks_sees_an_instance_move(server):
+    def move(address):
+        assert register(server, Node="mover", Address="10.0.0.1", Service={"Service": "moving", "Address": address},
+                        Check={"CheckID": "c", "ServiceID": "moving", "Status": "passing"})[0] == 200
+        return server.get_json("/v1/health/checks/moving")[0]["ModifyIndex"]
+
+    before = move("192.0.2.1")
+    assert move("192.0.2.1") == before
+    watches = [Caller(server), Caller(server)]
+    watches[0].begin("Health.ServiceChecks", ServiceName="moving", MinQueryIndex=before, MaxQueryTime=600 * 10**9)
+    watches[1].begin("Health.ChecksInState", State="any", MinQueryIndex=before, MaxQueryTime=600 * 10**9)
+    after = move("192.0.2.2")
+    assert after > before and watches[0].reply()["HealthChecks"][0]["ModifyIndex"] == after and watches[1].reply()["Index"] > before
+
+
+def test_both_grpc_ports_are_reported_as_disabled(server):
+    config = server.get_json("/v1/agent/self")["DebugConfig"]
+    assert (config["GRPCPort"], config["GRPCTLSPort"]) == (-1, -1)

@@ -157,7 +157,8 @@ def test_a_template_has_escapes_and_blanks_as_in_consul(cluster):
 @pytest.mark.parametrize("body, error", [
     ({"Name": "x" * 1025}, "too large"),
     ({"Service": {"Service": "s", "Tags": ["t"] * 257}}, "too large"),
-    ({"Service": {"Service": "s", "Failover": {"Targets": [{"Peer": "p"}]}}}, "Failover.Targets is not supported"),
+    ({"Service": {"Service": "s", "Failover": {"Targets": [{"Peer": "p"}]}}}, "Failover.Targets with a Peer, Partition or Namespace is not supported"),
+    ({"Service": {"Service": "s", "Failover": {"Targets": [{"Datacenter": "dc2", "Partition": "p"}]}}}, "is not supported"),
     ({"Template": {"Type": "name_prefix_match"}, "Service": {"Service": "${match(1) + 1}"}}, "Bad evaluation"),
     ({"Session": "short"}, "invalid session")])
 def test_a_definition_that_cannot_be_honoured_changes_nothing(cluster, body, error):
@@ -209,3 +210,9 @@ def test_snapshots_replace_the_queries_in_both_formats():
         foreign = {"ID": session, "Name": "hil", "Template": {"Type": "name_prefix_match"}, "Service": {"Service": "${1 + 1}"}}
         assert b"Left out: 1 prepared queries" in server.request("PUT", "/v1/snapshot", archive([(7, foreign)]))[2]
         assert server.get_json("/v1/query") == []
+
+
+@pytest.mark.parametrize("failover", [{"Targets": [{"Datacenter": "dc2"}], "NearestN": 1}, {"Targets": [{"Datacenter": "dc2"}], "Datacenters": ["dc3"]},
+                                      {"Targets": ["dc2"]}, {"Targets": [{"Datacenter": 2}]}])
+def test_malformed_failover_targets_are_refused(cluster, failover):
+    assert cluster.servers[0].request("POST", "/v1/query", json.dumps({"Service": {"Service": "s", "Failover": failover}}))[0] == 400

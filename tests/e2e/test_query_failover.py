@@ -50,6 +50,14 @@ def timed(action):
     return action(), time.monotonic() - begin
 
 
+def test_targets_are_a_list_of_datacenters(sites):
+    server, targets = sites["dc1"].servers[0], [{"Peer": "", "Datacenter": name} for name in ("unknown", "dc3", "dc2")]
+    query = create(server, "targets", "pg", Failover={"Targets": targets})
+    assert server.get_json("/v1/query/" + query)[0]["Service"]["Failover"] == {"NearestN": 0, "Datacenters": None, "Targets": targets}
+    expect(sites, "targets.query", ["10.3.0.1"])
+    assert execute(server, "targets") == ("dc3", 1, ["10.3.0.1"])
+
+
 def test_failover_goes_down_the_list_and_back(sites):
     servers = sites.servers()
     create(servers[0], "down", "down", Tags=["!master"], Failover={"Datacenters": ["unknown", "dc1", "dc2", "dc3"]})

@@ -188,6 +188,7 @@ static bool put_entry(struct exporter *exporter, enum store_table table, struct 
         if (!query_decode(value, &query)) {
             return false;
         }
+        query.as_targets = false; /* Consul 1.8 knows only Failover.Datacenters. */
         query_put_json(&exporter->json, &query);
         return put_record(exporter, CONSUL_QUERY);
     case STORE_ACL:

@@ -5,6 +5,7 @@
 
 #include "kv/catalog/catalog.h"
 #include "server/state/catalog_write.h"
+#include "server/state/feature_level.h"
 #include "tests/unit/support/unit.h"
 
 #define ID1 "deadbeef-0000-4000-8000-00000000abc1"
@@ -903,10 +904,54 @@ static void test_truncated_records_do_not_decode(void **state)
     buffer_deinit(&triples);
 }
 
+static uint64_t check_index(struct store_txn *txn, const char *id)
+{
+    struct catalog_check check;
+
+    assert_int_equal(catalog_check_get(txn, text("n1"), text(id), &check), 0);
+    return check.modify_index;
+}
+
+/* fabio and Traefik read the instances again only when the checks change. */
+static void test_checks_change_their_index_when_their_instance_moves(void **state)
+{
+    static const struct step steps[] = {
+        {"service", '+', N1, .service = "web", .check = "own", .check_service = "web"},
+        {"other", '+', N1, .service = "api", .check = "other", .check_service = "api"},
+        {"node", '+', N1, .check = "node"},
+        {"port at level 4", '+', N1, .service = "web", .port = 1},
+        {"port", '+', N1, .service = "web", .port = 2},
+        {"tag", '+', N1, .service = "web", .port = 2, .tag = "t"},
+    };
+    struct fixture fixture;
+    struct buffer ended = {0};
+    struct errmsg err;
+    char moved[8];
+
+    (void)state;
+    fixture_open(&fixture);
+    fixture_begin(&fixture);
+    for (size_t i = 0; i < sizeof(steps) / sizeof(steps[0]); i++) {
+        if (i == 4) {
+            assert_int_equal(feature_level_raise(&fixture.txn, FEATURE_LEVEL_0_5), 0);
+        }
+        assert_int_equal(step_do(&fixture.txn, 10 + i, &steps[i], &ended, &err), 0);
+        moved_by(&fixture.txn, 10 + i, moved);
+        assert_int_equal(strchr(moved, 'C') != NULL, i < 3 || i == 4);
+    }
+    assert_int_equal(check_index(&fixture.txn, "own"), 14);
+    assert_int_equal(check_index(&fixture.txn, "other"), 11);
+    assert_int_equal(check_index(&fixture.txn, "node"), 12);
+    buffer_deinit(&ended);
+    fixture_commit(&fixture);
+    fixture_close(&fixture);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_indexes_move_as_recorded),
+        cmocka_unit_test(test_checks_change_their_index_when_their_instance_moves),
         cmocka_unit_test(test_node_ids_rename_and_conflict),
         cmocka_unit_test(test_refused_registrations_change_nothing),
         cmocka_unit_test(test_service_metadata_is_checked),

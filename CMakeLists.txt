@@ -181,7 +181,7 @@ proconsul_module(v1              server/v1               agent explain filter pk
 proconsul_module(daemon          server/daemon           v1 mirror)
 proconsul_module(role            server/role             daemon rpc subscribe sync federation acl auto_encrypt report)
 proconsul_module(cli_core        server/cli/core         net)
-proconsul_module(cli_migrate     server/cli/migrate      cli_core)
+proconsul_module(cli_migrate     server/cli/migrate      cli_core consul_snapshot)
 proconsul_module(cli             server/cli              cli_migrate role)
 
 file(GLOB UI_FILES CONFIGURE_DEPENDS server/ui/*)

@@ -84,7 +84,7 @@ MODULES = (
      " server/query/query_dns.h server/mirror server/sync server/consul/migrate server/consul/rpc server/federation server/acl"
      " server/auto_encrypt server/report server/v1 server/daemon"),
     ("server/cli/core", "cli_call.h cli_client.h", "kv/util server/base server/net"),
-    ("server/cli/migrate", "cli_migrate.h", "kv/util server/base server/net server/cli/core"),
+    ("server/cli/migrate", "cli_migrate.h", "kv/util server/base server/net server/consul/snapshot server/cli/core"),
     ("server/cli", "cli.h",
      BASE + " raft session server/net server/pki server/regex server/snapshot server/config server/json server/check server/agent"
      " server/consul/snapshot server/role server/cli/core server/cli/migrate"),

@@ -469,6 +469,19 @@ def test_the_preflight_names_each_obstacle(site, monkeypatch, config, changes, e
         assert "Ready" in run("rehearse", server, " -accept-loss=" + kind)[1]
 
 
+def test_the_comparison_passes_over_records_that_were_left_out(site, monkeypatch):
+    server, fake, _ = site
+    node, long = {"Node": "db", "Address": "10.0.0.1"}, "x" * 65537
+    monkeypatch.setattr(fake, "records", [*fake.records, (2, {"Key": long}), (0, {**node, "Service": {"ID": "s", "Service": "s", "Port": 70000}}),
+                                          (0, {**node, "Node": long[:1025], "Service": {"ID": "s", "Service": "s"}})])
+    instances = [{"Node": name, "ServiceID": "s", "ModifyIndex": 7} for name in ("db", long[:1025])]
+    monkeypatch.setattr(fake, "lists", {"/v1/kv/": [{"Key": long, "ModifyIndex": 7}], "/v1/catalog/services": {"s": []}, "/v1/catalog/service/s": instances})
+    assert "add -accept-loss=invalid-records" in run("rehearse", server)[1]
+    assert "Ready" in run("rehearse", server, " -accept-loss=invalid-records")[1]
+    instances.append({"Node": "other", "ServiceID": "s", "ModifyIndex": 7})
+    assert "1 records differ" in run("rehearse", server, " -accept-loss=invalid-records")[1]
+
+
 @pytest.mark.parametrize("ca", (0, 1))
 def test_the_preflight_compares_the_issuers_of_the_certificates(site, monkeypatch, ca):
     server, fake, files = site

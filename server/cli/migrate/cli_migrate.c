@@ -683,6 +683,7 @@ int cli_migrate(const struct cli_call *call)
     migration.consul.given[migration.consul.given_count++] = (struct cli_given){&address, from};
     migration.consul_servers = json_object();
     migration.losses = json_object();
+    migration.left_out = json_object();
     const bool seen = look_at_proconsul(&migration);
 
     migration.serial = (uint64_t)json_integer_value(migration_at(migration.record, "Serial"));
@@ -695,5 +696,6 @@ int cli_migrate(const struct cli_call *call)
     json_decref(migration.members);
     json_decref(migration.consul_servers);
     json_decref(migration.losses);
+    json_decref(migration.left_out);
     return status;
 }

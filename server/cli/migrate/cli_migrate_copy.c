@@ -8,7 +8,9 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/percent.h"
+#include "server/base/json.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
+#include "server/consul/snapshot/consul_state.h"
 
 enum { MIGRATE_DIFFERENCES_SHOWN = 10 };
 
@@ -42,6 +44,7 @@ bool migration_copy(struct migration *migration, bool back)
                     cli_send(target, &restore, &restored, &migration->err) == 0;
 
     migration->index = saved.index;
+    (void)json_object_clear(migration->left_out);
     buffer_append_char(&restored.body, '\0');
     for (char *line = ok && !restored.body.failed ? strtok_r(restored.body.data, "\n", &rest)
                                                   : NULL;
@@ -49,6 +52,8 @@ bool migration_copy(struct migration *migration, bool back)
         if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("From Consul:"))) {
             migration_say(migration, "%s", line);
         } else {
+            /* If this insertion fails, the comparison reports the record as a mismatch. */
+            (void)json_object_set_new(migration->left_out, line, json_true());
             migration_lose(migration, line);
         }
     }
@@ -119,6 +124,28 @@ static bool record_survives(struct migration *migration, const json_t *record, c
     return survives;
 }
 
+/* Returns whether the copy has reported that it left out this key or service, or its node. */
+static bool record_is_left_out(const struct migration *migration, const json_t *record)
+{
+    static const struct {
+        const char *kind, *name;
+    } kinds[] = {{"key", "Key"}, {"service", "ServiceID"}, {"node", "Node"}};
+    struct buffer line = {0};
+    bool found = false;
+
+    for (size_t i = 0; !found && i < ARRAY_COUNT(kinds); i++) {
+        const json_t *name = json_object_get(record, kinds[i].name);
+
+        buffer_clear(&line);
+        consul_import_describe(&line, kinds[i].kind, json_slice(name),
+                               json_slice(json_object_get(record, "Node")));
+        found = name != NULL && !line.failed &&
+                json_object_getn(migration->left_out, line.data, line.size) != NULL;
+    }
+    buffer_deinit(&line);
+    return found;
+}
+
 /* Fetches the list at `path` from both clusters and looks up each Consul record in Proconsul's
  * list. Adds the number of matches to `*same`. `name` is the JSON member that identifies a record
  * in messages. Returns false if a request fails. */
@@ -151,7 +178,8 @@ static bool compare_list(struct migration *migration, const char *path, const ch
 
         if (json_object_get(known, text) != NULL) {
             ++*same;
-        } else if ((migration->frozen || (uint64_t)json_integer_value(migration_at(
+        } else if (!record_is_left_out(migration, record) &&
+                   (migration->frozen || (uint64_t)json_integer_value(migration_at(
                                              record, "ModifyIndex")) <= migration->index) &&
                    migration->differences++ < MIGRATE_DIFFERENCES_SHOWN) {
             migration_say(migration, "Mismatch: %s in %s", migration_text(record, name), path);

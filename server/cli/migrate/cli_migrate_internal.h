@@ -16,6 +16,7 @@ struct migration {
     json_t *members;        /* Proconsul's /v1/agent/members */
     json_t *consul_servers; /* maps the name of each Consul server to its Serf status */
     json_t *losses;         /* has a member for each kind of loss that is not accepted yet */
+    json_t *left_out;       /* has a member for each "Left out:" line of the latest copy */
     uint64_t began_ms;
     uint64_t serial; /* serial number of the migration record after this run's last change */
     uint64_t index;  /* Raft index of the snapshot that was most recently copied */

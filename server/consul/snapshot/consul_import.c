@@ -508,19 +508,20 @@ static void report_name(struct buffer *out, struct slice name)
     buffer_printf(out, "... (%zu bytes)", name.size);
 }
 
-static void report_skipped(struct buffer *out, const struct consul_skipped *skipped)
+void consul_import_describe(struct buffer *out, const char *kind, struct slice name,
+                            struct slice node)
 {
-    const bool service = strcmp(skipped->kind, "service") == 0;
+    const bool service = strcmp(kind, "service") == 0;
 
-    buffer_printf(out, "Left out: the invalid %s ", skipped->kind);
-    report_name(out, skipped->name);
-    if (service || strcmp(skipped->kind, "check") == 0) {
+    buffer_printf(out, "Left out: the invalid %s ", kind);
+    report_name(out, name);
+    if (service || strcmp(kind, "check") == 0) {
         buffer_append_text(out, " on node ");
-        report_name(out, pack_text(skipped->packed, "Node"));
-    } else if (strcmp(skipped->kind, "node") == 0) {
+        report_name(out, node);
+    } else if (strcmp(kind, "node") == 0) {
         buffer_append_text(out, ", with its services and checks");
     }
-    buffer_append_text(out, service ? ", with its checks\n" : "\n");
+    buffer_append_text(out, service ? ", with its checks" : "");
 }
 
 void consul_import_report(const struct consul_import *import, struct buffer *out)
@@ -552,7 +553,11 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
                   taken[STORE_KV], taken[STORE_SESSION], taken[STORE_NODE], taken[STORE_SERVICE],
                   taken[STORE_CHECK], taken[STORE_ACL]);
     for (size_t i = 0; i < import->skipped_count; i++) {
-        report_skipped(out, &import->skipped[i]);
+        const struct consul_skipped *skipped = &import->skipped[i];
+
+        consul_import_describe(out, skipped->kind, skipped->name,
+                               pack_text(skipped->packed, "Node"));
+        buffer_append_char(out, '\n');
     }
     if (taken[STORE_QUERY] > 0) {
         buffer_printf(out, "From Consul: %" PRIu64 " prepared queries\n", taken[STORE_QUERY]);

@@ -67,6 +67,10 @@ struct consul_import consul_import_begin(const char *datacenter);
  * out:" line for each kind of skipped record. Appends nothing for a Proconsul archive. The
  * archive must still be open. */
 void consul_import_report(const struct consul_import *import, struct buffer *out);
+/* Appends the summary's line for an invalid record, without the newline. `kind` is "key", "node",
+ * "service" or "check". `node` is used only for the last two. */
+void consul_import_describe(struct buffer *out, const char *kind, struct slice name,
+                            struct slice node);
 
 /* Writes the store as a Consul state.bin. See the archive_export type for the parameters and
  * errors. Nodes are written without their ID and serfHealth check. This makes Consul keep the

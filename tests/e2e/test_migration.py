@@ -51,6 +51,9 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
             self.reply(*((200, {"AccessorID": "sent"}) if "X-Consul-Token" in self.headers else fake.default_token))
         elif fake.left:
             self.reply(500, b"No cluster leader")
+        elif path == "/v1/agent/members" and fake.lag > 0:
+            fake.lag -= 1
+            self.reply(200, [])
         elif path == "/v1/agent/members":
             self.reply(200, fake.wan if "wan" in self.path else [one for one in fake.peer.get_json(path) if "cluster" in one["Tags"] and not fake.apart] + fake.agents)
         elif fake.lists is not None:
@@ -83,6 +86,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         super().__init__((self.address, HTTP_PORT), FakeConsulApi)
         self.left = self.breaks = self.apart = self.heir = False
         self.value, self.restored, self.records, self.agents, self.wan, self.tags = None, None, [], [], [], {}
+        self.lag = 0  # The number of requests that get an empty member list.
         self.lists = None  # If set, maps paths to responses. Any other list is empty.
         self.default_token = (403, b"ACL not found")
         self.config = {**vector("debug-config")["DebugConfig"], "LeaveDrainTime": "60s"}
@@ -467,6 +471,13 @@ def test_the_preflight_names_each_obstacle(site, monkeypatch, config, changes, e
     assert ("-accept-loss" in output) == bool(kind)
     if kind:
         assert "Ready" in run("rehearse", server, " -accept-loss=" + kind)[1]
+
+
+def test_the_rehearsal_waits_for_gossip_after_a_restart(site):
+    server, fake, _ = site
+    fake.lag = 3
+    status, output = run("rehearse", server)
+    assert status == 0 and output.count("Waiting for Consul") == 1 and "Ready" in output
 
 
 def test_the_comparison_passes_over_records_that_were_left_out(site, monkeypatch):

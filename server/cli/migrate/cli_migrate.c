@@ -26,6 +26,7 @@
 enum {
     MIGRATE_LEAVE_MS = 60 * 1000,  /* time to wait for the Consul server to stop accepting writes */
     MIGRATE_GOSSIP_MS = 40 * 1000, /* time to wait for a change of tags; includes one push/pull */
+    MIGRATE_REJOIN_MS = 15 * 1000, /* time to wait for restarted servers to rejoin the gossip */
     MIGRATE_SILENCE_S = 5,         /* time after which a Consul server counts as not responding */
     /* A Consul agent ignores the name of an expelled server, and repeats the expulsion in each
      * push/pull, until it forgets that member. Consul 1.8 never does. The agents count as having
@@ -254,6 +255,28 @@ static void block_signals(void)
 }
 
 /* --- the rehearsal --- */
+
+/* Waits for Proconsul servers that have just restarted to rejoin Consul's gossip. The preflight
+ * reports what is still missing afterwards. Returns false if a request fails. */
+static bool await_rejoin(struct migration *migration)
+{
+    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_REJOIN_MS;
+    bool ok = true;
+
+    /* In a later phase the site may be down, and the operator must learn that at once. */
+    for (bool first = true; ok && phase_is(migration, "standby") && !source_leaves(migration) &&
+                            wall_now_ms() < deadline_ms &&
+                            !(source_is_member(migration) && migration_servers_are_seen(migration));
+         first = false) {
+        if (first) {
+            migration_say(migration,
+                          "Waiting for Consul and Proconsul to see each other in gossip");
+        }
+        (void)usleep(4 * MIGRATE_POLL_US);
+        ok = look_at_proconsul(migration);
+    }
+    return ok;
+}
 
 static bool preflight(struct migration *migration)
 {
@@ -490,7 +513,7 @@ static int migrate(struct migration *migration, bool switches)
         migration_say(migration, "Accepted: whatever Consul stored after the last copy is lost");
         return set_phase(migration, "switched") ? finish(migration) : fail(migration);
     }
-    if (!responds || !preflight(migration)) {
+    if (!responds || !await_rejoin(migration) || !preflight(migration)) {
         return fail(migration);
     }
     const uint64_t copy_began_ms = wall_now_ms();

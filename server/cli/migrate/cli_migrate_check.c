@@ -477,6 +477,30 @@ static void check_agents(struct migration *migration, const json_t *members)
                   migration_text(migration->consul_self, "Config.Version"), agents);
 }
 
+/* Returns whether both sides see the member alive. `known` has Consul's members by name. */
+static bool member_is_seen(const json_t *member, const json_t *known)
+{
+    return migration_status(member) == SERF_ALIVE &&
+           migration_status(json_object_get(known, migration_text(member, "Name"))) == SERF_ALIVE;
+}
+
+bool migration_servers_are_seen(struct migration *migration)
+{
+    json_t *members = cli_fetch(&migration->consul, "/v1/agent/members", &migration->err);
+    json_t *known = members_by_name(members);
+    bool seen = true;
+
+    for (size_t i = 0; seen && i < json_array_size(migration->members); i++) {
+        const json_t *member = json_array_get(migration->members, i);
+
+        seen = !migration_is_new_server(member) || migration_status(member) == SERF_LEFT ||
+               member_is_seen(member, known);
+    }
+    json_decref(known);
+    json_decref(members);
+    return seen;
+}
+
 /* Only one Proconsul server reports its settings. The others advertise a hash of theirs. */
 static void check_new_servers(struct migration *migration, const json_t *consul_members)
 {
@@ -489,8 +513,7 @@ static void check_new_servers(struct migration *migration, const json_t *consul_
         if (!migration_is_new_server(member) || migration_status(member) == SERF_LEFT) {
             continue;
         }
-        if (migration_status(member) != SERF_ALIVE ||
-            migration_status(json_object_get(known, name)) != SERF_ALIVE) {
+        if (!member_is_seen(member, known)) {
             migration_object(migration, NULL,
                              "the Proconsul server %s is down, or Consul does not see it in gossip",
                              name);

@@ -59,6 +59,8 @@ void migration_check_settings(struct migration *migration, bool back);
 /* Reports it if requests without a token would get another token than in Consul. Call it after the
  * copy, because Proconsul must know Consul's tokens. */
 void migration_check_default_token(struct migration *migration);
+/* Returns whether both sides see every Proconsul server alive. Returns false if a request fails. */
+bool migration_servers_are_seen(struct migration *migration);
 /* Reports each agent, server and datacenter that could not use the Proconsul servers. Returns false
  * with a message in `err` if a request fails. */
 bool migration_check_members(struct migration *migration);

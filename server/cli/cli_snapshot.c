@@ -349,6 +349,22 @@ static int restore_dry_run(const struct cli_call *call, int fd)
     return status;
 }
 
+/* Warns if the restore has deleted the token that this command used, because the operator's next
+ * command would fail while Patroni is stopped. */
+static void restore_check_token(const struct cli_call *call)
+{
+    struct cli_response response = {0};
+    struct errmsg err = {""};
+
+    (void)fflush(stdout); /* The warning must follow the result. */
+    json_decref(cli_fetch_next(call, "/v1/acl/token/self", 0, &response, &err));
+    if (response.status == 403) {
+        (void)fprintf(stderr, "The snapshot's tokens apply from now on, and the token of this "
+                              "command is not among them.\nContinue with a token that existed "
+                              "when the snapshot was saved.\n");
+    }
+}
+
 int cli_snapshot_restore(const struct cli_call *call)
 {
     const char *path = snapshot_path(call);
@@ -385,6 +401,14 @@ int cli_snapshot_restore(const struct cli_call *call)
     } else {
         (void)printf("%.*sRestored snapshot\n", (int)response.body.size,
                      buffer_slice(&response.body).data);
+        if (cli_has_token(call)) {
+            restore_check_token(call);
+        }
+    }
+    if (response.status == 403) {
+        (void)fprintf(stderr, "A restore needs a token with acl = \"write\". A new cluster has no "
+                              "tokens yet, so run\n`proconsul acl bootstrap` first. See "
+                              "docs/how-to/recovery.md#rebuild-the-cluster-from-a-backup.\n");
     }
     (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
     buffer_deinit(&response.body);

@@ -5,6 +5,8 @@ import glob
 import json
 import os
 import re
+import shutil
+import signal
 import subprocess
 import time
 
@@ -211,8 +213,33 @@ def test_tokens_survive_a_crash_and_a_restore(one):
     one.start()
     one.cluster.wait_leader()
     assert [status(one, "/v1/kv/a", token) for token in (old, new)] == [403, 404]
-    assert one.cli("snapshot", "restore", "backup.snap", token=backup).returncode == 0
+    for step in ("operator raft list-peers", "snapshot restore backup.snap", "kv delete service/patroni/leader"):
+        done = one.cli(*step.split(), token=backup)
+        assert (done.returncode, done.stderr) == (0, ""), step
     assert [status(one, "/v1/kv/a", token) for token in (old, new)] == [404, 403]
+
+
+def test_a_rebuilt_cluster_gets_its_tokens_as_the_guides_say(one):
+    """Follows "Rebuild the cluster from a backup" in docs/how-to/recovery.md."""
+    guide = blocks("how-to/servers.md")
+    put(one, "/v1/acl/policy", {"Name": "dns", "Rules": POLICIES["dns.hcl"]})
+    put(one, "/v1/catalog/register", {"Node": "n", "Address": "10.9.0.1", "Service": {"Service": "s"}})
+    assert one.cli("snapshot", "save", "backup.snap").returncode == 0
+    one.kill()
+    shutil.rmtree(one.data_dir)
+    one.cluster.extra = settings()
+    one.start()
+    wait_for("a leader", lambda: "ACL not found" in one.cli("kv", "put", "a").stderr, 60)
+    assert "acl bootstrap" in one.cli("snapshot", "restore", "backup.snap").stderr
+    temporary = wait_for("a token", lambda: re.findall(r"SecretID: +(\S+)", one.cli("acl", "bootstrap").stdout), 60)[0]
+    done = one.cli("snapshot", "restore", "backup.snap", token=temporary)
+    assert done.returncode == 0 and "The snapshot's tokens apply" in done.stderr
+    assert lookup(one, "s.service.consul") == "NXDOMAIN"
+    own, for_dns = (re.search(r"SecretID: +(\S+)", one.cli(*line.split()[1:]).stdout)[1]
+                    for line in guide["new-tokens"].replace("server-3", one.name).splitlines())
+    one.cluster.extra = settings(json.loads(guide["tokens.json"].replace("AGENT_SECRET", own).replace("DNS_SECRET", for_dns))["acl"]["tokens"])
+    assert one.reload()[0] == 200
+    wait_for("the name", lambda: lookup(one, "s.service.consul") == "NOERROR", 30)
 
 
 def test_a_bootstrap_reset_needs_access_to_the_data_directory():
@@ -296,6 +323,20 @@ def test_patroni_fails_over_and_dns_follows(cluster):
         group.wait_replicas(1, 120)
         wait_for("its name", lambda: group.resolve(server=agents[0]) == [first.address], 60)
         wait_for("a successor", lambda: b'"sync_standby":"pg' in server.request("GET", "/v1/kv/service/patroni/sync?raw")[2], 60)
+
+        # A reload is enough for a new token. The old one is then no longer used for anything.
+        lock = server.get_json("/v1/kv/service/patroni/leader")[0]["Session"]
+        new_token = grant(server, POLICIES["patroni.hcl"].replace('"db"', '"agent-"'))
+        for node in group.nodes:
+            node.config()["consul"]["token"] = new_token
+            with open(os.path.join(group.dir, node.name + ".yml"), "w", encoding="utf-8") as file:
+                json.dump(node.config(), file)
+            node.process.send_signal(signal.SIGHUP)
+        wait_for("new registrations", lambda: all("Register service" in node.log().partition("Reloading PostgreSQL configuration")[2]
+                                                  for node in group.nodes), 60)
+        revoke(server, token)
+        assert server.get_json("/v1/kv/service/patroni/leader")[0]["Session"] == lock
+
         first.process.terminate()
         second = group.wait_primary(120, other_than=first)
         wait_for("the new name", lambda: group.resolve(server=agents[0]) == [second.address], 60)

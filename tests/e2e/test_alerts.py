@@ -22,6 +22,7 @@ def prometheus(cluster, directory):
     (directory / "alerts.yml").write_text(re.sub(r" +for: .*\n", "", (DOCS / "alerts.yml").read_text()))
     (directory / "prometheus.yml").write_text(blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network) +
                                               "global: {scrape_interval: 1s, evaluation_interval: 1s}\n")
+    (directory / "proconsul.token").write_text("anonymous\n")
     address = cluster.network + "90:9090"
 
     def send_query(query):

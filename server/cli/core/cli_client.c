@@ -176,6 +176,14 @@ static int client_token(const struct cli_call *call, char *out, struct errmsg *e
     return 0;
 }
 
+bool cli_has_token(const struct cli_call *call)
+{
+    char token[CLI_TOKEN_BYTES_MAX];
+    struct errmsg ignored;
+
+    return client_token(call, token, &ignored) == 0 && token[0] != 0;
+}
+
 /* --- requests --- */
 
 void cli_put_escaped(struct buffer *out, const char *text)

@@ -59,6 +59,8 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
 /* Validates the agent address and TLS settings from the options and the environment, without
  * connecting. Returns false with a message in `err` if they are invalid. */
 bool cli_client_check(const struct cli_call *call, struct errmsg *err);
+/* Returns true if the options or the environment give the command an ACL token. */
+bool cli_has_token(const struct cli_call *call);
 
 /* Sends one request to the agent and reads the response into `out`. The agent's address comes from
  * the options or the environment. The caller must free `out->body`, even after a failure. Returns 0

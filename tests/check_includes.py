@@ -76,7 +76,7 @@ MODULES = (
      BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
      " server/gossip/core server/gossip server/forward server/replica server/reconcile/coordinate_batch.h server/agent server/http"
      " server/acl_replication server/query server/consul/snapshot server/consul/migrate/takeover_settings.h"),
-    ("server/daemon", "daemon.h daemon_dns.h",
+    ("server/daemon", "daemon.h daemon_dns.h preflight.h",
      BASE + " dns/dns.h server/net server/state server/regex server/config server/gossip server/agent server/http server/mirror/dns_feed.h"
      " server/consul/migrate/admission.h server/auto_encrypt/client_certificate.h server/v1"),
     ("server/role", "role.h",
@@ -87,7 +87,7 @@ MODULES = (
     ("server/cli/migrate", "cli_migrate.h", "kv/util server/base server/net server/consul/snapshot server/cli/core"),
     ("server/cli", "cli.h",
      BASE + " raft session server/net server/pki server/regex server/snapshot server/config server/json server/check server/agent"
-     " server/consul/snapshot server/role server/cli/core server/cli/migrate"),
+     " server/consul/snapshot server/daemon/preflight.h server/role server/cli/core server/cli/migrate"),
     ("server", "", "kv/util server/cli"),
 )
 PUBLIC = {name: public.split() for name, public, _ in MODULES}

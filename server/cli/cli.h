@@ -13,9 +13,9 @@ void cli_fork_if_init(void);
 
 /* Loads the configuration with config_examine() and validates its service and check definitions.
  * Returns a configuration to free with config_free(). On failure, prints each problem to stderr
- * after `prefix` and returns NULL. If `opens_log` is true, the problems also go to the configured
- * log. */
-struct config *cli_load_config(int argc, char **argv, bool opens_log, const char *prefix);
+ * after `prefix` and returns NULL. If the caller `starts` an agent, the problems also go to the
+ * configured log. Otherwise the function also runs preflight_check(). */
+struct config *cli_load_config(int argc, char **argv, bool starts, const char *prefix);
 
 /* The top-level commands, defined in cli_commands.c. */
 extern const struct cli_command cli_commands[];

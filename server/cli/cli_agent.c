@@ -7,6 +7,7 @@
 #include "server/agent/agent.h"
 #include "server/cli/cli.h"
 #include "server/config/config.h"
+#include "server/daemon/preflight.h"
 #include "server/role/role.h"
 
 static void cli_agent_usage(FILE *out)
@@ -30,18 +31,21 @@ static bool cli_agent_wants_help(int argc, char **argv)
     return false;
 }
 
-struct config *cli_load_config(int argc, char **argv, bool opens_log, const char *prefix)
+struct config *cli_load_config(int argc, char **argv, bool starts, const char *prefix)
 {
     struct buffer problems = {0};
-    struct config *config = config_examine(argc, argv, opens_log, &problems);
+    struct config *config = config_examine(argc, argv, starts, &problems);
 
     if (config != NULL) {
         agent_examine_config(config, &problems);
     }
+    if (config != NULL && problems.size == 0 && !starts) {
+        preflight_check(config, &problems);
+    }
     for (const char *line = buffer_slice(&problems).data, *end = line + problems.size, *next;
          (next = memchr(line, '\n', (size_t)(end - line))) != NULL; line = next + 1) {
         (void)cli_fail("%s%.*s", prefix, (int)(next - line), line);
-        if (opens_log && log_is_persisted()) {
+        if (starts && log_is_persisted()) {
             log_write(LOG_ERROR, "agent", "Error starting agent: error=\"%.*s\"",
                       (int)(next - line), line);
         }

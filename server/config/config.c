@@ -374,6 +374,7 @@ void config_free(struct config *config)
     json_decref(config->node_meta);
     free(config->data_dir);
     free(config->pid_file);
+    free(config->log_file);
     free(config->ui_path);
     config_free_strings(config->metrics_filters, config->metrics_filter_count);
     free(config->bind_addr);

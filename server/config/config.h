@@ -186,6 +186,7 @@ struct config {
      * 16 GiB */
     uint64_t state_bytes_max;
     char *pid_file;             /* NULL if not set */
+    char *log_file;             /* NULL if not set */
     const char *metrics_prefix; /* telemetry.metrics_prefix; default "consul" */
     char **metrics_filters;     /* telemetry.prefix_filter; each entry starts with '+' or '-' */
     size_t metrics_filter_count;

@@ -276,6 +276,7 @@ static void build_process(struct config_builder *builder)
     struct config *config = builder->config;
     const char *data_dir = builder_text(builder, "data_dir", "");
     const char *pid_file = builder_text(builder, "pid_file", "");
+    const char *log_file = builder_text(builder, "log_file", "");
 
     if (builder->dev && data_dir[0] != '\0' && !builder->settings->quiet) {
         log_write(LOG_WARN, "agent", "data_dir has no effect with -dev: no data is persisted");
@@ -284,6 +285,9 @@ static void build_process(struct config_builder *builder)
     }
     if (pid_file[0] != '\0') {
         config->pid_file = builder_copy(builder, pid_file);
+    }
+    if (log_file[0] != '\0') {
+        config->log_file = builder_copy(builder, log_file);
     }
     config->skip_leave_on_interrupt =
         builder_bool(builder, "skip_leave_on_interrupt", config->server);

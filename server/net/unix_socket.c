@@ -52,19 +52,36 @@ static void remove_abandoned(const struct sockaddr_un *address)
     (void)close(fd);
 }
 
+/* Checks the length of `path`, and looks up the owner. */
+static int check_settings(const char *path, const struct unix_socket_access *access, id_t *user,
+                          id_t *group, struct errmsg *err)
+{
+    if (strlen(path) >= sizeof((struct sockaddr_un){0}.sun_path)) {
+        return errmsg_set(err, -1, "the path of the Unix socket %.200s is too long", path);
+    }
+    if (!find_id(access->user, false, user)) {
+        return errmsg_set(err, -1, "unix_sockets.user: unknown user \"%.100s\"", access->user);
+    }
+    if (!find_id(access->group, true, group)) {
+        return errmsg_set(err, -1, "unix_sockets.group: unknown group \"%.100s\"", access->group);
+    }
+    return 0;
+}
+
+int unix_socket_check(const char *path, const struct unix_socket_access *access, struct errmsg *err)
+{
+    id_t user, group;
+
+    return check_settings(path, access, &user, &group, err);
+}
+
 int unix_socket_bind(const char *path, const struct unix_socket_access *access, struct errmsg *err)
 {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
-    id_t user, group;
+    id_t user = (id_t)-1, group = (id_t)-1;
 
-    if (strlen(path) >= sizeof(address.sun_path)) {
-        return errmsg_set(err, -1, "the path of the Unix socket %.200s is too long", path);
-    }
-    if (!find_id(access->user, false, &user)) {
-        return errmsg_set(err, -1, "unix_sockets.user: unknown user \"%.100s\"", access->user);
-    }
-    if (!find_id(access->group, true, &group)) {
-        return errmsg_set(err, -1, "unix_sockets.group: unknown group \"%.100s\"", access->group);
+    if (check_settings(path, access, &user, &group, err) != 0) {
+        return -1;
     }
     memcpy(address.sun_path, path, strlen(path));
     remove_abandoned(&address);

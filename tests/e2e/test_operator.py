@@ -63,6 +63,28 @@ def test_all_problems_are_reported_at_once_with_their_locations(directory, comma
     assert done.returncode == 1 and all(location in done.stdout for location in locations), done.stdout
 
 
+@pytest.mark.parametrize("setting, named", [
+    ('ca_file = "DIR/missing.pem"', "missing.pem"),
+    ('cert_file = "DIR/0.hcl", key_file = "DIR/0.hcl"', "0.hcl"),
+    ('tls { https { ca_path = "DIR/missing" } }', "missing"),
+    ('tls_cipher_suites = "TLS_NONSENSE"', "TLS_NONSENSE"),
+    ('data_dir = "DIR/0.hcl"', "data_dir"),
+    ('log_file = "DIR/missing/a.log"', "log_file"),
+    ('addresses { http = "127.0.0.1 unix://DIR/missing/s" }', "missing/"),
+    ('addresses { http = "unix://DIR/s" }\nunix_sockets { user = "no-such-user" }', "no-such-user"),
+    ('server = true\npid_file = "DIR/missing/pid"', "missing/")])
+def test_validate_rejects_the_files_that_a_start_would_reject(directory, setting, named):
+    (directory / "a.hcl").write_text(setting.replace("DIR", str(directory)))
+    done = run("validate", directory)
+    assert done.returncode == 1 and named in done.stdout, done.stdout
+    assert sorted(os.listdir(directory)) == ["0.hcl", "a.hcl"]
+
+
+def test_validate_accepts_directories_that_a_start_creates(directory):
+    (directory / "a.hcl").write_text('server = true\npid_file = "%s/data/pid"\naddresses { http = "unix:///run/proconsul/s" }' % directory)
+    assert run("validate", directory).returncode == 0
+
+
 def test_a_start_that_fails_says_why_in_the_log_file(directory):
     assert run("agent", "-config-dir", directory, "-log-file", directory / "a.log", "-hcl", "nonsense = 1").returncode == 1
     assert "nonsense" in next(directory.glob("a-*.log")).read_text()

@@ -231,6 +231,15 @@ static void entry_update(struct membership *membership, struct entry *entry,
     wake(membership);
 }
 
+/* Makes the saved keys take precedence over `encrypt` from now on. */
+static void confirm_keys(struct membership *membership)
+{
+    if (membership->keys_untried) {
+        membership->keys_untried = false;
+        serf_dir_remove(membership->dir, SERF_FILE_UNTRIED_KEYS);
+    }
+}
+
 static void on_gossip(void *context, const struct gossip_event *event)
 {
     struct membership *membership = context;
@@ -247,7 +256,9 @@ static void on_gossip(void *context, const struct gossip_event *event)
         membership_save_now(membership);
     } else if (event->type == GOSSIP_EVENT_KEYRING) {
         if (membership->keeps_keys) {
-            serf_dir_write_keys(membership->dir, gossip_keyring(pool_gossip(membership->pool)));
+            serf_dir_write_keys(membership->dir, SERF_FILE_KEYS,
+                                gossip_keyring(pool_gossip(membership->pool)));
+            confirm_keys(membership);
         }
     } else if (event->member != NULL) {
         struct entry *entry = member_index_find(&membership->member_index, event->member->name);
@@ -396,6 +407,9 @@ static void remember(struct membership *membership)
     }
     for (size_t i = 0; i < membership->saved_server_count && text.size > 0; i++) {
         remember_server(&text, &membership->saved_servers[i]);
+    }
+    if (text.size > 0) {
+        confirm_keys(membership);
     }
     if (membership->left) {
         buffer_append_text(&text, "leave\n");
@@ -561,11 +575,24 @@ static void on_alone(void *context)
     }
 }
 
-/* Loads the gossip encryption keys. The keys in serf/local.keyring take precedence over the
- * `encrypt` setting, because they include any later key rotation. */
-static int load_keys(const struct membership *membership, const char *encrypt,
-                     struct gossip_keyring *out, struct errmsg *err)
+static bool holds_key(const struct gossip_keyring *keyring, const struct gossip_key *key)
 {
+    for (size_t i = 0; i < keyring->count; i++) {
+        if (slice_equal(slice_from(keyring->keys[i].bytes, keyring->keys[i].size),
+                        slice_from(key->bytes, key->size))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Loads the gossip encryption keys. The keys in serf/local.keyring take precedence over the
+ * `encrypt` setting, because they include any later key rotation. The exception is a saved key that
+ * no other member has accepted yet, so that an operator can correct a wrong one. */
+static int load_keys(struct membership *membership, const char *encrypt, struct gossip_keyring *out,
+                     struct errmsg *err)
+{
+    struct gossip_keyring configured = {0};
     struct buffer key = {0};
     struct errmsg reason;
 
@@ -573,24 +600,31 @@ static int load_keys(const struct membership *membership, const char *encrypt,
     if (membership->keeps_keys && serf_dir_read_keys(membership->dir, out, err) != 0) {
         return -1;
     }
+    membership->keys_untried = membership->keeps_keys && serf_dir_keys_are_untried(membership->dir);
     if (encrypt == NULL) {
         return 0;
     }
-    if (out->count > 0) {
-        log_write(LOG_WARN, LOG_MODULE,
-                  "ignoring `encrypt` because serf/local.keyring exists in data_dir; use "
-                  "`proconsul keyring` to change the gossip key");
-        return 0;
-    }
     const char *failure = json_base64_decode(&key, slice_from_text(encrypt), &reason)
-                              ? keyring_install(out, buffer_slice(&key))
+                              ? keyring_install(&configured, buffer_slice(&key))
                               : reason.text;
     buffer_deinit(&key);
     if (failure != NULL) {
         return errmsg_set(err, -1, "invalid `encrypt`: %s", failure);
     }
+    if (holds_key(out, &configured.keys[0])) {
+        return 0;
+    }
+    if (out->count > 0 && !membership->keys_untried) {
+        log_write(LOG_WARN, LOG_MODULE,
+                  "ignoring `encrypt` because serf/local.keyring in data_dir holds other keys; "
+                  "update `encrypt` after a key rotation, or delete that file to use `encrypt`");
+        return 0;
+    }
+    *out = configured;
     if (membership->keeps_keys) {
-        serf_dir_write_keys(membership->dir, out);
+        membership->keys_untried = true;
+        serf_dir_write_keys(membership->dir, SERF_FILE_KEYS, out);
+        serf_dir_write_keys(membership->dir, SERF_FILE_UNTRIED_KEYS, out);
     }
     return 0;
 }

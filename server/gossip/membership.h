@@ -129,7 +129,7 @@ struct membership_options {
     uint32_t forget_failed_s;
     /* The same time, as other members apply it to this one. 0 leaves it to them. */
     uint32_t advertised_reconnect_s;
-    /* Gossip key in base64, or NULL. It is ignored if serf/local.keyring exists. */
+    /* Gossip key in base64, or NULL. See load_keys() for when saved keys override it. */
     const char *encrypt;
     /* Do not save the gossip keys to disk or load them from there (disable_keyring_file is
      * true). */

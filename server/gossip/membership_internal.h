@@ -34,6 +34,7 @@ struct membership {
     /* Handle for the files in data_dir/serf, or NULL if nothing is saved to disk. */
     struct serf_dir *dir;
     bool keeps_keys;
+    bool keys_untried; /* serf/untried.keyring exists; see SERF_FILE_UNTRIED_KEYS */
     struct metrics *metrics;
     void (*on_change)(void *context, const struct member *member);
     void (*on_event)(void *context, const struct gossip_event *event);

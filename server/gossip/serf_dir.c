@@ -20,7 +20,8 @@
 /* Maximum length of the path of a file in data_dir/serf. */
 enum { PATH_BYTES_MAX = 4096 };
 
-static const char *const lan_names[SERF_FILES] = {"local.snapshot", "local.keyring"};
+static const char *const lan_names[SERF_FILES] = {"local.snapshot", "local.keyring",
+                                                  "untried.keyring"};
 static const char *const wan_names[SERF_FILES] = {"remote.snapshot", "remote.keyring"};
 
 struct serf_dir {
@@ -128,6 +129,19 @@ int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, s
     return errmsg_set(err, -1, "cannot read the gossip keys in %s: %s", path, failure);
 }
 
+bool serf_dir_keys_are_untried(const struct serf_dir *dir)
+{
+    struct buffer untried = {0}, saved = {0};
+    const bool same =
+        file_load(dir, SERF_FILE_UNTRIED_KEYS, SERF_DIR_KEYS_BYTES_MAX, &untried) == 0 &&
+        file_load(dir, SERF_FILE_KEYS, SERF_DIR_KEYS_BYTES_MAX, &saved) == 0 &&
+        slice_equal(buffer_slice(&untried), buffer_slice(&saved));
+
+    buffer_deinit(&untried);
+    buffer_deinit(&saved);
+    return same;
+}
+
 /* --- writing --- */
 
 void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *content)
@@ -139,7 +153,8 @@ void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *co
     buffer_deinit(content);
 }
 
-void serf_dir_write_keys(struct serf_dir *dir, const struct gossip_keyring *keyring)
+void serf_dir_write_keys(struct serf_dir *dir, enum serf_file file,
+                         const struct gossip_keyring *keyring)
 {
     struct buffer text = {0};
 
@@ -149,7 +164,12 @@ void serf_dir_write_keys(struct serf_dir *dir, const struct gossip_keyring *keyr
         json_put_base64(&text, slice_from(keyring->keys[i].bytes, keyring->keys[i].size));
     }
     buffer_append_char(&text, ']');
-    serf_dir_write(dir, SERF_FILE_KEYS, &text);
+    serf_dir_write(dir, file, &text);
+}
+
+void serf_dir_remove(struct serf_dir *dir, enum serf_file file)
+{
+    file_queue_remove(dir->queue, dir->path, dir->names[file]);
 }
 
 /* --- creation and destruction --- */

@@ -20,7 +20,14 @@ enum {
     SERF_DIR_KEYS_BYTES_MAX = 64 * 1024,
 };
 
-enum serf_file { SERF_FILE_MEMBERS, SERF_FILE_KEYS, SERF_FILES };
+enum serf_file {
+    SERF_FILE_MEMBERS,
+    SERF_FILE_KEYS,
+    /* untried.keyring, a copy of local.keyring that exists while its key comes from `encrypt` and
+     * the agent has not met another member. Consul and the WAN pool do not have this file. */
+    SERF_FILE_UNTRIED_KEYS,
+    SERF_FILES
+};
 
 struct serf_dir;
 
@@ -45,12 +52,18 @@ void serf_dir_read_snapshot(const struct serf_dir *dir, struct buffer *out);
  * success. Returns -1 and fills `err` if the file is unreadable or invalid. That is an error
  * because the agent cannot reach any member without the right key. */
 int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, struct errmsg *err);
+/* Returns true if untried.keyring exists and has the same content as local.keyring. The files
+ * differ if an operator has edited local.keyring. An unreadable file yields false. */
+bool serf_dir_keys_are_untried(const struct serf_dir *dir);
 
 /* Replaces a file in the background. Takes over the memory of `content` and leaves the buffer
  * empty. If several writes to one file are pending, only the last is performed. A write error is
  * logged. */
 void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *content);
-/* Saves a copy of `keyring` to local.keyring in the background, using serf_dir_write(). */
-void serf_dir_write_keys(struct serf_dir *dir, const struct gossip_keyring *keyring);
+/* Saves a copy of `keyring` to `file` in the background, using serf_dir_write(). */
+void serf_dir_write_keys(struct serf_dir *dir, enum serf_file file,
+                         const struct gossip_keyring *keyring);
+/* Removes a file in the background. The file need not exist. */
+void serf_dir_remove(struct serf_dir *dir, enum serf_file file);
 
 #endif

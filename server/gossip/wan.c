@@ -145,7 +145,7 @@ static void wan_save_keys(struct wan *wan)
 {
     if (wan->pool != NULL && wan_keeps_keys(wan) &&
         gossip_keyring(pool_gossip(wan->pool))->count > 0) {
-        serf_dir_write_keys(wan->dir, gossip_keyring(pool_gossip(wan->pool)));
+        serf_dir_write_keys(wan->dir, SERF_FILE_KEYS, gossip_keyring(pool_gossip(wan->pool)));
     }
 }
 
@@ -455,7 +455,6 @@ struct wan *wan_new(const struct wan_options *options)
     }
     if (rc == 0) {
         membership_wan_port(options->lan, options->port);
-        wan_save_keys(wan);
     } else {
         (void)errmsg_set(&wan->failure, 0, "WAN Federation is disabled: %.400s", reason.text);
         log_write(wan->federated || options->join_count > 0 ? LOG_ERROR : LOG_INFO, LOG_MODULE,
@@ -463,7 +462,10 @@ struct wan *wan_new(const struct wan_options *options)
                   "the cause and restart, or set ports.serf_wan to -1: error=\"%s\"",
                   reason.text);
     }
+    /* A server that is not federated yet must follow a corrected LAN key at its next start, so its
+     * keys are not saved here. */
     if (wan->federated) {
+        wan_save_keys(wan);
         wan_wake(wan);
     }
     return wan;

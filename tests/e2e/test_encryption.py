@@ -65,3 +65,28 @@ def test_a_running_cluster_is_encrypted_and_gets_another_key():
             assert "EventMemberFailed" not in member.log(), member.name
             with open(os.path.join(member.data_dir, "serf", "local.keyring"), encoding="utf-8") as file:
                 assert file.read() == '["%s"]' % new
+
+
+def test_a_lone_server_takes_a_corrected_key_but_keeps_a_rotated_one():
+    corrected, rotated = ("%s=" % (letter * 42 + "A") for letter in "BC")
+    with Cluster(1, {"encrypt": OLD, "ports": {"serf_wan": 8302}, "retry_join_wan": ["127.0.0.1:1"]}) as cluster:
+        server = cluster.servers[0]
+
+        def restart_with(key):
+            """Returns the keys that the server uses after the restart."""
+            server.stop()
+            cluster.extra["encrypt"] = key
+            server.start()
+            cluster.wait_leader()
+            return list(keys(server))
+
+        cluster.wait_leader()
+        assert restart_with(corrected) == [corrected]
+        assert not os.path.exists(os.path.join(server.data_dir, "serf", "remote.keyring"))  # The WAN pool follows the LAN pool.
+        assert restart_with("") == [corrected]
+        for option in ("-install=" + rotated, "-use=" + rotated, "-remove=" + corrected):
+            assert consul(server, "keyring", option).returncode == 0
+        assert restart_with(rotated) == [rotated]
+        assert "ignoring `encrypt`" not in server.log()
+        assert restart_with(corrected) == [rotated]
+        assert "ignoring `encrypt`" in server.log()

@@ -493,6 +493,15 @@ static void persisted_keys_override_the_configured_key(void **state)
     run(pond, 1500);
     assert_int_equal(membership_count(pond->ones[2].membership), 1);
 
+    /* It has never joined, so a corrected key takes effect. */
+    WAIT(pond, file_read(&pond->ones[2], "untried.keyring", text) == 0600);
+    stop(&pond->ones[2]);
+    pond->ones[2].options.encrypt = KEY;
+    start(&pond->ones[2]);
+    WAIT(pond, status(&pond->ones[2], 0) == MEMBER_ALIVE);
+
+    (void)snprintf(path, sizeof(path), "%s/serf/untried.keyring", one->dir);
+    WAIT(pond, access(path, F_OK) != 0);
     stop(one);
     one->options.encrypt = OTHER_KEY;
     start(one);

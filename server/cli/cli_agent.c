@@ -12,9 +12,11 @@
 
 static void cli_agent_usage(FILE *out)
 {
-    (void)fprintf(out, "Usage: consul agent [options]\n\n  Runs a Proconsul server (with -server) "
-                       "or a client agent until it is interrupted.\n  All Consul flags are "
-                       "accepted. See docs/reference/configuration.md for their effects.\n\n");
+    (void)fprintf(out,
+                  "Usage: %s agent [options]\n\n  Runs a Proconsul server (with -server) "
+                  "or a client agent until it is interrupted.\n  All Consul flags are "
+                  "accepted. See docs/reference/configuration.md for their effects.\n\n",
+                  cli_program());
     config_print_flags(out);
 }
 

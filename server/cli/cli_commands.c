@@ -637,7 +637,8 @@ const struct cli_command cli_commands[] = {
     {.name = "explain",
      .synopsis = "Shows who held a lock and why the holder changed",
      .arguments = "[options] [node|service] NAME",
-     .about = "NAME is a key, unless it follows the word node or service. For each change, the "
+     .about = "NAME is a key or the scope of a Patroni cluster, unless it follows the word node or "
+              "service. For each change, the "
               "output shows the cause, the evidence and the recommended action. See "
               "docs/how-to/explain-failover.md.",
      .examples = "explain service/pg-ha-cluster/leader\nexplain -since=2h node db-11\nexplain "

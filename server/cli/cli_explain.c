@@ -131,19 +131,14 @@ static void print_response(const json_t *response, const char *target, const cha
     }
 }
 
-int cli_explain(const struct cli_call *call)
+/* Requests the history of a key, node or service, and stores the HTTP status, or 0, in `*status`.
+ * Returns an owned response, or NULL with `err` set. */
+static json_t *explain_fetch(const struct cli_call *call, const char *target, const char *name,
+                             int *status, struct errmsg *err)
 {
-    const char *target = call->argc == 2 ? call->argv[0] : "key";
     const char *since = cli_option_text(call, "since");
     struct buffer path = {0}, escaped = {0};
-    struct errmsg err = {"out of memory"};
-
-    if (call->argc == 0 || (strcmp(target, "key") != 0 && strcmp(target, "node") != 0 &&
-                            strcmp(target, "service") != 0)) {
-        return cli_misuse(call,
-                          "Specify KEY, \"node NAME\" or \"service NAME\" after the options.");
-    }
-    const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
+    struct cli_response response = {0};
 
     cli_put_key(&escaped, name);
     buffer_append_char(&escaped, 0);
@@ -152,10 +147,60 @@ int cli_explain(const struct cli_call *call)
                   escaped.failed ? "" : escaped.data + strlen("/v1/kv/"));
     cli_put_escaped(&path, since != NULL ? since : "");
     buffer_append_char(&path, 0);
-    json_t *response = path.failed ? NULL : cli_fetch(call, path.data, &err);
+    json_t *history = path.failed ? NULL : cli_fetch_next(call, path.data, 0, &response, err);
 
     buffer_deinit(&path);
     buffer_deinit(&escaped);
+    *status = response.status;
+    return history;
+}
+
+static bool has_spans(const json_t *history)
+{
+    return json_array_size(json_object_get(history, "Spans")) > 0;
+}
+
+/* Returns the owned history of the leader key of the Patroni cluster `scope`, or NULL if there is
+ * none. A scope without a namespace is in Patroni's default one. */
+static json_t *explain_fetch_scope(const struct cli_call *call, const char *scope)
+{
+    struct buffer key = {0};
+    struct errmsg ignored;
+    int status;
+
+    buffer_printf(&key, "%s%s/leader%c", strchr(scope, '/') == NULL ? "service/" : "", scope, 0);
+    json_t *history = key.failed ? NULL : explain_fetch(call, "key", key.data, &status, &ignored);
+
+    buffer_deinit(&key);
+    if (!has_spans(history)) {
+        json_decref(history);
+        return NULL;
+    }
+    return history;
+}
+
+int cli_explain(const struct cli_call *call)
+{
+    const char *target = call->argc == 2 ? call->argv[0] : "key";
+    struct errmsg err = {"out of memory"};
+    int status;
+
+    if (call->argc == 0 || (strcmp(target, "key") != 0 && strcmp(target, "node") != 0 &&
+                            strcmp(target, "service") != 0)) {
+        return cli_misuse(
+            call, "Specify SCOPE, KEY, \"node NAME\" or \"service NAME\" after the options.");
+    }
+    const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
+    json_t *response = explain_fetch(call, target, name, &status, &err);
+
+    if (call->argc == 1 && !has_spans(response) && (status == 200 || status == 403)) {
+        json_t *cluster = explain_fetch_scope(call, name);
+
+        if (cluster != NULL) {
+            json_decref(response);
+            response = cluster;
+        }
+    }
     if (response == NULL) {
         return cli_fail("Error reading the journal: %s", err.text);
     }

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "kv/util/macros.h"
 #include "server/base/json.h"
@@ -150,6 +151,14 @@ static int members_show(const struct cli_call *call, const json_t *list, struct 
     if (count > 0) {
         qsort(members, count, sizeof(const json_t *), members_compare);
         members_print(call, members, count, cli_option_on(call, "detailed"));
+    }
+    /* Consul prints nothing here, and a script that calls `consul` may rely on that. */
+    if (json_array_size(list) == 0 && cli_option_text(call, "filter") == NULL &&
+        (strcmp(cli_program(), "consul") != 0 || isatty(STDERR_FILENO))) {
+        (void)fprintf(
+            stderr,
+            "No members are visible. With ACLs, the list contains only the nodes that the token "
+            "may read.\nSet CONSUL_HTTP_TOKEN or -token-file to a token that has node:read.\n");
     }
     free(members);
     return count > 0 ? 0 : 2;

@@ -13,6 +13,7 @@
 #include "kv/util/feature_level.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
+#include "server/base/spelling.h"
 #include "server/config/config_internal.h"
 
 /* A row omits the columns that do not apply to its key. */
@@ -626,34 +627,6 @@ bool config_key_is_section(const struct config_key *keys, size_t count, const ch
     return false;
 }
 
-/* Returns the case-insensitive Levenshtein distance between the first 64 bytes of each text. */
-static size_t config_key_distance(const char *a, const char *b)
-{
-    enum { CONFIG_KEY_COMPARED_BYTES = 64 };
-    const size_t a_size = strnlen(a, CONFIG_KEY_COMPARED_BYTES);
-    const size_t b_size = strnlen(b, CONFIG_KEY_COMPARED_BYTES);
-    size_t row[CONFIG_KEY_COMPARED_BYTES + 1];
-
-    for (size_t j = 0; j <= b_size; j++) {
-        row[j] = j;
-    }
-    for (size_t i = 1; i <= a_size; i++) {
-        size_t diagonal = row[0];
-
-        row[0] = i;
-        for (size_t j = 1; j <= b_size; j++) {
-            const size_t above = row[j];
-            size_t best = diagonal + (slice_lower(a[i - 1]) != slice_lower(b[j - 1]));
-
-            best = above + 1 < best ? above + 1 : best;
-            best = row[j - 1] + 1 < best ? row[j - 1] + 1 : best;
-            diagonal = above;
-            row[j] = best;
-        }
-    }
-    return row[b_size];
-}
-
 const struct config_key *config_key_nearest(const struct config_key *keys, size_t count,
                                             const char *path)
 {
@@ -662,7 +635,7 @@ const struct config_key *config_key_nearest(const struct config_key *keys, size_
 
     assert(count > 0);
     for (size_t i = 0; i < count; i++) {
-        const size_t distance = config_key_distance(path, keys[i].path);
+        const size_t distance = spelling_distance(path, keys[i].path);
 
         if (distance < nearest_distance) {
             nearest_distance = distance;

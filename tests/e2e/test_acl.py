@@ -356,6 +356,8 @@ def test_the_prometheus_and_operator_policies_are_sufficient(cluster):
         done = server.cli(*command.split(), token=token)
         assert done.returncode == 0 and done.stdout, (command, done.stderr)
     assert "Permission denied" in server.cli("acl", "token", "list", token=token).stderr
+    done = server.cli("members", token="anonymous")
+    assert (done.returncode, done.stdout) == (2, "") and "node:read" in done.stderr
 
 
 def test_acl_commands_manage_policies_roles_and_tokens(one):

@@ -189,7 +189,18 @@ def test_every_command_and_group_has_help():
     assert {"acl", "acl policy", "tls ca", "kv get"} < set(names)
     for name in names:
         done = subprocess.run([BINARY, *name.split(), "-h"], capture_output=True, text=True, timeout=60, check=False)
-        assert done.returncode == 0 and done.stdout.startswith("Usage: consul " + name), name
+        assert done.returncode == 0 and done.stdout.startswith("Usage: proconsul " + name), name
+
+
+@pytest.mark.parametrize("typed, last_line", [
+    ("membres", 'Unknown command "membres". Did you mean "members"?'),
+    ("kv gte a", 'Unknown command "gte". Did you mean "get"?'),
+    ("operator raft list", 'Unknown command "list". Did you mean "list-peers"?'),
+    ("xy", 'Unknown command "xy".'),
+    ("nonsense", 'Unknown command "nonsense".')])
+def test_a_mistyped_command_gets_a_suggestion(typed, last_line):
+    done = subprocess.run(["/bin/other", *typed.split()], executable=BINARY, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode != 0 and done.stderr.startswith("Usage: other ") and done.stderr.splitlines()[-1] == last_line
 
 
 def test_a_restore_brings_back_what_was_saved(server, tmp_path):

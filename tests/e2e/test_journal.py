@@ -107,6 +107,16 @@ def test_the_journal_shows_only_what_the_token_may_read(one):
     assert "(carol)" in printed and carol not in printed and not set("\x1b\x9b") & set(printed)
 
 
+def test_explain_accepts_a_scope(one):
+    for key in ("service/pg/leader", "sites/pg/leader", "service/both/leader", "both"):
+        hold(one, key)
+    narrow = grant(one, "narrow", 'key_prefix "service/pg/" { policy = "read" } session_prefix "" { policy = "read" }')
+    assert "acquired service/pg/leader" in one.cli("explain", "pg", token=narrow).stdout
+    assert "acquired sites/pg/leader" in one.cli("explain", "sites/pg").stdout
+    assert "acquired both" in one.cli("explain", "both").stdout
+    assert "no history of key other" in one.cli("explain", "other").stdout
+
+
 def test_the_journal_lists_no_keys_without_list_permission():
     with Cluster(1, {"acl": {**ACL["acl"], "enable_key_list_policy": True}}) as cluster:
         cluster.wait_members()

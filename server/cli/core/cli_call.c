@@ -12,17 +12,23 @@
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
+#include "server/base/spelling.h"
 #include "server/base/wall.h"
 #include "server/cli/core/cli_client.h"
 
 enum {
     CLI_HELP_COLUMN = 28, /* column at which an option's description starts */
     CLI_HELP_WIDTH = 96,
+    CLI_TYPO_EDITS_MAX = 2, /* largest edit distance at which a command is suggested */
 };
 
-/* The program name shown in the help. It is "consul" because existing scripts expect Consul's
- * output. */
-static const char cli_name[] = "consul";
+/* The name by which the program was called, without its directory. */
+static const char *cli_name = "proconsul";
+
+const char *cli_program(void)
+{
+    return cli_name;
+}
 
 int cli_fail(const char *format, ...)
 {
@@ -413,6 +419,32 @@ static const struct cli_command *command_find(const struct cli_command *commands
     return NULL;
 }
 
+/* Reports that `typed` is not one of `commands`, and suggests a command that is spelled similarly
+ * or begins with it. Call it after the help, whose first line scripts expect first. */
+static void command_suggest(const struct cli_command *commands, const char *typed)
+{
+    const size_t size = strlen(typed);
+    const char *nearest = NULL;
+    /* A suggestion must keep at least one of the typed letters. */
+    size_t limit = size <= CLI_TYPO_EDITS_MAX ? size : CLI_TYPO_EDITS_MAX + 1;
+
+    for (; commands->name != NULL; commands++) {
+        const size_t distance = strncmp(commands->name, typed, size) == 0
+                                    ? 1
+                                    : spelling_distance(typed, commands->name);
+
+        if (distance < limit) {
+            limit = distance;
+            nearest = commands->name;
+        }
+    }
+    (void)fprintf(stderr, "\nUnknown command \"%s\".", typed);
+    if (nearest != NULL) {
+        (void)fprintf(stderr, " Did you mean \"%s\"?", nearest);
+    }
+    (void)fputc('\n', stderr);
+}
+
 static int command_run(struct cli_call *call, const struct cli_command *command, int argc,
                        char **argv)
 {
@@ -445,6 +477,9 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
     const struct cli_command *command;
     int at = 2;
 
+    if (argc >= 1 && *basename(argv[0]) != 0) {
+        cli_name = basename(argv[0]);
+    }
     if (argc >= 2 && is_one_of(argv[1], help)) {
         help_print_all(stdout, commands);
         return 0;
@@ -454,6 +489,9 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
     if (command == NULL) {
         /* Like Consul, print the list of commands for "help" and for any unknown command. */
         help_print_all(stderr, commands);
+        if (argc >= 2 && strcmp(argv[1], "help") != 0) {
+            command_suggest(commands, argv[1]);
+        }
         return CLI_STATUS_HELP;
     }
     (void)snprintf(call.name, sizeof(call.name), "%s", command->name);
@@ -475,6 +513,9 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
     }
     if (command->run == NULL) {
         help_print(stderr, call.name, command);
+        if (at < argc && command->commands != NULL) {
+            command_suggest(command->commands, argv[at]);
+        }
         return 1;
     }
     return command_run(&call, command, argc - at, argv + at);

@@ -88,6 +88,9 @@ struct cli_call {
 /* Runs the one of the top-level `commands` that `argv` specifies and returns the exit status.
  * `argv[0]` is the program name. Errors are printed to stderr. */
 int cli_run(const struct cli_command *commands, int argc, char **argv);
+/* Returns the name by which the program was called, such as "proconsul" or "consul". The string is
+ * valid until the process exits. */
+const char *cli_program(void);
 
 /* Returns the last value given for the option, or NULL if it was not given. The value is borrowed
  * from the arguments. */

@@ -67,7 +67,7 @@ export function nodes(view) {
     const checks = groupBy(health ?? [], check => check.Node);
     all?.sort((a, b) => rank(checks.get(a.Node)) - rank(checks.get(b.Node)));
     return card(null, view.found(all, one => `${one.Node} ${one.Address}`, shown => table(['Node', 'Address', 'Checks'],
-      shown.map(one => [link('nodes', one.Node), one.Address, tally(checks.get(one.Node))]))));
+      shown.map(one => [link('nodes', one.Node), h('span.address', one.Address), tally(checks.get(one.Node))]))));
   });
 }
 

@@ -47,7 +47,7 @@ function overview(view) {
         (servers ?? []).sort((a, b) => a.Name.localeCompare(b.Name)).map(server => [
           link('nodes', server.Name),
           server.Heard ? state('passing', server.Leader ? 'leader' : server.Voter ? 'follower' : 'non-voter') : state('critical', 'unreachable'),
-          server.Address,
+          h('span.address', server.Address),
           ...server.Heard && server.Version ? [server.Version, server.AppliedIndex, `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`,
             size(server.StateBytes), size(server.DiskFreeBytes)] : []]))),
       card('Locks lost in the last 24 hours', table(['Time', 'Lock', 'Lost by'], (lost ?? []).filter(entry => !entry.Key.includes('/members/')).slice(-10).reverse().map(entry => [

@@ -292,6 +292,10 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             third.write("catalog/register", Node=third.node, SkipNodeUpdate=True, Check={"Name": "_node_maintenance", "Notes": "new disks"})
             page.click("Nodes")
             page.sees("_node_maintenance on billing-3: new disks", "td")
+            page.screen(360, 800)
+            assert page.execute_script("""return [...document.querySelectorAll('td[data-head=Address] > div')]
+                .every(cell => cell.offsetHeight < 2 * parseFloat(getComputedStyle(cell).lineHeight) - 1)""")
+            page.screen(1200, 800)
             page.click("Services")
             page.sees("new disks", "td")
             page.click("billing")

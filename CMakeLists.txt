@@ -74,33 +74,49 @@ if(NOT PKG_CONFIG_FOUND)
   message(FATAL_ERROR "pkg-config is missing. Debian: apt-get install pkg-config")
 endif()
 
-# Defines PkgConfig::<target> from the first of `modules` that is installed, or stops and names the
-# Debian package.
-function(proconsul_require target modules debian_package)
+function(proconsul_require_version name version minimum)
+  if(version VERSION_LESS minimum)
+    message(FATAL_ERROR "Proconsul needs ${name} ${minimum} or later, but found version ${version}. "
+                        "See docs/how-to/install.md.")
+  endif()
+endfunction()
+
+# Defines PkgConfig::<target> from the first of `modules` that is installed. Stops if none is
+# installed, or if its version is below `minimum`.
+function(proconsul_require target modules minimum debian_package)
+  # Search again on every run, so that an upgraded library is noticed.
+  unset(${target}_FOUND CACHE)
   pkg_search_module(${target} QUIET IMPORTED_TARGET GLOBAL ${modules})
   if(NOT ${target}_FOUND)
     list(JOIN modules " or " names)
     message(FATAL_ERROR "pkg-config cannot find ${names}. Debian: apt-get install ${debian_package}")
   endif()
+  proconsul_require_version(${${target}_MODULE_NAME} "${${target}_VERSION}" ${minimum})
   # Debian 13's msgpack-c.pc names the relative directory "include", which CMake rejects. The
   # headers are on the compiler's default path.
   list(FILTER ${target}_INCLUDE_DIRS INCLUDE REGEX "^/")
   set_property(TARGET PkgConfig::${target} PROPERTY INTERFACE_INCLUDE_DIRECTORIES
                ${${target}_INCLUDE_DIRS})
 endfunction()
-proconsul_require(LIBUV libuv libuv1-dev)
-proconsul_require(LMDB lmdb liblmdb-dev)
-proconsul_require(JANSSON jansson libjansson-dev)
-proconsul_require(CARES libcares libc-ares-dev)
-proconsul_require(OPENSSL openssl libssl-dev)
-proconsul_require(NGHTTP2 libnghttp2 libnghttp2-dev)
-proconsul_require(ZLIB zlib zlib1g-dev)
-proconsul_require(MSGPACK "msgpack-c;msgpack" libmsgpack-dev) # renamed in version 6
+# A comment names the newest function that the sources use. docs/how-to/install.md lists the same
+# versions.
+proconsul_require(LIBUV   libuv               1.43   libuv1-dev)     # uv_ip_name
+proconsul_require(LMDB    lmdb                0.9.17 liblmdb-dev)    # mdb_txn_id
+proconsul_require(JANSSON jansson             2.14   libjansson-dev) # json_object_getn
+proconsul_require(CARES   libcares            1.16   libc-ares-dev)  # ares_getaddrinfo
+proconsul_require(OPENSSL openssl             3.0    libssl-dev)     # EVP_PKEY_is_a
+proconsul_require(NGHTTP2 libnghttp2          1.20   libnghttp2-dev) # ..._set_no_closed_streams
+proconsul_require(ZLIB    zlib                1.2.11 zlib1g-dev)     # crc32_z
+# Version 6 renamed this module.
+proconsul_require(MSGPACK "msgpack-c;msgpack" 3.0    libmsgpack-dev)
+set(LLHTTP_MINIMUM 8.1) # the oldest version whose parsing is tested
 
 # Use the distribution's llhttp library if it has one. Debian 12 ships only the sources, in
 # node-llhttp, so they are compiled into the program there.
+unset(LLHTTP_FOUND CACHE)
 pkg_check_modules(LLHTTP QUIET IMPORTED_TARGET GLOBAL libllhttp)
 if(LLHTTP_FOUND)
+  proconsul_require_version(llhttp "${LLHTTP_VERSION}" ${LLHTTP_MINIMUM})
   add_library(llhttp ALIAS PkgConfig::LLHTTP)
 else()
   find_path(LLHTTP_INCLUDE llhttp.h PATHS /usr/share/include/llhttp NO_DEFAULT_PATH)
@@ -109,6 +125,10 @@ else()
     message(FATAL_ERROR "llhttp is missing. Debian 13: apt-get install libllhttp-dev; "
                         "Debian 12: apt-get install node-llhttp")
   endif()
+  file(STRINGS ${LLHTTP_INCLUDE}/llhttp.h llhttp_version REGEX "^#define LLHTTP_VERSION_")
+  string(REGEX MATCHALL "[0-9]+" llhttp_version "${llhttp_version}")
+  list(JOIN llhttp_version . llhttp_version)
+  proconsul_require_version(llhttp "${llhttp_version}" ${LLHTTP_MINIMUM})
   add_library(llhttp_sources STATIC ${LLHTTP_SOURCES}/api.c ${LLHTTP_SOURCES}/http.c
                                     ${LLHTTP_SOURCES}/llhttp.c)
   target_include_directories(llhttp_sources SYSTEM PUBLIC ${LLHTTP_INCLUDE})

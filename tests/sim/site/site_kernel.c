@@ -5,10 +5,12 @@
 #include <errno.h>
 #include <pthread.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <time.h>
 #include <ucontext.h>
 
+#include "kv/util/buffer.h"
 #include "tests/sim/site/site_os.h"
 
 enum { STACK_BYTES = 4 << 20, GUARD_BYTES = 64 << 10, EVENTS_MAX = 1 << 18 };
@@ -29,6 +31,8 @@ struct thread {
      * another ticket are obsolete and are ignored. */
     uint64_t ticket;
     const void *awaited; /* the condition variable or thread that it waits for */
+    char *kept;          /* see thread_keep */
+    size_t kept_size;
 };
 
 struct event {
@@ -162,12 +166,30 @@ static void thread_wake_all(const void *awaited)
     }
 }
 
+void thread_keep(char *data, size_t size)
+{
+    extern char edata[], end[]; /* The bounds of the zero-initialized variables; see end(3). */
+    const bool is_static = (uintptr_t)data >= (uintptr_t)edata && (uintptr_t)data < (uintptr_t)end;
+
+    running->kept = data;
+    running->kept_size = is_static ? size : 0;
+}
+
 void thread_wait(uint64_t deadline)
 {
+    struct buffer copy = {0};
+
     assert(running != NULL);
+    if (running->kept_size > 0) {
+        buffer_append(&copy, running->kept, running->kept_size);
+    }
     thread_schedule(
         running, deadline == NEVER ? NEVER : (deadline > now ? deadline : now) + thread_latency());
     (void)swapcontext(&running->registers, &scheduler);
+    if (copy.size > 0) {
+        memcpy(running->kept, copy.data, copy.size);
+        buffer_deinit(&copy);
+    }
 }
 
 void thread_sleep(uint64_t duration)

@@ -95,6 +95,9 @@ struct thread *thread_current(void);
 /* Blocks the running thread until `deadline` or until thread_wake is called for it. As with a
  * condition variable, the caller must then recheck what it is waiting for. */
 void thread_wait(uint64_t deadline);
+/* Preserves `size` bytes at `data` across the running thread's waits, until the next call. This is
+ * needed for a static read buffer, which all simulated processes share. Other memory is ignored. */
+void thread_keep(char *data, size_t size);
 /* Ends a thread's thread_wait. Accepts NULL. */
 void thread_wake(struct thread *thread);
 /* Blocks for the whole of `duration`. */

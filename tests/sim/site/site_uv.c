@@ -429,7 +429,9 @@ static void stream_serve(struct watcher *watcher)
     const ssize_t size = space.len == 0 ? UV_ENOBUFS : net_read(watcher->fd, space.base, space.len);
 
     watcher->active = size > 0 || size == UV_ENOBUFS;
+    thread_keep(space.base, size > 0 ? (size_t)size : 0);
     stream->read_cb(stream, size == 0 ? UV_EOF : size, &space);
+    thread_keep(NULL, 0);
 }
 
 /* --- UDP --- */

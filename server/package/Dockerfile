@@ -28,13 +28,15 @@ FROM ${BASE}
 LABEL org.opencontainers.image.title="Proconsul" \
       org.opencontainers.image.description="Lock manager and service registry for PostgreSQL"
 COPY --from=build /out/ /
+# dpkg's lists of symbols are needed only for building packages.
 # The user has the same ids as in Consul's image, so that existing volumes stay accessible.
 RUN apt-get update -q && \
     DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends --no-upgrade \
         -o 'DPkg::Options::=--path-exclude=/usr/share/doc/*/*.gz' \
         $(cat /usr/share/proconsul/libraries) && \
     apt-get clean && \
-    rm -rf /var/lib/apt/lists/* /var/lib/dpkg/*-old /var/cache/debconf/*-old && \
+    rm -rf /var/lib/apt/lists/* /var/lib/dpkg/*-old /var/cache/debconf/*-old \
+        /var/lib/dpkg/info/*.symbols && \
     groupadd --non-unique --gid 1000 consul && \
     useradd --system --non-unique --uid 100 --gid consul --home-dir /consul consul && \
     install -d -o consul -g consul /consul /consul/data /consul/config && \

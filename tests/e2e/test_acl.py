@@ -116,6 +116,7 @@ def test_only_the_listed_routes_are_open_without_a_token(one):
     for path in (path for path in routes() if not re.fullmatch(OPEN, path)):
         name = session if re.search("session/(?!node)", path) else query if path == "/v1/query/" else "any" if "/state/" in path else "hidden"
         target = path + (name if path.endswith("/") else "") + "?enable=true"
+        target += "&key=hidden/leader&member=hidden" if path.endswith("/dismiss") else ""
         allowed = one.request("OPTIONS", target)[1]["Allow"]
         if re.fullmatch(FOR_AGENTS, path):
             assert allowed is None and status(one, target, MASTER) == 404

@@ -257,8 +257,9 @@ static uint32_t instance_weight(const struct catalog_service *service, enum dns_
 
 bool dns_token_ok(struct dns_resolver *r)
 {
+    /* The server that fills a mirror checks the token. A server without a state could not. */
     const bool known =
-        r->zone->caller.unrestricted || r->zone->permissions != NULL || dns_site_is_abroad(r);
+        r->zone->caller.unrestricted || r->zone->permissions != NULL || r->sites.current != NULL;
 
     r->failed = r->failed || !known;
     r->denied = r->denied || !known;

@@ -68,7 +68,7 @@ static inline void store_cache_set(struct store_cache *cache, unsigned table, st
     slot->exists = value != NULL;
     slot->value_size = value != NULL ? value->size : 0;
     memcpy(slot->key, key.data, key.size);
-    if (slot->value_size > 0 && slot->value_size <= STORE_CACHE_VALUE_BYTES_MAX) {
+    if (value != NULL && value->size > 0 && value->size <= STORE_CACHE_VALUE_BYTES_MAX) {
         memcpy(slot->value, value->data, value->size);
     }
 }

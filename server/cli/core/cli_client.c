@@ -178,7 +178,7 @@ static int client_token(const struct cli_call *call, char *out, struct errmsg *e
 
 bool cli_has_token(const struct cli_call *call)
 {
-    char token[CLI_TOKEN_BYTES_MAX];
+    char token[CLI_TOKEN_BYTES_MAX] = "";
     struct errmsg ignored;
 
     return client_token(call, token, &ignored) == 0 && token[0] != 0;

@@ -1,8 +1,9 @@
 #!/bin/sh
 # Installs what the tests need (Debian 12 or 13), then builds and runs them:
-#   sh tests/run.sh           everything; needs root and about 35 minutes on two cores
-#   sh tests/run.sh --quick   static checks, unit tests and simulator; two minutes once built
-#   sh tests/run.sh --release everything, and also the tests against real Consul 1.8.7
+#   sh tests/run.sh                the ordinary run; needs root and about 35 minutes on two cores
+#   sh tests/run.sh --quick        static checks, unit tests and simulator; two minutes once built
+#   sh tests/run.sh --release      the ordinary run, tests/release and the tests against real Consul
+#   sh tests/run.sh --release-only only what --release adds to the ordinary run
 # Each step prints its name, time and result, and writes a log to build/test-logs. A failed test
 # that uses sockets or processes is run again alone. If it passes then, it is listed as unsteady
 # at the end, and so is whatever was NOT TESTED. The last line is "N passed, M failed", and the
@@ -18,12 +19,13 @@ fail() {
     exit 1
 }
 
-quick=no for_release=no
+quick=no ordinary=yes for_release=no
 case $* in
 '') ;;
 --quick) quick=yes ;;
 --release) for_release=yes ;;
-*) fail "usage: run.sh [--quick | --release]" ;;
+--release-only) ordinary=no for_release=yes ;;
+*) fail "usage: run.sh [--quick | --release | --release-only]" ;;
 esac
 logs=$root/build/test-logs
 jobs=$(nproc)
@@ -146,6 +148,11 @@ mixed_datacenters() {
         pytest "$logs/$1.xml" -n 8 --dist loadscope tests/conformance/test_datacenters.py
 }
 
+federate_with_consul() {
+    mixed_datacenters consul-secondary build/release/proconsul "$CONSUL_BINARY"
+    mixed_datacenters consul-primary "$CONSUL_BINARY" build/release/proconsul
+}
+
 # fuzz_one TARGET: runs a fuzzer over its corpus, then on generated input for $fuzz_seconds.
 fuzz_one() {
     name=$(basename "$1")
@@ -191,62 +198,81 @@ computing_steps() {
     step tidy status check_tidy
 }
 
+ordinary_steps() {
+    if [ $quick = no ]; then
+        # These steps write many files. They finish before any test that depends on a responsive disk.
+        background step bare-root status sh tests/root.sh create build/bare "$release"
+        background step $other_release-root status in_other_release install
+    fi
+    step format status check_format
+    step ages status check_ages
+    step includes runner python3 tests/check_includes.py
+    step docs runner python3 tests/check_docs.py
+    step regressions runner python3 tests/check_regressions.py
+    step steps status /usr/bin/python3 -m pytest -q -p no:cacheprovider tests/test_steps.py
+    step build-release status sh tests/build.sh release
+    if [ $quick = no ]; then
+        step build-mutants status sh tests/build.sh release sim_mutants
+        await bare-root
+        await $other_release-root
+        background computing_steps
+    fi
+    suite unit-release ctest build/release
+    if [ $quick = yes ]; then
+        not_tested "conformance, end-to-end tests, mutants, sanitizers, fuzzers and clang-tidy" \
+            "--quick leaves them out"
+    else
+        step conformance runner sh tests/conformance/run.sh build/release/proconsul
+        suite differ pytest tests/conformance/differ tests/conformance/differ_dns \
+            tests/conformance/test_recording.py
+        suite bench pytest tests/bench
+        left_out=
+        if ! has_last_release; then
+            not_tested upgrades "this copy's git history lacks the last release"
+            left_out=--ignore=tests/e2e/test_upgrade.py
+        fi
+        suite e2e pytest -n $((jobs + 2)) --dist loadfile $left_out tests/e2e
+        if [ -n "${CONSUL_BINARY:-}" ]; then
+            federate_with_consul
+        else
+            not_tested "federation with datacenters that run Consul" "CONSUL_BINARY is not set; use --release"
+        fi
+        await $other_release-build
+        step $other_release-unit runner in_other_release unit
+        step $other_release-e2e runner in_other_release e2e
+        await build-asan
+        suite unit-asan ctest build/asan -E '^sim_'
+        await build-tsan
+        suite unit-tsan ctest build/tsan -R "$threaded_tests"
+        # The fuzzers run for a fixed time, so they must not wait for the CPU in the background.
+        await build-fuzz
+        step fuzz runner run_fuzz
+        await tidy
+    fi
+}
+
+# The ordinary steps include these tests if CONSUL_BINARY is set.
+consul_steps() {
+    step build-release status sh tests/build.sh release proconsul gossip_member
+    suite consul-e2e pytest -n $((jobs + 2)) --dist loadfile $(grep -l needs_consul tests/e2e/test_*.py)
+    federate_with_consul
+}
+
+release_steps() {
+    suite release pytest -n "$jobs" --dist loadfile tests/release
+}
+
 mkdir -p "$logs" || exit 1
 began=$(date +%s)
 prepare_machine
 . tests/steps.sh
 
-if [ $quick = no ]; then
-    # These steps write many files. They finish before any test that depends on a responsive disk.
-    background step bare-root status sh tests/root.sh create build/bare "$release"
-    background step $other_release-root status in_other_release install
-fi
-step format status check_format
-step ages status check_ages
-step includes runner python3 tests/check_includes.py
-step docs runner python3 tests/check_docs.py
-step regressions runner python3 tests/check_regressions.py
-step steps status /usr/bin/python3 -m pytest -q -p no:cacheprovider tests/test_steps.py
-step build-release status sh tests/build.sh release
-if [ $quick = no ]; then
-    step build-mutants status sh tests/build.sh release sim_mutants
-    await bare-root
-    await $other_release-root
-    background computing_steps
-fi
-suite unit-release ctest build/release
-if [ $quick = yes ]; then
-    not_tested "conformance, end-to-end tests, mutants, sanitizers, fuzzers and clang-tidy" \
-        "--quick leaves them out"
+if [ $ordinary = yes ]; then
+    ordinary_steps
 else
-    step conformance runner sh tests/conformance/run.sh build/release/proconsul
-    suite differ pytest tests/conformance/differ tests/conformance/differ_dns \
-        tests/conformance/test_recording.py
-    suite bench pytest tests/bench
-    left_out=
-    if ! has_last_release; then
-        not_tested upgrades "this copy's git history lacks the last release"
-        left_out=--ignore=tests/e2e/test_upgrade.py
-    fi
-    suite e2e pytest -n $((jobs + 2)) --dist loadfile $left_out tests/e2e
-    if [ -n "${CONSUL_BINARY:-}" ]; then
-        mixed_datacenters consul-secondary build/release/proconsul "$CONSUL_BINARY"
-        mixed_datacenters consul-primary "$CONSUL_BINARY" build/release/proconsul
-    else
-        not_tested "federation with datacenters that run Consul" "CONSUL_BINARY is not set; use --release"
-    fi
-    await $other_release-build
-    step $other_release-unit runner in_other_release unit
-    step $other_release-e2e runner in_other_release e2e
-    await build-asan
-    suite unit-asan ctest build/asan -E '^sim_'
-    await build-tsan
-    suite unit-tsan ctest build/tsan -R "$threaded_tests"
-    # The fuzzers run for a fixed time, so they must not wait for the CPU in the background.
-    await build-fuzz
-    step fuzz runner run_fuzz
-    await tidy
+    consul_steps
 fi
+[ $for_release = no ] || release_steps
 
 echo "=== all steps took $(($(date +%s) - began)) s"
 conclude

@@ -249,7 +249,10 @@ const char *store_boot_id(char out[STORE_BOOT_ID_BYTES])
  * process ends. The open files remain usable. */
 static void store_remove_names(const struct store *store)
 {
-    (void)store_wipe(store->dir_fd, NULL); /* A failure only leaves a few files behind. */
+    /* Nothing is synced, because the caller may be the event loop and the directory may be on a
+     * disk. A failure only leaves a file behind. */
+    (void)unlinkat(store->dir_fd, STORE_DATA_NAME, 0);
+    (void)unlinkat(store->dir_fd, STORE_LOCK_NAME, 0);
     (void)rmdir(store->dir);
 }
 
@@ -808,6 +811,7 @@ void store_write_submit(struct store_txn *txn)
     if (txn->submitted) {
         return;
     }
+    store_index_flush(txn);
     store_size_save(txn);
     txn->submitted = true;
     if (txn->failure == 0 && txn->changes.failed) {
@@ -869,6 +873,7 @@ int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoi
 
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
+    store_index_flush(txn);
     store_cached_cursors_close(txn);
     const int rc = mdb_txn_begin(mdb_txn_env(txn->mdb_txn), txn->mdb_txn, 0, &child);
     if (rc != 0) {
@@ -909,6 +914,7 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
     savepoint->mdb_parent = NULL;
     txn->store->redo.size = txn->store->redo_savepoint_bytes;
     store_cache_clear(&txn->store->cache);
+    memset(&txn->last_index, 0, sizeof(txn->last_index));
     txn->used_bytes = savepoint->used_bytes;
     txn->topics_noted = savepoint->topics_noted;
     txn->growth_bytes = savepoint->growth_bytes;

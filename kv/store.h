@@ -218,6 +218,14 @@ struct store_txn {
     /* A write transaction's LMDB cursors, one per table. Each stays at the record used last, so
      * that overwriting a record that was just read needs no second search. */
     void *cached_cursors[STORE_TABLE_COUNT + 1];
+    /* The index that was set last. Every write of a key sets the same one, so further values stay
+     * here until store_index_flush. */
+    struct {
+        char name[16];
+        size_t name_size; /* 0 if there is none */
+        char value[sizeof(uint64_t)];
+        bool unsaved; /* The table has an older value. */
+    } last_index;
 };
 
 /* Begins a read transaction, which sees the last committed state. End it with store_read_end, and

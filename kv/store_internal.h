@@ -179,6 +179,9 @@ static inline int store_work_add(struct store_txn *txn, size_t bytes)
 }
 /* Adds txn->growth_bytes to the stored logical size, before a commit. An error breaks `txn`. */
 void store_size_save(struct store_txn *txn);
+/* Writes txn->last_index to its table if necessary, and forgets it. It must precede a commit, a
+ * savepoint, and any scan or other change of STORE_INDEX. An error breaks `txn`. */
+void store_index_flush(struct store_txn *txn);
 
 /* Writes the format version to STORE_META. Returns an LMDB error code. */
 int store_format_put(const struct store *store, MDB_txn *mdb_txn);

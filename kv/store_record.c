@@ -222,12 +222,27 @@ int store_level_enter(struct store_txn *txn, const struct store_level *level, st
     return rc;
 }
 
+static struct slice store_last_index_name(const struct store_txn *txn)
+{
+    return slice_from(txn->last_index.name, txn->last_index.name_size);
+}
+
+static struct slice store_last_index_value(const struct store_txn *txn)
+{
+    return slice_from(txn->last_index.value, sizeof(txn->last_index.value));
+}
+
 static int store_find(struct store_txn *txn, enum store_table table, struct slice key,
                       struct slice *value)
 {
     struct store_level level = store_level_table(txn->store, table);
     struct slice rest = key;
 
+    if (table == STORE_INDEX && txn->last_index.unsaved &&
+        slice_equal(key, store_last_index_name(txn))) {
+        *value = store_last_index_value(txn);
+        return STORE_OK;
+    }
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
         const int rc = store_level_enter(txn, &level, store_chunk(rest), &level);
         if (rc != 0) {
@@ -535,6 +550,15 @@ static int store_size_release(struct store_txn *txn, enum store_table table, str
 
 /* --- writing --- */
 
+/* Prepares a change of `table`. */
+static void store_table_changes(struct store_txn *txn, enum store_table table)
+{
+    txn->tables_written |= UINT64_C(1) << table;
+    if (table == STORE_INDEX) {
+        store_index_flush(txn);
+    }
+}
+
 /* Returns true for tables that accept writes even when the store is full, because deleting data
  * requires writing to them. */
 static bool store_table_is_bookkeeping(enum store_table table)
@@ -590,7 +614,7 @@ int store_put_parts(struct store_txn *txn, enum store_table table, struct slice 
 {
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
-    txn->tables_written |= UINT64_C(1) << table;
+    store_table_changes(txn, table);
 
     const size_t value_bytes = head.size + tail.size;
     int rc = store_work_add(txn, key.size + value_bytes);
@@ -635,7 +659,7 @@ int store_delete(struct store_txn *txn, enum store_table table, struct slice key
 {
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
-    txn->tables_written |= UINT64_C(1) << table;
+    store_table_changes(txn, table);
     int rc = store_work_add(txn, key.size);
 
     if (rc != STORE_OK || (rc = store_size_release(txn, table, key)) != STORE_OK) {
@@ -702,7 +726,7 @@ int store_table_clear(struct store_txn *txn, enum store_table table)
 {
     assert(txn->write);
     assert(table > STORE_META && table < STORE_TABLE_COUNT);
-    txn->tables_written |= UINT64_C(1) << table;
+    store_table_changes(txn, table);
     const int rc = store_table_clear_long(txn, table);
 
     store_cached_cursor_close(txn, table);
@@ -777,7 +801,38 @@ int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index)
 int store_index_set(struct store_txn *txn, struct slice name, uint64_t index)
 {
     char value[sizeof(index)];
+    int rc;
 
     store_number_encode(index, value);
-    return store_put(txn, STORE_INDEX, name, slice_from(value, sizeof(value)));
+    const struct slice encoded = slice_from(value, sizeof(value));
+
+    if (name.size > 0 && slice_equal(name, store_last_index_name(txn))) {
+        /* The work must equal that of a put, because servers group commands differently. */
+        rc = store_work_add(txn, name.size + sizeof(value));
+        if (rc == STORE_OK) {
+            memcpy(txn->last_index.value, value, sizeof(value));
+            txn->last_index.unsaved = true;
+            txn->tables_written |= UINT64_C(1) << STORE_INDEX;
+            store_cache_set(&txn->store->cache, STORE_INDEX, name, &encoded);
+        }
+        return rc;
+    }
+    rc = store_put(txn, STORE_INDEX, name, encoded);
+    if (rc == STORE_OK && name.size > 0 && name.size <= sizeof(txn->last_index.name)) {
+        memcpy(txn->last_index.name, name.data, name.size);
+        txn->last_index.name_size = name.size;
+    }
+    return rc;
+}
+
+void store_index_flush(struct store_txn *txn)
+{
+    if (txn->last_index.unsaved && txn->failure == 0) {
+        const struct store_level level = store_level_table(txn->store, STORE_INDEX);
+
+        txn->failure =
+            store_level_put(txn, &level, store_last_index_name(txn), store_last_index_value(txn));
+    }
+    txn->last_index.name_size = 0;
+    txn->last_index.unsaved = false;
 }

@@ -167,6 +167,9 @@ int store_scan_from(struct store_scan *scan, struct store_txn *txn, enum store_t
     *scan = (struct store_scan){
         .txn = txn, .table = table, .prefix = prefix, .position = STORE_SCAN_FRESH};
 
+    if (table == STORE_INDEX) {
+        store_index_flush(txn);
+    }
     int rc = store_cursor_open(txn, table, &scan->cursor);
     if (rc == 0) {
         rc = store_scan_enter_prefix(scan);

@@ -969,6 +969,55 @@ static void cached_records_follow_every_kind_of_change(void **state)
     store_close(store);
 }
 
+/* The store defers repeated writes of one index, which no kind of read may notice. */
+static void a_repeated_index_has_its_last_value(void **state)
+{
+    struct store *store;
+    struct store_savepoint savepoint;
+    struct store_scan scan;
+    struct store_txn txn;
+    struct slice key, value;
+    struct errmsg err;
+
+    (void)state;
+    assert_int_equal(store_open(&(struct store_options){0}, &store, &(bool){false}, &err),
+                     STORE_OK);
+    for (uint64_t way = 0; way < 6; way++) {
+        const uint64_t last = 10 * way + 2;
+
+        assert_int_equal(store_write_begin(store, &txn), STORE_OK);
+        assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), last - 1), STORE_OK);
+        const struct store_work work = txn.work;
+        assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), last), STORE_OK);
+        assert_int_equal(txn.work.bytes, 2 * work.bytes);
+        if (way == 1) {
+            assert_int_equal(store_get(&txn, STORE_INDEX, SLICE_LITERAL("a"), &value), STORE_OK);
+            assert_int_equal(value.data[0], last);
+        } else if (way == 2) {
+            assert_int_equal(store_scan_begin(&scan, &txn, STORE_INDEX, SLICE_EMPTY), STORE_OK);
+            assert_int_equal(store_scan_next(&scan, &key, &value), STORE_OK);
+            assert_int_equal(value.data[0], last);
+            store_scan_end(&scan);
+        } else if (way == 3) {
+            assert_int_equal(store_index_set(&txn, SLICE_LITERAL("b"), 1), STORE_OK);
+        } else if (way == 4) {
+            assert_int_equal(store_savepoint_begin(&txn, &savepoint), STORE_OK);
+            assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 98), STORE_OK);
+            assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 99), STORE_OK);
+            store_savepoint_rollback(&txn, &savepoint);
+        } else if (way == 5) {
+            assert_int_equal(store_delete(&txn, STORE_INDEX, SLICE_LITERAL("a")), STORE_OK);
+        }
+        expect_index(&txn, "a", way == 5 ? 0 : last);
+        assert_int_equal(store_write_commit(&txn), STORE_OK);
+        store_changes_free(&txn);
+        assert_int_equal(store_read_begin(store, &txn), STORE_OK);
+        expect_index(&txn, "a", way == 5 ? 0 : last);
+        store_read_end(&txn);
+    }
+    store_close(store);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -994,6 +1043,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_store_in_use_is_refused),
         cmocka_unit_test(a_file_that_is_not_a_database_is_wiped),
         cmocka_unit_test(a_savepoint_is_undone_or_kept_as_a_whole),
+        cmocka_unit_test(a_repeated_index_has_its_last_value),
         cmocka_unit_test(every_error_has_its_text),
     };
 

@@ -123,7 +123,7 @@ static void raft_become_candidate(struct raft *raft)
      * granted on the basis of those lost entries. */
     raft->vote_requests_due = true;
     raft->votes_requested = false;
-    raft->voted_ms = raft->now_ms;
+    raft->voted_ms = raft->campaigned_ms = raft->now_ms;
     raft_election_timer_start(raft);
 }
 
@@ -190,6 +190,7 @@ void raft_leader_heard(struct raft *raft)
     assert(raft->leader != 0);
 
     raft->leader_lost = false;
+    raft->split_retried = false;
     raft->contact_ms = raft->now_ms;
     raft->refuse_until_ms = raft->now_ms + raft->options.election_ms;
     raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
@@ -329,6 +330,25 @@ static void raft_vote_refuse(struct raft *raft, raft_id candidate)
     raft_message_add(raft, RAFT_VOTE_RESPONSE, candidate)->granted = false;
 }
 
+/* Shortens the timeout of a candidate that has met a rival in its term. The vote may be split, as
+ * it often is when a network recovers and delivers all pre-votes at once. Slow disks or links could
+ * make every early retry interrupt the previous election. The retry therefore happens only once,
+ * and only if this election has been quick so far. */
+static void raft_retry_split_vote(struct raft *raft)
+{
+    const uint64_t spread_ms = raft->options.lost_spread_ms;
+
+    if (raft->split_retried || raft->now_ms - raft->campaigned_ms > raft->options.election_ms / 4) {
+        return;
+    }
+    const uint64_t due_ms = raft->now_ms + 2 * spread_ms + raft_random(raft) % (4 * spread_ms);
+
+    raft->split_retried = true;
+    if (due_ms < raft->election_due_ms) {
+        raft->election_due_ms = due_ms;
+    }
+}
+
 void raft_vote_request(struct raft *raft, const struct raft_message *message)
 {
     if (message->term < raft->term) {
@@ -344,6 +364,9 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
             return;
         }
         raft_become_follower(raft, message->term, 0);
+    }
+    if (raft->role == RAFT_CANDIDATE) {
+        raft_retry_split_vote(raft);
     }
     const bool free = raft->vote == 0 || raft->vote == message->from;
     if (!free || raft->leader != 0 || !raft_up_to_date(raft, message)) {

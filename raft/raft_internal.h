@@ -174,6 +174,8 @@ struct raft {
     raft_id vote_response_to; /* candidate that gets our vote once the vote is on disk, or 0 */
     /* When this server cast the vote that it is storing, or RAFT_NEVER_MS. */
     uint64_t voted_ms;
+    uint64_t campaigned_ms; /* when this server last became a candidate */
+    bool split_retried;     /* It has retried a split vote early since it last knew a leader. */
     bool votes[RAFT_SERVERS_MAX]; /* votes received, by position in the configuration */
     bool pre_votes[RAFT_SERVERS_MAX];
     /* This server has requested votes in the current term, and has neither led nor followed since.

@@ -147,6 +147,37 @@ static void test_a_leader_that_campaigns_is_treated_as_lost(void **state)
     core_deinit(&core);
 }
 
+/* Makes the server a candidate. After `delay_ms`, server 3 asks for its vote in the same term.
+ * Returns the time until the next election. */
+static uint64_t split_the_vote(struct core *core, uint64_t delay_ms)
+{
+    core_deadline(core);
+    const raft_term term = core->update.term + 1;
+    struct raft_message rival = pre_vote_request(3, term);
+
+    core_receive(core,
+                 (struct raft_message){
+                     .type = RAFT_PRE_VOTE_RESPONSE, .from = 3, .term = term, .granted = true});
+    core_persist(core, core->update.sequence);
+    assert_int_equal(core->update.role, RAFT_CANDIDATE);
+    core->now_ms += delay_ms;
+    rival.type = RAFT_VOTE_REQUEST;
+    core_receive(core, rival);
+    return core->update.deadline_ms - core->now_ms;
+}
+
+static void test_a_quick_split_vote_is_retried_early_once(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_init(&core, &three);
+    assert_true(split_the_vote(&core, CORE_ELECTION_MS / 3) > CORE_ELECTION_MS / 2);
+    assert_true(split_the_vote(&core, 1) < CORE_ELECTION_MS / 2);
+    assert_true(split_the_vote(&core, 1) > CORE_ELECTION_MS / 2);
+    core_deinit(&core);
+}
+
 static void test_hearing_the_leader_again_cancels_the_early_election(void **state)
 {
     struct core core;
@@ -486,6 +517,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_lost_leaders_lease_is_honoured_to_its_end),
         cmocka_unit_test(test_a_follower_that_hears_the_leader_refuses_to_replace_it),
         cmocka_unit_test(test_a_leader_that_campaigns_is_treated_as_lost),
+        cmocka_unit_test(test_a_quick_split_vote_is_retried_early_once),
         cmocka_unit_test(test_hearing_the_leader_again_cancels_the_early_election),
         cmocka_unit_test(test_losing_a_connection_to_a_follower_changes_nothing),
         cmocka_unit_test(test_a_refused_candidate_retries_soon_after_a_lost_leader),

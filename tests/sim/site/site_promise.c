@@ -22,6 +22,8 @@ struct raft_view {
     uint64_t term;
     bool leads, committed; /* `committed`: It has committed an entry of its own term. */
     bool hands_over;       /* It is transferring its leadership, or was when it lost it. */
+    uint64_t started_at;   /* when the process took its first step */
+    uint64_t led_at;       /* when it last took a step as the leader */
 };
 
 /* The latest leader that has committed an entry of its own term. */
@@ -133,8 +135,11 @@ static void find_incumbent(void)
             (raft->process == incumbent.process && raft->term == incumbent.term)) {
             continue;
         }
-        const bool planned = incumbent.node != NULL && raft->term == incumbent.term + 1 &&
-                             rafts[incumbent.node->host->index].hands_over;
+        /* A handover has failed if the successor has started since. */
+        const struct raft_view *former =
+            incumbent.node == NULL ? NULL : &rafts[incumbent.node->host->index];
+        const bool planned = former != NULL && raft->term == incumbent.term + 1 &&
+                             former->hands_over && raft->started_at <= former->led_at;
 
         trace("%s has committed in term %" PRIu64 " after %s", server->host->name, raft->term,
               planned ? "a handover" : "an election");
@@ -266,12 +271,16 @@ WRAP(int, raft_step,
     const struct raft_view before = *view;
     const int rc = REAL(raft_step)(raft, event, update);
 
+    if (view->process != process_current()) {
+        view->started_at = now;
+    }
     view->process = process_current();
     view->term = raft_term_now(raft);
     view->leads = raft_role(raft) == RAFT_LEADER;
     view->committed = view->leads && raft_term_at(raft, raft_commit_index(raft)) == view->term;
     if (view->leads) {
         view->hands_over = raft_transfer_target(raft) != 0;
+        view->led_at = now;
     }
     if (!site.probes) {
         return rc;

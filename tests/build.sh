@@ -26,6 +26,14 @@ fuzz)
     ;;
 *) usage ;;
 esac
+# With the default linker, linking takes a third of a sanitizer build.
+case $kind in
+asan | tsan | fuzz)
+    if command -v mold >/dev/null; then
+        set -- "$@" -DCMAKE_EXE_LINKER_FLAGS=-fuse-ld=mold
+    fi
+    ;;
+esac
 targets=
 while [ "$1" != -- ]; do
     targets="$targets $1"

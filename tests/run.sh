@@ -29,9 +29,13 @@ case $* in
 esac
 logs=$root/build/test-logs
 jobs=$(nproc)
-fuzz_seconds=10
+fuzz_seconds=5
+[ $for_release = no ] || fuzz_seconds=30
 sim_seeds_asan=100
 threaded_tests='^test_(wal|kv_store|dns|server)' # These also run under ThreadSanitizer.
+# These are slow under ThreadSanitizer, and add no threads to those of the other tests.
+unthreaded_tests='dns_(cache|classes|primary|resolver)|server_(http_(gzip|listing|stream)|repair)'
+unthreaded_tests="^test_($unthreaded_tests|wal_damage)\$"
 
 # Versions of clang-format disagree about the same style file. Both releases have this one.
 clang_format=clang-format-19
@@ -42,7 +46,7 @@ haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor libsystemd-shared 
 buildah netavark ca-certificates debootstrap file git lintian chromium chromium-driver fonts-dejavu-core
 python3-consul python3-cryptography python3-dnspython python3-msgpack python3-psycopg2
 python3-requests python3-selenium python3-aiodns python3-grpcio python3-h2 python3-protobuf pgpool2
-e2fsprogs"
+e2fsprogs mold"
 # Installing systemd-resolved would replace /etc/resolv.conf, so it is only unpacked, together
 # with the matching version of its library. An installed nscd would cache this machine's lookups.
 packages_unpacked="systemd-resolved libsystemd-shared nscd"
@@ -54,7 +58,7 @@ other_release=trixie
 # Seconds that the long foreground steps take on two cores, starting from an empty build directory.
 estimates="build-release=140 unit-release=110"
 [ $quick = yes ] || estimates="$estimates conformance=140 differ=5 e2e=700 $other_release-unit=40
-$other_release-e2e=90 unit-asan=220 unit-tsan=260 fuzz=135"
+$other_release-e2e=90 unit-asan=220 unit-tsan=200 fuzz=130"
 
 # Stops at once if the machine lacks something that the tests need, and names it.
 prepare_machine() {
@@ -190,7 +194,8 @@ computing_steps() {
     become_idle
     step $other_release-build status in_other_release build
     step build-asan status sh tests/build.sh asan $(unit_tests .) sim gossip_sim
-    step build-tsan status sh tests/build.sh tsan $(unit_tests "$threaded_tests")
+    step build-tsan status sh tests/build.sh tsan \
+        $(unit_tests "$threaded_tests" | grep -vE "$unthreaded_tests")
     step build-fuzz status sh tests/build.sh fuzz fuzzers
     step sim-asan status build/asan/tests/sim --seeds $sim_seeds_asan --jobs $jobs
     step sim-core-asan status build/asan/tests/sim --core --seeds $sim_seeds_asan --jobs $jobs
@@ -243,7 +248,7 @@ ordinary_steps() {
         await build-asan
         suite unit-asan ctest build/asan -E '^sim_'
         await build-tsan
-        suite unit-tsan ctest build/tsan -R "$threaded_tests"
+        suite unit-tsan ctest build/tsan -R "$threaded_tests" -E "$unthreaded_tests"
         # The fuzzers run for a fixed time, so they must not wait for the CPU in the background.
         await build-fuzz
         step fuzz runner run_fuzz

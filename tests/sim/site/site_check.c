@@ -87,6 +87,8 @@ struct view {
     uint64_t stuck_since[NAMES];
     unsigned responses[NAMES];
     uint64_t wrong_since[NAMES];
+    uint64_t
+        outdated_at[NAMES]; /* when it gave an answer that seemed to be from before its start */
     /* The node's health and role according to the leader's catalog. */
     enum health serf, health;
     enum role role;
@@ -166,6 +168,14 @@ static bool server_works(const struct node *node)
            disk_delay(node->host) == 0 && !node->host->commits_fail;
 }
 
+static uint64_t term_of(const struct node *node)
+{
+    struct replica_stats stats;
+
+    replica_stats(node->replica, &stats);
+    return stats.term;
+}
+
 static unsigned followers_of(const struct node *candidate)
 {
     unsigned set = 0;
@@ -178,7 +188,7 @@ static unsigned followers_of(const struct node *candidate)
         }
         if (freshness.known_leader &&
             freshness.last_contact_ms <= FOLLOWER_CONTACT_MS * candidate->multiplier &&
-            (node == candidate || !replica_is_leader(node->replica))) {
+            term_of(node) == term_of(candidate)) {
             set |= node_bit(node);
         }
     }
@@ -563,11 +573,18 @@ static void check_response(const struct node *node, enum name name)
         fail("dns: %s answers %s with %s, and the leader with %s", node->host->name, names[name],
              response_text(response, text), response_text(catalog_responses[name], other));
     }
-    if (wrong && response != RESPONSE_FAILURE && view->started_in_reach &&
-        catalog_changed_at[name] + CONVERGENCE < node->started_at &&
+    /* The node may also be ahead of the leader's own store, so the leader gets a moment. */
+    if (catalog_changed_at[name] + CONVERGENCE >= node->started_at) {
+        view->outdated_at[name] = 0;
+    } else if (wrong && response != RESPONSE_FAILURE && view->started_in_reach &&
+               view->outdated_at[name] == 0) {
+        view->outdated_at[name] = now;
+        trace("%s seems to answer %s from its saved data", node->host->name, names[name]);
+    }
+    if (view->outdated_at[name] != 0 && now > view->outdated_at[name] + 50 * MS &&
         check_exceeds(CHECK_START, 1)) {
-        fail("start: %s answers %s with %s from its saved data, although the servers are reachable",
-             node->host->name, names[name], response_text(response, text));
+        fail("start: %s has answered %s from its saved data, although the servers are reachable",
+             node->host->name, names[name]);
     }
     /* A node that has only just regained contact is covered by the check above. During a restore,
      * a follower may have the restored lock before the leader does. */

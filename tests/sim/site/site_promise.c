@@ -167,6 +167,17 @@ static bool incumbent_is_challenged(void)
     return challenged;
 }
 
+/* Returns how much longer two election timeouts can be than with the default raft_multiplier. */
+static uint64_t extra_election_time(void)
+{
+    uint64_t multiplier = 1;
+
+    for (const struct node *server = site.nodes; server < site.databases; server++) {
+        multiplier = server->multiplier > multiplier ? server->multiplier : multiplier;
+    }
+    return (multiplier - 1) * 2 * 2 * SECOND;
+}
+
 static void update_incumbent(void)
 {
     const struct node *node = incumbent.node;
@@ -192,7 +203,10 @@ static void update_incumbent(void)
     }
     const bool electable = incumbent.changing && has_linked_majority(disks_within(SYNC_TIME_MAX));
 
-    if (check_exceeds(CHECK_ELECTION, check_lasting(electable, &incumbent.electable_since))) {
+    const uint64_t lasting = check_lasting(electable, &incumbent.electable_since);
+    const uint64_t timers = extra_election_time();
+
+    if (check_exceeds(CHECK_ELECTION, lasting > timers ? lasting - timers : 0)) {
         fail("election: there is no leader, although a majority can store its votes");
     }
 }

@@ -55,6 +55,7 @@ struct watch_table {
     size_t watch_count; /* Includes the waiters in `waking`. */
     struct watch_lengths lengths[STORE_TOPIC_COUNT];
     struct watch_list waking; /* Waiters that have been woken but not yet called. */
+    struct watch_observer *observers;
 };
 
 /* --- waiter lists --- */
@@ -231,6 +232,7 @@ void watch_table_free(struct watch_table *table)
         return;
     }
     assert(table->watch_count == 0);
+    assert(table->observers == NULL);
     assert(table->slots.count == 0);
     for (size_t i = 0; i < STORE_TOPIC_COUNT; i++) {
         free(table->lengths[i].items);
@@ -292,6 +294,24 @@ void watch_remove(struct watch_table *table, struct watch *watch)
     }
 }
 
+/* --- observing --- */
+
+void watch_table_observe(struct watch_table *table, struct watch_observer *observer)
+{
+    observer->next = table->observers;
+    table->observers = observer;
+}
+
+void watch_table_ignore(struct watch_table *table, struct watch_observer *observer)
+{
+    struct watch_observer **link = &table->observers;
+
+    while (*link != observer) {
+        link = &(*link)->next;
+    }
+    *link = observer->next;
+}
+
 /* --- waking --- */
 
 /* Moves a slot's waiters to the `waking` list and frees the slot. */
@@ -316,14 +336,16 @@ static void watch_table_wake_slot(struct watch_table *table, uint64_t hash, enum
     }
 }
 
-static void watch_table_wake_key(struct watch_table *table, enum store_topic topic,
-                                 struct slice key)
+void watch_table_signal(struct watch_table *table, enum store_topic topic, struct slice key)
 {
     const struct watch_lengths *lengths = &table->lengths[topic];
     uint64_t hash = watch_hash_begin(table);
     size_t hashed = 0;
     size_t i = 0;
 
+    if (table->slots.count == 0) {
+        return;
+    }
     /* Wake the waiters on each prefix of the key. The prefix lengths are in ascending order, so
      * each prefix's hash is computed by extending the previous one. */
     while (i < lengths->count && lengths->items[i].size <= key.size) {
@@ -357,8 +379,11 @@ void watch_table_wake(struct watch_table *table, const struct store_txn *committ
     enum store_topic topic;
     struct slice key;
 
-    while (table->slots.count > 0 && store_changes_next(&it, &topic, &key)) {
-        watch_table_wake_key(table, topic, key);
+    while (store_changes_next(&it, &topic, &key)) {
+        for (struct watch_observer *one = table->observers; one != NULL; one = one->next) {
+            one->on_change(one, topic, key);
+        }
+        watch_table_signal(table, topic, key);
     }
     watch_table_call(table);
 }
@@ -368,6 +393,9 @@ void watch_table_wake_all(struct watch_table *table)
     struct hash_link *link;
     size_t position = 0;
 
+    for (struct watch_observer *one = table->observers; one != NULL; one = one->next) {
+        one->on_replaced(one);
+    }
     while ((link = hash_table_first_from(&table->slots, &position)) != NULL) {
         watch_slot_wake(table, CONTAINER_OF(link, struct watch_slot, link));
     }

@@ -43,6 +43,20 @@ int watch_add_prefix(struct watch_table *table, struct watch *watch, enum store_
 /* Removes a waiter without calling it. Does nothing if it is not waiting. */
 void watch_remove(struct watch_table *table, struct watch *watch);
 
+/* Sees every change, before any waiter is called. It must not move in memory while it is used. */
+struct watch_observer {
+    /* `key` is valid during the call. The callbacks must not add or remove waiters or observers. */
+    void (*on_change)(struct watch_observer *observer, enum store_topic topic, struct slice key);
+    void (*on_replaced)(struct watch_observer *observer); /* The whole state has been replaced. */
+    struct watch_observer *next;                          /* Private to the watch table. */
+};
+/* Adds an observer, which the table borrows until watch_table_ignore. */
+void watch_table_observe(struct watch_table *table, struct watch_observer *observer);
+/* Removes an observer, which must have been added. */
+void watch_table_ignore(struct watch_table *table, struct watch_observer *observer);
+/* Makes the current wake-up include the waiters for `key`. Call it only from an observer. */
+void watch_table_signal(struct watch_table *table, enum store_topic topic, struct slice key);
+
 /* Wakes each waiter that matches a change recorded in `committed` (see store_note). A waiter is
  * called once even if several changes match. Cannot fail. */
 void watch_table_wake(struct watch_table *table, const struct store_txn *committed);

@@ -252,7 +252,7 @@ static void print_cluster(const json_t *cluster)
 int cli_patroni_status(const struct cli_call *call)
 {
     struct errmsg err = {""};
-    json_t *clusters = cli_fetch(call, "/v1/operator/patroni", &err);
+    json_t *clusters = cli_fetch(call, "/v1/operator/patroni?sort=status", &err);
     bool healthy = true;
 
     if (clusters == NULL) {

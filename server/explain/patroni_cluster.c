@@ -52,7 +52,7 @@ static int cluster_get(const struct patroni_cluster *cluster, struct slice suffi
 static void cluster_put_node(const struct patroni_cluster *cluster, const char *name,
                              struct slice node)
 {
-    if (caller_may(cluster->view->caller, RESOURCE_SESSION, node, ACCESS_READ)) {
+    if (patroni_may(cluster->view, RESOURCE_SESSION, node)) {
         json_member_string(cluster->out, name, node);
     }
 }

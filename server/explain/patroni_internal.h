@@ -53,15 +53,30 @@ static inline void patroni_flag(struct patroni_cluster *cluster, enum patroni_pr
     }
 }
 
+/* Returns true if the caller may read a resource. An evaluation must check every permission with
+ * this function, because its result is reused for the callers who pass the same checks. */
+static inline bool patroni_may(const struct patroni_view *view, enum caller_resource resource,
+                               struct slice name)
+{
+    if (view->inputs != NULL) {
+        buffer_put_u8(&view->inputs->permissions, (uint8_t)resource);
+        buffer_put_string(&view->inputs->permissions, name);
+    }
+    return caller_may(view->caller, resource, name,
+                      resource == RESOURCE_KEY ? view->key_access : ACCESS_READ);
+}
+
 /* Returns true if the caller may see `key`. */
 static inline bool patroni_sees(const struct patroni_cluster *cluster, struct slice key)
 {
-    return caller_may(cluster->view->caller, RESOURCE_KEY, key, cluster->view->key_access);
+    return patroni_may(cluster->view, RESOURCE_KEY, key);
 }
 
 /* Records the problems of the primary's name, and appends the instances to the open JSON array.
  * Returns 0 or a store error. */
 int patroni_check_name(struct patroni_cluster *cluster);
+/* Returns the static name of the cluster's first problem, or "ok". */
+const char *patroni_status(const struct patroni_health *health);
 /* Appends the JSON members Status and Problems to the cluster's open object. */
 void patroni_put_problems(const struct patroni_cluster *cluster);
 

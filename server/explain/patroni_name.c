@@ -5,14 +5,12 @@
 #include "server/base/json.h"
 #include "server/explain/patroni_internal.h"
 
-enum { SERVICES_MAX = 4 }; /* the number of a cluster's services that are examined */
-
 /* The DNS names that an instance's tags put it under. */
 enum { NAME_PRIMARY = 1, NAME_MASTER = 2, NAME_STANDBY_LEADER = 4 };
 
 struct naming {
     struct patroni_cluster *cluster;
-    struct slice services[SERVICES_MAX];
+    struct slice services[PATRONI_SERVICES_MAX];
     size_t service_count;
     /* The tags under which the cluster's primary is looked up. If it is declared without a leader
      * tag, `names` is 0, and `tags` holds whatever tags it has. */
@@ -291,7 +289,8 @@ static int instance_check(struct naming *naming, struct instance *instance)
         return rc;
     }
     naming->registered |= !instance->foreign;
-    if (!caller_sees(cluster->view->caller, service->node, service->name)) {
+    if (!patroni_may(cluster->view, RESOURCE_NODE, service->node) ||
+        !patroni_may(cluster->view, RESOURCE_SERVICE, service->name)) {
         patroni_flag(cluster, PATRONI_HIDDEN, SLICE_EMPTY);
         return STORE_OK;
     }
@@ -303,12 +302,23 @@ static int instance_check(struct naming *naming, struct instance *instance)
 
 /* --- the cluster's services --- */
 
+/* Records that the result depends on the service called `name`. */
+static void naming_depend(const struct naming *naming, struct slice name)
+{
+    struct patroni_inputs *inputs = naming->cluster->view->inputs;
+
+    if (inputs != NULL) {
+        buffer_put_string(&inputs->services, name);
+    }
+}
+
 static int naming_check_service(struct naming *naming, struct slice name)
 {
     struct catalog_scan cursor;
     struct catalog_service service;
     int rc = catalog_instances_begin(&cursor, naming->cluster->txn, name);
 
+    naming_depend(naming, name);
     if (rc != STORE_OK) {
         return unless_missing(rc);
     }
@@ -331,7 +341,7 @@ static int naming_add_tie(struct naming *naming, const struct primary_tie *tie)
     while (at < naming->service_count && !slice_equal_nocase(naming->services[at], tie->service)) {
         at++;
     }
-    if (at == naming->service_count && at < SERVICES_MAX) {
+    if (at == naming->service_count && at < PATRONI_SERVICES_MAX) {
         naming->services[naming->service_count++] = tie->service;
     }
     naming->holder_tied |= slice_equal(tie->member, naming->cluster->holder);
@@ -342,6 +352,7 @@ static int naming_add_tie(struct naming *naming, const struct primary_tie *tie)
     const int rc = catalog_service_get(naming->cluster->txn, tie->node, tie->service_id, &service);
 
     if (rc == STORE_OK) {
+        naming_depend(naming, tie->service);
         naming->names_known = true;
         naming->names = names_of(service.tags);
         naming->tags = service.tags;

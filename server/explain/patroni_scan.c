@@ -1,205 +1,59 @@
-/* Finds the Patroni clusters in the store, and has each of them evaluated. */
+/* Lists and counts the Patroni clusters of the index for one caller. */
 
-#include "server/explain/patroni_scan.h"
-
-#include "server/base/json.h"
-#include "server/state/claim.h"
-#include "server/state/patroni_read.h"
-#include "session/session.h"
-
-#define DEFAULT_NAMESPACE "service/"
+#include "server/explain/patroni_index.h"
+#include "server/explain/patroni_internal.h"
 
 enum {
-    /* Limits the work of one patroni_scan_step() call. Once it has read this many records, it
-     * finishes the current cluster and returns. */
-    STEP_RECORDS = 2048,
-    /* maximum number of cluster names examined under Patroni's default key prefix, "service/" */
-    SCOPES_REACH = 1024,
+    /* The cost of a cluster's JSON, in bytes for each record of PATRONI_STEP_RECORDS. */
+    COPIED_BYTES_PER_RECORD = 1024,
+    FILTERED_BYTES_PER_RECORD = 128, /* A filter may have to parse it. */
 };
 
-static int unless_missing(int rc)
+/* A cluster as the caller sees it. `json` is valid until the next cluster is read. */
+struct row {
+    struct patroni_health health;
+    struct slice json;
+};
+
+/* Returns true if the entry's results are also those of this caller. */
+static bool scan_may_reuse(const struct patroni_scan *scan, const struct patroni_entry *entry)
 {
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    struct reader it = reader_from(entry->permissions);
+
+    if (scan->view.caller->unrestricted || entry->bytes == NULL) {
+        return scan->view.caller->unrestricted;
+    }
+    while (!reader_done(&it)) {
+        const enum caller_resource resource = (enum caller_resource)reader_u8(&it);
+
+        if (!patroni_may(&scan->view, resource, reader_string(&it))) {
+            return false;
+        }
+    }
+    return true;
 }
 
-/* --- finding the clusters --- */
-
-/* Adds a Patroni cluster to the scan. Its leader key is `prefix` followed by `suffix`. Skips the
- * cluster if the scan is full or the caller may not see that key. */
-static int scan_add(struct patroni_scan *scan, struct slice prefix, struct slice suffix)
+/* Reads the cluster at `position`. Returns STORE_ENOTFOUND if its entry has been removed. */
+static int scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t position, bool render,
+                     struct row *row)
 {
-    struct patroni_key key;
-    char name[sizeof(key.text) + 1];
-    const struct slice leader = patroni_key(&key, prefix, suffix, SLICE_EMPTY);
+    int rc = patroni_index_refresh(scan->index, txn, position, render, &scan->records);
 
-    if (leader.size == 0 || memchr(leader.data, '\0', leader.size) != NULL ||
-        json_object_size(scan->keys) >= PATRONI_CLUSTERS_MAX ||
-        !caller_may(scan->view.caller, RESOURCE_KEY, leader, scan->view.key_access) ||
-        !slice_copy_text(leader, name, sizeof(name))) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    const struct patroni_entry *entry = scan->index->entries[position];
+
+    if ((entry->json.size > 0 || !render) && scan_may_reuse(scan, entry)) {
+        *row = (struct row){entry->health, entry->json};
         return STORE_OK;
     }
-    return json_object_set_new_nocheck(scan->keys, name, json_null()) == 0 ? STORE_OK
-                                                                           : STORE_ENOMEM;
-}
-
-/* Examines one locked key. `record` is its STORE_SESSION_KEY key: a session ID followed by the KV
- * key. If it is a Patroni member key that is locked by the member's own session, adds the member's
- * cluster to the scan. */
-static int scan_add_member(struct patroni_scan *scan, struct store_txn *txn, struct slice record)
-{
-    const struct slice key = slice_from(record.data + UUID_BYTES, record.size - UUID_BYTES);
-    struct slice prefix = SLICE_EMPTY, member, scope;
-    struct session session;
-    struct uuid id;
-
-    if (record.size <= UUID_BYTES || key.size > PRIMARY_KEY_BYTES_MAX ||
-        !patroni_member_key_next(key, &prefix, &member)) {
-        return STORE_OK;
-    }
-    memcpy(&id, record.data, UUID_BYTES);
-    const int rc = session_get(txn, &id, &session);
-
-    if (rc != STORE_OK) {
-        return unless_missing(rc);
-    }
-    do {
-        if (patroni_session_matches(session.name, prefix, member, &scope)) {
-            return scan_add(scan, prefix, PATRONI_LEADER);
-        }
-    } while (patroni_member_key_next(key, &prefix, &member));
-    return STORE_OK;
-}
-
-/* Examines the next batch of locked keys, and adds the clusters of the running Patroni members that
- * hold them. Returns STORE_ENOTFOUND once all locked keys have been examined. */
-static int scan_search_locks(struct patroni_scan *scan, struct store_txn *txn)
-{
-    struct store_scan cursor;
-    struct slice key, value;
-    int rc =
-        store_scan_from(&cursor, txn, STORE_SESSION_KEY, SLICE_EMPTY, buffer_slice(&scan->from));
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    for (int i = 0; rc == STORE_OK && (rc = store_scan_next(&cursor, &key, &value)) == STORE_OK;
-         i++) {
-        if (i == STEP_RECORDS) {
-            buffer_clear(&scan->from);
-            buffer_append_slice(&scan->from, key);
-            break;
-        }
-        rc = scan_add_member(scan, txn, key);
-    }
-    store_scan_end(&cursor);
-    return scan->from.failed ? STORE_ENOMEM : rc;
-}
-
-static int scan_search_ties(struct patroni_scan *scan, struct store_txn *txn)
-{
-    struct primary_scan cursor;
-    struct primary_tie tie;
-    int rc = primary_scan_cluster(&cursor, txn, SLICE_EMPTY);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    for (int i = 0; i < 4 * PATRONI_CLUSTERS_MAX && rc == STORE_OK &&
-                    (rc = primary_scan_next(&cursor, &tie)) == STORE_OK;
-         i++) {
-        rc = scan_add(scan, tie.leader_key, SLICE_EMPTY);
-    }
-    primary_scan_end(&cursor);
-    return unless_missing(rc);
-}
-
-static int scan_search_former_primaries(struct patroni_scan *scan, struct store_txn *txn)
-{
-    struct primary_scan cursor;
-    struct claim claim;
-    int rc = claim_scan_begin(&cursor, txn, CLAIM_FORMER, SLICE_EMPTY);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = claim_scan_next(&cursor, &claim)) == STORE_OK) {
-        rc = scan_add(scan, claim.prefix, PATRONI_LEADER);
-    }
-    primary_scan_end(&cursor);
-    return unless_missing(rc);
-}
-
-/* Adds the Patroni cluster with this key prefix if its "initialize" and "config" keys exist. Those
- * two keys remain even when no member is running. */
-static int scan_add_initialized(struct patroni_scan *scan, struct store_txn *txn,
-                                struct slice prefix)
-{
-    struct kv_entry entry;
-    int rc = patroni_get(txn, prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry);
-
-    rc = rc != STORE_OK ? rc : patroni_get(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry);
-    return rc != STORE_OK ? unless_missing(rc) : scan_add(scan, prefix, PATRONI_LEADER);
-}
-
-/* Searches for clusters under Patroni's default key prefix, "service/". This finds clusters whose
- * members are all down. Their member keys have expired and their services are deregistered, so the
- * searches through locks and services miss them. */
-static int scan_search_namespace(struct patroni_scan *scan, struct store_txn *txn)
-{
-    const struct slice root = SLICE_LITERAL(DEFAULT_NAMESPACE);
-    struct buffer from = {0};
-    int rc = STORE_OK;
-
-    buffer_append_slice(&from, root);
-    for (int i = 0; i < SCOPES_REACH && rc == STORE_OK; i++) {
-        struct kv_scan cursor;
-        struct kv_entry entry;
-
-        rc = from.failed ? STORE_ENOMEM : kv_scan_from(&cursor, txn, root, buffer_slice(&from));
-        if (rc != STORE_OK) {
-            break;
-        }
-        if ((rc = kv_scan_next(&cursor, &entry)) == STORE_OK) {
-            const char *slash = memchr(entry.key.data + root.size, '/', entry.key.size - root.size);
-            const struct slice prefix = slice_from(
-                entry.key.data, slash != NULL ? (size_t)(slash - entry.key.data) : entry.key.size);
-
-            if (slash != NULL && prefix.size <= PRIMARY_KEY_BYTES_MAX) {
-                rc = scan_add_initialized(scan, txn, prefix);
-            }
-            /* Continue after all keys below this prefix. */
-            buffer_clear(&from);
-            buffer_append_slice(&from, prefix);
-            buffer_append_char(&from, slash != NULL ? '/' + 1 : '\0');
-        }
-        kv_scan_end(&cursor);
-    }
-    buffer_deinit(&from);
-    return unless_missing(rc);
-}
-
-/* --- the scan --- */
-
-static int scan_search(struct patroni_scan *scan, struct store_txn *txn)
-{
-    int rc = STORE_OK;
-
-    if (scan->keys == NULL) {
-        /* These clusters come first, so that PATRONI_CLUSTERS_MAX does not exclude them. */
-        scan->keys = json_object();
-        rc = scan->keys == NULL ? STORE_ENOMEM : scan_search_former_primaries(scan, txn);
-    }
-    rc = rc != STORE_OK ? rc : scan_search_locks(scan, txn);
-
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    rc = scan_search_ties(scan, txn);
-    rc = rc != STORE_OK ? rc : scan_search_namespace(scan, txn);
-    scan->searched = true;
-    scan->next = json_object_iter(scan->keys);
-    buffer_append_char(&scan->report, '[');
-    return rc;
+    buffer_clear(&scan->json);
+    rc = patroni_evaluate(&scan->view, txn, patroni_entry_key(entry), render ? &scan->json : NULL,
+                          &row->health);
+    scan->records += row->health.records;
+    row->json = buffer_slice(&scan->json);
+    return scan->json.failed ? STORE_ENOMEM : rc;
 }
 
 static void scan_count(struct patroni_counts *counts, const struct patroni_health *health)
@@ -216,32 +70,154 @@ static void scan_count(struct patroni_counts *counts, const struct patroni_healt
     counts->paused += health->paused;
 }
 
-int patroni_scan_step(struct patroni_scan *scan, struct store_txn *txn, struct buffer *out,
-                      bool *done)
+static size_t rank_of(const struct patroni_health *health)
 {
-    int rc = scan->searched ? STORE_OK : scan_search(scan, txn);
-
-    for (size_t records = 0; rc == STORE_OK && scan->next != NULL && records < STEP_RECORDS;) {
-        struct patroni_health health;
-
-        rc = patroni_evaluate(&scan->view, txn, slice_from_text(json_object_iter_key(scan->next)),
-                              out != NULL ? &scan->report : NULL, &health);
-        scan_count(&scan->counts, &health);
-        scan->next = json_object_iter_next(scan->keys, scan->next);
-        records += health.records;
+    for (size_t problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        if (health->has[problem]) {
+            return problem;
+        }
     }
-    *done = rc == STORE_OK && scan->searched && scan->next == NULL;
+    return health->paused ? PATRONI_RANK_PAUSED : PATRONI_RANK_OK;
+}
+
+/* Returns true if the clusters found so far leave no room for another one of this rank. */
+static bool scan_is_full(const struct patroni_scan *scan, size_t rank)
+{
+    size_t count = scan->listed;
+
+    for (size_t i = 0; i <= rank; i++) {
+        count += scan->ranks[i].count;
+    }
+    return scan->limit > 0 && count >= scan->limit;
+}
+
+static void scan_put(struct patroni_scan *scan, struct buffer *out, struct slice json)
+{
+    buffer_append_text(out, scan->listed++ > 0 ? "," : "");
+    buffer_append_slice(out, json);
+}
+
+/* Counts and lists the cluster at `position`. Returns STORE_ENOTFOUND if it has been removed. */
+static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t position,
+                      struct buffer *out)
+{
+    const struct slice key = patroni_entry_key(scan->index->entries[position]);
+    /* Once the page is full, the JSON is needed only for a cluster that displaces another. */
+    const bool render = out != NULL && !scan_is_full(scan, PATRONI_RANK_OK);
+    struct row row;
+
+    if (!patroni_may(&scan->view, RESOURCE_KEY, key)) {
+        /* While any entry is outdated, the change of any service wakes blocking queries. */
+        return patroni_index_refresh(scan->index, txn, position, false, &scan->records);
+    }
+    int rc = scan_read(scan, txn, position, render, &row);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    const size_t rank = rank_of(&row.health);
+
+    scan_count(&scan->counts, &row.health);
+    if (out == NULL || scan_is_full(scan, rank) ||
+        (!render && (rc = scan_read(scan, txn, position, true, &row)) != STORE_OK)) {
+        return rc;
+    }
+    scan->records += row.json.size /
+                     (scan->matches != NULL ? FILTERED_BYTES_PER_RECORD : COPIED_BYTES_PER_RECORD);
+    if (scan->matches != NULL &&
+        !scan->matches(scan->context, key, slice_from_text(patroni_status(&row.health)),
+                       row.json)) {
+        return STORE_OK;
+    }
+    if (scan->by_status) {
+        buffer_put_string(&scan->ranks[rank].objects, row.json);
+        scan->ranks[rank].count++;
+    } else {
+        scan_put(scan, out, row.json);
+    }
+    return STORE_OK;
+}
+
+/* Visits the next clusters, until scan->records has reached `until`. */
+static int scan_advance(struct patroni_scan *scan, struct store_txn *txn, size_t until,
+                        struct buffer *out, bool *done)
+{
+    const struct patroni_index *index = scan->index;
+    size_t position =
+        patroni_index_after(index, scan->last.size > 0 ? buffer_slice(&scan->last) : scan->after);
+
+    while (position < index->count && !scan_is_full(scan, 0)) {
+        if (scan->records++ >= until) {
+            return STORE_OK;
+        }
+        buffer_clear(&scan->last);
+        buffer_append_slice(&scan->last, patroni_entry_key(index->entries[position]));
+        const int rc = scan->last.failed ? STORE_ENOMEM : scan_visit(scan, txn, position, out);
+
+        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+        position += rc == STORE_OK;
+    }
+    *done = true;
+    return STORE_OK;
+}
+
+/* Appends the clusters that were held back for sorting, and closes the array. */
+static void scan_finish(struct patroni_scan *scan, struct buffer *out)
+{
+    for (size_t rank = 0; rank < PATRONI_RANKS && !out->failed; rank++) {
+        struct reader it = reader_from(buffer_slice(&scan->ranks[rank].objects));
+
+        out->failed = scan->ranks[rank].objects.failed;
+        while (!out->failed && !reader_done(&it) &&
+               (scan->limit == 0 || scan->listed < scan->limit)) {
+            scan_put(scan, out, reader_string(&it));
+        }
+    }
+    buffer_append_char(out, ']');
+}
+
+int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
+{
+    struct patroni_index *index = scan->index;
+    struct store_txn txn;
+    size_t searched = 0;
+    /* An older snapshot would leave outdated results in the index. */
+    int rc = store_read_begin(index->store, &txn);
+
+    *done = false;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (out != NULL && !scan->begun) {
+        buffer_append_char(out, '[');
+    }
+    scan->begun = true;
+    scan->view.only_passing = index->only_passing;
+    while (rc == STORE_OK && index->search.phase != SEARCH_DONE &&
+           searched < PATRONI_STEP_RECORDS) {
+        rc = patroni_search_step(index, &txn, &searched);
+    }
+    const size_t until = scan->records + PATRONI_STEP_RECORDS;
+
+    scan->records += searched;
+    if (rc == STORE_OK && index->search.phase == SEARCH_DONE) {
+        rc = scan_advance(scan, &txn, until, out, done);
+    }
+    store_read_end(&txn);
     if (*done && out != NULL) {
-        buffer_append_slice(out, buffer_slice(&scan->report));
-        buffer_append_char(out, ']');
+        scan_finish(scan, out);
     }
-    return scan->report.failed ? STORE_ENOMEM : rc;
+    return rc;
 }
 
 void patroni_scan_deinit(struct patroni_scan *scan)
 {
-    json_decref(scan->keys);
-    buffer_deinit(&scan->from);
-    buffer_deinit(&scan->report);
+    buffer_deinit(&scan->last);
+    buffer_deinit(&scan->json);
+    for (size_t rank = 0; rank < PATRONI_RANKS; rank++) {
+        buffer_deinit(&scan->ranks[rank].objects);
+    }
     *scan = (struct patroni_scan){0};
 }

@@ -142,17 +142,24 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     buffer_append_char(out, '}');
 }
 
+const char *patroni_status(const struct patroni_health *health)
+{
+    for (int problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        if (health->has[problem]) {
+            return problems[problem].name;
+        }
+    }
+    return "ok";
+}
+
 void patroni_put_problems(const struct patroni_cluster *cluster)
 {
-    const char *status = NULL;
-
     json_member_open(cluster->out, "Problems", '[');
     for (int problem = 0; problem < PATRONI_PROBLEMS; problem++) {
         if (cluster->health->has[problem]) {
-            status = status != NULL ? status : problems[problem].name;
             put_problem(cluster, (enum patroni_problem)problem);
         }
     }
     buffer_append_char(cluster->out, ']');
-    json_member_text(cluster->out, "Status", status != NULL ? status : "ok");
+    json_member_text(cluster->out, "Status", patroni_status(cluster->health));
 }

@@ -40,6 +40,12 @@ enum filter_kind {
     FILTER_CHECK,        /* health/node, health/checks, health/state, agent/checks */
     FILTER_HEALTH,       /* health/service */
     FILTER_MEMBER,       /* agent/members */
+    FILTER_PATRONI,      /* operator/patroni */
+};
+
+/* A Patroni cluster. `json` is parsed only for selectors other than LeaderKey and Status. */
+struct filter_patroni {
+    struct slice leader_key, status, json;
 };
 
 /* The object that a filter tests. Only the parts that belong to the filter's kind must be set, and
@@ -49,7 +55,8 @@ struct filter_record {
     const struct catalog_service *service; /* FILTER_NODE_SERVICE, FILTER_INSTANCE, FILTER_HEALTH */
     const struct catalog_check *checks;    /* one for FILTER_CHECK, a list for FILTER_HEALTH */
     size_t check_count;
-    const json_t *member; /* FILTER_MEMBER: the object as agent/members shows it */
+    const json_t *member;                 /* FILTER_MEMBER: the object as agent/members shows it */
+    const struct filter_patroni *patroni; /* FILTER_PATRONI */
 };
 
 struct filter;

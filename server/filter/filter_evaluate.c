@@ -141,13 +141,15 @@ static bool value_matches(const struct filter_match *match, const struct value *
 
 struct evaluation {
     const struct filter_record *record;
-    json_t *extra; /* the service's `extra`, parsed when a comparison first needs it */
+    json_t *extra; /* the JSON for SOURCE_EXTRA, parsed when a comparison first needs it */
 };
 
 static const json_t *evaluation_extra(struct evaluation *evaluation, const char *name)
 {
     static const char prefix[] = "Service";
-    const struct slice text = evaluation->record->service->extra;
+    const struct filter_record *record = evaluation->record;
+    const struct slice text =
+        record->patroni != NULL ? record->patroni->json : record->service->extra;
 
     if (evaluation->extra == NULL && text.size > 0) {
         evaluation->extra = json_loadb(text.data, text.size, JSON_ALLOW_NUL, NULL);
@@ -174,6 +176,8 @@ static struct value evaluation_field(struct evaluation *evaluation,
         return value_of_member(field, record->service);
     case SOURCE_CHECK:
         return value_of_member(field, &record->checks[element]);
+    case SOURCE_PATRONI:
+        return value_of_member(field, record->patroni);
     case SOURCE_CHECKS:
         return (struct value){.number = (int64_t)record->check_count};
     case SOURCE_EXTRA:

@@ -33,8 +33,11 @@ enum filter_source {
     SOURCE_SERVICE, /* at `offset` in struct catalog_service */
     SOURCE_CHECK,   /* at `offset` in struct catalog_check */
     SOURCE_CHECKS,  /* the record's list of checks */
-    SOURCE_EXTRA,   /* in the service's `extra` JSON, under the field's name without "Service" */
-    SOURCE_ENTRY,   /* string number `offset` after the key of the enclosing map entry */
+    SOURCE_PATRONI, /* at `offset` in struct filter_patroni */
+    /* in the JSON of a Patroni cluster or in the service's `extra`, under the field's name without
+     * "Service" */
+    SOURCE_EXTRA,
+    SOURCE_ENTRY, /* string number `offset` after the key of the enclosing map entry */
 };
 
 struct filter_field {

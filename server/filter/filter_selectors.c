@@ -102,6 +102,36 @@ static const struct filter_field member_fields[] = {
     {"Tags", TYPE_MAP, SOURCE_JSON, 0, NULL},
     {0},
 };
+static const struct filter_field patroni_problem_fields[] = {
+    {"Reason", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Severity", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Status", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {0},
+};
+static const struct filter_field patroni_member_fields[] = {
+    {"Name", TYPE_STRING, SOURCE_JSON, 0, NULL},      {"Node", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Role", TYPE_STRING, SOURCE_JSON, 0, NULL},      {"State", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Synchronous", TYPE_BOOL, SOURCE_JSON, 0, NULL}, {0},
+};
+static const struct filter_field patroni_instance_fields[] = {
+    {"Address", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"ID", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Node", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Service", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {0},
+};
+static const struct filter_field patroni_fields[] = {
+    {"Holder", TYPE_STRING, SOURCE_EXTRA, 0, NULL},
+    {"HolderNode", TYPE_STRING, SOURCE_EXTRA, 0, NULL},
+    {"Instances", TYPE_LIST, SOURCE_EXTRA, 0, patroni_instance_fields},
+    {"LeaderKey", TYPE_STRING, SOURCE_PATRONI, offsetof(struct filter_patroni, leader_key), NULL},
+    {"Members", TYPE_LIST, SOURCE_EXTRA, 0, patroni_member_fields},
+    {"Paused", TYPE_BOOL, SOURCE_EXTRA, 0, NULL},
+    {"Problems", TYPE_LIST, SOURCE_EXTRA, 0, patroni_problem_fields},
+    {"Status", TYPE_STRING, SOURCE_PATRONI, offsetof(struct filter_patroni, status), NULL},
+    {"SynchronousMode", TYPE_BOOL, SOURCE_EXTRA, 0, NULL},
+    {0},
+};
 
 const struct filter_field *filter_fields(enum filter_kind kind)
 {
@@ -118,6 +148,8 @@ const struct filter_field *filter_fields(enum filter_kind kind)
         return health_fields;
     case FILTER_MEMBER:
         return member_fields;
+    case FILTER_PATRONI:
+        return patroni_fields;
     }
     assert(false);
     return NULL;

@@ -11,8 +11,10 @@
 #include "server/base/wall.h"
 #include "session/session.h"
 
-/* pause between two scans of the store for the patroni.* metrics */
-enum { SERVER_PATRONI_SCAN_MS = 2000 };
+enum {
+    SERVER_PATRONI_SCAN_MS = 2000, /* minimum pause between two updates of the patroni.* metrics */
+    SERVER_PATRONI_STEPS = 4,      /* steps of such an update in one tick */
+};
 enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
 static void server_log_leaderless(const struct server_report *report)
@@ -67,27 +69,33 @@ static void server_publish_patroni(struct metrics *metrics, const struct patroni
     }
 }
 
-/* Does one step of an incremental scan that counts the Patroni clusters in the store
- * by their health. When the scan is complete, publishes the counts as the patroni.* gauges. Only
- * the leader does this, because a server that is cut off would raise alerts from old data. */
+/* Counts the Patroni clusters by their health after one of them has changed, and publishes the
+ * counts as the patroni.* gauges. Only the leader does this, because a server that is cut off would
+ * raise alerts from old data. */
 static void server_scan_patroni(struct server_report *report, uint64_t elapsed_ms)
 {
     static const struct caller anyone = {.unrestricted = true};
     struct patroni_scan *scan = &report->scan;
-    struct store_txn txn;
+    uint64_t version = 0;
     bool done = false;
-    int rc = STORE_ENOTFOUND;
+    int rc = replica_is_leader(report->replica) ? STORE_OK : STORE_ENOTFOUND;
 
     report->scan_age_ms += elapsed_ms;
-    if (replica_is_leader(report->replica)) {
+    if (rc == STORE_OK && scan->index == NULL) {
         if (report->scan_age_ms < SERVER_PATRONI_SCAN_MS) {
             return;
         }
-        scan->view = (struct patroni_view){&anyone, ACCESS_READ, report->config->dns.only_passing};
-        if ((rc = store_read_begin(report->store, &txn)) == STORE_OK) {
-            rc = patroni_scan_step(scan, &txn, NULL, &done);
-            store_read_end(&txn);
+        patroni_index_configure(report->patroni, report->config->dns.only_passing);
+        rc = patroni_index_version(report->patroni, &version);
+        if (rc == STORE_OK && version == report->scan_version) {
+            return;
         }
+        report->scan_version = version;
+        *scan = (struct patroni_scan){.index = report->patroni,
+                                      .view = {.caller = &anyone, .key_access = ACCESS_READ}};
+    }
+    for (int i = 0; i < SERVER_PATRONI_STEPS && rc == STORE_OK && !done; i++) {
+        rc = patroni_scan_step(scan, NULL, &done);
     }
     if (rc != STORE_OK || done) {
         server_publish_patroni(report->metrics, &scan->counts, done);
@@ -95,6 +103,8 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
     }
     if (done) {
         report->scan_age_ms = 0;
+    } else if (rc != STORE_OK) {
+        report->scan_version = 0;
     }
 }
 

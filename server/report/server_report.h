@@ -8,9 +8,10 @@
 #include "server/gossip/membership.h"
 #include "server/replica/replica.h"
 
-/* Set the first five members, which are borrowed, and zero the rest. */
+/* Set the first six members, which are borrowed, and zero the rest. */
 struct server_report {
     const struct config *config;
+    struct patroni_index *patroni;
     struct store *store;
     struct replica *replica;
     const struct membership *membership;
@@ -19,9 +20,10 @@ struct server_report {
     /* Controls how often the lack of a leader is logged. The next log line is due when
      * leaderless_ms exceeds this value by SERVER_LEADERLESS_LOG_FIRST_MS. */
     uint64_t leaderless_log_ms;
-    /* the scan of the Patroni clusters in the store, for the patroni.* metrics */
+    /* counts the Patroni clusters for the patroni.* metrics; its index is NULL between scans */
     struct patroni_scan scan;
-    uint64_t scan_age_ms; /* time since the last such scan ended */
+    uint64_t scan_version; /* patroni_index_version at the last scan's start, or 0 */
+    uint64_t scan_age_ms;  /* time since the last such scan ended */
 };
 
 /* Updates the patroni.* gauges, and reports the lack of a leader. Call it at least once a second.

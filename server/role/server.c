@@ -305,7 +305,12 @@ static int server_start(void *context, struct errmsg *err)
         replica_start(server->replica, daemon->membership, err) != 0) {
         return -1;
     }
+    daemon->v1.patroni = patroni_index_new(server->store, server->watches, PATRONI_CLUSTERS_MAX);
+    if (daemon->v1.patroni == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
     server->report = (struct server_report){.config = daemon->config,
+                                            .patroni = daemon->v1.patroni,
                                             .store = server->store,
                                             .replica = server->replica,
                                             .membership = daemon->membership,
@@ -381,6 +386,8 @@ static void server_stop(void *context)
     router_free(server->router);
     server->router = daemon->v1.router = NULL;
     coordinate_batch_free(daemon->v1.coordinates);
+    patroni_index_free(daemon->v1.patroni);
+    daemon->v1.patroni = NULL;
     if (server->replica != NULL) {
         replica_free(server->replica);
         server->replica = NULL;

@@ -88,6 +88,14 @@ int claim_find(struct store_txn *txn, enum claim_state state, struct slice prefi
     return store_get(txn, STORE_CLAIM, claim_key(&key, state, prefix, member), &value);
 }
 
+/* Reports a change of a cluster's claims, so that its status is evaluated again. */
+static void claims_note(struct store_txn *txn, struct slice prefix)
+{
+    struct patroni_key key;
+
+    store_note(txn, STORE_TOPIC_PATRONI, patroni_key(&key, prefix, PATRONI_LEADER, SLICE_EMPTY));
+}
+
 /* Drops the least important records until one more fits. */
 static int claims_trim(struct store_txn *txn)
 {
@@ -104,6 +112,7 @@ static int claims_trim(struct store_txn *txn)
         struct slice key = SLICE_EMPTY;
 
         if ((rc = claim_scan_next(&scan, &first)) == STORE_OK) {
+            claims_note(txn, first.prefix);
             key = claim_key(&scan.prefix, first.state, first.prefix, first.member);
         }
         primary_scan_end(&scan);
@@ -120,6 +129,7 @@ static int claim_replace(struct store_txn *txn, enum claim_state before, const s
     struct buffer value = {0};
 
     claim_encode(&value, claim);
+    claims_note(txn, claim->prefix);
     int rc = value.failed ? STORE_ENOMEM : STORE_OK;
 
     if (rc == STORE_OK) {
@@ -307,6 +317,7 @@ static int visit_dismiss(struct store_txn *txn, struct slice key, struct slice v
     if (claim.state == CLAIM_FORMER) {
         (void)member_announce(context, JOURNAL_FORMER_DISMISSED, &claim, SLICE_EMPTY);
     }
+    claims_note(txn, claim.prefix);
     return store_delete(txn, STORE_CLAIM, key);
 }
 
@@ -392,9 +403,16 @@ int claim_follow(const struct primary_write *write, size_t mark)
     struct slice key;
     int rc = write->txn->changes.failed ? STORE_ENOMEM : STORE_OK;
 
-    /* The list of changes stays in place, because nothing in this file adds to it. */
-    for (struct reader it = store_changes_since(write->txn, mark);
-         rc == STORE_OK && store_changes_next(&it, &topic, &key);) {
+    while (rc == STORE_OK) {
+        /* Following a key can add to the list of changes, which may then move in memory. */
+        struct reader it = store_changes_since(write->txn, mark);
+        const char *start = it.at;
+        struct patroni_key copy;
+
+        if (!store_changes_next(&it, &topic, &key)) {
+            break;
+        }
+        mark += (size_t)(it.at - start);
         if (topic != STORE_TOPIC_KV || !key_matters(key)) {
             continue;
         }
@@ -403,7 +421,8 @@ int claim_follow(const struct primary_write *write, size_t mark)
              level < FEATURE_LEVEL_0_5)) {
             break;
         }
-        rc = follow_key(write, key);
+        rc = follow_key(write, patroni_key(&copy, key, SLICE_EMPTY, SLICE_EMPTY));
+        rc = write->txn->changes.failed ? STORE_ENOMEM : rc;
     }
     return rc;
 }

@@ -103,6 +103,8 @@ static int tie_announce(const struct primary_update *update, const struct primar
         tie_report(update, JOURNAL_PRIMARY_KEPT, JOURNAL_NO_CAUSE, tie);
     }
     store_note(update->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
+    store_note(update->txn, STORE_TOPIC_PATRONI, tie->leader_key);
+    store_note(update->txn, STORE_TOPIC_SERVICE_TIE, tie->service);
     rc = rc != STORE_OK ? rc : store_index_set(update->txn, PRIMARY_INDEX, update->write->index);
 
     return rc != STORE_OK || (changed & VISIBLE_FLAGS) == 0 ? rc : tie_touch_service(update, tie);

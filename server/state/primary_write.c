@@ -305,6 +305,7 @@ static int rebuild_all(const struct primary_write *write, bool restored)
     bool on;
     int rc = update_begin(update, write, &on);
 
+    store_note(txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
     if (rc != STORE_OK || !on) {
         return rc != STORE_OK ? rc : store_table_clear(txn, STORE_PRIMARY);
     }

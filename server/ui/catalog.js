@@ -2,7 +2,7 @@
 
 import { story } from './locks.js';
 import { card, escapePath, groupBy, h, link, reason, settings, state, table } from './parts.js';
-import { CLUSTERS, ruling } from './patroni.js';
+import { CLUSTER_SOURCES, mergeClusters, ruling } from './patroni.js';
 
 const STATUSES = ['critical', 'warning', 'passing'];
 const REASONS = 3; // critical checks whose reasons one row of a list shows
@@ -40,8 +40,8 @@ export function services(view) {
 export function service(view) {
   const name = escapePath(view.name);
   view.search();
-  view.live([`health/service/${name}`, `operator/explain/service/${name}`, CLUSTERS], (found, response, clusters) => {
-    const ties = new Map((clusters ?? []).flatMap(cluster => cluster.Instances.filter(one => !one.Foreign).map(one => [`${one.Node}\0${one.ID}`, { ...one, note: ruling(cluster, one) }])));
+  view.live([`health/service/${name}`, `operator/explain/service/${name}`, ...CLUSTER_SOURCES], (found, response, worst, all) => {
+    const ties = new Map(mergeClusters(worst, all).flatMap(cluster => cluster.Instances.filter(one => !one.Foreign).map(one => [`${one.Node}\0${one.ID}`, { ...one, note: ruling(cluster, one) }])));
     const instances = found?.map(one => ({ ...one, tie: ties.get(`${one.Node.Node}\0${one.Service.ID}`) }));
     const tags = [...new Set((instances ?? []).flatMap(one => one.Service.Tags ?? []))].filter(Boolean).sort();
     const records = tag => {

@@ -3,7 +3,7 @@
 import { checkTable, node, nodes, service, services } from './catalog.js';
 import { key, keys, session, sessions } from './keys.js';
 import { lock, locks } from './locks.js';
-import { CLUSTERS, clusterCards, problemsOf, unexpected } from './patroni.js';
+import { CLUSTER_SOURCES, clusterCards, mergeClusters, problemsOf, unexpected } from './patroni.js';
 import { View, callApi, card, clock, count, datacenter, h, href, link, settings, size, state, table } from './parts.js';
 
 const CLUSTER_PROBLEMS = 10; // Patroni clusters that the summary names
@@ -32,9 +32,11 @@ function* problems(servers, failing, clusters) {
 }
 
 function overview(view) {
-  view.live(['operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h', CLUSTERS], (servers, critical, lost, clusters) => {
-    const failing = unexpected(critical ?? [], clusters ?? []);
-    const wrong = [...problems(servers ?? [], failing, clusters ?? [])];
+  view.search();
+  view.live(['operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h', ...CLUSTER_SOURCES], (servers, critical, lost, worst, all) => {
+    const clusters = mergeClusters(worst, all);
+    const failing = unexpected(critical ?? [], clusters);
+    const wrong = [...problems(servers ?? [], failing, clusters)];
     const voters = (servers ?? []).filter(server => server.Voter);
     const spare = voters.filter(server => server.Heard).length - Math.floor(voters.length / 2) - 1;
     return [
@@ -42,7 +44,7 @@ function overview(view) {
         !voters.length ? h('p', servers ? 'No cluster has formed yet. Start the number of servers set in bootstrap_expect.' : 'This token does not have permission to view the servers.')
           : !wrong.length && h('p', h('strong.passing', 'The cluster is healthy.')),
         spare >= 0 && h('p', spare ? `The cluster can lose ${count(spare, 'server')} and keep quorum.` : 'The cluster will lose quorum if a voting server fails.')),
-      clusterCards(view, clusters ?? []),
+      clusterCards(view, clusters),
       card('Servers', table(['Server', 'Role', 'Address', 'Version', 'Applied index', 'Sync time', 'Data size', 'Disk free'],
         (servers ?? []).sort((a, b) => a.Name.localeCompare(b.Name)).map(server => [
           link('nodes', server.Name),

@@ -3,6 +3,7 @@
 
 const ROWS = 100; // rows shown initially, and added by "Show more"
 const PAUSE_MS = 500; // minimum delay between two requests of a live query
+const PACED_BYTES_PER_MS = 100; // limits the average traffic of a paced query
 
 export const settings = await (await fetch('settings.json')).json();
 /** The datacenter that the page shows. It is part of the URL, so that a shared link shows the same one. */
@@ -104,6 +105,7 @@ export async function callApi(path, options, where = datacenter) {
   return {
     // Parse Flags as a string, because a JavaScript number cannot hold 64 bits.
     data: response.ok ? JSON.parse(text.replace(/"Flags":(\d+)/g, '"Flags":"$1"')) : [],
+    bytes: text.length,
     index: response.headers.get('X-Consul-Index'),
     leaderless: response.headers.get('X-Consul-KnownLeader') === 'false',
   };
@@ -140,15 +142,17 @@ export class View {
     if (!this.#closed && line.textContent !== text) line.textContent = text;
   }
 
-  /** Runs a blocking query in a loop and passes each response to `take`. `source` is a path, or a function that returns the next path. */
-  async follow(source, take) {
-    for (let index = 0; !this.#closed; await sleep(index ? PAUSE_MS : 2 * PAUSE_MS)) {
-      if (document.hidden) continue;
+  /** Runs a blocking query in a loop and passes each response to `take`. `source` is a path, or a function that returns the next path.
+   * A `paced` query pauses for longer after a large response. */
+  async follow(source, take, paced) {
+    for (let index = 0, due = 0; !this.#closed; await sleep(index ? PAUSE_MS : 2 * PAUSE_MS)) {
+      if (document.hidden || performance.now() < due) continue;
       const path = typeof source === 'function' ? source() : source;
       const signal = AbortSignal.any([this.#requests.signal, AbortSignal.timeout(index ? 45000 : 15000)]);
       try {
         // Use stale reads, because the web UI is needed most when there is no leader.
         const response = await callApi(`${path}${path.includes('?') ? '&' : '?'}stale&wait=30s&index=${index}`, { signal });
+        if (paced) due = performance.now() + response.bytes / PACED_BYTES_PER_MS;
         index = response.leaderless ? 0 : response.index ?? 0;
         this.#report(source, response.leaderless && 'The cluster has no leader. This page shows the last state known to one server.');
         take(response.data);
@@ -172,7 +176,7 @@ export class View {
     sources.forEach((source, at) => this.follow(source.path ?? source, data => {
       responses[at] = source.take ? source.take(data) : data;
       this.#paint();
-    }));
+    }, source.paced));
   }
 
   /** Redraws the view every second, to keep durations and timelines current. */

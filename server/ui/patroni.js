@@ -2,8 +2,11 @@
 
 import { callApi, card, clock, groupBy, h, link, reason, settings, size, state, table } from './parts.js';
 
-/** The API path that reports on all Patroni clusters. */
-export const CLUSTERS = 'operator/patroni';
+const CLUSTERS = 'operator/patroni';
+/** The live queries for the Patroni clusters. The worst ones are always current. On a large site, the complete list is refreshed less often. */
+export const CLUSTER_SOURCES = [`${CLUSTERS}?sort=status&limit=100`, { path: CLUSTERS, paced: true }];
+/** Combines the responses of CLUSTER_SOURCES into one list. */
+export const mergeClusters = (worst, all) => [...new Map([...all ?? [], ...worst ?? []].map(cluster => [cluster.LeaderKey, cluster])).values()];
 
 const nameOf = cluster => cluster.LeaderKey.replace(/^service\/|\/leader$/g, '');
 const who = instance => instance.Member || `${instance.ID} on ${instance.Node}`;
@@ -102,5 +105,7 @@ function clusterCard(cluster) {
 export function clusterCards(view, clusters) {
   const isWhole = cluster => !cluster.Paused && cluster.Instances.every(one => !one.Checks.length || isStandby(one));
   const sorted = clusters.map(complete).sort((a, b) => rank(troubles(a)[0]) - rank(troubles(b)[0]) || isWhole(a) - isWhole(b) || a.LeaderKey.localeCompare(b.LeaderKey));
-  return view.found(sorted, nameOf, shown => shown.map(clusterCard));
+  const textOf = ({ LeaderKey, Status, Paused, Members, Instances, FormerPrimaries }) => [LeaderKey, Status, Paused ? 'paused' : '',
+    ...[...Members, ...FormerPrimaries, ...Instances].flatMap(one => [one.Name, one.Node, one.Service, one.Address])].join(' ');
+  return view.found(sorted, textOf, shown => shown.length || !sorted.length ? shown.map(clusterCard) : card(null, h('p', 'No Patroni cluster matches the search.')));
 }

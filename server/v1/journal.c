@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
@@ -271,27 +272,74 @@ static void patroni_free(void *scan)
     free(scan);
 }
 
+static bool patroni_matches(void *filter, struct slice leader_key, struct slice status,
+                            struct slice json)
+{
+    const struct filter_patroni cluster = {leader_key, status, json};
+
+    return filter_matches(filter, &(struct filter_record){.patroni = &cluster});
+}
+
+/* Sets the options of `scan` from the request. Returns false if a parameter is invalid. */
+static bool patroni_parse(const struct http_request *request, struct patroni_scan *scan)
+{
+    const struct slice limit = http_param_value(request, "limit");
+    const struct slice sort = http_param_value(request, "sort");
+    uint64_t count = 0;
+    const bool valid = limit.size == 0 || (decimal_parse(limit, UINT32_MAX, &count) && count > 0);
+
+    *scan = (struct patroni_scan){
+        .index = v1_of(request)->patroni,
+        .view = {.caller = &request->caller, .key_access = listing_access(request)},
+        .after = http_param_value(request, "after"),
+        .limit = (size_t)count,
+        .by_status = slice_equal(sort, SLICE_LITERAL("status")),
+        .matches = request->filter != NULL ? patroni_matches : NULL,
+        .context = request->filter};
+    return valid && (sort.size == 0 || (scan->by_status && scan->after.size == 0));
+}
+
+static int patroni_version(struct http_request *request, struct store_txn *txn, uint64_t *index)
+{
+    const struct v1 *v1 = v1_of(request);
+
+    (void)txn;
+    patroni_index_configure(v1->patroni, v1->config->dns.only_passing);
+    return patroni_index_version(v1->patroni, index);
+}
+
 static int patroni_chunk(struct http_request *request, struct store_txn *txn,
                          struct http_chunk *chunk)
 {
-    struct patroni_scan *scan = chunk->state;
+    int rc;
 
-    if (scan == NULL) {
-        if ((scan = calloc(1, sizeof(*scan))) == NULL) {
+    if (listing_is_waited_for(request, txn, chunk, patroni_version, &rc)) {
+        return rc;
+    }
+    if (chunk->state == NULL) {
+        if ((chunk->state = malloc(sizeof(struct patroni_scan))) == NULL) {
             return STORE_ENOMEM;
         }
-        scan->view = (struct patroni_view){&request->caller, listing_access(request),
-                                           v1_of(request)->config->dns.only_passing};
-        chunk->state = scan;
         chunk->on_free = patroni_free;
+        (void)patroni_parse(request, chunk->state); /* journal_patroni has validated it. */
     }
-    return patroni_scan_step(scan, txn, chunk->out, &chunk->done);
+    return patroni_scan_step(chunk->state, chunk->out, &chunk->done);
 }
 
 static void journal_patroni(struct http_request *request)
 {
-    http_read_start(request, &(struct http_read_spec){.flags = HTTP_READ_LEADER_HEADERS,
-                                                      .chunk = patroni_chunk});
+    struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS,
+                                  .watches = {{.key = SLICE_EMPTY, .topic = STORE_TOPIC_PATRONI}},
+                                  .watch_count = 1,
+                                  .chunk = patroni_chunk};
+
+    if (!patroni_parse(request, &(struct patroni_scan){0})) {
+        http_reply_error(request, 400,
+                         "limit must be a positive number, sort must be \"status\", and after "
+                         "cannot be combined with sort");
+    } else if (listing_filter_begin(request, FILTER_PATRONI, false)) {
+        http_read_start(request, &spec);
+    }
 }
 
 static void patroni_on_dismissed(struct http_request *request, const struct command_result *result)

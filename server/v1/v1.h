@@ -28,6 +28,7 @@ struct listing;
 struct membership;
 struct metrics_stream;
 struct monitor;
+struct patroni_index;
 struct trust;
 struct wan;
 
@@ -55,6 +56,7 @@ struct v1 {
     /* keyring requests that wait for the gossip members' responses */
     LIST_HEAD(, keyring_request) keyring_requests;
     struct acl_lookups *acl_lookups; /* NULL on a client agent */
+    struct patroni_index *patroni;   /* NULL on a client agent */
     struct restore_history restores;
     bool standby; /* This server waits for a migration from Consul to complete. */
     /* v1_routes_with_ui builds the web UI's route in `ui`, and the complete list of route tables in

@@ -1,6 +1,8 @@
 """Tests the status of Patroni clusters in the API, in `explain` and in the web UI. test_explain.py
 shows the web UI with real Patroni, and test_alerts.py tests the metrics."""
 import json
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlencode
 
 import pytest
 
@@ -254,6 +256,34 @@ def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_w
     assert problems_of(leader) == ""
 
 
+def test_the_list_can_be_filtered_paged_and_waited_for(one):
+    members = [primary(one, "page%d" % number, 1, namespace="paged") for number in range(4)]
+    catalog = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } key_prefix "paged/" { policy = "read" }'
+    token = grant(one, "pages", catalog + ' key_prefix "paged/page1/" { policy = "deny" }')
+
+    def get(**query):
+        status, headers, text = one.request("GET", "/v1/operator/patroni?" + urlencode(query), token=token, timeout=90)
+        assert status == 200, text
+        return "".join(cluster["LeaderKey"][len("paged/page")] for cluster in json.loads(text)), int(headers["X-Consul-Index"])
+
+    assert (get(limit=2)[0], get(limit=2, after="paged/page2/leader")[0]) == ("02", "3")
+    assert get(filter='Members.Name == pg1 and Instances.Service != page0 and Paused == false', limit=1)[0] == "2"
+    # A filter must not reveal what the token may not read.
+    assert get(filter='HolderNode == "page0-1" or LeaderKey contains page1')[0] == ""
+    troubled, index = get(filter="Status != ok")
+    assert troubled == ""
+    assert one.put("unrelated", "1") and get(index=index, wait="50ms") == ("023", index)
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(get, filter="Status != ok", index=index, wait="5m")
+        members[3].expire()
+        troubled, later = waiting.result()
+    assert troubled == "3" and later > index
+    assert get(sort="status", limit=2)[0] == "30"
+    for query in "limit=0", "limit=-1", "limit=99999999999999999999", "sort=name", "sort=status&after=a":
+        assert one.request("GET", "/v1/operator/patroni?" + query)[0] == 400, query
+    assert one.request("GET", "/v1/operator/patroni?filter=Nothing==1")[0] == 500
+
+
 def test_the_web_ui_names_the_cluster_and_gives_each_reason():
     with Cluster(1, {"ui": True}) as cluster:
         cluster.wait_members()
@@ -307,3 +337,13 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.click("Locks")
             page.sees("pg3", "td")
             assert not page.faults()
+            # More clusters than fit on the page: the one with a problem is shown, and a search finds any other.
+            for number in range(101):
+                primary(server, "many%03d" % number, 1)
+            Member(server, "zulu", 1)
+            page.click("Overview")
+            page.sees("100 of 103")
+            page.sees("Patroni cluster zulu", "h2")
+            assert "many100" not in page.texts("main")[0]
+            page.type("/", "many100-1")
+            wait_for("the search", lambda: [text for text in page.texts("h2") if "Patroni" in text] == ["Patroni cluster many100"], 60)

@@ -20,6 +20,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         .extra = SLICE_LITERAL("{\"Proxy\":{\"Upstreams\":[{},1]},\"Connect\":[]}")};
     const struct catalog_check check = {.status = SLICE_LITERAL("passing"),
                                         .output = SLICE_LITERAL("aaa\naa\u00e9b")};
+    const struct filter_patroni patroni = {
+        SLICE_LITERAL("pg/leader"), SLICE_LITERAL("ok"),
+        SLICE_LITERAL("{\"Holder\":\"a\",\"Members\":[{\"Name\":\"a\"}],\"Problems\":[]}")};
     static json_t *member;
     struct errmsg err = {""};
 
@@ -33,16 +36,19 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     char *copy = malloc(size);
     assert(copy != NULL);
     memcpy(copy, data, size);
-    struct filter *filter = filter_new((enum filter_kind)(data[0] % (FILTER_MEMBER + 1)),
-                                       slice_from(copy + 1, size - 1), &err);
+    const enum filter_kind kind =
+        data[0] >= 0xe0 ? FILTER_PATRONI : (enum filter_kind)(data[0] % (FILTER_MEMBER + 1));
+    struct filter *filter = filter_new(kind, slice_from(copy + 1, size - 1), &err);
     if (filter == NULL) {
         assert(err.text[0] != '\0');
     } else {
-        (void)filter_matches(filter, &(struct filter_record){.node = &node,
-                                                             .service = &service,
-                                                             .checks = &check,
-                                                             .check_count = 1,
-                                                             .member = member});
+        (void)filter_matches(
+            filter, &(struct filter_record){.node = &node,
+                                            .service = &service,
+                                            .checks = &check,
+                                            .check_count = 1,
+                                            .member = member,
+                                            .patroni = kind == FILTER_PATRONI ? &patroni : NULL});
     }
     filter_free(filter);
     free(copy);

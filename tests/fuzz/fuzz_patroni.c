@@ -60,7 +60,8 @@ static void fuzz_write(struct store_txn *txn, struct slice input)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static struct store *store; /* The store stays empty because every transaction is aborted. */
-    const struct patroni_view view = {&(struct caller){.unrestricted = true}, ACCESS_READ, false};
+    const struct patroni_view view = {.caller = &(struct caller){.unrestricted = true},
+                                      .key_access = ACCESS_READ};
     const struct slice input = size > 0 ? slice_from((const char *)data, size) : SLICE_EMPTY;
     struct patroni_health shown, counted;
     struct store_txn txn;

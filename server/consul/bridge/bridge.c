@@ -27,8 +27,8 @@ struct bridge {
     struct buffer sending;
     struct stream_write write;
     bool writing;
-    /* The connection of a snapshot. The channel then stays unused, but it still fails if the server
-     * stops responding. */
+    /* The connection of a snapshot. The channel then carries only a ping, but it still fails if
+     * the server stops responding. */
     struct stream *socket;
     bool connected, shut;
     unsigned handles;      /* How many of the timer and the socket have not finished closing. */
@@ -79,7 +79,7 @@ static void server_on_read(struct stream *stream, ssize_t count)
     struct bridge *bridge = stream->context;
     const bool unused = stream == &bridge->channel && bridge->socket != NULL;
 
-    if (count == 0 || bridge->error != 0) {
+    if (count == 0 || (unused && count > 0) || bridge->error != 0) {
         return;
     }
     if (count < 0) {
@@ -178,8 +178,13 @@ static const struct stream_handlers server_handlers = {.on_connect = server_on_c
 static void bridge_dial(struct bridge *bridge)
 {
     const struct bridge_target *target = &bridge->target;
+    struct buffer ping = {0};
 
-    if ((bridge->socket = calloc(1, sizeof(*bridge->socket))) == NULL ||
+    /* Consul accepts no other channel until this one has sent a byte, and closes the whole
+     * connection if it ends without one. */
+    bridge_encode_ping(&ping);
+    if (stream_send(&bridge->channel, &ping) != 0 ||
+        (bridge->socket = calloc(1, sizeof(*bridge->socket))) == NULL ||
         port_connect_to_consul(target->trust, target->datacenter, bridge->socket, target->loop,
                                &target->address, &server_handlers, bridge) != 0) {
         bridge_break(bridge, UV_ECONNRESET);
@@ -213,8 +218,10 @@ static void bridge_send(struct bridge *bridge)
         if (rc != 0) {
             bridge_break(bridge, snapshot ? UV_ECONNRESET : rc);
         }
-    } else if (snapshot && call->phase == BRIDGE_CALLED && !bridge->shut) {
-        /* Consul reads a snapshot up to the end of the connection. */
+    } else if (snapshot && call->phase == BRIDGE_CALLED && !bridge->shut &&
+               slice_starts_with(buffer_slice(&call->path), SLICE_LITERAL("PUT "))) {
+        /* Consul reads an uploaded snapshot up to the end of the connection. For a download, it
+         * would leave the TLS alert unread, and could therefore reset the connection. */
         bridge->shut = true;
         (void)stream_shutdown(bridge->socket); /* A failure ends in the timeout. */
     }

@@ -287,6 +287,23 @@ static bool put_arguments(struct bridge_call *call, json_t *body)
     return ok;
 }
 
+static void put_header(struct buffer *out, const char *method)
+{
+    struct group header = group_open(out, true);
+
+    group_number(&header, SLICE_LITERAL("Seq"), 1);
+    group_text(&header, "ServiceMethod", slice_from_text(method));
+    group_close(&header);
+}
+
+void bridge_encode_ping(struct buffer *out)
+{
+    put_header(out, "Status.Ping");
+    struct group arguments = group_open(out, true);
+
+    group_close(&arguments);
+}
+
 bool bridge_encode(struct bridge_call *call)
 {
     const struct bridge_route *route = call->route;
@@ -296,11 +313,7 @@ bool bridge_encode(struct bridge_call *call)
 
     call->values = 1;
     if (ok && (route->flags & BRIDGE_SNAPSHOT) == 0) {
-        struct group header = group_open(&call->to_server, true);
-
-        group_number(&header, SLICE_LITERAL("Seq"), 1);
-        group_text(&header, "ServiceMethod", slice_from_text(call->method));
-        group_close(&header);
+        put_header(&call->to_server, call->method);
         call->values = 2;
     }
     ok =

@@ -120,6 +120,8 @@ bool bridge_route_find(struct bridge_call *call);
 
 /* Appends the call to `to_server`. Returns false after bridge_fail. */
 bool bridge_encode(struct bridge_call *call);
+/* Appends a call that has no effect. Sets out->failed if memory runs out. */
+void bridge_encode_ping(struct buffer *out);
 
 /* --- bridge_body.c: these functions return false after bridge_fail --- */
 

@@ -63,7 +63,7 @@ MODULES = (
      " server/acl_replication/acl_lookup.h"),
     ("server/consul/snapshot", "consul_state.h", BASE + " server/snapshot/archive.h server/json server/consul/records server/query/query.h"),
     ("server/consul/migrate", "admission.h server_takeover.h takeover_settings.h",
-     BASE + " session server/net/port.h server/state server/config/config.h server/gossip server/replica server/http"),
+     BASE + " session server/net/port.h server/state server/config/config.h server/gossip server/forward/upstream.h server/replica server/http"),
     ("server/consul/rpc", "rpc.h rpc_port.h",
      BASE + " server/net server/config/config.h server/consul/records server/replica server/http server/consul/migrate/server_takeover.h"),
     ("server/federation", "wan_routes.h", "server/base server/gossip/wan.h server/forward/router.h server/consul/migrate/admission.h"),

@@ -537,7 +537,7 @@ static const struct cli_option members_options[] = {
 };
 static const struct cli_option migrate_options[] = {
     {"from", CLI_TEXT, "address",
-     "HTTP address of a Consul server, in the format of -http-addr. The same ACL token is sent to "
+     "HTTP address of Consul's leader, in the format of -http-addr. The same ACL token is sent to "
      "both clusters."},
     {"switch", CLI_SWITCH, NULL,
      "Performs the migration. The -from server, which must be the last Consul server, leaves the "

@@ -170,7 +170,7 @@ static void mux_conn_offer_repair(struct mux_conn *conn)
     const struct trust *trust = conn->owner->trust;
     struct buffer offer = {0};
 
-    if (trust != NULL && conn->owner->datacenter == NULL &&
+    if (trust != NULL && conn->owner->datacenter == NULL && !conn->to_consul &&
         repair_offer(&conn->repair, trust->repairs, MUX_CONN_UNACKNOWLEDGED_MS, &offer) &&
         !offer.failed) {
         mux_note(&conn->mux, buffer_slice(&offer));
@@ -387,6 +387,7 @@ struct mux_conn *mux_conn_connect_to_consul(struct mux_conns *conns,
     if (conn == NULL) {
         return NULL;
     }
+    conn->to_consul = true;
     buffer_put_u8(&conn->mux.out, PORT_BYTE_YAMUX);
     mux_ping(&conn->mux, 0); /* Consul has no hello, so the reply to this ping stands in for it. */
     const int rc = port_connect_to_consul(conns->trust, conns->datacenter, &conn->stream,

@@ -1,12 +1,15 @@
 """Tests `proconsul migrate` and the standby of the servers against a fake Consul server.
-test_takeover.py runs the same guide against real servers if CONSUL_BINARY is set."""
+test_takeover.py and tests/release run the same guide against real servers if CONSUL_BINARY is set."""
+import collections
 import contextlib
 import http.server
+import itertools
 import json
 import pathlib
 import re
 import shutil
 import socket
+import socketserver
 import ssl
 import subprocess
 import sys
@@ -22,7 +25,7 @@ from cluster import BINARY, DNS_PORT, HTTP_PORT, PATIENT, SERVER_PORT, Cluster, 
 from test_auto_encrypt import call, connect
 from test_gossip import TOOL
 from test_takeover import NewServer, step
-from wire import Caller, Refused, archive, load, vector
+from wire import Caller, Refused, archive, load, rpc, vector
 
 gossip_tool = load("../gossip/gossip-tool")
 ALIVE, LEAVING = 1, 2
@@ -43,7 +46,11 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
         fake, path = self.server, self.path.partition("?")[0]
         # Simulate a write just before the server leaves.
         key = {"Key": "a", "Flags": 0, "LockIndex": 0, "ModifyIndex": 8 if fake.left else 7}
-        if path == "/v1/agent/self":
+        if fake.left:
+            fake.late.add(path)
+        if fake.denies:
+            self.reply(403, b"ACL not found")
+        elif path == "/v1/agent/self":
             self.reply(200, fake.describe())
         elif path == "/v1/snapshot":
             self.reply(*((500, b"broken") if fake.left and fake.breaks else (200, archive([(2, key), *fake.records]))))
@@ -84,7 +91,9 @@ class FakeConsul(http.server.ThreadingHTTPServer):
     def __init__(self, peer):
         self.peer, self.address, self.member = peer, peer.cluster.network + "1", None
         super().__init__((self.address, HTTP_PORT), FakeConsulApi)
-        self.left = self.breaks = self.apart = self.heir = False
+        self.left = self.breaks = self.apart = self.heir = self.denies = False
+        self.late = set()  # The paths that were requested after the server left.
+        self.leader = self.address
         self.value, self.restored, self.records, self.agents, self.wan, self.tags = None, None, [], [], [], {}
         self.lag = 0  # The number of requests that get an empty member list.
         self.lists = None  # If set, maps paths to responses. Any other list is empty.
@@ -101,7 +110,8 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         return {"Config": {"NodeName": "old", "Datacenter": "dc1", "Version": "1.8.7"}, "DebugConfig": self.config,
                 "Member": {"Addr": self.address, "Port": 8301, "Status": 3 if self.left else ALIVE, "Tags": {"role": "consul", "port": "8300", **self.tags}},
                 "Stats": {"raft": {"last_log_index": "1000"},
-                          "consul": {"leader": "false" if self.left and self.heir else "true", "leader_addr": self.address + ":8300", "known_datacenters": str(1 + len(self.wan))}}}
+                          "consul": {"leader": "false" if self.left and self.heir or self.leader != self.address else "true", "leader_addr": self.leader + ":8300",
+                                     "known_datacenters": str(1 + len(self.wan))}}}
 
     def start(self, join="-"):
         self.kill()
@@ -112,6 +122,35 @@ class FakeConsul(http.server.ThreadingHTTPServer):
             self.member.kill()
             self.member.communicate()
             self.member = None
+
+
+class FakeServerPort(socketserver.BaseRequestHandler):
+    """Imitates the calls that a Proconsul server makes for its final copy. A test sets the iterators `stats` and `snapshots`."""
+
+    def call(self, method):
+        port = self.server
+        port.calls.append(method)
+        if method == "Status.RaftStats":
+            return "", dict(zip(("LastContact", "LastTerm", "LastIndex"), next(port.stats)))
+        return ("No cluster leader", {}) if port.refuses else ("", {"Sessions": []})
+
+    def handle(self):
+        frames, streams = rpc.Frames(), collections.defaultdict(rpc.Messages)
+        with contextlib.suppress(OSError):
+            if self.request.recv(1) == b"\5":
+                self.server.calls.append("snapshot")
+                index = next(self.server.snapshots)
+                self.request.sendall(rpc.encode({"Error": "", "Index": index}) + archive([(2, {"Key": "a", "ModifyIndex": index})], index))
+                self.request.shutdown(socket.SHUT_WR)
+                self.request.makefile("rb").read()
+            while data := self.request.recv(65536):
+                for kind, _, stream, length, payload in frames.feed(data):
+                    if kind == rpc.PING:
+                        self.request.sendall(rpc.FRAME.pack(0, rpc.PING, rpc.ACK, 0, length))
+                    for message in streams[stream].feed(payload):
+                        error, body = self.call(message["header"]["ServiceMethod"])
+                        reply = rpc.encode({**message["header"], "Error": error}, body)
+                        self.request.sendall(rpc.FRAME.pack(0, rpc.DATA, rpc.ACK, stream, len(reply)) + reply)
 
 
 def gossip(cluster, name, number, join, *more):
@@ -206,6 +245,7 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         waiting.begin("KVS.Get", Key="a")
         status, output = run("switch", server, accept)
         assert status == 0 and "Resuming" in output and waiting.reply()["Entries"][0]["ModifyIndex"] == 8
+        assert fake.late == {"/v1/agent/self", "/v1/session/node/-", "/v1/snapshot"}, "Nothing is compared while the site waits."
         everywhere(cluster, "the final copy", lambda one: Caller(one)("KVS.Get", Key="a")["Entries"][0]["ModifyIndex"] == 8)
 
         # Neither a restart, nor the old server, nor another run of the command brings the old data back.
@@ -219,7 +259,9 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         assert join_as_pool(server) == "" and "stray" in members(server) and "its-server" not in members(server)
 
         fake.start()
-        fake.apart, fake.breaks = True, True
+        fake.apart = fake.breaks = fake.denies = True
+        assert "Set acl.tokens.master" in run("back", server)[1]
+        fake.denies = False
         # A cluster without client agents may still be in use. It may even have keys with the same names.
         fake.lists = {"/v1/kv/": server.get_json("/v1/kv/a"), "/v1/session/list": [{"ID": "lock"}], "/v1/query": [{"ID": "query"}],
                       "/v1/catalog/services": {"consul": [], "pg": []}}
@@ -264,6 +306,73 @@ def test_a_switch_stops_if_another_consul_server_takes_over():
         status, output = run("switch", server)
         with running(fake.heir):
             assert status == 1 and "heir has returned" in output and in_standby(server)
+
+
+def test_the_servers_complete_a_switch_only_with_a_copy_from_after_consuls_last_write():
+    with Cluster(1, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake, \
+            socketserver.ThreadingTCPServer((fake.address, SERVER_PORT), FakeServerPort) as port:
+        server, port.daemon_threads, port.block_on_close = cluster.servers[0], True, False
+        port.calls, port.refuses, port.stats, port.snapshots = [], False, itertools.repeat(("0", 1, 900)), itertools.repeat(900)
+        threading.Thread(target=port.serve_forever, args=(0.05,), daemon=True).start()
+        fake.start()
+        assert run("join", server)[0] == 0 and "Ready" in run("rehearse", server)[1]
+        # This is all that a command has done if it is killed right after its request to leave.
+        assert server.request("PUT", "/v1/operator/takeover?phase=switching&cas=%d" % server.get_json("/v1/operator/takeover")["Serial"])[0] == 200
+        fake.member.terminate()
+
+        wait_for("the server to wait for Consul's last write", lambda: port.calls.count("Session.NodeSessions") >= 3, 60)
+        assert "snapshot" not in port.calls
+        # A server that has restarted, or that follows another one, also refuses requests.
+        for stats in ((("0", term, 900) for term in itertools.count(2)), itertools.repeat(("20ms", 1, 900))):
+            port.stats, port.refuses, port.calls = stats, True, []
+            wait_for("several attempts", lambda: port.calls.count("Status.RaftStats") >= 5, 60)
+        wait_for("the remedy", lambda: "the site is down" in server.log() and "-retry-join" in server.log(), 60)
+        assert server.get_json("/v1/operator/takeover")["Phase"] == "switching" and "completing it" not in server.log()
+
+        # The first snapshot misses a write that was in progress.
+        port.snapshots, port.stats = itertools.chain([1001], itertools.repeat(1002)), itertools.repeat(("0", 1, 1002))
+        assert wait_for("the switch", lambda: server.get_json("/v1/kv/a"), 60)[0]["ModifyIndex"] == 1002
+        assert "Switched" in run("switch", server)[1]
+        # Consul closes the whole connection if the channel that accompanies a download stays empty.
+        assert "Status.Ping" in port.calls
+        port.shutdown()
+
+
+def test_the_rehearsal_keeps_consuls_leader_and_removes_failed_servers_first():
+    with Cluster(1, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        fake.start()
+        assert run("join", server)[0] == 0
+
+        def steps():
+            return re.findall("(?:Next|Then): (.*?)(?:[,.] |$)", run("rehearse", server)[1], re.M)
+        with running(gossip(cluster, "gone", 3, server.address, "--server")):
+            wait_for("the member", lambda: "gone" in members(server), 60)
+        wait_for("the failure", lambda: members(server)["gone"]["Status"] != ALIVE, 60)
+        with running(gossip(cluster, "follower", 2, server.address, "--server")):
+            wait_for("the member", lambda: "follower" in members(server), 60)
+            fake.leader = cluster.network + "2"
+            assert steps() == ["run this command with Consul's leader"] and fake.leader + ", as -from" in run("switch", server)[1]
+            fake.leader, fake.config["LeaveDrainTime"] = fake.address, "100ms"
+            assert [one.partition(" to ")[0] for one in steps()] == ["set performance.leave_drain_time"]
+            fake.config["LeaveDrainTime"] = "60s"
+            assert steps() == ["run `consul force-leave gone`", "run `consul leave` on follower"] and not fake.left
+
+
+def test_a_server_that_is_still_starting_is_not_reported_as_an_outage():
+    with Cluster(1, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        # Consul has a leader and was never asked to leave, although this server does not see it.
+        assert server.request("PUT", "/v1/operator/takeover?phase=standby&cas=0")[0] == 200
+        assert "Consul still serves the site, but" in run("back", server)[1]
+        fake.start()
+        server.kill()
+        command = subprocess.Popen([BINARY, "migrate", "-http-addr", server.address + ":8500", "-from", fake.address + ":8500"],
+                                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        assert "Waiting for the server" in command.stdout.readline()
+        server.start()
+        wait_for("the join", lambda: run("join", server)[0] == 0, 60)
+        assert "Ready" in command.communicate()[0]
 
 
 class PlainServer(NewServer):
@@ -491,6 +600,16 @@ def test_the_comparison_passes_over_records_that_were_left_out(site, monkeypatch
     assert "Ready" in run("rehearse", server, " -accept-loss=invalid-records")[1]
     instances.append({"Node": "other", "ServiceID": "s", "ModifyIndex": 7})
     assert "1 records differ" in run("rehearse", server, " -accept-loss=invalid-records")[1]
+
+
+@pytest.mark.parametrize("config, ready", [({"ttl": 30}, False), ({"pause": True}, True), ([], True)])
+def test_a_patroni_that_uses_a_consul_server_as_its_agent_must_be_paused(site, monkeypatch, config, ready):
+    """The empty list stands for a lock without Patroni's `config` key."""
+    server, fake, _ = site
+    monkeypatch.setattr(fake, "lists", {"/v1/session/list": [{"ID": "lock", "Node": "old"}], "/v1/kv/service/pg/config": config,
+                                        "/v1/kv/": [{"Key": "service/pg/leader", "Session": "lock", "ModifyIndex": 1001}]})
+    output = run("rehearse", server, " -accept-loss=server-nodes")[1]
+    assert ("Ready" in output, "patronictl pause --wait` for the cluster that holds service/pg/leader" in output) == (ready, not ready)
 
 
 @pytest.mark.parametrize("ca", (0, 1))

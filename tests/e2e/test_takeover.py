@@ -212,12 +212,13 @@ def take_over(cluster, group, holder):
         server.start()
     wait_for("the new servers", new[0].leader, 60)
     assert step("join", new[0]).returncode == 0
-    assert "consul leave" in step("rehearse", new[0]).stdout
-    for server in old[1:]:
-        assert step("shrink", server).returncode == 0
+    last = next(server for server in old if old[0].leader().startswith(server.address + ":"))
+    source = " -from %s:%d" % (last.address, HTTP_PORT)
+    for name in re.findall("`consul leave` on (.*)", step("rehearse", new[0], source).stdout):
+        assert step("shrink", next(server for server in old if server.name == name)).returncode == 0
     writer.start()
-    assert step("switch", new[0]).returncode == 0
-    old[0].process.wait(60)
+    assert step("switch", new[0], source).returncode == 0
+    last.process.wait(60)
     cluster.servers[:] = new
     for server in new:  # Make each server leave and rejoin once.
         server.cli("leave")

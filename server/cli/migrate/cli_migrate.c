@@ -3,8 +3,8 @@
  *
  * To switch, the command asks the last Consul server to leave. That server then rejects writes but
  * serves snapshots for five more seconds, and the agents retry their failed requests for seven
- * seconds. Within that window, the command copies the state, compares the copy with the original,
- * and records the switch, which ends the standby of the Proconsul servers.
+ * seconds. Within that window, the command copies the state and records the switch, which ends
+ * the standby of the Proconsul servers. If the command is killed, the servers do both themselves.
  *
  * The command keeps no state of its own. Each run reads the phase from the Proconsul servers, so an
  * interrupted run can be repeated. */
@@ -13,11 +13,8 @@
 
 #include <inttypes.h>
 #include <signal.h>
-#include <stdlib.h>
 #include <unistd.h>
 
-#include "kv/util/units.h"
-#include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/version.h"
 #include "server/base/wall.h"
@@ -26,17 +23,17 @@
 enum {
     MIGRATE_LEAVE_MS = 60 * 1000,  /* time to wait for the Consul server to stop accepting writes */
     MIGRATE_GOSSIP_MS = 40 * 1000, /* time to wait for a change of tags; includes one push/pull */
-    MIGRATE_REJOIN_MS = 15 * 1000, /* time to wait for restarted servers to rejoin the gossip */
-    MIGRATE_SILENCE_S = 5,         /* time after which a Consul server counts as not responding */
+    MIGRATE_START_MS = 15 * 1000,  /* time to wait for servers that have just started */
+    /* After a failure, the time to wait for the servers to begin their own final copy, and then for
+     * them to record the switch. */
+    MIGRATE_CLAIM_MS = 2500,
+    MIGRATE_FINISH_MS = 30 * 1000,
+    MIGRATE_SILENCE_S = 5, /* time after which a Consul server counts as not responding */
     /* A Consul agent ignores the name of an expelled server, and repeats the expulsion in each
      * push/pull, until it forgets that member. Consul 1.8 never does. The agents count as having
      * forgotten after this time without a repetition, plus two seconds for each member. */
     MIGRATE_FORGET_S = 120,
     MIGRATE_POLL_US = 50 * 1000,
-    /* After Consul has stopped accepting writes, its state is copied again as long as its Raft
-     * log is ahead of the copy, but at most this many times in total. Any log entries that appear
-     * even later are the leader's own internal writes. */
-    MIGRATE_COPIES = 3,
 };
 
 /* --- the state of the site --- */
@@ -66,6 +63,7 @@ static bool refetch(struct migration *migration, const struct cli_call *side, co
     json_decref(*value);
     *value = cli_fetch_next(side, path, side == &migration->consul ? MIGRATE_SILENCE_S : 0,
                             &response, &migration->err);
+    migration->status = response.status;
     return *value != NULL;
 }
 
@@ -97,6 +95,35 @@ static bool look_at_consul(struct migration *migration)
         return errmsg_set(&migration->err, false, "-from must be the address of a Consul server");
     }
     return refetch(migration, &migration->consul, "/v1/agent/self", &migration->consul_self);
+}
+
+static bool error_has(const struct migration *migration, const char *words)
+{
+    return strstr(migration->err.text, words) != NULL;
+}
+
+/* Returns whether the latest failure is normal for a server that has just started. */
+static bool is_starting(const struct migration *migration)
+{
+    return error_has(migration, "connection refused") || error_has(migration, "No cluster leader");
+}
+
+/* Repeats `look` for a while if it fails, and `passes` says that the failure may be temporary. */
+static bool await_look(struct migration *migration, bool (*look)(struct migration *migration),
+                       bool (*passes)(const struct migration *migration))
+{
+    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_START_MS;
+
+    for (bool first = true; !look(migration); first = false) {
+        if (wall_now_ms() >= deadline_ms || !passes(migration)) {
+            return false;
+        }
+        if (first) {
+            migration_say(migration, "Waiting for the server: %s", migration->err.text);
+        }
+        (void)usleep(4 * MIGRATE_POLL_US);
+    }
+    return true;
 }
 
 static bool phase_is(const struct migration *migration, const char *phase)
@@ -132,12 +159,17 @@ static bool consul_is_member(const struct migration *migration)
     return false;
 }
 
-static bool source_is_member(const struct migration *migration)
+/* Returns the Serf status that Proconsul has for the -from server, or 0 if it has none. */
+static json_int_t source_status(const struct migration *migration)
 {
     const char *name = migration_text(migration->consul_self, "Config.NodeName");
 
-    return !source_leaves(migration) &&
-           json_integer_value(json_object_get(migration->consul_servers, name)) == SERF_ALIVE;
+    return json_integer_value(json_object_get(migration->consul_servers, name));
+}
+
+static bool source_is_member(const struct migration *migration)
+{
+    return !source_leaves(migration) && source_status(migration) == SERF_ALIVE;
 }
 
 /* Returns who serves the site according to the last look, and what the operator must do. */
@@ -148,13 +180,22 @@ static const char *site_state(const struct migration *migration)
                    ? "Proconsul serves the site."
                    : "The Proconsul servers are not part of a Consul cluster. Nothing was changed.";
     }
-    if (consul_is_member(migration)) {
-        return source_is_member(migration) &&
-                       !migration_is(migration->consul_self, "Stats.consul.leader_addr", "")
-                   ? "Consul still serves the site."
-                   : "Proconsul is in standby, and the server at -from does not confirm that "
-                     "Consul "
-                     "serves the site. CHECK NOW that Consul has a leader.";
+    const bool led = !source_leaves(migration) &&
+                     !migration_is(migration->consul_self, "Stats.consul.leader_addr", "");
+    /* No switch has begun. Proconsul servers that have restarted may just not see Consul yet. */
+    const bool before = phase_is(migration, "standby");
+
+    if (led && source_is_member(migration)) {
+        return "Consul still serves the site.";
+    }
+    if (led && before && source_status(migration) != SERF_LEFT) {
+        return "Consul still serves the site, but the Proconsul servers do not see it in gossip. "
+               "Run `proconsul join` with its address.";
+    }
+    if (consul_is_member(migration) ||
+        (before && json_object_size(migration->consul_servers) == 0)) {
+        return "Proconsul is in standby, and the server at -from does not confirm that Consul "
+               "serves the site. CHECK NOW that Consul has a leader.";
     }
     if (phase_is(migration, "none") || phase_is(migration, "established")) {
         return "The Proconsul servers have not joined a Consul cluster. Nothing was changed.";
@@ -260,7 +301,7 @@ static void block_signals(void)
  * reports what is still missing afterwards. Returns false if a request fails. */
 static bool await_rejoin(struct migration *migration)
 {
-    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_REJOIN_MS;
+    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_START_MS;
     bool ok = true;
 
     /* In a later phase the site may be down, and the operator must learn that at once. */
@@ -303,55 +344,6 @@ static bool preflight(struct migration *migration)
     migration_check_certificates(migration);
     return migration->obstacles == 0 ||
            errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
-}
-
-/* Returns true if the switch from Consul to Proconsul can proceed. Otherwise prints the steps that
- * the operator must take first. `copy_ms` is how long the trial copy took, including its checks. */
-static bool is_ready(struct migration *migration, uint64_t copy_ms)
-{
-    const json_t *self = migration->consul_self;
-    int64_t drain_ns = 0;
-    unsigned steps = 0;
-    const char *name;
-    json_t *value;
-
-    json_object_foreach(migration->consul_servers, name, value)
-    {
-        if (!migration_is(self, "Config.NodeName", name) &&
-            json_integer_value(value) != SERF_LEFT) {
-            migration_say(migration,
-                          json_integer_value(value) == SERF_ALIVE
-                              ? "Next: run `consul leave` on %s. Its settings were not checked; to "
-                                "check them, first rehearse with its address as -from"
-                              : "Next: run `consul force-leave %s`",
-                          name);
-            steps++;
-        }
-    }
-    if (steps == 0 && !migration_is(self, "Stats.consul.leader", "true")) {
-        migration_say(migration, "Next: wait until the last Consul server is the leader");
-        steps++;
-    }
-    if (!duration_parse(json_slice(migration_at(self, "DebugConfig.LeaveDrainTime")), &drain_ns,
-                        NULL) ||
-        (int64_t)copy_ms * 2 > drain_ns / NS_PER_MS) {
-        migration_say(
-            migration,
-            "Next: on the last Consul server, set performance.leave_drain_time to %" PRIu64
-            "s to allow time for the copy. Requests will fail during the copy",
-            1 + copy_ms * 3 / 1000);
-        steps++;
-    }
-    json_object_foreach(migration->losses, name, value)
-    {
-        migration_say(migration,
-                      "Next: if you do not need the items marked [%s], add -accept-loss=%s", name,
-                      name);
-        steps++;
-    }
-    return (steps == 0 && migration->obstacles == 0) ||
-           errmsg_set(&migration->err, false,
-                      "not ready to switch; complete the steps above first");
 }
 
 /* --- the switch --- */
@@ -408,7 +400,7 @@ static bool await_freeze(struct migration *migration)
     do {
         (void)usleep(MIGRATE_POLL_US);
         status = send_request(migration, &migration->consul, "GET", "/v1/session/node/-", 1);
-        if (status == 0 && strstr(migration->err.text, "connection refused") != NULL) {
+        if (status == 0 && error_has(migration, "connection refused")) {
             return false;
         }
     } while ((status == 0 || status == 200) && wall_now_ms() < deadline_ms);
@@ -417,8 +409,7 @@ static bool await_freeze(struct migration *migration)
     }
     /* A server that has merely lost its leadership could accept writes again. */
     migration->frozen =
-        status == 500 && strstr(migration->err.text, "No cluster leader") != NULL &&
-        look_at_consul(migration) &&
+        status == 500 && error_has(migration, "No cluster leader") && look_at_consul(migration) &&
         (source_leaves(migration) ||
          errmsg_set(&migration->err, false, "the Consul server has no leader, but has not left")) &&
         source_is_last(migration);
@@ -428,32 +419,28 @@ static bool await_freeze(struct migration *migration)
     return migration->frozen;
 }
 
-/* Makes the final copy. A write that Consul accepted at the last moment may commit after the
- * copy was taken. The copy is therefore repeated until it includes Consul's last log index, but
- * at most MIGRATE_COPIES times. */
-static bool copy_last(struct migration *migration)
+/* Returns whether the Proconsul servers complete the switch that this run could not. They change
+ * the record before they restore their own copy, which may also be why this run has failed. */
+static bool await_servers(struct migration *migration)
 {
-    bool copied = false, whole = false;
+    const struct errmsg reason = migration->err;
+    const uint64_t began_ms = wall_now_ms();
 
-    for (unsigned i = 0; i < MIGRATE_COPIES && !whole; i++) {
-        (void)usleep(2 * MIGRATE_POLL_US);
-        copied = migration_copy(migration, false);
-        const char *last = copied && look_at_consul(migration)
-                               ? migration_text(migration->consul_self, "Stats.raft.last_log_index")
-                               : "";
+    while (look_at_proconsul(migration) && phase_is(migration, "switching") &&
+           !consul_is_member(migration)) {
+        const bool claimed = (uint64_t)json_integer_value(
+                                 migration_at(migration->record, "Serial")) != migration->serial;
 
-        whole = last[0] != '\0' && strtoull(last, NULL, 10) <= migration->index;
+        if (wall_now_ms() - began_ms >= (claimed ? MIGRATE_FINISH_MS : MIGRATE_CLAIM_MS)) {
+            break;
+        }
+        (void)usleep(MIGRATE_POLL_US);
     }
-    /* Compare the two clusters if possible, but accept the copy if the comparison's requests fail.
-     * A leaving Consul server that has never been a follower rejects all stale reads except
-     * snapshots. */
-    if (copied && !migration_compare(migration) && migration->differences == 0) {
-        migration_say(migration,
-                      "Skipped the final comparison; the copy was verified only by the snapshot's "
-                      "checksums: %s",
-                      migration->err.text);
+    migration->err = reason;
+    if (phase_is(migration, "switched")) {
+        migration_say(migration, "The Proconsul servers have made the final copy themselves");
     }
-    return copied && migration->differences == 0;
+    return phase_is(migration, "switched");
 }
 
 /* Removes the Consul servers from the member lists. Returns the exit status. */
@@ -483,9 +470,10 @@ static int finish(struct migration *migration)
 
 static int complete_switch(struct migration *migration)
 {
-    return await_freeze(migration) && copy_last(migration) && set_phase(migration, "switched")
-               ? finish(migration)
-               : fail(migration);
+    const bool switched = await_freeze(migration) && migration_copy(migration, false) &&
+                          set_phase(migration, "switched");
+
+    return switched || await_servers(migration) ? finish(migration) : fail(migration);
 }
 
 static int migrate(struct migration *migration, bool switches)
@@ -496,7 +484,11 @@ static int migrate(struct migration *migration, bool switches)
     if (switches && phase_is(migration, "returning")) {
         return set_phase(migration, "switched") ? finish(migration) : fail(migration);
     }
-    const bool responds = look_at_consul(migration);
+    /* In a later phase the site may be down, and the operator must learn that at once. */
+    const bool responds =
+        phase_is(migration, "standby") && !migration_accepts(migration, "recent-writes")
+            ? await_look(migration, look_at_consul, is_starting)
+            : look_at_consul(migration);
     const bool down = !proconsul_serves(migration) && !consul_is_member(migration);
 
     if (down && switches && phase_is(migration, "switching") && source_leaves(migration)) {
@@ -513,25 +505,21 @@ static int migrate(struct migration *migration, bool switches)
         migration_say(migration, "Accepted: whatever Consul stored after the last copy is lost");
         return set_phase(migration, "switched") ? finish(migration) : fail(migration);
     }
-    if (!responds || !await_rejoin(migration) || !preflight(migration)) {
+    if (!responds || !await_rejoin(migration) || !preflight(migration) ||
+        !migration_copy(migration, false) || !migration_compare(migration)) {
         return fail(migration);
     }
-    const uint64_t copy_began_ms = wall_now_ms();
-
-    if (!migration_copy(migration, false) || !migration_compare(migration)) {
-        return fail(migration);
-    }
-    const uint64_t copy_ms = wall_now_ms() - copy_began_ms;
-
     migration_check_default_token(migration);
-    if (!is_ready(migration, copy_ms)) {
+    if (!migration_is_ready(migration, switches)) {
         return switches || migration->obstacles > 0 ? fail(migration) : 0;
     }
     if (!switches) {
         migration_say(migration, "Ready: run this command again with -switch to migrate");
         return 0;
     }
-    return dismiss(migration) ? complete_switch(migration) : fail(migration);
+    /* The comparison may have taken long, and this copy answers stale reads during the switch. */
+    return migration_copy(migration, false) && dismiss(migration) ? complete_switch(migration)
+                                                                  : fail(migration);
 }
 
 /* --- going back --- */
@@ -639,9 +627,51 @@ static bool back_join(struct migration *migration)
     return true;
 }
 
+static const char *primary_datacenter(const struct migration *migration)
+{
+    return migration_text(migration->record, "Settings.primary_datacenter");
+}
+
+static bool is_secondary(const struct migration *migration)
+{
+    return !migration_is(json_array_get(migration->members, 0), "Tags.dc",
+                         primary_datacenter(migration));
+}
+
+/* A Consul server of a secondary datacenter rejects tokens until it has reached the primary one. */
+static bool is_starting_or_joining(const struct migration *migration)
+{
+    return is_starting(migration) || (migration->status == 403 && is_secondary(migration));
+}
+
+/* Explains why the new Consul servers have rejected the token. Their store is empty, so they know
+ * only the token in their configuration. In a secondary datacenter they ignore even that. */
+static void explain_denial(struct migration *migration)
+{
+    const struct errmsg reason = migration->err;
+
+    if (!is_secondary(migration)) {
+        (void)errmsg_set(
+            &migration->err, 0,
+            "the Consul server at -from rejects the token. Set acl.tokens.master to it "
+            "on the Consul servers: %.200s",
+            reason.text);
+    } else {
+        (void)errmsg_set(&migration->err, 0,
+                         "the Consul server at -from rejects the token. In a secondary datacenter, "
+                         "it accepts only global tokens, and only once it reaches the primary "
+                         "datacenter, %.64s. Run `proconsul join -wan` with its address, see "
+                         "docs/how-to/migrate-datacenters.md: %.100s",
+                         primary_datacenter(migration), reason.text);
+    }
+}
+
 static int go_back(struct migration *migration)
 {
-    if (!look_at_consul(migration)) {
+    if (!await_look(migration, look_at_consul, is_starting_or_joining)) {
+        if (migration->status == 403) {
+            explain_denial(migration);
+        }
         return fail(migration);
     }
     const bool served = proconsul_serves(migration);
@@ -707,7 +737,9 @@ int cli_migrate(const struct cli_call *call)
     migration.consul_servers = json_object();
     migration.losses = json_object();
     migration.left_out = json_object();
-    const bool seen = look_at_proconsul(&migration);
+    migration.lost_records = json_object();
+    migration.lost_locks = json_object();
+    const bool seen = await_look(&migration, look_at_proconsul, is_starting);
 
     migration.serial = (uint64_t)json_integer_value(migration_at(migration.record, "Serial"));
     const int status = !seen  ? fail(&migration)
@@ -720,5 +752,7 @@ int cli_migrate(const struct cli_call *call)
     json_decref(migration.consul_servers);
     json_decref(migration.losses);
     json_decref(migration.left_out);
+    json_decref(migration.lost_records);
+    json_decref(migration.lost_locks);
     return status;
 }

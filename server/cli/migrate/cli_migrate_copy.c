@@ -9,55 +9,111 @@
 #include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "server/base/json.h"
+#include "server/base/wall.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
 #include "server/consul/snapshot/consul_state.h"
 
-enum { MIGRATE_DIFFERENCES_SHOWN = 10 };
+enum {
+    MIGRATE_DIFFERENCES_SHOWN = 10,
+    /* After Consul has stopped accepting writes, its state is downloaded again as long as its Raft
+     * log is ahead of the snapshot, but at most this many times in total. Any log entries that
+     * appear even later are the leader's own internal writes. */
+    MIGRATE_DOWNLOADS = 3,
+    /* The time that the writes which Consul has already admitted get to reach its log. */
+    MIGRATE_SETTLE_US = 100 * 1000,
+};
 
-bool migration_copy(struct migration *migration, bool back)
+/* Replaces the contents of the file `fd` with a snapshot of Consul, or of Proconsul if `back` is
+ * true. */
+static bool download(struct migration *migration, bool back, int fd)
 {
-    /* The snapshot contains secrets, so it is kept in memory instead of on disk. */
-    const int fd = memfd_create("snapshot", MFD_CLOEXEC);
-    struct cli_response saved = {0}, restored = {0};
-    char path[64], *rest = NULL;
-
-    if (fd < 0) {
-        return errmsg_set_errno(&migration->err, false,
-                                "failed to create an in-memory file for the snapshot");
-    }
-    (void)snprintf(path, sizeof(path), "/v1/snapshot?takeover=%" PRIu64, migration->serial);
+    const uint64_t began_ms = wall_now_ms();
     const struct cli_request save = {.method = "GET",
                                      .path =
                                          back ? "/v1/snapshot?format=consul" : "/v1/snapshot?stale",
                                      .body_fd = -1,
                                      .response_fd = fd,
                                      .progress = "KiB received"};
-    const struct cli_request restore = {.method = "PUT",
-                                        .path = back ? "/v1/snapshot" : path,
-                                        .body_fd = fd,
-                                        .response_fd = -1,
-                                        .progress = "KiB sent"};
-    const struct cli_call *source = back ? migration->proconsul : &migration->consul;
-    const struct cli_call *target = back ? &migration->consul : migration->proconsul;
-    const bool ok = cli_send(source, &save, &saved, &migration->err) == 0 &&
-                    lseek(fd, 0, SEEK_SET) == 0 &&
-                    cli_send(target, &restore, &restored, &migration->err) == 0;
+    struct cli_response saved = {0};
+    const bool ok = ftruncate(fd, 0) == 0 &&
+                    cli_send(back ? migration->proconsul : &migration->consul, &save, &saved,
+                             &migration->err) == 0 &&
+                    lseek(fd, 0, SEEK_SET) == 0;
 
     migration->index = saved.index;
-    (void)json_object_clear(migration->left_out);
-    buffer_append_char(&restored.body, '\0');
-    for (char *line = ok && !restored.body.failed ? strtok_r(restored.body.data, "\n", &rest)
-                                                  : NULL;
-         line != NULL; line = strtok_r(NULL, "\n", &rest)) {
+    migration->save_ms = wall_now_ms() - began_ms;
+    buffer_deinit(&saved.body);
+    return ok;
+}
+
+/* Downloads the final snapshot. A write that Consul admitted at the last moment may commit after a
+ * snapshot was taken. */
+static bool download_last(struct migration *migration, int fd)
+{
+    bool whole = false;
+
+    for (unsigned i = 0; i < MIGRATE_DOWNLOADS && !whole; i++) {
+        (void)usleep(MIGRATE_SETTLE_US);
+        json_t *self = download(migration, false, fd)
+                           ? cli_fetch(&migration->consul, "/v1/agent/self", &migration->err)
+                           : NULL;
+
+        if (self == NULL) {
+            return false;
+        }
+        const char *last = migration_text(self, "Stats.raft.last_log_index");
+
+        whole = last[0] != '\0' && strtoull(last, NULL, 10) <= migration->index;
+        json_decref(self);
+    }
+    return true;
+}
+
+/* Prints the report of a restore, without the losses that an earlier copy has printed. */
+static void print_report(struct migration *migration, char *report)
+{
+    char *rest = NULL;
+
+    for (char *line = strtok_r(report, "\n", &rest); line != NULL;
+         line = strtok_r(NULL, "\n", &rest)) {
         if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("From Consul:"))) {
             migration_say(migration, "%s", line);
-        } else {
+        } else if (json_object_get(migration->left_out, line) == NULL) {
             /* If this insertion fails, the comparison reports the record as a mismatch. */
             (void)json_object_set_new(migration->left_out, line, json_true());
             migration_lose(migration, line);
         }
     }
-    buffer_deinit(&saved.body);
+}
+
+bool migration_copy(struct migration *migration, bool back)
+{
+    /* The snapshot contains secrets, so it is kept in memory instead of on disk. */
+    const int fd = memfd_create("snapshot", MFD_CLOEXEC);
+    const uint64_t began_ms = wall_now_ms();
+    struct cli_response restored = {0};
+    char path[64];
+
+    if (fd < 0) {
+        return errmsg_set_errno(&migration->err, false,
+                                "failed to create an in-memory file for the snapshot");
+    }
+    (void)snprintf(path, sizeof(path), "/v1/snapshot?takeover=%" PRIu64, migration->serial);
+    const struct cli_request restore = {.method = "PUT",
+                                        .path = back ? "/v1/snapshot" : path,
+                                        .body_fd = fd,
+                                        .response_fd = -1,
+                                        .progress = "KiB sent"};
+    const struct cli_call *target = back ? &migration->consul : migration->proconsul;
+    const bool ok =
+        (migration->frozen ? download_last(migration, fd) : download(migration, back, fd)) &&
+        cli_send(target, &restore, &restored, &migration->err) == 0;
+
+    migration->copy_ms = wall_now_ms() - began_ms;
+    buffer_append_char(&restored.body, '\0');
+    if (ok && !restored.body.failed) {
+        print_report(migration, restored.body.data);
+    }
     buffer_deinit(&restored.body);
     (void)close(fd); /* Closing an in-memory file cannot lose data. */
     return ok;
@@ -109,13 +165,20 @@ static bool record_survives(struct migration *migration, const json_t *record, c
                        "Left out: %.128s, because it belongs to the Consul server %.128s", name,
                        node);
         migration_lose(migration, line);
+        migration->obstacles +=
+            json_object_set_new(migration->lost_records, name, json_string(node)) != 0;
     } else if (!migration_is(record, "ServiceKind", "")) {
         (void)snprintf(line, sizeof(line), "Left out: the service mesh, which %.128s uses", name);
         migration_lose(migration, line);
     }
+    json_t *holder = json_object_get(migration->lost_records, migration_text(record, "Session"));
+
+    if (holder != NULL) {
+        migration->obstacles += json_object_set(migration->lost_locks, name, holder) != 0;
+    }
     /* Consul applies the size limit on each agent, so an agent's limit may exceed the servers'. */
-    if (!migration->frozen && json_string_length(migration_at(record, "Value")) / 4 * 3 >
-                                  (size_t)json_integer_value(limit) + 2) {
+    if (json_string_length(migration_at(record, "Value")) / 4 * 3 >
+        (size_t)json_integer_value(limit) + 2) {
         migration_object(migration, "limits.txn_max_req_len",
                          "key %s is too large to be written again; raise limits.kv_max_value_size "
                          "and limits.txn_max_req_len in Proconsul",
@@ -179,8 +242,8 @@ static bool compare_list(struct migration *migration, const char *path, const ch
         if (json_object_get(known, text) != NULL) {
             ++*same;
         } else if (!record_is_left_out(migration, record) &&
-                   (migration->frozen || (uint64_t)json_integer_value(migration_at(
-                                             record, "ModifyIndex")) <= migration->index) &&
+                   (uint64_t)json_integer_value(migration_at(record, "ModifyIndex")) <=
+                       migration->index &&
                    migration->differences++ < MIGRATE_DIFFERENCES_SHOWN) {
             migration_say(migration, "Mismatch: %s in %s", migration_text(record, name), path);
         }
@@ -198,8 +261,8 @@ bool migration_compare(struct migration *migration)
            *tags;
     unsigned keys = 0, sessions = 0, services = 0;
     bool ok = names != NULL &&
-              compare_list(migration, "/v1/kv/?recurse&stale&takeover", "Key", &keys) &&
-              compare_list(migration, "/v1/session/list?stale&takeover", "ID", &sessions);
+              compare_list(migration, "/v1/session/list?stale&takeover", "ID", &sessions) &&
+              compare_list(migration, "/v1/kv/?recurse&stale&takeover", "Key", &keys);
     struct buffer path = {0};
     const char *name;
 

@@ -16,11 +16,16 @@ struct migration {
     json_t *members;        /* Proconsul's /v1/agent/members */
     json_t *consul_servers; /* maps the name of each Consul server to its Serf status */
     json_t *losses;         /* has a member for each kind of loss that is not accepted yet */
-    json_t *left_out;       /* has a member for each "Left out:" line of the latest copy */
+    json_t *left_out;       /* has a member for each "Left out:" line of the copies */
+    /* These map names to the Consul server whose own node has them: the IDs of sessions and
+     * services, and the keys that those sessions hold. */
+    json_t *lost_records, *lost_locks;
     uint64_t began_ms;
+    uint64_t save_ms, copy_ms; /* how long the latest download took, and the whole copy */
     uint64_t serial; /* serial number of the migration record after this run's last change */
     uint64_t index;  /* Raft index of the snapshot that was most recently copied */
     bool frozen;     /* Consul has stopped accepting writes. */
+    int status;      /* HTTP status of the latest look at either side, or 0 without a response */
     unsigned obstacles, differences;
     struct errmsg err;
 };
@@ -65,6 +70,12 @@ bool migration_servers_are_seen(struct migration *migration);
  * with a message in `err` if a request fails. */
 bool migration_check_members(struct migration *migration);
 
+/* --- cli_migrate_ready.c --- */
+
+/* Returns true if the switch can begin. Otherwise prints the steps that the operator must take
+ * first, and sets `err`. Call it after migration_compare. */
+bool migration_is_ready(struct migration *migration, bool switches);
+
 /* --- cli_migrate_tls.c --- */
 
 /* Reports each Proconsul server whose certificate Consul's agents may reject. */
@@ -72,10 +83,11 @@ void migration_check_certificates(struct migration *migration);
 
 /* --- cli_migrate_copy.c --- These functions return false with a message in `err` on failure. */
 
-/* Replaces Proconsul's data with Consul's, or the reverse if `back` is true. Sets `index`. */
+/* Replaces Proconsul's data with Consul's, or the reverse if `back` is true. Sets `index`,
+ * `save_ms` and `copy_ms`. If `frozen` is set, the copy includes Consul's last write. */
 bool migration_copy(struct migration *migration, bool back);
 /* Checks that Proconsul has Consul's keys, sessions and services. Counts the records that differ in
- * `differences`. */
+ * `differences`, and fills `lost_locks`. */
 bool migration_compare(struct migration *migration);
 /* Reports the keys, sessions, services and prepared queries that a copy to Consul would erase. If
  * `resumes` is true, an interrupted run may have made the copy already, so the records that

@@ -68,6 +68,7 @@ static const struct bridge_route routes[] = {
     {"POST internal/query/remote", "PreparedQuery.ExecuteRemote", "Limit=#limit Connect=!connect", .body = "Query", LOCATED(BRIDGE_READ)},
 
     {"GET status/leader", "Status.Leader", .members = ""},
+    {"GET internal/raft-stats", "Status.RaftStats", .members = ""},
     {"GET status/peers", "Status.Peers", "", LIST},
     {"GET operator/raft/configuration", "Operator.RaftGetConfiguration", .members = ""},
     {"DELETE operator/raft/peer?id", "Operator.RaftRemovePeerByID", "ID=?id", .response = ""},

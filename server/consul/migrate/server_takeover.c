@@ -10,6 +10,7 @@
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/config/config.h"
+#include "server/consul/migrate/final_copy.h"
 #include "server/consul/migrate/takeover_settings.h"
 #include "server/gossip/pool.h"
 #include "server/gossip/wan.h"
@@ -20,7 +21,16 @@
 /* The value of MEMBER_TAG_TAKEOVER for server_takeover.in_use. */
 static const char takeover_tag_in_use[] = "in-use";
 
+/* What the operator must do if server_takeover.stranded is set. */
+static const char takeover_remedy[] =
+    "the last Consul server has left, but the switch is not complete. Start that server again with "
+    "its data directory and with -retry-join set to a Proconsul server, then run `proconsul "
+    "migrate "
+    "-switch` again";
+
 enum {
+    /* A switch counts as failed this long after the last Consul server has left. */
+    TAKEOVER_STRANDED_MS = 10 * 1000,
     /* If the switch is not complete this long after the last Consul server has left, it has failed.
      * Requests then no longer wait for it, and stale reads are refused. */
     TAKEOVER_HANDOVER_MS = 30 * 1000,
@@ -80,13 +90,14 @@ static bool takeover_is_data(const struct http_request *request)
     return slice_starts_with(request->path, SLICE_LITERAL("/v1/"));
 }
 
-static void takeover_refuse(struct http_request *request)
+static void takeover_refuse(const struct server_takeover *takeover, struct http_request *request)
 {
     /* Consul's agents and clients look for the first words, and then try again. */
     http_reply_error(request, 500,
-                     "%s: this server is in standby until the migration from Consul is complete, "
-                     "see docs/how-to/migration.md",
-                     replica_strerror(REPLICA_ENOLEADER));
+                     "%s: this server is in standby%s%s, see docs/how-to/migration.md",
+                     replica_strerror(REPLICA_ENOLEADER),
+                     takeover->stranded ? ": " : " until the migration from Consul is complete",
+                     takeover->stranded ? takeover_remedy : "");
 }
 
 /* Returns whether the request would use a copied token to read the copy or to manage the cluster.
@@ -133,7 +144,7 @@ bool server_takeover_gate(void *context, struct http_request *request)
     struct takeover_waiter *waiter = takeover->handover ? malloc(sizeof(*waiter)) : NULL;
 
     if (waiter == NULL) {
-        takeover_refuse(request);
+        takeover_refuse(takeover, request);
         return false;
     }
     *waiter =
@@ -163,7 +174,7 @@ static void takeover_release(struct server_takeover *takeover)
         http_conn_enter(conn);
         if (http_request_release(request)) {
             if (takeover->standby) {
-                takeover_refuse(request);
+                takeover_refuse(takeover, request);
             } else {
                 http_route_dispatch(request);
             }
@@ -505,6 +516,51 @@ static void takeover_advertise(struct server_takeover *takeover)
     delayed_joins_resume(&admission->joins, NULL);
 }
 
+/* Starts the final copy from the Consul server that left last. If memory runs out, the next tick
+ * tries again. */
+static void takeover_start_final_copy(struct server_takeover *takeover)
+{
+    const struct membership *membership = takeover->options.membership;
+    const struct final_copy_options options = {.loop = takeover->options.loop,
+                                               .config = takeover->options.config,
+                                               .trust = takeover->options.trust,
+                                               .record = &takeover->record};
+
+    for (size_t i = 1; takeover->final_copy == NULL && i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (member_is_consul_server(member) && member->changed_ms == takeover->consul.left_ms) {
+            takeover->final_copy = final_copy_new(&options, member, membership_at(membership, 0));
+        }
+    }
+}
+
+/* Makes the leader complete a switch in place of `proconsul migrate`, and reports a switch that
+ * nobody has completed. */
+static void takeover_watch_switch(struct server_takeover *takeover)
+{
+    const uint64_t now_ms = uv_now(takeover->options.loop);
+
+    if (!takeover->handover) {
+        final_copy_free(takeover->final_copy);
+        takeover->final_copy = NULL;
+    } else if (replica_is_leader(takeover->options.replica)) {
+        takeover_start_final_copy(takeover);
+    }
+    /* A server that is cut off cannot know whether the others have completed the switch. */
+    if (takeover->record.phase != TAKEOVER_SWITCHING || takeover->consul.left_ms == UINT64_MAX ||
+        !takeover_is_informed(takeover)) {
+        takeover->served_ms = now_ms;
+    }
+    const bool stranded = duration_since_ms(takeover->served_ms, now_ms) >= TAKEOVER_STRANDED_MS;
+
+    if (stranded && !takeover->stranded) {
+        log_write(LOG_ERROR, "agent.server", "the site is down: %s: see=docs/how-to/migration.md",
+                  takeover_remedy);
+    }
+    takeover->stranded = stranded;
+}
+
 void server_takeover_tick(struct server_takeover *takeover)
 {
     if (takeover->watch.on_wake == NULL) {
@@ -522,6 +578,7 @@ void server_takeover_tick(struct server_takeover *takeover)
          * if the copy is complete and this server has only missed that. */
         takeover_record(takeover, TAKEOVER_SWITCHED, false);
     }
+    takeover_watch_switch(takeover);
     takeover_advertise(takeover);
     takeover_release(takeover);
 }
@@ -559,7 +616,7 @@ void server_takeover_start(struct server_takeover *takeover,
 {
     takeover->options = *options;
     takeover->watch.on_wake = takeover_on_wake;
-    takeover->started_ms = uv_now(takeover->options.loop);
+    takeover->started_ms = takeover->served_ms = uv_now(takeover->options.loop);
     takeover_read(takeover);
     server_takeover_tick(takeover);
 }
@@ -570,6 +627,8 @@ void server_takeover_stop(struct server_takeover *takeover)
         watch_remove(takeover->options.watches, &takeover->watch);
         takeover->watch.on_wake = NULL;
         takeover->handover = false;
+        final_copy_free(takeover->final_copy);
+        takeover->final_copy = NULL;
         takeover_release(takeover);
     }
 }

@@ -45,6 +45,9 @@ struct server_takeover {
     /* The last Consul server has just left as part of a switch. The store holds a copy that is a
      * few seconds old, and the final copy is on its way. */
     bool handover;
+    struct final_copy *final_copy; /* owned; only during a handover, and otherwise NULL */
+    uint64_t served_ms; /* the last time at which Consul or Proconsul may have served the site */
+    bool stranded; /* The switch has failed, and neither Consul nor Proconsul serves the site. */
     uint64_t switch_end_ms; /* when a handover is no longer possible; 0 outside a switch */
     /* The cluster is in use, although no phase may have been recorded yet. This becomes true once
      * `probation_ms` has passed since `used_ms`. */
